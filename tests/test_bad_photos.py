@@ -52,7 +52,7 @@ def postscript(path: Path) -> None:
 
 
 def float_tiff(path: Path) -> None:
-    Image.fromarray(np.linspace(0.0, 1.0, 80 * 60, dtype=np.float32).reshape(60, 80)).save(path, "TIFF")
+    Image.fromarray(np.full((60, 80), np.nan, np.float32)).save(path, "TIFF")
 
 
 def tiff_without_its_end(path: Path) -> None:
@@ -68,7 +68,7 @@ BAD = {
     "small_bomb": (small_bomb, "cannot hold 13000 x 13000 px"),
     "postscript": (postscript, "not an image"),
     "webp": (lambda path: Image.new("RGB", (80, 60)).save(path, "WEBP"), "not an image"),
-    "float": (float_tiff, "float32"),
+    "float": (float_tiff, "no pixel has a value"),
     "empty": (lambda path: path.touch(), "0 bytes"),
     "text": (lambda path: path.write_text("this is a text, not a photo\n" * 9), "not an image"),
     "truncated": (truncated, "truncated"),

@@ -181,10 +181,6 @@ def test_unknown_model_takes_the_35_mm_equivalent_by_the_diagonal(tmp_path: Path
     assert focal_px_from_35mm(24.0, 800, 450) == focal_px_from_35mm(24.0, 800, 600)
 
 
-def test_no_focal_length_is_a_reason(tmp_path: Path) -> None:
-    assert "ingest.camera" in photo(tmp_path, {}, model="NEW1", xA405=None, x920A=None).problem
-
-
 def test_digital_zoom_lengthens(tmp_path: Path) -> None:
     record = photo(tmp_path, {}, xA404=2.0)
     assert record.camera is not None

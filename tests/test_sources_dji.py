@@ -163,15 +163,15 @@ def test_heights_keep_their_signs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("where", ["xmp", "exif"])
-def test_pictures_turned_by_a_viewer_are_refused(tmp_path: Path, where: str) -> None:
+def test_pictures_turned_by_a_viewer_are_noted(tmp_path: Path, where: str) -> None:
     tool = "Microsoft Windows Photo Viewer 10.0.10240.16384"
     record = photo(
         tmp_path,
         xmp=xmp_packet(GIMBAL, creator=tool if where == "xmp" else ""),
         exif=exif_block(software=tool if where == "exif" else "v01"),
     )
-    assert "rotated with" in record.problem
-    assert "use the original" in record.problem
+    assert "rotated with" in record.notes[0]
+    assert not record.problem
 
 
 def test_orientation_is_noted_and_not_applied(tmp_path: Path) -> None:

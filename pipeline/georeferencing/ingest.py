@@ -41,7 +41,7 @@ from pipeline.readers.flight_log import FlightLog, ImageStream
 from pipeline.readers.image_decoding import decode_image
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.mrk import read_marks
-from pipeline.readers.photos import PhotoRecord, read_photo
+from pipeline.readers.photos import PhotoRecord, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.video import describe_video, read_frames
 
@@ -318,7 +318,7 @@ def read_photos(context: Context, photos: Sequence[str], calibration: CameraCali
     files = copy_remote_files(context, photos)
     # Few photos are read before the first worker is ready.
     parts = context.map(work, files, shard=_SHARD, label="photos", here=len(photos) <= _SHARD)
-    records = zip((record for part in parts for record in part), photos, strict=True)
+    records = zip(unify_cameras([record for part in parts for record in part]), photos, strict=True)
     return mark_copies([replace(record, location=printable_location(location)) for record, location in records])
 
 

@@ -12,7 +12,7 @@ import yaml
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.cameras import Camera, LensSigmas
-from pipeline.readers.dji_tags import Exif, UnusablePhotoError, Xmp, xmp_number
+from pipeline.readers.dji_tags import Exif, UnusablePhotoError, Xmp, find_rotating_viewer, xmp_number
 from pipeline.readers.files import NoAliasLoader, load_yaml, open_source
 
 # Equivalent focal lengths refer to the diagonal of the 36 x 24 mm frame (CIPA DC-008, FocalLengthIn35mmFilm).
@@ -51,6 +51,22 @@ _SENSORS: Mapping[str, tuple[float, int | None]] = {
     "FC6540": (23.5, None),  # Zenmuse X7
     "ZenmuseP1": (35.9, 0),  # Zenmuse P1
 }
+# These models have several sensors. The thermal one has the shape 5:4, with 640 x 512 pixels of 12 micrometres.
+_THERMAL_MODELS, _THERMAL_WIDTH_MM = ("ZH20T", "M30T", "M3T", "MAVIC2-ENTERPRISE-ADVANCED"), 7.68
+# By a pattern of "make model": approximate focal length of the widest mode, as a share of the long side.
+_FISHEYES = {
+    r"gopro": 0.44,
+    r"parrot.* (bebop|disco)": 0.35,
+    r"dji.* (fc3305|fc8183|fc8485|ac00\d|osmo ?action)": 0.46,  # FPV, Avata, Avata 2, Action
+}
+# Focal lengths as shares of the long side. The limits are 7 and 350 mm in the 35 mm format.
+_GUESSED_FOCAL, _GUESSED_FISHEYE_FOCAL, _SHORTEST_FOCAL, _LONGEST_FOCAL = 0.8, 0.45, 0.2, 10.0
+# Two tags contradict each other if their focal lengths differ by more than this factor.
+_CONTRADICTION = 1.3
+# Tags that imply a narrower sensor have the size of a resized copy, and the resolution of its original.
+_NARROWEST_SENSOR_MM = 3.5
+# Largest relative difference of aspect ratios that resizing explains.
+_SAME_ASPECT = 0.02
 _SIGMA_READOUT_S, _SIGMA_UNKNOWN_READOUT_S = 0.005, 0.02
 # Wider images are crops of a 4:3 or 3:2 sensor, but the equivalent focal length refers to the whole sensor.
 _CROPPED_ASPECT = 1.6
@@ -73,6 +89,13 @@ class CameraCalibration:
     camera: Camera
     source: str
     sigmas: LensSigmas
+    note: str = ""  # What was wrong with the tags
+    has_focal_tag: bool = True  # False if nothing but the image size gives the focal length
+
+    @property
+    def is_guess(self) -> bool:
+        """Whether the focal length must be found from the photos."""
+        return self.sigmas.focal >= GUESSED_FOCAL_SIGMA
 
     @classmethod
     def calibrated(cls, camera: Camera, source: str) -> CameraCalibration:
@@ -86,6 +109,13 @@ class CameraCalibration:
 _CALIBRATED = (0.002, 0.0005, 0.0015, 0.0005)
 _FACTORY = (0.01, 0.007, 0.01, 0.004)
 _NOMINAL = (0.04, 0.001, 0.01, 0.03)
+# These are not measured. Action cameras have modes that crop or straighten the image, which the tags do not name.
+_TAGGED_FISHEYE = (0.02, 0.001, 0.03, 0.01)
+_NOMINAL_FISHEYE = (0.2, 0.002, 0.02, 0.08)
+_GUESSED = (0.5, 0.001, 0.02, 0.08)
+_CROPPED_FOCAL_SIGMA = 0.2
+GUESSED_FOCAL_SIGMA = 0.25
+"""From this `LensSigmas.focal` on, the focal length is only a start for finding it from the photos."""
 
 
 def _lens_sigmas(camera: Camera, shares: tuple[float, float, float, float]) -> LensSigmas:
@@ -102,11 +132,58 @@ def camera_from_tags(
     The distortion in DewarpData is always applied: on a real Phantom 4 Multispectral strip, the epipolar residual is
     0.83 px with it and 1.88 px without. An uncorrected yaw error of 1.6 deg hides this.
     """
+    # The long side of a sensor is its width, unless the user's calibration says otherwise.
+    turned = (height > width) != (given is not None and given.camera.height > given.camera.width)
+    size = (height, width) if turned else (width, height)
     if given is not None:
-        camera = _scale_calibration(given.camera, width, height, given.source)
-        return _with_readout(CameraCalibration.calibrated(camera, given.source), exif.model)
-    found = _from_calibration_tags(exif, xmp, width, height) or _from_exif(exif, width, height)
+        found = CameraCalibration.calibrated(_scale_calibration(given.camera, *size, given.source), given.source)
+    else:
+        found = _from_tags(exif, xmp, *size)
+    if turned:
+        # The shutter rolls along the columns of this file, which the camera model cannot describe.
+        return _allow_any_turn(found, width, height)
+    # Size tags cannot show half a turn; only the name of the editor does.
+    if find_rotating_viewer(exif, xmp):
+        found = _allow_any_turn(found, width, height)
     return _with_readout(found, exif.model)
+
+
+def _from_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration:
+    """The camera of a photo that is at least as wide as high."""
+    tagged = (max(exif.pixel_size), min(exif.pixel_size)) if exif.pixel_size else (width, height)
+    exif = replace(exif, pixel_size=tagged)
+    cropped = abs(tagged[0] * height / (tagged[1] * width) - 1.0) > _SAME_ASPECT
+    size = tagged if cropped else (width, height)
+    found = _from_fisheye_tags(exif, xmp, *size) or _from_calibration_tags(exif, xmp, *size) or _from_exif(exif, *size)
+    return _crop(found, width, height) if cropped else found
+
+
+def _crop(whole: CameraCalibration, width: int, height: int) -> CameraCalibration:
+    """The camera of the largest central crop that has the file's shape, with sigmas that allow other crops."""
+    scale = max(width / whole.camera.width, height / whole.camera.height)
+    old = whole.camera
+    cut_x, cut_y = (scale * old.width - width) / 2.0, (scale * old.height - height) / 2.0
+    cx, cy = scale * (old.cx + 0.5) - 0.5 - cut_x, scale * (old.cy + 0.5) - 0.5 - cut_y
+    camera = replace(old, width=width, height=height, fx=scale * old.fx, fy=scale * old.fy, cx=cx, cy=cy)
+    sigmas = replace(
+        whole.sigmas,
+        # A side of unchanged length shows that the crop was not resized.
+        focal=max(whole.sigmas.focal, 0.0 if scale == 1.0 else _CROPPED_FOCAL_SIGMA),
+        centre_px=math.hypot(scale * whole.sigmas.centre_px, max(cut_x, cut_y) / 2.0),
+        distortion_px=scale * whole.sigmas.distortion_px,
+    )
+    note = f"the size tags ({old.width} x {old.height} px) have another shape than the file: it may be cropped"
+    return CameraCalibration(camera, f"{whole.source}, cropped", sigmas, whole.note or note)
+
+
+def _allow_any_turn(found: CameraCalibration, width: int, height: int) -> CameraCalibration:
+    """The camera of a photo turned in an unknown direction: what depends on the direction moves into the sigmas."""
+    old, sigmas = found.camera, found.sigmas
+    off_centre_px = math.hypot(old.cx - (old.width - 1) / 2.0, old.cy - (old.height - 1) / 2.0)
+    radial = tuple(0.0 if old.model == "brown" and k in {2, 3} else value for k, value in enumerate(old.distortion))
+    fx, fy = (old.fx, old.fy) if width == old.width else (old.fy, old.fx)
+    camera = Camera(old.model, width, height, fx, fy, (width - 1) / 2.0, (height - 1) / 2.0, radial)
+    return replace(found, camera=camera, sigmas=replace(sigmas, centre_px=math.hypot(sigmas.centre_px, off_centre_px)))
 
 
 def _with_readout(found: CameraCalibration, model: str) -> CameraCalibration:
@@ -123,12 +200,54 @@ def parse_dewarp_data(text: str) -> tuple[float, ...] | None:
 
     Source: DJI Phantom 4 RTK and Mavic 3M image processing guides.
     """
+    values = _parse_numbers(text.rpartition(";")[2])
+    return values if len(values) == 9 and values[0] > 0.0 and values[1] > 0.0 else None
+
+
+def _parse_numbers(text: str) -> tuple[float, ...]:
+    """The numbers of a tag; empty unless all are finite."""
     try:
-        values = tuple(float(part) for part in re.split(r"[,\s]+", text.rpartition(";")[2].strip()) if part)
+        values = tuple(float(part) for part in re.split(r"[,\s]+", text) if part)
     except ValueError:
+        return ()
+    return values if all(map(math.isfinite, values)) else ()
+
+
+def _from_fisheye_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera of a fisheye lens that the tags or the camera model name; None for other lenses."""
+    name, stated = f"{exif.make} {exif.model}".lower(), xmp.tags.get("Camera:ModelType", "").lower()
+    widest = next((share for pattern, share in _FISHEYES.items() if re.search(pattern, name)), None)
+    if stated != "fisheye" and (stated or widest is None or xmp_number(xmp, "DewarpFlag") == 1.0):
         return None
-    usable = len(values) == 9 and all(math.isfinite(v) for v in values) and values[0] > 0.0 and values[1] > 0.0
-    return values if usable else None
+    if camera := _from_fisheye_polynomial(exif, xmp, width, height):
+        return CameraCalibration(camera, "Camera:FisheyePolynomial", _lens_sigmas(camera, _TAGGED_FISHEYE))
+    nominal = _from_exif(exif, width, height)
+    # Makers derive the 35 mm equivalent of the widest mode as if the lens were no fisheye, which makes it too short.
+    focal = max((widest or 0.0) * width, 0.0 if nominal.is_guess else nominal.camera.fx)
+    camera = _centred_camera(width, height, focal or _GUESSED_FISHEYE_FOCAL * width, (0.0,) * 4)
+    if not focal:
+        return replace(nominal, camera=camera, source="a guess for a fisheye lens")
+    return CameraCalibration(camera, "nominal fisheye lens", _lens_sigmas(camera, _NOMINAL_FISHEYE))
+
+
+def _from_fisheye_polynomial(exif: Exif, xmp: Xmp, width: int, height: int) -> Camera | None:
+    """Fits OpenCV's fisheye model to that of Pix4D: radius in px = C * polynomial(angle / 90 deg)."""
+    affine = _parse_numbers(xmp.tags.get("Camera:FisheyeAffineMatrix", ""))
+    polynomial = _parse_numbers(xmp.tags.get("Camera:FisheyePolynomial", ""))
+    if len(affine) != 4 or polynomial[:2] != (0.0, 1.0) or max(map(abs, polynomial)) > 10.0:
+        return None
+    quarter_px = affine[0] * width / max(exif.pixel_size or (width,))
+    if not _is_possible_focal(quarter_px / (math.pi / 2.0), width):
+        return None
+    quarters = np.linspace(0.0, min(1.0, 0.5 * math.hypot(width, height) / quarter_px), 50)
+    powers = (quarters[:, None] * math.pi / 2.0) ** np.array([1, 3, 5])
+    focal, k1, k2 = np.linalg.lstsq(powers, quarter_px * np.polyval(polynomial[::-1], quarters))[0].tolist()
+    return _centred_camera(width, height, focal, (k1 / focal, k2 / focal, 0.0, 0.0)) if focal > 0.0 else None
+
+
+def _centred_camera(width: int, height: int, focal: float, fisheye: tuple[float, ...] = ()) -> Camera:
+    model = "fisheye" if fisheye else "pinhole"
+    return Camera(model, width, height, focal, focal, (width - 1) / 2.0, (height - 1) / 2.0, fisheye)
 
 
 def _from_calibration_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
@@ -157,37 +276,51 @@ def _from_calibration_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> Cam
 
 
 def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
-    sensor_mm, _ = _SENSORS.get(exif.model.strip(), (None, None))
-    by_sensor = exif.focal_mm / sensor_mm * max(width, height) if sensor_mm and exif.focal_mm else None
-    by_tag = focal_px_from_35mm(exif.focal_35mm, width, height)
-    by_plane = None
-    if exif.focal_mm is not None and exif.focal_plane_px_per_mm is not None:
-        # The resolution of the focal plane is that of the original image.
-        original_px = max(exif.pixel_size or (width, height))
-        by_plane = exif.focal_mm * exif.focal_plane_px_per_mm * max(width, height) / original_px
-    if by_sensor is not None:
+    """The camera by the best of the EXIF tags, or a guess."""
+    by_sensor, by_tag, by_plane = _exif_focals(exif, width, height)
+    zoom, note = exif.digital_zoom, ""
+    # Makers differ in whether the 35 mm equivalent and the focal plane resolution include the digital zoom.
+    if by_sensor and by_tag and not 1.0 / _CONTRADICTION < by_tag / by_sensor < _CONTRADICTION * zoom:
+        focal, source = by_tag, "a guess from the 35 mm equivalent"
+        note = "the focal length tags contradict each other"
+    elif by_sensor:
         focal, source = by_sensor, "EXIF focal length, sensor width table"
-    elif by_tag is not None:
+        if by_tag and abs(by_sensor / by_tag - 1.0) > 0.05:
+            source += f" (the 35 mm tag alone would give {by_tag:.0f} px)"
+    elif by_tag:
         focal, source = by_tag, "EXIF 35 mm equivalent (diagonal)"
-    elif by_plane is not None:
+    elif by_plane:
         focal, source = by_plane, "EXIF focal length and focal plane resolution"
     else:
-        raise UnusablePhotoError(
-            f"the photo's tags and the camera model '{exif.model}' do not give the focal length in pixels: set "
-            "ingest.camera to a calibration file"
-        )
-    if by_sensor is not None and by_tag is not None and abs(by_sensor / by_tag - 1.0) > 0.05:
-        source += f" (the 35 mm tag alone would give {by_tag:.0f} px)"
-    if exif.digital_zoom > 1.0:
-        focal *= exif.digital_zoom
-        source += f", digital zoom {exif.digital_zoom:g}"
-    if not 0.1 * max(width, height) < focal < 100.0 * max(width, height):
-        raise UnusablePhotoError(
-            f"impossible focal length of {focal:.0f} px for {width} x {height} px: set ingest.camera to a calibration "
-            "file"
-        )
-    camera = Camera("pinhole", width, height, focal, focal, (width - 1) / 2.0, (height - 1) / 2.0)
-    return CameraCalibration(camera, source, _lens_sigmas(camera, _NOMINAL))
+        focal, source = _GUESSED_FOCAL * width, "a guess from the image size"
+        note = "the tags give no plausible focal length"
+    shares = _GUESSED if note else _NOMINAL
+    if zoom > 1.0 and _is_possible_focal(focal * zoom, width):
+        focal, source = focal * zoom, f"{source}, digital zoom {zoom:g}"
+        if not by_sensor:
+            shares = (max(shares[0], 1.0 - 1.0 / zoom), *shares[1:])
+    camera = _centred_camera(width, height, focal)
+    return CameraCalibration(camera, source, _lens_sigmas(camera, shares), note, bool(by_sensor or by_tag or by_plane))
+
+
+def _exif_focals(exif: Exif, width: int, height: int) -> list[float | None]:
+    """Focal lengths in px by sensor table, 35 mm equivalent and focal plane resolution; None if unknown or absurd."""
+    sensor_mm, _ = _SENSORS.get(exif.model.strip(), (None, None))
+    if exif.model.strip() in _THERMAL_MODELS and 4 * width == 5 * height:
+        sensor_mm = _THERMAL_WIDTH_MM
+    # The resolution of the focal plane is that of the original image.
+    original_px = max(exif.original_width_px or 0.0, *(exif.pixel_size or (width,)))
+    plane_mm = original_px / (exif.focal_plane_px_per_mm or math.inf)
+    focals = (
+        exif.focal_mm / sensor_mm * width if exif.focal_mm and sensor_mm else None,
+        focal_px_from_35mm(exif.focal_35mm, width, height),
+        exif.focal_mm / plane_mm * width if exif.focal_mm and plane_mm >= _NARROWEST_SENSOR_MM else None,
+    )
+    return [focal if focal and _is_possible_focal(focal, width) else None for focal in focals]
+
+
+def _is_possible_focal(focal: float, width: int) -> bool:
+    return _SHORTEST_FOCAL < focal / width < _LONGEST_FOCAL
 
 
 def _is_plausible_focal(focal: float, exif: Exif, width: int, height: int) -> bool:
@@ -196,19 +329,18 @@ def _is_plausible_focal(focal: float, exif: Exif, width: int, height: int) -> bo
     Some firmware writes millimetres, or the focal length of another camera of the drone.
     """
     expected = focal_px_from_35mm(exif.focal_35mm, width, height)
-    return expected is None or 0.5 < focal / expected < 2.0
+    if expected is None or not _is_possible_focal(expected, width):
+        return _is_possible_focal(focal, width)
+    return 0.5 < focal / expected < 2.0
 
 
 def _original_size(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[int, int]:
     """The image size that the calibration tags refer to; differs from the file's size if the file was resampled."""
-    candidates = [exif.pixel_size]
+    if exif.pixel_size is not None and exif.pixel_size != (width, height):
+        return exif.pixel_size
     cx, cy = xmp_number(xmp, "CalibratedOpticalCenterX"), xmp_number(xmp, "CalibratedOpticalCenterY")
-    if cx is not None and cy is not None:
-        candidates.append((round(2.0 * cx), round(2.0 * cy)))
-    for candidate in candidates:
-        if candidate is None or min(candidate) <= 0:
-            continue
-        ratio_x, ratio_y = candidate[0] / width, candidate[1] / height
+    if cx is not None and cy is not None and 1.0 < min(cx, cy) <= max(cx, cy) < _LARGEST_PX:
+        ratio_x, ratio_y = round(2.0 * cx) / width, round(2.0 * cy) / height
         # The optical centre is a few percent off the middle. Only a larger common factor means resampling.
         if abs(ratio_x / ratio_y - 1.0) < 0.05 and not 0.8 < ratio_x < 1.25:
             scale = (ratio_x + ratio_y) / 2.0

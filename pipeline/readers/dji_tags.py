@@ -53,6 +53,7 @@ class Exif:
     camera_attitude_deg: tuple[float, float, float] | None = None  # Yaw, pitch, roll of the gimbal from the MakerNotes
     # Yaw, pitch, roll of the aircraft from the MakerNotes.
     aircraft_attitude_deg: tuple[float, float, float] | None = None
+    original_width_px: float | None = None  # RelatedImageWidth, which editors leave alone when they resize
 
 
 def read_exif(data: bytes) -> Exif:
@@ -61,6 +62,8 @@ def read_exif(data: bytes) -> Exif:
     Source: CIPA DC-008 (EXIF 2.32); DJI MakerNotes tags 3 to 11 as ExifTool's DJI.pm names them.
     """
     tags: Tags = exifread.process_file(_LimitedStream(data), details=True, extract_thumbnail=False)
+    # TIFF files may have the EXIF tags in their main directory.
+    tags = {**{name.replace("Image ", "EXIF ", 1): tag for name, tag in tags.items()}, **tags}
     latitude_ref, longitude_ref = _text(tags, "GPS GPSLatitudeRef").upper(), _text(tags, "GPS GPSLongitudeRef").upper()
     taken = _capture_time(tags)
     return Exif(
@@ -84,6 +87,7 @@ def read_exif(data: bytes) -> Exif:
         pixel_size=_pixel_size(tags),
         camera_attitude_deg=_attitude(tags, ("CameraYaw", "CameraPitch", "CameraRoll")),
         aircraft_attitude_deg=_attitude(tags, ("Yaw", "Pitch", "Roll")),
+        original_width_px=positive_or_none(_number(tags, "Interoperability RelatedImageWidth")),
     )
 
 
@@ -175,7 +179,7 @@ def _focal_plane_resolution(tags: Tags) -> float | None:
 
 def _pixel_size(tags: Tags) -> tuple[int, int] | None:
     width, height = _number(tags, "EXIF ExifImageWidth"), _number(tags, "EXIF ExifImageLength")
-    return (int(width), int(height)) if width and height else None
+    return (int(width), int(height)) if width and height and min(width, height) >= 1.0 else None
 
 
 def _capture_time(tags: Tags) -> datetime | None:
@@ -420,14 +424,16 @@ def read_velocity(xmp: Xmp) -> tuple[float, float, float] | None:
     return None if found is None else (found[1], found[0], -found[2])
 
 
+def find_rotating_viewer(exif: Exif, xmp: Xmp) -> str:
+    """The program that saved the photo, if all it can do is rotate; or an empty string."""
+    tools = (xmp.creator_tool, exif.software)
+    return next((tool for tool in tools if any(viewer in tool.lower() for viewer in _ROTATING_VIEWERS)), "")
+
+
 def find_pixel_edit(exif: Exif, xmp: Xmp, width: int, height: int) -> str:
-    """Checks whether the image was rotated after capture; returns the problem, or an empty string."""
-    for tool in (xmp.creator_tool, exif.software):
-        if any(viewer in tool.lower() for viewer in _ROTATING_VIEWERS):
-            return (
-                f"rotated with {tool}: the pixels no longer match the gimbal attitude: use the original file, or "
-                "rotate it back with a tool that does not change the tags"
-            )
+    """Checks whether the tags suggest that the image was rotated after capture; returns a note, or an empty string."""
+    if tool := find_rotating_viewer(exif, xmp):
+        return f"rotated with {tool}: the pixels may not match the logged attitude"
     centre = xmp_number(xmp, "CalibratedOpticalCenterX"), xmp_number(xmp, "CalibratedOpticalCenterY")
     middle = None if centre[0] is None or centre[1] is None else (2.0 * centre[0], 2.0 * centre[1])
     # For these orientations, some programs write the size after rotation.
@@ -435,8 +441,8 @@ def find_pixel_edit(exif: Exif, xmp: Xmp, width: int, height: int) -> str:
     for name, size in sizes:
         if size is not None and min(size) > 0.0 and _is_turned(width / height, size[0] / size[1]):
             return (
-                f"rotated by 90 deg after capture: the file has {width} x {height} px, {name} {size[0]:.0f} x "
-                f"{size[1]:.0f}: the pixels do not match the gimbal attitude: use the original file, or rotate it back"
+                f"rotated by 90 deg after capture, or the size tags are swapped: the file has {width} x {height} px, "
+                f"{name} {size[0]:.0f} x {size[1]:.0f}"
             )
     return ""
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import io
+import math
 import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import cv2
 import numpy as np
-from PIL import Image, UnidentifiedImageError
+from PIL import Image, TiffImagePlugin, UnidentifiedImageError
 
 from pipeline.geometry.arrays import AnyArray, Bytes
 from pipeline.readers.dji_tags import UnusablePhotoError
@@ -30,10 +31,13 @@ _MAGIC = {
 }
 # Pillow refuses images above twice its own limit (179 megapixels). All aerial cameras have less.
 _MAX_PIXELS = 2 * (Image.MAX_IMAGE_PIXELS or 89_478_485)
+_TOO_LARGE = f"more than {_MAX_PIXELS // 1_000_000} megapixels: not an aerial photo"
 # Deflate, the strongest compression of the three formats, reaches at most a factor of 1032.
 _MOST_PIXELS_PER_BYTE = 1032
 # Quantiles of the values that become black and white when a file has more than 8 bits: ignores a few hot pixels.
 _DARKEST, _BRIGHTEST = 0.001, 0.999
+# The quantiles come from about this many values.
+_SAMPLES = 1 << 20
 # Fast rather than small: extracted images are read only once or twice.
 _PNG_COMPRESSION_LEVEL = 1
 
@@ -62,54 +66,97 @@ def open_image(data: bytes) -> Image.Image:
     try:
         image = Image.open(io.BytesIO(data), formats=(name,))
     except Image.DecompressionBombError as error:
-        raise UnusablePhotoError(f"more than {_MAX_PIXELS // 1_000_000} megapixels: not an aerial photo") from error
+        raise UnusablePhotoError(_TOO_LARGE) from error
     except UnidentifiedImageError as error:
         raise UnusablePhotoError(f"damaged or truncated (no {name} header): copy it again from the card") from error
-    width, height = image.size
+    _check_size(data, *image.size)
+    return image
+
+
+def _check_size(data: bytes, width: int, height: int) -> None:
+    if width * height > _MAX_PIXELS:
+        raise UnusablePhotoError(_TOO_LARGE)
     if width * height > _MOST_PIXELS_PER_BYTE * len(data):
         raise UnusablePhotoError(
             f"damaged or truncated ({len(data)} bytes cannot hold {width} x {height} px): copy it again from the card"
         )
-    return image
+
+
+def _read_tiff_tags(data: bytes) -> TiffImagePlugin.ImageFileDirectory_v2:
+    """The main directory of a TIFF file. Pillow can read it also for types of pixels that it cannot open."""
+    tags = TiffImagePlugin.ImageFileDirectory_v2(data[: 16 if b"+" in data[:4] else 8])
+    stream = io.BytesIO(data)
+    stream.seek(tags.next)
+    tags.load(stream)
+    return tags
+
+
+def read_tiff_xmp(data: bytes) -> bytes:
+    """The XMP tag of a TIFF file; empty without one."""
+    with convert_image_errors():
+        packet = _read_tiff_tags(data).get(TiffImagePlugin.XMP, b"")
+    return packet if isinstance(packet, bytes) else b""
+
+
+def _deep_tiff_size(data: bytes) -> tuple[int, int] | None:
+    """Width and height of a TIFF with more than 8 bits per value; None for other files."""
+    if image_format(data) != "TIFF":
+        return None
+    with convert_image_errors():
+        tags = _read_tiff_tags(data)
+        if np.max(tags.get(TiffImagePlugin.BITSPERSAMPLE, 1)) <= 8:
+            return None
+        size = int(tags[TiffImagePlugin.IMAGEWIDTH]), int(tags[TiffImagePlugin.IMAGELENGTH])
+    _check_size(data, *size)
+    return size
 
 
 def decode_image(data: bytes, *, colour: bool) -> Bytes:
     """Decodes the pixels as stored, to (height, width, 3) red, green, blue, or (height, width) luminance.
 
-    Orientation tags are ignored, because the camera model describes the sensor. 16-bit values are scaled to 8 bits
-    between the darkest and the brightest of the file.
+    Orientation tags are ignored, because the camera model describes the sensor. Values of more than 8 bits, such
+    as temperatures, are scaled to 8 bits between the darkest and the brightest of the file.
     """
-    pixels = decode_stored_values(data, cv2.IMREAD_ANYDEPTH | (cv2.IMREAD_COLOR if colour else cv2.IMREAD_GRAYSCALE))
-    if pixels.dtype == np.uint16:
-        pixels = _scale_to_8_bits(pixels)
+    flags = cv2.IMREAD_ANYDEPTH | (cv2.IMREAD_COLOR if colour else cv2.IMREAD_GRAYSCALE)
+    # OpenCV cannot convert between grey and colour for all types of values.
+    pixels = decode_stored_values(data, cv2.IMREAD_UNCHANGED if _deep_tiff_size(data) else flags)
+    if pixels.ndim == 3:
+        pixels = pixels[..., :3] if pixels.shape[2] >= 3 else pixels[..., 0]
     if pixels.dtype != np.uint8:
-        raise UnusablePhotoError(f"unsupported pixel type {pixels.dtype}: export it with 8 or 16 bits per channel")
+        pixels = _scale_to_8_bits(pixels)
+    if (pixels.ndim == 3) != colour:
+        pixels = cv2.cvtColor(pixels, cv2.COLOR_GRAY2BGR if colour else cv2.COLOR_BGR2GRAY)
     return np.asarray(cv2.cvtColor(pixels, cv2.COLOR_BGR2RGB) if colour else pixels, np.uint8)
 
 
 def decode_stored_values(data: bytes, flags: int) -> AnyArray:
     """Decodes an image file with the given flags of `cv2.imdecode`."""
     with convert_image_errors():
-        with open_image(data) as image:
-            size = image.size
+        if (size := _deep_tiff_size(data)) is None:
+            with open_image(data) as image:
+                size = image.size
         values = cv2.imdecode(np.frombuffer(data, np.uint8), flags | cv2.IMREAD_IGNORE_ORIENTATION)
-    if values is None or values.shape[1::-1] != size:
+    if values is None or sorted(values.shape[:2]) != sorted(size):
         raise UnusablePhotoError("its pixels cannot be decoded: copy it again from the card, or export it as JPEG")
     return values
 
 
 def _scale_to_8_bits(values: AnyArray) -> Bytes:
-    levels = np.arange(1 << 16)
-    # Row by row, because numpy needs eight bytes for each value it counts.
-    count = np.zeros(len(levels), np.int64)
-    for row in values:
-        count += np.bincount(row.ravel(), minlength=len(levels))
-    low, high = np.searchsorted(np.cumsum(count) / values.size, (_DARKEST, _BRIGHTEST))
-    scaled = (levels - low) * (255.0 / max(int(high) - int(low), 1))
-    as_byte = np.clip(np.round(scaled), 0, 255).astype(np.uint8)
+    """Stretches the usual range of the values; NaN becomes their median."""
+    step = max(1, math.isqrt(values.size // _SAMPLES))
+    sample = values[::step, ::step]
+    sample = sample[np.isfinite(sample)].astype(np.float64)
+    if not sample.size:
+        raise UnusablePhotoError("no pixel has a value (all are NaN or infinite): remove it")
+    # The lowest or the highest value may stand for "no data", and fill any share of the image.
+    inner = sample[(sample > sample.min()) & (sample < sample.max())]
     out = np.empty(values.shape, np.uint8)
-    for row, found in zip(out, values, strict=True):
-        row[:] = as_byte[found]
+    with np.errstate(over="ignore", invalid="ignore"):
+        low, median, high = np.quantile(inner if inner.size and np.ptp(inner) else sample, (_DARKEST, 0.5, _BRIGHTEST))
+        gain = 255.0 / (high - low) if high > low else 1.0
+        # Row by row, to need little memory.
+        for row, stored in zip(out, values, strict=True):
+            row[:] = np.clip(np.round((np.nan_to_num(stored.astype(np.float64), nan=median) - low) * gain), 0, 255)
     return out
 
 

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import TypeVar
 
+import numpy as np
 from PIL import Image
 
 from pipeline.readers import dji_tags
 from pipeline.readers.camera_intrinsics import CameraCalibration, camera_from_tags
 from pipeline.readers.dji_tags import Exif, UnusablePhotoError, Xmp, find_xmp_packet, read_exif, read_xmp
 from pipeline.readers.files import open_source, printable_location, stem, time_in_name
-from pipeline.readers.image_decoding import convert_image_errors, decode_image, open_image
+from pipeline.readers.image_decoding import convert_image_errors, decode_image, image_format, open_image, read_tiff_xmp
 from pipeline.readers.pose_accuracy import LoggedSigmas
 
 # Larger files are not photos.
 _MAX_BYTES = 512 << 20
+# Largest differences between the tags of one camera: share of the focal length, px, distortion coefficients.
+_SAME_FOCAL, _SAME_CENTRE_PX, _SAME_COEFFICIENT = 0.01, 0.5, 1e-4
 Found = TypeVar("Found")
 
 
@@ -89,10 +93,37 @@ def read_photo(location: str, calibration: CameraCalibration | None = None) -> P
     return _interpret_tags(base, exif, xmp, calibration, notes)
 
 
+def unify_cameras(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
+    """Gives the photos of one physical camera its most frequent intrinsics.
+
+    The tagged focal length may change with the focus or by rounding, and some photos may have lost it.
+    """
+    counts = Counter((record.make, record.model, record.camera) for record in records if record.camera)
+    distinct: dict[tuple[str, str, int, int], list[CameraCalibration]] = {}
+    unified = {}
+    for make, model, own in sorted(counts, key=lambda key: (key[2].is_guess, -counts[key], repr(key))):
+        others = distinct.setdefault((make, model, own.camera.width, own.camera.height), [])
+        same = next((other for other in others if _is_same_lens(own, other)), own)
+        if same is own:
+            others.append(own)
+        unified[make, model, own] = same
+    return [replace(r, camera=unified[r.make, r.model, r.camera]) if r.camera else r for r in records]
+
+
+def _is_same_lens(own: CameraCalibration, other: CameraCalibration) -> bool:
+    a, b = own.camera, other.camera
+    return not own.has_focal_tag or (
+        (a.model, len(a.distortion)) == (b.model, len(b.distortion))
+        and np.allclose((a.fx, a.fy), (b.fx, b.fy), rtol=_SAME_FOCAL)
+        and np.allclose((a.cx, a.cy), (b.cx, b.cy), atol=_SAME_CENTRE_PX)
+        and np.allclose(a.distortion, b.distortion, atol=_SAME_COEFFICIENT)
+    )
+
+
 def _interpret_tags(
     base: PhotoRecord, exif: Exif, xmp: Xmp, calibration: CameraCalibration | None, notes: list[str]
 ) -> PhotoRecord:
-    unusable = [text] if (text := dji_tags.find_pixel_edit(exif, xmp, base.width, base.height)) else []
+    unusable: list[str] = []
     unplaced: list[str] = []
     time, time_source = dji_tags.exposure_time(exif, xmp)
     if time is None:
@@ -100,7 +131,8 @@ def _interpret_tags(
     position = _result_or_none(lambda: dji_tags.read_position(exif, xmp), unplaced)
     attitude = _result_or_none(lambda: dji_tags.read_attitude(exif, xmp), unplaced)
     camera = _result_or_none(lambda: camera_from_tags(exif, xmp, base.width, base.height, calibration), unusable)
-    notes += [found.note for found in (position, attitude) if found is not None]
+    notes.append(dji_tags.find_pixel_edit(exif, xmp, base.width, base.height))
+    notes += [found.note for found in (position, attitude, camera) if found is not None]
     if exif.orientation not in {0, 1}:
         notes.append(f"EXIF orientation {exif.orientation} is ignored: the pixels are used as stored")
     if time is None and exif.invalid_capture_time:
@@ -134,17 +166,17 @@ def _result_or_none(read: Callable[[], Found], problems: list[str]) -> Found | N
 
 def _check_pixels(data: bytes) -> tuple[int, int, bytes]:
     """Decodes all pixels; returns size and XMP packet, or raises UnusablePhotoError."""
-    with convert_image_errors():
-        with open_image(data) as image:
-            (width, height), kind = image.size, image.format
-            packet = _xmp_packet(image, data)
-            if kind != "TIFF":
-                # Decoding at 1/8 of the size reads the whole file but needs little memory.
-                image.draft("L", (max(1, width // 8), max(1, height // 8)))
-                image.load()
-        if kind == "TIFF":
-            # Many types of TIFF exist. Decode it in the same way as matching does.
-            decode_image(data, colour=False)
+    if image_format(data) == "TIFF":
+        # Many types of TIFF exist. Decode it in the same way as matching does.
+        height, width = decode_image(data, colour=False).shape
+        packet = read_tiff_xmp(data)
+        return width, height, find_xmp_packet(packet) or packet or find_xmp_packet(data)
+    with convert_image_errors(), open_image(data) as image:
+        (width, height), kind = image.size, image.format
+        packet = _xmp_packet(image, data)
+        # Decoding at 1/8 of the size reads the whole file but needs little memory.
+        image.draft("L", (max(1, width // 8), max(1, height // 8)))
+        image.load()
     # After an interrupted copy. Decoders show the missing part as grey.
     if kind in {"JPEG", "MPO"} and data.endswith(bytes(64)) and not data.rstrip(b"\0").endswith(b"\xff\xd9"):
         raise UnusablePhotoError("damaged or truncated (the end of the photo is missing): copy it again from the card")

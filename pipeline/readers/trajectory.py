@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import math
+import re
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -49,6 +50,14 @@ QUATERNION = ("qw", "qx", "qy", "qz")
 ANGLES = ("yaw_deg", "pitch_deg", "roll_deg")
 _HEIGHTS = ("ellipsoidal_m", "amsl_m", "above_home_m")
 SIGMAS = ("sigma_horizontal_m", "sigma_vertical_m")
+# Usual names of columns in other programs, letters only. Ingest assumes no datum for `amsl_m`. Angles have no other
+# names, because their conventions differ.
+_OTHER_NAMES = {
+    "image": r"(image|img|photo|file)(file)?(name)?|name|label|sourcefile",
+    "latitude_deg": r"(gps)?lat(itude)?(deg|degrees)?",
+    "longitude_deg": r"(gps)?(lon|long|lng|longitude)(deg|degrees)?",
+    "amsl_m": r"(gps)?(alt|altitude|height|elevation)(m|meters?|metres?)?",
+}
 _DELIMITERS = ",;\t"
 _LONGEST_LINE = 1 << 16
 # 8 hours at 100 Hz.
@@ -143,7 +152,16 @@ def _is_header(line: str) -> bool:
 def _split_header(header: str) -> tuple[str, list[str]]:
     """The delimiter and the column names of a header."""
     delimiter = max(_DELIMITERS, key=header.count)
-    return delimiter, [name.strip().strip('"').lower() for name in header.split(delimiter)]
+    names = [name.strip().strip('"').lower() for name in header.split(delimiter)]
+    # A file with our names may have any other columns beside them.
+    if {"image", "time"} & set(names) and {"x_m", *_HEIGHTS} & set(names) and {"x_m", "latitude_deg"} & set(names):
+        return delimiter, names
+    for ours, pattern in _OTHER_NAMES.items():
+        if ours not in names:
+            names = [ours if re.fullmatch(pattern, re.sub(r"[\W_]", "", name)) else name for name in names]
+    # Image names make the times of other programs, in their many formats, unnecessary.
+    is_foreign = "image" in names and "latitude_deg" not in header.lower()
+    return delimiter, ["" if is_foreign and name == "time" else name for name in names]
 
 
 def _split_tum(line: str) -> list[str]:

@@ -159,10 +159,19 @@ class TestOutputCrs:
         assert height_datum_from_crs(crs.crs.sub_crs_list[1]) == "takeoff"
         assert height_datum_from_crs(pyproj.CRS.from_json_dict(crs.crs.to_json_dict()).sub_crs_list[1]) == "takeoff"
 
-    @pytest.mark.parametrize("crs", ["auto", "EPSG:32617", "EPSG:32617+5703"])
-    def test_an_unknown_datum_is_the_users_to_state(self, crs: str) -> None:
+    @pytest.mark.parametrize("crs", ["auto", "EPSG:32617"])
+    def test_heights_of_an_unknown_datum_stay_as_logged(self, crs: str) -> None:
+        found = output_transform(crs, SITE, "unknown", -30.0)
+        assert found.crs_from_enu(ring(90.0)) == pytest.approx(proj_utm(SITE, ring(90.0), 17), abs=1e-6)
+        assert found.height_note == "heights stay as logged"
+        for version in ("WKT1_GDAL", "WKT2_2019"):
+            vertical = pyproj.CRS.from_wkt(found.crs.to_wkt(version)).sub_crs_list[1]
+            assert (vertical.name, vertical.to_authority()) == ("height as logged", None)
+            assert height_datum_from_crs(vertical) == "unknown"
+
+    def test_a_vertical_crs_needs_a_known_datum(self) -> None:
         with pytest.raises(MissingInformationError, match=r"ingest\.height_datum") as caught:
-            output_transform(crs, SITE, "unknown", -30.0)
+            output_transform("EPSG:32617+5703", SITE, "unknown", -30.0)
         assert caught.value.exit_code == 4
 
     def test_takeoff_heights_have_no_place_in_an_absolute_crs(self) -> None:
@@ -294,6 +303,31 @@ class TestDataCrs:
         found = output_transform(f"EPSG:{code}", site, "ellipsoidal").crs_from_enu(np.zeros(3))
         level = pyproj.Transformer.from_crs("EPSG:4326", code, always_xy=True).transform(9.0, 46.0)
         assert found == pytest.approx((*level, 300.0), abs=0.005)
+
+    @pytest.mark.parametrize(
+        ("code", "lat", "lon"),
+        [
+            ("27700+5701", 52.0, -1.0), ("7415", 52.1, 5.4), ("2056+5728", 46.9, 7.4), ("31256+5778", 48.2, 16.3),
+            ("31467+5783", 50.0, 9.0), ("31370+5710", 50.8, 4.4), ("2100+5716", 38.0, 23.7),
+            ("26717+5703", 37.5, -78.3),
+        ],
+    )  # fmt: skip
+    def test_the_geoid_refers_to_wgs84_in_older_national_grids(self, code: str, lat: float, lon: float) -> None:
+        crs = pyproj.CRS(f"EPSG:{code}")
+        level = pyproj.Transformer.from_crs(4326, crs.sub_crs_list[0], always_xy=True).transform(lon, lat)
+        found = CrsTransform(crs, EnuFrame(lat, lon, 100.0), "ellipsoidal", 45.0)
+        assert found.crs_from_enu(ORIGIN) == pytest.approx((*level, 55.0), abs=0.005)
+        assert found.enu_from_crs(np.array([*level, 55.0])) == pytest.approx(ORIGIN, abs=0.005)
+
+    @pytest.mark.parametrize(("code", "datum", "z"), [("27700+5701", "", 46.519), ("27700", "ellipsoidal", 100.0)])
+    def test_ordnance_survey_point_tp01(self, code: str, datum: str, z: float) -> None:
+        site = EnuFrame(49.92226393730, -6.29977752014, 100.0)
+        found = CrsTransform(pyproj.CRS(f"EPSG:{code}"), site, "ellipsoidal", 53.481, datum)
+        assert found.crs_from_enu(ORIGIN)[2] == pytest.approx(z, abs=1e-3)
+        assert found.enu_from_crs(np.array([91492.146, 11318.804, z]))[2] == pytest.approx(0.0, abs=1e-3)
+
+    def test_a_datum_is_the_same_in_feet_and_metres(self) -> None:
+        assert {height_datum_from_crs(pyproj.CRS(code)) for code in (5702, 7968)} == {"EPSG:7968"}
 
     def test_takeoff_frame_cannot_meet_tiles(self) -> None:
         with pytest.raises(MissingInformationError, match="E-HEIGHT-06"):

@@ -15,15 +15,15 @@ from pyproj.exceptions import ProjError
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import (
+    CONTROL,
     ELLIPSOIDAL,
-    LOCAL,
-    RELATIVE,
-    TAKEOFF,
+    UNCONVERTIBLE,
     UNKNOWN,
-    VERTICAL_EPSG,
     Geoid,
+    describe_heights,
     height_datum_from_crs,
     is_orthometric,
+    vertical_crs,
 )
 from pipeline.geometry.arrays import Floats
 
@@ -31,6 +31,7 @@ from pipeline.geometry.arrays import Floats
 _STEP_M = 10.0
 # PROJ gives up to 2 mm between old and new ellipsoids.
 _ROUND_TRIP_M = 5e-3
+_STAY = {UNKNOWN: "as logged", CONTROL: "as the control points"}
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,7 @@ class CrsTransform:
     """Transforms points between the local frame and a CRS; x is east and y is north in any CRS.
 
     Heights of the same datum stay as they are. A geoid converts between ellipsoidal and orthometric heights; two
-    orthometric datums need two geoids, or one from the user. Heights above take-off cannot be converted.
+    orthometric datums need two geoids, or one from the user. Heights above take-off or as logged cannot be converted.
     """
 
     crs: CRS  # any CRS. Without a vertical part it needs `crs_datum`
@@ -58,8 +59,7 @@ class CrsTransform:
     @cached_property
     def _from_geodetic(self) -> Transformer:
         horizontal = self.crs.sub_crs_list[0] if self.crs.is_compound else self.crs
-        # With heights that stay, a height would only disturb the other coordinates.
-        ends = ("EPSG:4326", horizontal.to_2d()) if self._same_datum else ("EPSG:4979", horizontal.to_3d())
+        ends = ("EPSG:4979", horizontal.to_3d()) if self._own_ellipsoid else ("EPSG:4326", horizontal.to_2d())
         try:
             return Transformer.from_crs(*ends, always_xy=True, allow_ballpark=False)
         except ProjError as error:
@@ -75,34 +75,29 @@ class CrsTransform:
     def height_note(self) -> str:
         """How heights are converted, in one line for the manifest and the report."""
         if self.frame_datum == self.crs_datum:
-            return f"heights stay {self.crs_datum}"
+            return f"heights stay {_STAY.get(self.crs_datum, self.crs_datum)}"
         stated = f"undulation {self.geoid}" if self.geoid is not None else "PROJ's own geoid grid"
         return f"heights converted from {self.frame_datum} to {self.crs_datum} with {stated}"
 
     def crs_from_enu(self, p_in_enu_m: Floats) -> Floats:
         """Points of the local frame, (..., 3) m, in the units of the CRS."""
         latitude, longitude, height = self.frame.geodetic_from_enu(p_in_enu_m)
-        if self._same_datum:
-            x, y, _ = self._from_geodetic.transform(longitude, latitude, np.zeros_like(height))
-            return np.stack(np.broadcast_arrays(x, y, height / self._metres_per_z), axis=-1)
-        above_ellipsoid = height + self._undulation(self.frame_datum, latitude, longitude)
-        x, y, z = self._from_geodetic.transform(longitude, latitude, above_ellipsoid)
-        z = z - self._undulation(self.crs_datum, latitude, longitude)
+        z = height + self._height_change(latitude, longitude)
+        if self._own_ellipsoid:
+            x, y, z = self._from_geodetic.transform(longitude, latitude, z)
+        else:
+            x, y = self._from_geodetic.transform(longitude, latitude)
         return np.stack(np.broadcast_arrays(x, y, z / self._metres_per_z), axis=-1)
 
     def enu_from_crs(self, p_in_crs: Floats) -> Floats:
         """Points of the CRS, (..., 3) in its units, in the local frame, m."""
         p = np.asarray(p_in_crs, np.float64)
         x, y, z = p[..., 0], p[..., 1], p[..., 2] * self._metres_per_z
-        if self._same_datum:
-            longitude, latitude, _ = self._from_geodetic.transform(x, y, np.zeros_like(z), direction="INVERSE")
-            return self.frame.enu_from_geodetic(latitude, longitude, z)
-        if is_orthometric(self.crs_datum):
-            longitude, latitude, _ = self._from_geodetic.transform(x, y, z, direction="INVERSE")
-            z = z + self._undulation(self.crs_datum, latitude, longitude)
-        longitude, latitude, height = self._from_geodetic.transform(x, y, z, direction="INVERSE")
-        height = height - self._undulation(self.frame_datum, latitude, longitude)
-        return self.frame.enu_from_geodetic(latitude, longitude, height)
+        if self._own_ellipsoid:
+            longitude, latitude, z = self._from_geodetic.transform(x, y, z, direction="INVERSE")
+        else:
+            longitude, latitude = self._from_geodetic.transform(x, y, direction="INVERSE")
+        return self.frame.enu_from_geodetic(latitude, longitude, z - self._height_change(latitude, longitude))
 
     def jacobian(self, p_in_enu_m: Floats) -> Floats:
         """(..., 3, 3) derivative of the CRS coordinates by ENU: grid convergence, scale, curvature and geoid slope.
@@ -114,10 +109,22 @@ class CrsTransform:
         ahead, behind = (self.crs_from_enu(p[..., None, :] + sign * steps) for sign in (1.0, -1.0))
         return np.swapaxes((ahead - behind) / (2.0 * _STEP_M), -1, -2)
 
-    @property
-    def _same_datum(self) -> bool:
-        """Whether heights stay as they are; those of a three-dimensional CRS are above its own ellipsoid."""
-        return self.frame_datum == self.crs_datum and (self.crs_datum != ELLIPSOIDAL or self.crs.is_compound)
+    @cached_property
+    def _own_ellipsoid(self) -> bool:
+        """Whether heights are above the ellipsoid of the CRS, so that PROJ transforms them.
+
+        All others are derived from heights above WGS 84, to which geoids refer.
+        """
+        if self.crs_datum != ELLIPSOIDAL or self.crs.is_compound:
+            return False
+        return len(self.crs.axis_info) == 3 or _has_modern_ellipsoid(self.crs)
+
+    def _height_change(self, latitude: Floats, longitude: Floats) -> Floats | float:
+        """Height in the datum of the CRS minus that in the datum of the frame, m."""
+        if self.frame_datum == self.crs_datum:
+            return 0.0
+        of_frame = self._undulation(self.frame_datum, latitude, longitude)
+        return of_frame - self._undulation(self.crs_datum, latitude, longitude)
 
     def _undulation(self, datum: str, latitude: Floats, longitude: Floats) -> Floats | float:
         """Height to add to get ellipsoidal heights, m."""
@@ -166,15 +173,27 @@ def _height_datum_and_unit(crs: CRS, stated: str) -> tuple[str, float]:
 
 def _check_height_datums(frame_datum: str, crs_datum: str, crs: CRS) -> None:
     """Rejects datums that cannot be converted: heights above take-off, local heights and unknown datums."""
-    if frame_datum == crs_datum != UNKNOWN or not {frame_datum, crs_datum} & {*RELATIVE, UNKNOWN}:
+    if frame_datum == crs_datum or {frame_datum, crs_datum}.isdisjoint(UNCONVERTIBLE):
         return
     raise MissingInformationError(
         "E-HEIGHT-06",
         "cannot convert the heights of the flight to those of the CRS",
-        found=f"heights of the flight: {frame_datum}; {crs.name}: {crs_datum}",
+        found=f"the flight has {describe_heights(frame_datum)}; {crs.name} has {describe_heights(crs_datum)}",
         expected="the same height datum, or two datums that a geoid connects",
-        hint="find out the height datum of the flight, then set it: --set ingest.height_datum=ellipsoidal (or egm96, "
-        "egm2008, navd88)",
+        hint=height_datum_hint(frame_datum) if frame_datum in UNCONVERTIBLE else "use a CRS with a known height datum",
+    )
+
+
+def height_datum_hint(datum: str) -> str:
+    """How to give a known datum to a flight whose heights cannot be converted."""
+    if datum == CONTROL:
+        return (
+            "state the datum of the control points, for example --set refine.control_height_datum=navd88 (or "
+            "ellipsoidal, egm96, egm2008, or the EPSG code of a vertical CRS)"
+        )
+    return (
+        "state the datum of the logged heights, for example --set ingest.height_datum=ellipsoidal (or egm96, egm2008, "
+        "navd88; these need ingest.geoid), or give surveyed points with a datum: --set refine.control_points=FILE"
     )
 
 
@@ -192,15 +211,8 @@ def parse_crs(text: str, where: str) -> CRS:
         ) from error
 
 
-# Vertical CRSs without an EPSG code, as WKT 2 (ISO 19162:2019, 10).
-_DATUM_NAMES = {
-    ELLIPSOIDAL: ("height above the WGS 84 ellipsoid", "WGS 84 ellipsoid"),
-    TAKEOFF: ("height above take-off", "take-off point"),
-    LOCAL: ("local height", "local zero"),
-}
 # Semi-major axis of GRS 80 and WGS 84. Heights above older ellipsoids differ by tens of metres, and nobody uses them.
 _MODERN_AXIS_M = 6_378_137.0
-_VERTICAL_WKT = 'VERTCRS["{}",VDATUM["{}"],CS[vertical,1],AXIS["gravity-related height (H)",up],LENGTHUNIT["metre",1]]'
 _CRS_KEY = "ingest.crs"
 # UPS with x before y, as our points are; EPSG:32661 and 32761 have y first.
 _UPS_NORTH, _UPS_SOUTH = 5041, 5042
@@ -259,23 +271,15 @@ def utm_or_ups_crs(frame: EnuFrame) -> CRS:
 
 
 def add_vertical_datum(horizontal: CRS, datum: str) -> CRS:
-    """Adds a height datum (one of `vertical_datums.DATUMS`) to a projected CRS of two axes."""
-    ellipsoid = horizontal.ellipsoid
-    if datum == ELLIPSOIDAL and ellipsoid is not None and ellipsoid.semi_major_metre == _MODERN_AXIS_M:
+    """Adds a height datum, as `height_datum_from_crs` names it, to a projected CRS of two axes."""
+    if datum == ELLIPSOIDAL and _has_modern_ellipsoid(horizontal):
         return horizontal.to_3d()
-    if datum not in (*_DATUM_NAMES, *VERTICAL_EPSG):
-        raise MissingInformationError(
-            "E-HEIGHT-08",
-            "the height datum of the flight is unknown",
-            where="ingest.height_datum",
-            found=datum,
-            expected=", ".join((*VERTICAL_EPSG, *_DATUM_NAMES)),
-            hint="look it up in the settings of the drone or its RTK base, then set it, for example "
-            "--set ingest.height_datum=ellipsoidal; 'local' keeps the heights as they are, but they fit no other data",
-        )
-    named = _DATUM_NAMES.get(datum)
-    vertical = CRS.from_wkt(_VERTICAL_WKT.format(*named)) if named else CRS.from_epsg(VERTICAL_EPSG[datum])
+    vertical = vertical_crs(datum)
     return CompoundCRS(f"{horizontal.name} + {vertical.name}", [horizontal, vertical])
+
+
+def _has_modern_ellipsoid(crs: CRS) -> bool:
+    return crs.ellipsoid is not None and crs.ellipsoid.semi_major_metre == _MODERN_AXIS_M
 
 
 def _check_axes(crs: CRS) -> None:

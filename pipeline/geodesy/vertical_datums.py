@@ -5,10 +5,12 @@ from __future__ import annotations
 import warnings
 from dataclasses import dataclass
 from difflib import get_close_matches
+from functools import cache
 from pathlib import Path
 
 import numpy as np
 from pyproj import CRS, Transformer
+from pyproj.database import get_codes
 from pyproj.exceptions import ProjError
 from pyproj.transformer import TransformerGroup
 
@@ -18,6 +20,10 @@ from pipeline.geometry.arrays import Floats
 ELLIPSOIDAL, TAKEOFF, LOCAL, UNKNOWN = "ellipsoidal", "takeoff", "local", "unknown"
 # Heights without a link to the earth: above take-off, or above a zero point that the user chose.
 RELATIVE = (TAKEOFF, LOCAL)
+# Heights of control points whose CRS has no vertical part.
+CONTROL = "control"
+# Heights that cannot be converted to any other datum.
+UNCONVERTIBLE = (*RELATIVE, UNKNOWN, CONTROL)
 # Orthometric datums, and the EPSG code of their vertical CRS in metres.
 VERTICAL_EPSG: dict[str, int] = {"egm96": 5773, "egm2008": 3855, "navd88": 5703}
 DATUMS = (ELLIPSOIDAL, *VERTICAL_EPSG, *RELATIVE, UNKNOWN)
@@ -31,7 +37,19 @@ _DATUM_BY_NAME = {
     "takeoffpoint": TAKEOFF,
     "localzero": LOCAL,
     "wgs84ellipsoid": ELLIPSOIDAL,
+    "unknowndatumofthelog": UNKNOWN,
+    "datumofthecontrolpoints": CONTROL,
 }
+# Heights without an EPSG code: their name and that of their datum. These label the heights and link them to nothing.
+_LABELS = {
+    ELLIPSOIDAL: ("height above the WGS 84 ellipsoid", "WGS 84 ellipsoid"),
+    TAKEOFF: ("height above take-off", "take-off point"),
+    LOCAL: ("local height", "local zero"),
+    UNKNOWN: ("height as logged", "unknown datum of the log"),
+    CONTROL: ("height as the control points", "datum of the control points"),
+}
+# ISO 19162:2019, 10.
+_VERTICAL_WKT = 'VERTCRS["{}",VDATUM["{}"],CS[vertical,1],AXIS["gravity-related height (H)",up],LENGTHUNIT["{}",{}]]'
 _GEOID_HINT = (
     "--set ingest.geoid=METRES (height of the geoid above the ellipsoid at the site), or "
     "--set ingest.geoid=FILE (a geoid grid, .gtx or .tif)"
@@ -57,18 +75,51 @@ def parse_height_datum(text: str) -> str:
 
 def is_orthometric(datum: str) -> bool:
     """Whether heights of this datum need a geoid to become ellipsoidal."""
-    return datum not in (ELLIPSOIDAL, *RELATIVE, UNKNOWN)
+    return datum not in (ELLIPSOIDAL, *UNCONVERTIBLE)
+
+
+def describe_heights(datum: str) -> str:
+    """The heights of a datum in a few words, such as "height as logged"."""
+    return str(vertical_crs(datum).name)
+
+
+def vertical_crs(datum: str) -> CRS:
+    """The vertical CRS in metres of a datum; the inverse of `height_datum_from_crs`."""
+    if datum in VERTICAL_EPSG or datum.startswith("EPSG:"):
+        return CRS.from_user_input(VERTICAL_EPSG.get(datum, datum))
+    return label_heights(datum)
+
+
+def label_heights(datum: str, unit: str = "metre", metres_per_unit: float = 1.0) -> CRS:
+    """A vertical CRS that only has the name of a datum, and no code."""
+    names = (name.replace('"', '""') for name in (*_LABELS.get(datum, (datum, datum)), unit))
+    return CRS.from_wkt(_VERTICAL_WKT.format(*names, metres_per_unit))
 
 
 def height_datum_from_crs(vertical: CRS) -> str:
-    """The height datum of a vertical CRS: one of `DATUMS`, or else its code ("EPSG:7837") or name."""
-    code = vertical.to_epsg()
-    for name, epsg in VERTICAL_EPSG.items():
-        if code == epsg:
-            return name
+    """The height datum of a vertical CRS in any unit: one of `DATUMS`, or else a code ("EPSG:7837") or name."""
     name = vertical.datum.name if vertical.datum is not None else vertical.name
+    code = vertical.to_epsg() if _is_up_in_metres(vertical) else _code_in_metres(name)
+    for datum, epsg in VERTICAL_EPSG.items():
+        if code == epsg:
+            return datum
     plain = "".join(letter for letter in name.lower() if letter.isalnum())
     return _DATUM_BY_NAME.get(plain, f"EPSG:{code}" if code is not None else vertical.name)
+
+
+def _is_up_in_metres(vertical: CRS) -> bool:
+    axis = vertical.axis_info[0]
+    return bool(axis.direction == "up" and axis.unit_conversion_factor == 1.0)
+
+
+@cache
+def _code_in_metres(datum_name: str) -> int | None:
+    """The EPSG code of heights in metres above the vertical datum with this name."""
+    for code in sorted(map(int, get_codes("EPSG", "VERTICAL_CRS"))):
+        vertical = CRS.from_epsg(code)
+        if vertical.datum is not None and vertical.datum.name == datum_name and _is_up_in_metres(vertical):
+            return code
+    return None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from pipeline.engine.config import Configuration, Sections, resolve_configuration
-from pipeline.engine.errors import TooManyFailuresError, UsageError
+from pipeline.engine.digests import digest_json
+from pipeline.engine.errors import TooManyFailuresError, UsageError, run_checks
 from pipeline.engine.executors import DaskExecutor, local_executor
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder
@@ -87,6 +89,9 @@ def run_stages(
     records: dict[str, Any] = {}
     with folder.lock(), DaskExecutor(scheduler, folder.root) if scheduler else local_executor(jobs) as executor:
         folder.save_workflow(configuration.overrides)
+        check = partial(_check_later_stages, folder, configuration, names)
+        if "ingest" not in names and len(names) > 1 and (ingested := folder.stage_record("ingest")):
+            check(ingested["facts"])
         for name in names:
             stage = STAGES[name]
             record = folder.stage_record(name)
@@ -95,11 +100,11 @@ def run_stages(
             else:
                 if name != "report":
                     executor.prepare("stages.workers")
-                record = run_stage(stage, folder, configuration, executor, reporter)
+                record = run_stage(stage, folder, configuration, executor, reporter, check)
                 reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
             records[name] = record
             if name == "ingest":
-                _check_later_stages(folder, configuration, names, record["facts"])
+                check(record["facts"])
         folder.digests.save()
     _check_failures(records, configuration)
     return records
@@ -108,11 +113,19 @@ def run_stages(
 def _check_later_stages(
     folder: RunFolder, configuration: Configuration, names: Sequence[str], facts: Mapping[str, Any]
 ) -> None:
-    """Finds errors in the settings of stages that will run, before the long ones start."""
-    for name in names:
-        check = STAGES[name].preflight
-        if check and stage_state(STAGES[name], folder, configuration).status != "fresh":
-            check(configuration.sections[name], configuration.value, facts)
+    """Raises one error with the problems of all stages that may run, before the long ones start."""
+    # While ingest is running, the later stages still look fresh.
+    stored = folder.stage_record("ingest") or {}
+    may_run = any(
+        key != stored.get("place") and digest_json(value) != digest_json(stored.get("facts", {}).get(key))
+        for key, value in facts.items()
+    )
+    checks = []
+    for stage in (STAGES[name] for name in names if name != "ingest"):
+        may_run = may_run or stage_state(stage, folder, configuration).status != "fresh"
+        if may_run and stage.preflight:
+            checks.append(partial(stage.preflight, configuration.sections[stage.name], configuration.value, facts))
+    run_checks(*checks)
 
 
 def _check_failures(records: Mapping[str, Any], configuration: Configuration) -> None:

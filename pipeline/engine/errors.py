@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import ClassVar
 
@@ -32,12 +32,21 @@ class EpiTransferError(Exception):
         self.found = found
         self.expected = expected
         self.hint = hint
+        self.others: tuple[EpiTransferError, ...] = ()  # further problems that `run_checks` found
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickles the keyword arguments too."""
-        return (_rebuild, (type(self), self.code, self.message, self.where, self.found, self.expected, self.hint))
+        arguments = (type(self), self.code, self.message, self.where, self.found, self.expected, self.hint)
+        return (_rebuild, arguments, {"others": self.others})
 
     def __str__(self) -> str:
+        texts = [error.describe() for error in (self, *self.others)]
+        if self.others:
+            texts.append(f"{len(texts)} problems; correct all of them, then run the command again")
+        return "\n\n".join(texts)
+
+    def describe(self) -> str:
+        """The text of this problem, without the others."""
         labels = ("where", "found", "expected", "hint")
         details = [f"  {label:<9}{value}" for label in labels if (value := getattr(self, label))]
         return "\n".join([f"error[{self.code}]: {self.message}", *details])
@@ -89,6 +98,21 @@ class TooManyFailuresError(EpiTransferError):
     """The run is complete, but more items failed than max_failed_share allows."""
 
     exit_code = 8
+
+
+def run_checks(*checks: Callable[[], object]) -> None:
+    """Runs all checks, then raises one error that lists each problem once. The first one decides the exit code."""
+    problems: dict[str, EpiTransferError] = {}
+    for check in checks:
+        try:
+            check()
+        except EpiTransferError as error:
+            for problem in (error, *error.others):
+                problems.setdefault(problem.describe(), problem)
+    if problems:
+        first, *others = problems.values()
+        first.others = tuple(others)
+        raise first
 
 
 @contextmanager

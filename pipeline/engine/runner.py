@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -145,7 +145,12 @@ def _check_input(folder: RunFolder, name: str) -> None:
 
 
 def run_stage(
-    stage: Stage, folder: RunFolder, configuration: Configuration, executor: Executor, reporter: ProgressReporter
+    stage: Stage,
+    folder: RunFolder,
+    configuration: Configuration,
+    executor: Executor,
+    reporter: ProgressReporter,
+    later_checks: Callable[[Mapping[str, Any]], None] | None = None,
 ) -> dict[str, Any]:
     """Runs one stage, commits its outputs and returns its record. After an error the previous outputs stay."""
     state = stage_state(stage, folder, configuration)
@@ -163,7 +168,16 @@ def run_stage(
             )
         _check_input(folder, name.rstrip("/"))
     work = folder.create_work_folder(stage.name, state.key)
-    context = Context(stage, folder, configuration, executor, reporter, work, is_repeated=state.status == "fresh")
+    context = Context(
+        stage,
+        folder,
+        configuration,
+        executor,
+        reporter,
+        work,
+        is_repeated=state.status == "fresh",
+        later_checks=later_checks,
+    )
     for name in stage.outputs:
         if output_name(name) in DATASETS:
             (work / output_name(name)).mkdir(exist_ok=True)

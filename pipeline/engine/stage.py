@@ -88,6 +88,7 @@ class Context:
     recorded_facts: dict[str, Any] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     is_repeated: bool = False  # whether the stage is up to date, and the user wants to run it again
+    later_checks: Callable[[Mapping[str, Any]], None] | None = None  # preflights of later stages, given the facts
 
     @property
     def cache(self) -> Path:
@@ -153,6 +154,11 @@ class Context:
     def record_fact(self, key: str, value: Any) -> None:
         """Stores a JSON value in the manifest: an assumption, a count or a source."""
         self.recorded_facts[key] = value
+
+    def check_later_stages(self) -> None:
+        """Runs the preflights of the later stages on the facts recorded so far; ingest calls it before long work."""
+        if self.later_checks is not None:
+            self.later_checks(self.recorded_facts)
 
     def print_message(self, text: str) -> None:
         """Prints one line on stderr."""

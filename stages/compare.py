@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.errors import UsageError
+from pipeline.engine.errors import MissingInformationError, UsageError
 from stages.export import open_points
 
 
@@ -38,6 +38,7 @@ def command(
             "E-COMPARE-02", "the output folder is not empty", where=str(out), expected="a new or empty folder",
             hint="choose another --out",
         )  # fmt: skip
+    _check_heights(before, after)
     first = open_points(before)
     second = open_points(after, first.crs)
     changes = compare_surfaces(first, second)
@@ -73,3 +74,20 @@ def command(
     (out / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
     write_json(out / "changes.json", found)
     typer.echo(json.dumps(found) if as_json else f"{out}: {summary}")
+
+
+def _check_heights(*runs: Path) -> None:
+    """Names the run whose heights cannot be converted to those of the other one."""
+    from pipeline.geodesy.crs import crs_height_datum, height_datum_hint  # noqa: PLC0415
+    from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415
+    from pipeline.geodesy.vertical_datums import UNCONVERTIBLE, describe_heights  # noqa: PLC0415
+
+    datums = {run: crs_height_datum(crs) for run in runs if not is_engineering(crs := open_points(run).crs)}
+    for run, datum in datums.items():
+        if datum in UNCONVERTIBLE and len(set(datums.values())) > 1:
+            raise MissingInformationError(
+                "E-HEIGHT-06", "the heights of the two maps cannot be compared", where=str(run),
+                found="; ".join(f"{one} has {describe_heights(its)}" for one, its in datums.items()),
+                expected="the same height datum, or two datums that a geoid connects",
+                hint=f"{height_datum_hint(datum)}. Add settings to: epitransfer run --out {run}",
+            )  # fmt: skip

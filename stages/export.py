@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from pipeline.engine.errors import UsageError
+from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.engine.run_folder import RunFolder, output_name
 
 if TYPE_CHECKING:
@@ -59,6 +59,8 @@ def command(
 def open_points(run: Path, crs: CRS | str | None = None) -> PointDataset:
     """The points of a run, in its own CRS or another one."""
     # Slow to import, and `--help` does not need them.
+    from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415
+    from pipeline.geodesy.map_datum import map_facts  # noqa: PLC0415
     from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
     from pipeline.points.reprojection import ReprojectedPoints, run_transform  # noqa: PLC0415
     from stages.workflow import stored_configuration  # noqa: PLC0415
@@ -67,10 +69,16 @@ def open_points(run: Path, crs: CRS | str | None = None) -> PointDataset:
     if crs is None or crs == points.crs:
         return points
     folder = RunFolder(run)
-    configuration, facts = stored_configuration(folder), (folder.stage_record("ingest") or {})["facts"]
-    geoid = configuration.value("ingest.geoid")
+    facts = map_facts(*((folder.stage_record(stage) or {}).get("facts", {}) for stage in ("ingest", "fuse")))
+    geoid = stored_configuration(folder).value("ingest.geoid")
+    own = "local" if is_engineering(points.crs) else points.crs.to_wkt()
     target = crs if isinstance(crs, str) else crs.to_wkt()
-    source, other = (run_transform(text, geoid, facts) for text in (configuration.value("ingest.crs"), target))
+    try:
+        source, other = (run_transform(text, geoid, facts) for text in (own, target))
+    except MissingInformationError as error:
+        # Only `run` takes the settings that the hint names.
+        error.hint += f". Add settings to: epitransfer run --out {run}"
+        raise
     return ReprojectedPoints(points, source, other)
 
 

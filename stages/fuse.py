@@ -16,7 +16,9 @@ from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows, parquet_files, read_table
 from pipeline.flight import Flight, frames_of_pairs, pair_poses_from_table
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD
+from pipeline.geodesy.map_datum import MAP_DATUM, map_facts
 from pipeline.geometry.arrays import Ints
+from pipeline.georeferencing.control_points import expected_map_facts
 from pipeline.points.fusion import FusionCounts, FusionLimits, fuse_tile
 from pipeline.points.geoparquet import TileFile, build_stac_item, write_dataset
 from pipeline.points.map_accuracy import spread_places, summarize_accuracy
@@ -30,11 +32,15 @@ _STAC_ITEM = "points.stac.json"
 def run(config: FuseConfig, context: Context) -> str:
     """Fuses the depths tile by tile; writes `points` and a STAC item."""
     flight = Flight.load(context, "refined_cameras", "poses", "pose_covariances", "pairs", "images")
+    facts = map_facts(context.facts("ingest"), context.facts("refine"))
+    if MAP_DATUM in facts:
+        # The points keep this datum, even if refine runs again with other control points.
+        context.record_fact(MAP_DATUM, facts[MAP_DATUM])
     scene = FusionInputs(
         flight,
         flight.lenses(),
         pair_poses_from_table(context.read("relative_poses")),
-        run_transform(context.setting("ingest.crs"), context.setting("ingest.geoid"), context.facts("ingest")),
+        run_transform(context.setting("ingest.crs"), context.setting("ingest.geoid"), facts),
         context.setting("depth.methods")[0],
     )
     context.record_fact("crs", scene.transform.crs.name)
@@ -79,7 +85,7 @@ def preflight(config: FuseConfig, setting: Callable[[str], Any], facts: Mapping[
     del config
     # A flight on earth without usable frames has no origin and no points.
     if facts["origin"] is not None or facts.get("world", EARTH) == LOCAL_WORLD:
-        run_transform(setting("ingest.crs"), setting("ingest.geoid"), facts)
+        run_transform(setting("ingest.crs"), setting("ingest.geoid"), expected_map_facts(setting, facts))
 
 
 def _spill_flight(

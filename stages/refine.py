@@ -17,15 +17,18 @@ from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows, parquet_files, read_table
 from pipeline.evaluation.checkpoints import checkpoint_metrics
 from pipeline.flight import Flight, FramePair, frames_of_pairs, select, split_by_pair
+from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.matches import SeenLens
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
+    expected_map_facts,
     find_control_points,
     is_checkpoint,
     load_surveyed_points,
 )
 from pipeline.refinement.bundle_adjustment import logged_flight, refine_flight, select_matches
+from pipeline.refinement.datum_shift import check_shift, shift_to_control
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
 from pipeline.refinement.refined_poses import (
     FLIGHT,
@@ -102,7 +105,8 @@ def run(config: RefineConfig, context: Context) -> str:
         surveyed = find_control_points(context, "refine", named, datum, sigma_m, log.cameras)
     control = [point for point in surveyed if not is_checkpoint(point.name)]
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
-    flight = _refine_flight(context, log, parts, near, control) if config.mode == FLIGHT else None
+    _, shifted = shift_to_control(log, control, log.logged_poses, log.cameras)
+    flight = _refine_flight(context, shifted, parts, near, control) if config.mode == FLIGHT else None
     final = flight or logged_flight(log, near)
     lenses = {}
     if config.mode == PAIR:
@@ -132,8 +136,8 @@ def run(config: RefineConfig, context: Context) -> str:
     facts = refinement_statistics(pa.concat_tables(statistics), flight)
     warnings = list_warnings(facts)
     if flight is not None and control:
-        facts["control_points"], found_wrong = check_gcps(control, log, flight, str(named))
-        warnings = [*found_wrong, *warnings]
+        facts["control_points"], found_wrong = check_gcps(control, shifted, flight, str(named))
+        warnings = [*found_wrong, *_check_shift(context, log, flight, str(named)), *warnings]
     if flight is not None and checkpoints:
         facts["checkpoints"] = checkpoint_metrics(checkpoint_errors(checkpoints, log, flight), config.control_sigma_m)
     for warning in warnings:
@@ -141,6 +145,15 @@ def run(config: RefineConfig, context: Context) -> str:
     for name, value in facts.items():
         context.record_fact(name, value)
     return format_summary(pluralize(len(log.pairs), "pair"), config.mode, facts)
+
+
+def _check_shift(context: Context, log: Flight, flight: RefinedFlight, where: str) -> list[str]:
+    """Records how far the control points moved the flight from its log; returns a warning if that is unexpected."""
+    logged, surveyed = (MapDatum.from_facts(facts) for facts in (context.facts("ingest"), context.recorded_facts))
+    poses = {name: frame.placed for name, frame in flight.frames.items()}
+    shift_m, warnings = check_shift(log, poses, where, same_heights=logged.frame_heights == surveyed.frame_heights)
+    context.record_fact("control_shift_m", np.round(shift_m, 3).tolist())
+    return warnings
 
 
 def _match_parts(log: Flight, files: Sequence[Path]) -> list[_Part]:
@@ -230,4 +243,4 @@ def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mappin
     """Checks that the control points can be read and converted to the ENU frame."""
     if config.control_points is not None:
         datum, geoid = config.control_height_datum, setting("ingest.geoid")
-        load_surveyed_points(config.control_points, datum, facts, geoid, "refine")
+        load_surveyed_points(config.control_points, datum, expected_map_facts(setting, facts), geoid, "refine")

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.errors import EmptyResultError, run_checks
 from pipeline.engine.stage import Context
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift, evaluate_control_points
@@ -19,7 +19,7 @@ from pipeline.evaluation.reference import (
     FrameView,
     LidarReference,
     check_heights,
-    check_lidar,
+    check_lidar_transforms,
     load_depth_images,
     load_frame_views,
     load_lidar_reference,
@@ -34,7 +34,7 @@ from pipeline.evaluation.scoring import (
     to_json,
 )
 from pipeline.flight import Flight
-from pipeline.georeferencing.control_points import load_surveyed_points
+from pipeline.georeferencing.control_points import expected_map_facts, load_surveyed_points
 from pipeline.matching.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
 from stages.settings import ScoreConfig
@@ -147,13 +147,22 @@ def _record_facts(context: Context, views: Sequence[FrameView], found: Scores) -
 
 def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
     """Checks that baselines, matcher, reference and control points are available and fit the flight."""
-    BaselineOptions.resolve(config.baselines, config.models, setting("match.device"))
-    if config.correspondence == "dense":
-        find_matcher_weights(config.dense_matcher, setting("match.weights"))
-    if config.depth_images is not None:
-        find_files(config.depth_images, DEPTH_IMAGE_SUFFIXES)
-    else:
-        check_lidar(config.lidar, config.lidar_height_datum, facts)
-    if config.control_points is not None:
-        datum, geoid = config.control_height_datum, setting("ingest.geoid")
-        load_surveyed_points(config.control_points, datum, facts, geoid, "score")
+    geoid = setting("ingest.geoid")
+
+    def check_networks() -> None:
+        BaselineOptions.resolve(config.baselines, config.models, setting("match.device"))
+        if config.correspondence == "dense":
+            find_matcher_weights(config.dense_matcher, setting("match.weights"))
+
+    def check_reference() -> None:
+        if config.depth_images is not None:
+            find_files(config.depth_images, DEPTH_IMAGE_SUFFIXES)
+        else:
+            check_lidar_transforms(config.lidar, config.lidar_height_datum, expected_map_facts(setting, facts), geoid)
+
+    def check_control() -> None:
+        if config.control_points is not None:
+            expected = expected_map_facts(setting, facts)
+            load_surveyed_points(config.control_points, config.control_height_datum, expected, geoid, "score")
+
+    run_checks(check_networks, check_reference, check_control)

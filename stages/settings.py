@@ -103,7 +103,7 @@ class IngestConfig(StageConfig):
     height_datum: str = Field(
         "auto",
         description="Height datum of the logged heights: ellipsoidal, egm96, egm2008, navd88, takeoff or local (no "
-        "relation to other data); auto: ellipsoidal if the log has it, else takeoff, else unknown",
+        "relation to other data); auto: ellipsoidal if the log has it, else takeoff, else unknown (as logged)",
     )
     geoid: float | str | None = Field(
         None,
@@ -113,7 +113,8 @@ class IngestConfig(StageConfig):
     )
     crs: str = Field(
         "auto",
-        description="Output CRS, in any form that PROJ accepts; auto: UTM (UPS near the poles) with a vertical CRS",
+        description="Output CRS, in any form that PROJ accepts; auto: that of refine.control_points if it is a "
+        "grid in metres, else UTM (UPS near the poles)",
     )
     clock_offset_s: float | Literal["auto"] = Field(
         "auto", description="Offset added to the photo times to get UTC (s); auto: estimated from the logs"
@@ -261,8 +262,8 @@ class RefineConfig(StageConfig):
     )
     control_points: str | None = Field(
         None,
-        description="Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight). "
-        "Points named CHK-... are checkpoints: they only measure the accuracy",
+        description="Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight) and "
+        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy",
         json_schema_extra={"path": True},
     )
     control_height_datum: _ControlDatum = None

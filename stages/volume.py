@@ -34,7 +34,7 @@ def command(
     scale = ScaleErrors.from_flight(relative.values(), (np.reshape(one, (10, 10)) for one in cameras))
     found = measure_volumes(points, read_areas(area, points.crs), scale)
     if as_json:
-        typer.echo(json.dumps({"run": str(run), "areas": [asdict(one) for one in found]}))
+        typer.echo(json.dumps({"run": str(run), "crs": points.crs.name, "areas": [asdict(one) for one in found]}))
         return
     for one in found:
         # Two digits of the error, and the volume as precisely.

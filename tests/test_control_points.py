@@ -597,9 +597,10 @@ def test_a_run_with_control_points(small_flight: Path, small_run: Path, tmp_path
     shutil.copy(small_flight / "gcp_list.txt", gcp)
     command = ["run", small_flight / "workflow.toml", "--out", run, "--to", "refine", "--jobs", 1]
     command += ["--set", "refine.mode=flight", "--set", f"refine.control_points={gcp}"]
-    refused = epitransfer(*command)
+    # The workflow asks for NAVD 88, and the list does not name its datum.
+    refused = epitransfer(*command, "--to", "fuse")
     assert refused.returncode == 4
-    assert "E-CONTROL-06" in refused.stderr
+    assert f"--set {KEY}=navd88" in refused.stderr
     command += ["--set", f"{KEY}=navd88"]
     done = epitransfer(*command)
     assert done.returncode == 0, done.stderr

@@ -13,6 +13,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.evaluation.reference import flight_height_datum
 from pipeline.flight import Flight
+from pipeline.geodesy.map_datum import map_facts
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
@@ -93,7 +94,7 @@ def evaluate_control_points(
     used_m = np.zeros((0, 3))
     if (refined_with := context.setting("refine.control_points")) is not None:
         datum, geoid = context.setting("refine.control_height_datum"), context.setting("ingest.geoid")
-        facts = context.facts("ingest")
+        facts = map_facts(context.facts("ingest"), context.facts("refine"))
         listed, places_m, _ = load_surveyed_points(refined_with, datum, facts, geoid, "refine")
         used_m = places_m[[not is_checkpoint(point.name) for point in listed.points]]
     independent = {point.name for point in independent_points(points, used_m)}

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
+from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError, run_checks
 from pipeline.engine.stage import Context
 from pipeline.evaluation.lidar_depth import (
     HeightField,
@@ -25,9 +25,17 @@ from pipeline.evaluation.lidar_depth import (
 )
 from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, build_return_store
 from pipeline.flight import Flight, frame_covariances_from_table, numpy_column, numpy_columns
-from pipeline.geodesy.crs import CrsTransform
+from pipeline.geodesy.crs import CrsTransform, height_datum_hint
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, RELATIVE, UNKNOWN, Geoid, is_orthometric
+from pipeline.geodesy.map_datum import MAP_DATUM, MapDatum, map_facts
+from pipeline.geodesy.vertical_datums import (
+    ELLIPSOIDAL,
+    UNCONVERTIBLE,
+    UNKNOWN,
+    Geoid,
+    describe_heights,
+    is_orthometric,
+)
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
@@ -268,11 +276,21 @@ def check_lidar(lidar: str | tuple[str, ...] | None, height_datum: str | None, f
         if not facts.get("sweep_points"):
             raise _missing_reference_error()
         return
-    if not is_local(facts):
-        _check_datums([facts["height_datum"]])
-    for path in find_tiles(lidar):
-        read_tile(path, height_datum, local=is_local(facts))
-    find_remote_tiles(lidar)
+    run_checks(
+        lambda: None if is_local(facts) else _check_datums([MapDatum.from_facts(facts).frame_heights]),
+        lambda: [read_tile(path, height_datum, local=is_local(facts)) for path in find_tiles(lidar)],
+        lambda: find_remote_tiles(lidar),
+    )
+
+
+def check_lidar_transforms(
+    lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: Mapping[str, Any], geoid: float | str | None
+) -> None:
+    """As `check_lidar`; also checks that the tiles can be converted to the local frame, which may need a geoid."""
+    check_lidar(lidar, height_datum, facts)
+    if lidar is not None and facts.get("origin"):
+        tiles = tuple(read_tile(path, height_datum) for path in find_tiles(lidar))
+        LidarSurvey(tiles, EnuFrame(**facts["origin"]), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
 
 
 def is_local(facts: Mapping[str, Any]) -> bool:
@@ -284,19 +302,23 @@ def flight_height_datum(context: Context) -> str | None:
     """The height datum of the flight, which must be comparable; None in a local frame."""
     if is_local(context.facts("ingest")):
         return None
-    frames = context.read("frames")
-    datums = sorted(set(frames.filter(frames.column("usable")).column("height_datum").to_pylist()))
+    facts = map_facts(context.facts("ingest"), context.facts("refine"))
+    if MAP_DATUM in facts:
+        datums = [MapDatum.from_facts(facts).frame_heights]
+    else:
+        frames = context.read("frames")
+        datums = sorted(set(frames.filter(frames.column("usable")).column("height_datum").to_pylist()))
     _check_datums(datums)
     return str(datums[0])
 
 
 def _check_datums(datums: Sequence[str]) -> None:
-    if len(datums) != 1 or datums[0] in (*RELATIVE, UNKNOWN):
+    if len(datums) != 1 or datums[0] in UNCONVERTIBLE:
         raise MissingInformationError(
-            "E-SCORE-02", "the flight's heights cannot be compared with LiDAR heights", where="ingest.height_datum",
-            found=", ".join(datums) or "no usable photo", expected="ellipsoidal, egm96, egm2008 or navd88",
-            hint="look up what the heights in the photos or the log are measured from, then set it, for example "
-            "--set ingest.height_datum=ellipsoidal",
+            "E-SCORE-02", "the flight's heights cannot be compared with LiDAR heights", where="[score]",
+            found=", ".join(map(describe_heights, datums)) or "no usable photo",
+            expected="a known height datum, such as ellipsoidal, egm96, egm2008 or navd88",
+            hint=height_datum_hint(datums[0] if datums else UNKNOWN),
         )  # fmt: skip
 
 
@@ -382,6 +404,9 @@ def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameVi
     if survey.frame is None or abs(above_m) < max(_LEAST_M, _LEAST_SHARE * height_m):
         return
     found = f"the points lie {abs(above_m):.1f} m {'above' if above_m > 0.0 else 'below'} the LiDAR (median)"
+    if MAP_DATUM in context.facts("refine"):
+        context.warn(f"{found}; the scores include this difference. Check the height datum of the control points")
+        return
     for transform in survey.transforms().values():
         if not isinstance(transform, CrsTransform) or not is_orthometric(transform.crs_datum):
             continue

@@ -17,6 +17,7 @@ from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     ELLIPSOIDAL,
+    LOCAL,
     UNCONVERTIBLE,
     UNKNOWN,
     Geoid,
@@ -184,6 +185,11 @@ def _check_height_datums(frame_datum: str, crs_datum: str, crs: CRS) -> None:
     )
 
 
+def crs_height_datum(crs: CRS) -> str:
+    """The height datum of a CRS with three axes."""
+    return _height_datum_and_unit(crs, "")[0]
+
+
 def height_datum_hint(datum: str) -> str:
     """How to give a known datum to a flight whose heights cannot be converted."""
     if datum == CONTROL:
@@ -218,6 +224,8 @@ _CRS_KEY = "ingest.crs"
 _UPS_NORTH, _UPS_SOUTH = 5041, 5042
 # One UTM zone: projects that cross the edge of a zone keep using one zone.
 _AREA_MARGIN_DEG = 6.0
+# Survey grids keep areas to some tenths of a percent; Web Mercator does not.
+_MOST_AREA_ERROR = 0.01
 
 
 def output_transform(
@@ -234,6 +242,21 @@ def output_transform(
     if len(chosen.axis_info) == 2:
         chosen = add_vertical_datum(chosen, source_datum or height_datum)
     return CrsTransform(chosen, frame, height_datum, geoid)
+
+
+def horizontal_map_crs(crs: CRS, frame: EnuFrame) -> CRS:
+    """The horizontal part of a CRS if a map of the site can use it, otherwise the UTM zone."""
+    horizontal = (crs.sub_crs_list[0] if crs.is_compound else crs).to_2d()
+    # A PROJ string has no name. One with its own datum shift must keep that.
+    if horizontal.name == "unknown" and not horizontal.is_bound and (code := horizontal.to_epsg()):
+        horizontal = CRS.from_epsg(code)
+    try:
+        _check_axes(horizontal)
+        _check_area_of_use(horizontal, frame)
+    except UsageError:
+        return utm_or_ups_crs(frame)
+    level = CrsTransform(horizontal, frame, LOCAL, crs_datum=LOCAL).jacobian(np.zeros(3))[:2, :2]
+    return horizontal if abs(np.linalg.det(level) - 1.0) < _MOST_AREA_ERROR else utm_or_ups_crs(frame)
 
 
 def local_output_transform(crs: str) -> IdentityTransform:
@@ -305,7 +328,7 @@ def _check_axes(crs: CRS) -> None:
             where=_CRS_KEY,
             found=f"{crs.name} {problem}",
             expected="a projected CRS in metres, east and north, with or without a vertical part",
-            hint="--set ingest.crs=auto (in export: --crs auto) uses the UTM zone of the site (UPS near the poles)",
+            hint="--set ingest.crs=auto (in export: --crs auto) chooses a CRS that fits the site",
         )
 
 
@@ -326,7 +349,7 @@ def _check_area_of_use(crs: CRS, frame: EnuFrame) -> None:
             where=_CRS_KEY,
             found=f"latitude {frame.latitude_deg:.4f}, longitude {frame.longitude_deg:.4f}",
             expected=f"{horizontal.name}: latitude {area.south} to {area.north}, longitude {area.west} to {area.east}",
-            hint="--set ingest.crs=auto (in export: --crs auto) uses the UTM zone of the site (UPS near the poles)",
+            hint="--set ingest.crs=auto (in export: --crs auto) chooses a CRS that fits the site",
         )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,9 +14,18 @@ from pyproj.exceptions import CRSError
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
-from pipeline.geodesy.crs import CrsTransform
+from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.vertical_datums import DATUMS, ELLIPSOIDAL, UNKNOWN, is_orthometric, parse_height_datum
+from pipeline.geodesy.map_datum import MapDatum, map_facts
+from pipeline.geodesy.vertical_datums import (
+    CONTROL,
+    DATUMS,
+    ELLIPSOIDAL,
+    UNKNOWN,
+    is_orthometric,
+    label_heights,
+    parse_height_datum,
+)
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.readers.control_points import GcpImagePoint, GcpList, load_control_points
@@ -51,8 +60,15 @@ def find_control_points(
     sigma_m: float,
     cameras: Mapping[str, Camera],
 ) -> list[GroundControlPoint]:
-    """The control points of a configuration section that are visible in photos; `cameras` are by frame_id."""
+    """The control points of a configuration section that are visible in photos; `cameras` are by frame_id.
+
+    Those of refine define the datum of the map, which is recorded as a fact. Others are converted to it.
+    """
     facts, geoid = context.facts("ingest"), context.setting("ingest.geoid")
+    defined = control_datum_facts(location, height_datum, facts, geoid) if section == "refine" else {}
+    for name, value in defined.items():
+        context.record_fact(name, value)
+    facts = map_facts(facts, defined if section == "refine" else context.facts("refine"))
     listed, places, note = load_surveyed_points(location, height_datum, facts, geoid, section)
     context.record_fact("control_heights", note)
     frames = context.read("frames")
@@ -60,7 +76,33 @@ def find_control_points(
     points, left_out = match_observations(listed, places, sigma_m, images, cameras)
     for row, why in list(left_out.items())[:1]:
         context.warn(f"control points: {pluralize(len(left_out), 'row')} not used, for example {row}: {why}")
+    if defined and all(is_checkpoint(point.name) for point in points):
+        raise _not_visible_error(listed, left_out, cameras)
+    if not _has_heights(listed.crs) and height_datum is None and _is_in_feet(listed.crs):
+        context.warn(
+            f"control points: heights are read in the unit of x and y ({listed.crs.axis_info[0].unit_name}); if they "
+            f"are in metres, state their vertical CRS, for example --set {section}.control_height_datum=EPSG:5703"
+        )
     return points
+
+
+def control_datum_facts(
+    location: str, stated: str | None, facts: Mapping[str, Any], geoid: float | str | None
+) -> dict[str, Any]:
+    """The datum that the control points of refine give the map, as facts; empty if all of them are checkpoints."""
+    listed, frame = _load_list(location, facts, "refine")
+    if all(is_checkpoint(point.name) for point in listed.points):
+        return {}
+    crs, heights = _crs_with_heights(listed, stated, "refine.control_height_datum", CONTROL)
+    return MapDatum.from_survey(crs, heights or crs_height_datum(crs), frame, geoid).to_facts()
+
+
+def expected_map_facts(setting: Callable[[str], Any], facts: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The facts of ingest, with the datum that refine will record."""
+    if (location := setting("refine.control_points")) is None:
+        return facts
+    stated, geoid = setting("refine.control_height_datum"), setting("ingest.geoid")
+    return map_facts(facts, control_datum_facts(location, stated, facts, geoid))
 
 
 def control_points_in_enu(
@@ -72,8 +114,14 @@ def control_points_in_enu(
     height datum if their CRS has none: one of `vertical_datums.DATUMS`, or the code of a vertical CRS, which also has
     the unit. `key` is its configuration key, for errors.
     """
-    crs, datum = _crs_with_heights(listed, stated, key)
     flight_datum = ELLIPSOIDAL if is_orthometric(source_datum) else source_datum
+    return _places_in_enu(listed, frame, flight_datum, geoid, stated, key)
+
+
+def _places_in_enu(
+    listed: GcpList, frame: EnuFrame, flight_datum: str, geoid: float | str | None, stated: str | None, key: str
+) -> tuple[Floats, str]:
+    crs, datum = _crs_with_heights(listed, stated, key, flight_datum)
     transform = CrsTransform(crs, frame, flight_datum, geoid, datum)
     with np.errstate(invalid="ignore"):
         places = transform.enu_from_crs(np.array([point.xyz for point in listed.points], np.float64))
@@ -121,13 +169,17 @@ def match_observations(
         if of
     ]
     if not points:
-        raise EmptyResultError(
-            "E-CONTROL-10", "no photo of the flight shows a control point", where=listed.where,
-            found="; ".join(f"{row}: {why}" for row, why in list(left_out.items())[:3]),
-            expected=f"photos of the flight, such as {next(iter(cameras), 'none')}",
-            hint="check that the list belongs to these photos; photos are matched by file name",
-        )  # fmt: skip
+        raise _not_visible_error(listed, left_out, cameras)
     return points, left_out
+
+
+def _not_visible_error(listed: GcpList, left_out: Mapping[str, str], cameras: Mapping[str, Camera]) -> EmptyResultError:
+    return EmptyResultError(
+        "E-CONTROL-10", "no photo of the flight shows a control point", where=listed.where,
+        found="; ".join(f"{row}: {why}" for row, why in list(left_out.items())[:3]),
+        expected=f"photos of the flight, such as {next(iter(cameras), 'none')}",
+        hint="check that the list belongs to these photos; photos are matched by file name",
+    )  # fmt: skip
 
 
 def _has_ray(sighting: GcpImagePoint, camera: Camera, where: str) -> bool:
@@ -146,11 +198,24 @@ def _has_ray(sighting: GcpImagePoint, camera: Camera, where: str) -> bool:
     return bool(np.all(np.isfinite(camera.rays(pixel))))
 
 
-def _crs_with_heights(listed: GcpList, stated: str | None, key: str) -> tuple[CRS, str]:
+def _has_heights(crs: CRS) -> bool:
+    return len(crs.axis_info) == 3
+
+
+def _is_in_feet(crs: CRS) -> bool:
+    return not crs.is_geographic and any(abs(axis.unit_conversion_factor - 1.0) > 1e-9 for axis in crs.axis_info)
+
+
+def _crs_with_heights(listed: GcpList, stated: str | None, key: str, flight_datum: str) -> tuple[CRS, str]:
     """The CRS, and the height datum if the CRS has none."""
     crs = listed.crs
-    if crs.is_compound or crs.is_geocentric or len(crs.axis_info) == 3:
+    if _has_heights(crs):
         return crs, ""
+    if stated is None and flight_datum == CONTROL:
+        if not _is_in_feet(crs):
+            return crs, CONTROL
+        axis = crs.axis_info[0]
+        return CompoundCRS(crs.name, [crs, label_heights(CONTROL, axis.unit_name, axis.unit_conversion_factor)]), ""
     if stated is None:
         raise MissingInformationError(
             "E-CONTROL-06", "the height datum of the control points is unknown", where=listed.where,
@@ -165,7 +230,7 @@ def _crs_with_heights(listed: GcpList, stated: str | None, key: str) -> tuple[CR
         return _compound(crs, stated, key), ""
     if datum == UNKNOWN:
         raise _unknown_datum_error(stated, key)
-    if not crs.is_geographic and any(abs(axis.unit_conversion_factor - 1.0) > 1e-9 for axis in crs.axis_info):
+    if _is_in_feet(crs):
         raise MissingInformationError(
             "E-CONTROL-07", "the control points are in feet, and the unit of their heights is unknown",
             where=listed.where, found=f"{crs.name} in {crs.axis_info[0].unit_name}, height datum {datum}",
@@ -210,6 +275,12 @@ def load_surveyed_points(
     location: str, stated: str | None, facts: Mapping[str, Any], geoid: float | str | None, section: str
 ) -> tuple[GcpList, Floats, str]:
     """The control points that a configuration section names, their positions, and a note on their heights."""
+    listed, frame = _load_list(location, facts, section)
+    datum = MapDatum.from_facts(facts).frame_heights
+    return listed, *_places_in_enu(listed, frame, datum, geoid, stated, f"{section}.control_height_datum")
+
+
+def _load_list(location: str, facts: Mapping[str, Any], section: str) -> tuple[GcpList, EnuFrame]:
     key = f"{section}.control_points"
     if facts.get("world", EARTH) == LOCAL_WORLD:
         raise MissingInformationError(
@@ -223,5 +294,4 @@ def load_surveyed_points(
             "E-CONTROL-13", "control points need usable photos, and the flight has none", where=location,
             hint="to see what is wrong with the photos: epitransfer run --out RUN --from ingest --to ingest",
         )  # fmt: skip
-    frame, datum = EnuFrame(**facts["origin"]), str(facts["height_datum"])
-    return listed, *control_points_in_enu(listed, frame, datum, geoid, stated, f"{section}.control_height_datum")
+    return listed, EnuFrame(**facts["origin"])

@@ -10,19 +10,18 @@ import pyarrow as pa
 
 from pipeline.geodesy.crs import FrameTransform, local_output_transform, output_transform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, is_orthometric
+from pipeline.geodesy.map_datum import MapDatum
 from pipeline.points.geoparquet import PointDataset, bounds_of, coordinates, covariances, tile_table
 from schemas.points import GEOMETRY
 
 
 def run_transform(crs: str, geoid: float | str | None, facts: Mapping[str, Any]) -> FrameTransform:
-    """From the local frame of a run to a CRS, given the settings `ingest.crs` and `ingest.geoid` and ingest's facts."""
+    """From the local frame of a run to a CRS, given the settings `ingest.crs` and `ingest.geoid` and `map_facts`."""
     if facts.get("world", EARTH) == LOCAL_WORLD:
         return local_output_transform(crs)
-    source = facts["height_datum"]
-    # Ingest has converted orthometric heights to ellipsoidal ones.
-    datum = ELLIPSOIDAL if is_orthometric(source) else source
-    return output_transform(crs, EnuFrame(**facts["origin"]), datum, geoid, source_datum=source)
+    datum = MapDatum.from_facts(facts)
+    chosen = datum.crs if crs.strip().lower() == "auto" else crs
+    return output_transform(chosen, EnuFrame(**facts["origin"]), datum.frame_heights, geoid, source_datum=datum.heights)
 
 
 class ReprojectedPoints(PointDataset):

@@ -267,6 +267,12 @@ class SurveyedFlight:
                 errors.append(_gcp_error(point, position - point.surveyed_m, covariance, len(rows)))
         return errors
 
+    @property
+    def determines_shift(self) -> bool:
+        """Whether the rays have different directions, so that they fix a shift along them too."""
+        sine = np.linalg.norm(np.cross(self._directions, self._directions[0]), axis=1)
+        return bool(np.max(sine) > np.sin(_LEAST_PARALLAX_RAD))
+
     def _can_triangulate(self, rows: Ints) -> bool:
         """Whether the rays of some rows intersect."""
         sine = np.linalg.norm(np.cross(self._directions[rows, None], self._directions[None, rows]), axis=2)
@@ -348,9 +354,9 @@ def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
     return ""
 
 
-def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats) -> list[str]:
-    """A warning if the control points shift something by more than the sigmas (3,) allow."""
-    if not np.any(np.abs(shift_m) > _FAR_SIGMAS * sigma_m):
+def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats, *, heights: bool = True) -> list[str]:
+    """A warning if the control points shift something by more than the sigmas (3,) allow; up only with `heights`."""
+    if not np.any((np.abs(shift_m) > _FAR_SIGMAS * sigma_m)[: 3 if heights else 2]):
         return []
     moved = ", ".join(f"{m:+.2f} m {axis}" for m, axis in zip(shift_m, ("east", "north", "up"), strict=True))
     sigmas = ", ".join(f"{m:.2f}" for m in sigma_m)

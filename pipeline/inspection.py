@@ -6,8 +6,9 @@ import json
 import shlex
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import fields
+from dataclasses import fields, replace
 from datetime import UTC, datetime
+from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from pipeline.engine.errors import EpiTransferError, InputError
-from pipeline.engine.extras import EXTRAS, install_command, missing_package_error
-from pipeline.georeferencing.ingest_tables import AUTO, choose_heights
+from pipeline.engine.extras import missing_package_error
+from pipeline.engine.stage import StageConfig
+from pipeline.flight import numpy_column, numpy_columns
+from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
+from pipeline.georeferencing.ingest_tables import AUTO, build_tables, choose_heights
 from pipeline.georeferencing.log_streams import LogStreams, clock_problem, select_streams
+from pipeline.georeferencing.photo_poses import georeference
 from pipeline.readers.files import (
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
@@ -35,12 +40,19 @@ from pipeline.readers.files import (
 from pipeline.readers.lidar_tiles import read_header, tile_crs
 from pipeline.readers.log_formats import is_known_format, read_log
 from pipeline.readers.mrk import read_marks
-from pipeline.readers.photos import PhotoRecord, read_photo
+from pipeline.readers.photos import PhotoRecord, group_notes, read_photo, unify_cameras
 from pipeline.readers.pose_accuracy import pose_sigmas
 from pipeline.readers.video import describe_video
 
 # For a pair.
 _LEAST_PHOTOS = 2
+# To find attitudes or the focal length from the photos.
+_LEAST_TO_ORIENT = 3
+# Photos closer together than this share of their height give no depth. Without a height: on earth, in a local frame.
+_HOVER_SHARE, _HOVER_M, _LOCAL_HOVER_M = 0.04, 1.0, 0.01
+_NO_POSITIONS = "missing: positions of the {}. Add the log of the flight: --logs FILE"
+_FOCAL_QUESTION = "whether they give the focal length (if not, add --camera FILE)"
+PhotoReader = Callable[[str], PhotoRecord]
 
 
 def describe_log(location: str) -> dict[str, Any]:
@@ -127,7 +139,7 @@ _TEXT_SUFFIXES = (".csv", ".txt")
 _SIGMAS = ("east_m", "north_m", "up_m", "yaw_deg", "pitch_deg", "roll_deg")
 
 
-def describe(source: str) -> list[dict[str, Any]]:
+def describe(source: str, read: PhotoReader = read_photo) -> list[dict[str, Any]]:
     """Describes a path, folder, glob or URL: one entry for all photos, and one per other file."""
     if not is_url(source) and (Path(source) / _MANIFEST).is_file():
         return [_describe_run_folder(Path(source))]
@@ -142,7 +154,7 @@ def describe(source: str) -> list[dict[str, Any]]:
     )
     files = find_files(source, (*IMAGE_SUFFIXES, *(suffix for suffixes, _ in kinds for suffix in suffixes)))
     images = sorted(file for file in files if file.lower().endswith(IMAGE_SUFFIXES))
-    out = [describe_photos(source, [read_photo(image) for image in images])] if images else []
+    out = [describe_photos(source, [read(image) for image in images])] if images else []
     for suffixes, describe_one in kinds:
         out += [
             _describe_file(describe_one, file, alone=len(files) == 1)
@@ -177,6 +189,7 @@ def _describe_file(describe_one: Callable[[str], dict[str, Any]], file: str, *, 
 
 def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, Any]:
     """Describes a set of photos."""
+    records = _accept_missing_attitudes(unify_cameras(records))
     usable = [record for record in records if not record.problem]
     heights = choose_heights(usable, AUTO, None)
     positions = [record.position for record in usable if record.position]
@@ -209,33 +222,97 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
         "rtk_flag": _counts(record.position_accuracy.rtk_flag or "none" for record in usable),
         "largest_sigmas": dict(zip(_SIGMAS, largest, strict=False)),
         "problems": _count_messages((record.problem, record) for record in records if record.problem),
-        "notes": _count_messages((note, record) for record in usable for note in record.notes),
+        "notes": _count_messages((note, record) for note, some in group_notes(usable).items() for record in some),
     }
 
 
-def next_step(found: Sequence[Mapping[str, Any]]) -> str:
+def _accept_missing_attitudes(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
+    """Makes photos with only a position usable, if there are enough to find the attitudes from them."""
+    enough = sum(not r.image_problem and r.position is not None for r in records) >= _LEAST_TO_ORIENT
+    return [replace(r, pose_problem="") if enough and r.position and r.attitude is None else r for r in records]
+
+
+def next_step(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> str:
     """The command that processes described sources, or what is missing; empty for other files."""
-    photos = [item for item in found if item["kind"] == "photos"]
-    videos = [item for item in found if item["kind"] == "video"]
-    logs = [item for item in found if any(item.get(name) for name in ("positions", "attitudes", "local_poses"))]
-    with_images = [item for item in logs if item.get("images")]
-    taken = {"photos": photos, "videos": videos, "bags": with_images}
-    taken["logs"] = [item for item in logs if item not in with_images]
-    options = " ".join(
-        f"--{option} {shlex.quote(str(item['source']))}" for option, items in taken.items() for item in items
+    return "".join(advise(found, read)[-1:])
+
+
+def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> list[str]:
+    """The last lines of `inspect`: what only the run can tell, and `next_step`."""
+    photos, videos = ([item["source"] for item in found if item["kind"] == kind] for kind in ("photos", "video"))
+    bags = [item["source"] for item in found if item["kind"] != "video" and item.get("images")]
+    tracks = [item["source"] for item in found if item.get("positions") or item.get("local_poses")]
+    logs = [item["source"] for item in found if item["source"] in tracks or item.get("attitudes")]
+    taken = {"photos": photos, "videos": videos, "bags": bags, "logs": [name for name in logs if name not in bags]}
+    options = " ".join(f"--{option} {shlex.quote(str(name))}" for option, names in taken.items() for name in names)
+    if not (photos or videos or bags):
+        return (
+            [f"missing: photos. Add their folder: epitransfer run --photos FOLDER {options} --out RUN"] if logs else []
+        )
+    try:
+        if videos or bags:
+            obstacle = _check_recordings(videos, needs_track=bool(bags), has_track=bool(tracks))
+            unknown = ["whether the camera moved while its positions were logged"]
+            if not any(item.get("cameras") for item in found if item["kind"] != "photos"):
+                unknown.append(_FOCAL_QUESTION)
+        else:
+            obstacle, unknown = _check_photos(photos, logs, read)
+    except EpiTransferError as error:
+        return ["not ready: " + "; ".join(filter(None, (error.message, error.found, error.hint)))]
+    questions = "; ".join(["whether the images overlap and show enough detail", *unknown])
+    return (
+        [obstacle]
+        if obstacle
+        else [f"only the run can tell: {questions}", f"ready: epitransfer run {options} --out RUN"]
     )
-    usable, unplaced, unturned = (
-        sum(item[name] for item in photos) for name in ("usable", "without_position", "without_attitude")
-    )
-    if photos and not logs and usable + unturned < _LEAST_PHOTOS:
-        if unplaced >= _LEAST_PHOTOS:
-            return "missing: positions of the photos. Add the log of the flight: --logs FILE"
+
+
+def _check_recordings(videos: Sequence[str], *, needs_track: bool, has_track: bool) -> str:
+    """What stops a run of videos or bags; or empty."""
+    for video in videos:
+        if (subtitles := find_subtitles(video)) is None:
+            return f"missing: the .SRT file of {video}. Copy it from the card into the same folder"
+        needs_track = needs_track or not read_log(subtitles).positions
+    return _NO_POSITIONS.format("images") if needs_track and not has_track else ""
+
+
+def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str]]:
+    """Does the steps of ingest that need no matches; returns what stops the run, and what they leave open."""
+    files = sorted({file for source in sources for file in find_files(source, IMAGE_SUFFIXES)})
+    streams = [select_streams(read_log(name)) for name in logs]
+    records = georeference(mark_copies(unify_cameras([read(file) for file in files])), streams, {}).records
+    records = _accept_missing_attitudes(records)
+    marks, _ = read_exposure_marks(files)
+    frames = build_tables(records, marks, root="", height_datum=AUTO, geoid=None).frames
+    usable = list(compress(records, frames.column("usable").to_pylist()))
+    if len(usable) < max(_LEAST_PHOTOS, (1.0 - StageConfig().max_failed_share) * len(records)):
+        return _explain_too_few(records, frames, has_logs=bool(logs)), []
+    frames = frames.filter(frames.column("usable"))
+    extent_m = float(np.linalg.norm(np.ptp(numpy_columns(frames, ("east_m", "north_m", "up_m")), axis=0)))
+    height_m = float(np.median(np.nan_to_num(numpy_column(frames, "above_takeoff_m"))))
+    if extent_m < (_LOCAL_HOVER_M if usable[0].local_m else max(_HOVER_M, _HOVER_SHARE * height_m)):
+        return (
+            f"missing: photos from different places. All were taken within {extent_m:.1f} m, which gives no depth",
+            [],
+        )
+    unknown = ["whether they give the missing attitudes"] if any(r.attitude is None for r in usable) else []
+    if any(r.camera and r.camera.is_guess for r in usable) and not any(line.log.cameras for line in streams):
+        if len(usable) < _LEAST_TO_ORIENT:
+            return "missing: the focal length. Add more photos, or a calibration file: --camera FILE", []
+        unknown.append(_FOCAL_QUESTION)
+    return "", unknown
+
+
+def _explain_too_few(records: Sequence[PhotoRecord], frames: pa.Table, *, has_logs: bool) -> str:
+    readable = [record for record in records if not record.image_problem]
+    if len(readable) < _LEAST_PHOTOS:
         return f"missing: at least {_LEAST_PHOTOS} usable photos"
-    if photos and not logs and usable < _LEAST_PHOTOS and not EXTRAS["colmap"].is_installed:
-        return f"missing: attitudes of the photos. To find them from the photos, first run: {install_command('colmap')}"
-    if photos or videos or with_images:
-        return f"ready: epitransfer run {options} --out RUN"
-    return f"missing: photos. Add their folder: epitransfer run --photos FOLDER {options} --out RUN" if logs else ""
+    if not has_logs and 2 * sum(record.position is None for record in readable) > len(readable):
+        return _NO_POSITIONS.format("photos")
+    if len(readable) < _LEAST_TO_ORIENT and any(record.position and not record.attitude for record in readable):
+        return f"missing: attitudes of the photos, or at least {_LEAST_TO_ORIENT} photos to find them from"
+    problems = Counter(row["problem"] for row in frames.select(["usable", "problem"]).to_pylist() if not row["usable"])
+    return f"not ready: {problems.total()} of {len(records)} photos are not usable: {problems.most_common(1)[0][0]}"
 
 
 def _counts(values: Iterable[object]) -> dict[str, int]:

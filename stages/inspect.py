@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Annotated, Any
 
 import typer
@@ -17,17 +18,19 @@ def command(
 ) -> None:
     """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
     # Slow to import, and `--help` does not need it.
-    from pipeline.inspection import describe, next_step  # noqa: PLC0415
+    from pipeline.inspection import advise, describe  # noqa: PLC0415
+    from pipeline.readers.photos import read_photo  # noqa: PLC0415
 
-    found = [item for name in source for item in describe(name)]
+    read = cache(read_photo)
+    found = [item for name in source for item in describe(name, read)]
     if as_json:
         typer.echo(json.dumps({"sources": found}, allow_nan=False))
         return
     for item in found:
         typer.echo("\n".join(format_source(item)))
     # A folder may also hold videos and captions, which its photos do not need.
-    if step := next_step([item for item in found if item["source"] in source]):
-        typer.echo(step)
+    for line in advise([item for item in found if item["source"] in source], read):
+        typer.echo(line)
 
 
 def format_source(item: Mapping[str, Any]) -> Iterator[str]:

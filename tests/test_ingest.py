@@ -118,9 +118,9 @@ def test_real_sets(shared: Path, *, folder: str, photos: int, usable: int, datum
     found = ingest(shared / "data/photos" / folder)
     assert found.items == (photos, photos - usable)
     assert found.known["height_datum"] == datum
-    assert len(found.rows("cameras")) == 1
-    assert found.rows("cameras")[0]["source"].startswith(source)
     good = [row for row in found.rows("frames") if row["usable"]]
+    (camera,) = (row for row in found.rows("cameras") if row["camera_id"] in {frame["camera_id"] for frame in good})
+    assert camera["source"].startswith(source)
     assert {row["height_datum"] for row in good} == {datum}
     for row in good:
         assert math.dist((row["east_m"], row["north_m"], row["up_m"]), (0, 0, 0)) < 150.0
@@ -132,7 +132,7 @@ def test_real_turned_photos_are_named_with_a_remedy(shared: Path) -> None:
     rows = {row["frame_id"]: row for row in ingest(shared / "data/photos/brighton_beach").rows("frames")}
     for name in ("DJI_0026", "DJI_0027"):
         assert not rows[name]["usable"]
-        assert "Windows Photo Viewer" in rows[name]["problem"]
+        assert "rotated" in rows[name]["problem"]
         assert "use the original file" in rows[name]["problem"]
     assert rows["DJI_0020"]["usable"]
     assert rows["DJI_0021"]["usable"]

@@ -14,11 +14,11 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from bag_files import NS, write_folder, write_mcap
-from flights import SMALL, epitransfer
 from test_ingest import Recorder
 from test_ingest import ingest as ingest_photos
 from test_sources_video import CODECS, HEIGHT, WIDTH, painted, told, write_video
 
+from flights import SMALL, epitransfer
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
@@ -218,8 +218,8 @@ def test_spacing(video: Path, tmp_path: Path, spacing_m: float, frames: int) -> 
 
 def test_a_lens_that_nothing_tells(video: Path, tmp_path: Path) -> None:
     subtitles(video, rtk_cue, 1.0)
-    (problem,) = problems(ingest(tmp_path, videos=str(video), camera=None))
-    assert "ingest.camera" in problem
+    (camera,) = ingest(tmp_path, videos=str(video), camera=None).rows("cameras")
+    assert camera["sigma_focal"] == 0.5
 
 
 def test_a_calibration_of_another_mode(video: Path, tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ from pipeline.readers.flight_log import FlightLog, ImageStream
 from pipeline.readers.image_decoding import decode_image
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.mrk import read_marks
-from pipeline.readers.photos import PhotoRecord, read_photo, unify_cameras
+from pipeline.readers.photos import PhotoRecord, group_notes, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.video import describe_video, read_frames
 
@@ -406,7 +406,7 @@ def report_warnings(
     logs: Sequence[LogStreams],
     unread: Sequence[str],
     *,
-    stated: bool,
+    stated: bool = False,  # noqa: ARG001 - released; a time zone that matters is an error of the clock matching
 ) -> None:
     """Warns about everything that may make the result worse."""
     frames = found.frames.to_pylist()
@@ -427,18 +427,10 @@ def report_warnings(
     if unusable:
         first = f"{unusable[0]['image']}: {unusable[0]['problem']}"
         context.warn(f"{len(unusable)} of {len(frames)} photos are not usable, for example {first}")
-    zoneless = sum(record.time_source.endswith("(zone unknown)") for record in placed.records)
-    if zoneless and not stated and not placed.clocks:
-        context.warn(
-            f"{zoneless} photos have no time zone; their time is read as UTC. If it is local time, set the difference: "
-            "--set ingest.clock_offset_s=-36000 for UTC+10"
-        )
-    for camera in found.cameras.to_pylist():
-        if camera["source"].startswith("EXIF"):
-            context.warn(
-                f"{camera['camera_id']}: focal length from {camera['source']}, lens distortion unknown. "
-                "For better accuracy, add a calibration file: --set ingest.camera=FILE"
-            )
+    noted = [record for record, frame in zip(placed.records, frames, strict=True) if frame["usable"] and record.notes]
+    context.record_fact("photos_with_notes", len(noted))
+    for note, records in group_notes(noted).items():
+        context.warn(f"{pluralize(len(records), 'photo')}, such as {records[0].frame_id}: {note}")
 
 
 def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:

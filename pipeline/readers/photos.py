@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -91,6 +92,16 @@ def read_photo(location: str, calibration: CameraCalibration | None = None) -> P
     exif, xmp = _read_tags(data, packet, notes)
     base = PhotoRecord(location, name, digest, width, height, exif.make, exif.model)
     return _interpret_tags(base, exif, xmp, calibration, notes)
+
+
+def group_notes(records: Sequence[PhotoRecord]) -> dict[str, list[PhotoRecord]]:
+    """The photos with each note. Of notes that differ only in their numbers, the first stands for all."""
+    first: dict[str, str] = {}
+    groups: dict[str, list[PhotoRecord]] = {}
+    for record in records:
+        for note in record.notes:
+            groups.setdefault(first.setdefault(re.sub(r"\d+", "", note), note), []).append(record)
+    return groups
 
 
 def unify_cameras(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:

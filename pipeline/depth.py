@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 import numpy as np
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.geometry.epipolar import epipolar_residuals
@@ -25,6 +28,8 @@ TOO_FAR = "beyond depth.max_range_m"
 RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
 # Sigma of a Gaussian over its median absolute deviation.
 _SIGMA_PER_MAD = 1.4826
+# A pair with this many kept depths puts both of its photos on the map.
+_FEWEST_DEPTHS = 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,3 +112,14 @@ def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLi
     found = epipolar_residuals(rays.ref, rays.src @ pose.rotation, pose, rays.noise.T, shift_m)
     allowed = np.maximum(found.sigma_rad, _SIGMA_PER_MAD * limits.median_epipolar_error_rad)
     return np.abs(found.angle_rad) > limits.max_miss_sigmas * allowed
+
+
+def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
+    """Photos in each connected part of the map, largest first, from the number of kept depths by (ref, src)."""
+    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= _FEWEST_DEPTHS]
+    if not pairs:
+        return []
+    names, indices = np.unique(pairs, return_inverse=True)
+    ref, src = indices.reshape(-1, 2).T
+    graph = coo_array((np.ones(len(pairs)), (ref, src)), shape=(len(names), len(names)))
+    return sorted(np.bincount(connected_components(graph, directed=False)[1]).tolist(), reverse=True)

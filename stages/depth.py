@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow as pa
 
-from pipeline.depth import DepthLimits, MethodDepths, estimate_depths
+from pipeline.depth import DepthLimits, MethodDepths, estimate_depths, measure_parts
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import count_rows, parquet_files, read_table
@@ -70,7 +70,20 @@ def run(config: DepthConfig, context: Context) -> str:
     )
     parts = [inputs.part(file) for file in parquet_files(context.input_path("matches"))]
     context.map_to_dataset("depths", _estimate_part, parts, shard=1, label="parts")
-    return _summary(context.output_path("depths"), config)
+    summary = _summary(context.output_path("depths"), config)
+    _record_facts(context, flight, config.methods[0])
+    return summary
+
+
+def _record_facts(context: Context, flight: Flight, method: str) -> None:
+    """Records how much of the flight became a map, and the image size that residuals refer to."""
+    counts = count_rows(context.output_path("depths"), ("pair_id", "method", "kept"))
+    parts = measure_parts({(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()})
+    context.record_fact("photos", context.read("frames").num_rows)
+    context.record_fact("mapped", sum(parts))
+    context.record_fact("parts", parts)
+    cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
+    context.record_fact("long_side_px", int(np.median([max(camera.width, camera.height) for camera in cameras])))
 
 
 def _estimate_part(parts: Sequence[tuple[Path, _DepthInputs]]) -> pa.Table:

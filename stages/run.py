@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -78,12 +79,16 @@ def run(
         )
     names = select_stages(configuration, first, last)
     records = run_stages(folder, configuration, names, jobs=jobs or usable_cores(), scheduler=scheduler, forced=first)
+    # With --from, the earlier stages did not run now, but their findings still apply.
+    stored = folder.manifest["stages"]
+    earlier = {name: stored[name] for name in takewhile(lambda name: name not in records, STAGES) if name in stored}
+    answer = describe_accuracy(earlier | records)
     if as_json:
         typer.echo(
             json.dumps(
                 {
                     "run": str(folder.root),
-                    "accuracy": describe_accuracy(records),
+                    "accuracy": answer,
                     "stages": {name: record["summary"] for name, record in records.items()},
                 }
             )
@@ -92,7 +97,7 @@ def run(
         lines = [records[name]["summary"] for name in _SUMMARY_STAGES if name in records]
         lines = lines or [record["summary"] for record in records.values()][-1:]
         typer.echo(f"{folder.root}: {'; '.join(lines)}")
-        if answer := describe_accuracy(records):
+        if answer:
             typer.echo(answer)
 
 

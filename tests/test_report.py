@@ -14,11 +14,12 @@ from typing import Any
 
 import numpy as np
 import pytest
-from flights import change_manifest, copied, epitransfer
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from test_report_figures import axis_titles
 
+from flights import change_manifest, copied, epitransfer
+from pipeline.depth import measure_parts
 from pipeline.engine.digests import digest_json
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import stage_state
@@ -452,7 +453,7 @@ def test_sensitivity_is_shown_where_it_was_asked_for() -> None:
 def test_headline_and_comparison(whole: RunData) -> None:
     found = report_numbers(whole)
     cards = {card.what: card.value for card in headline(found)}
-    assert cards["frames used"] == "6 / 6"
+    assert cards["photos mapped"] == "6 / 6"
     assert cards["mean relative depth error (AbsRel)"] == "2.0 %"
     assert cards["horizontal RMSE"] == "0.0200 m"
     lines = dict(accuracy_lines(found))
@@ -653,3 +654,43 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     told = describe_accuracy(measured)
     assert told.startswith("Compared with the reference, heights are typically right to 5 cm within the map.")
     assert "The whole map is 1.2 m too low. Less than 0.1 % of the points are off by more than 1 m." in told
+
+
+def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
+    facts = {"share_of_pairs_refined": 1.0, "median_epipolar_residual_px": 240.0, **refine}
+    depth = {"photos": 69, "mapped": sum(parts), "parts": parts, "long_side_px": 4000}
+    return {**EXPECTED, "depth": {"facts": depth}, "refine": {"facts": facts}}
+
+
+def test_the_answer_begins_with_photos_parts_and_what_was_overruled() -> None:
+    overruled = ["the logged attitudes of 20 photos", "the focal length of A"]
+    assert describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}}).startswith(
+        "54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the logged "
+        "attitudes of 20 photos and the focal length of A. Heights"
+    )
+
+
+@pytest.mark.parametrize(
+    ("records", "rules"),
+    [
+        (_mapped([35], settled=True, median_epipolar_residual_after_px=2.4), []),
+        (_mapped([34]), ["few photos mapped"]),
+        (_mapped([]), ["few photos mapped"]),
+        (_mapped([69], settled=False), ["not converged"]),
+        (_mapped([69], settled=False) | {"depth": {}}, ["not converged"]),
+        (_mapped([69], median_epipolar_residual_after_px=2.6), ["large residual"]),
+        (_mapped([69], median_epipolar_residual_after_px=240.0, share_of_pairs_refined=0.0), []),
+    ],
+)
+def test_serious_findings_stand_in_the_answer(
+    small: RunData, tmp_path: Path, records: dict[str, Any], rules: list[str]
+) -> None:
+    serious = [issue for issue in find_issues(run_of(small, tmp_path, **records), sound()) if issue.rank == "serious"]
+    assert [issue.rule for issue in serious] == rules
+    assert all(issue.text in describe_accuracy(records) for issue in serious)
+
+
+def test_parts_need_30_depths_per_pair() -> None:
+    kept = {("a", "b"): 30, ("b", "c"): 29, ("c", "d"): 500, ("e", "d"): 31, ("e", "f"): 0}
+    assert measure_parts(kept) == [3, 2]
+    assert measure_parts({("a", "b"): 29}) == []

@@ -2,19 +2,68 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from pipeline.engine.progress import pluralize
 
 # An error of the whole map above this many times the usual one is worth a remark.
 MUCH = 3.0
+# A map with a smaller share of the photos is not the map that was flown.
+_LEAST_MAPPED_SHARE = 0.5
+# Largest median residual of a sound refinement, in images reduced to this size. Good flights stay below 0.3 px.
+_LARGEST_RESIDUAL_PX, _RESIDUAL_IMAGE_PX = 1.0, 1600
+_MOST_PARTS_LISTED = 5
 
 
 def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
-    """What to expect of the points, and what would improve them; empty before `fuse`."""
+    """What became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
     expected = _facts(records, "fuse").get("accuracy")
-    return " ".join(_sentences(records, expected)) if expected else ""
+    if not expected:
+        return ""
+    overruled = _facts(records, "ingest").get("overruled")
+    sentences = [
+        describe_coverage(records),
+        *find_serious_problems(records).values(),
+        f"The photos overruled {_join(overruled)}." if overruled else "",
+        *_sentences(records, expected),
+    ]
+    return " ".join(filter(None, sentences))
+
+
+def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
+    """Photos mapped of photos given, and the parts of the map; empty if `depth` did not record them."""
+    facts = _facts(records, "depth")
+    if "parts" not in facts:
+        return ""
+    parts, text = facts["parts"], f"{facts['mapped']} of {facts['photos']} photos are mapped"
+    if len(parts) <= 1:
+        return f"{text}, in one part." if parts else f"{text}."
+    largest = ", the largest" if len(parts) > _MOST_PARTS_LISTED else ""
+    sizes = _join([str(size) for size in parts[:_MOST_PARTS_LISTED]])
+    return f"{text}, in {len(parts)} separate parts{largest} of {sizes} photos."
+
+
+def find_serious_problems(records: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+    """What puts the whole map in doubt: a sentence by the name of each rule that applies."""
+    refine, depth, found = _facts(records, "refine"), _facts(records, "depth"), {}
+    if depth.get("mapped", 0) < _LEAST_MAPPED_SHARE * depth.get("photos", 0):
+        found["few photos mapped"] = "Most photos are missing from the map: check that it covers your site."
+    if not refine.get("settled", True):
+        found["not converged"] = "The refinement did not converge: do not rely on the map or its predicted errors."
+    residual_px = refine.get("median_epipolar_residual_after_px")
+    if residual_px and refine.get("share_of_pairs_refined") and "long_side_px" in depth:
+        limit_px = _LARGEST_RESIDUAL_PX * max(1.0, depth["long_side_px"] / _RESIDUAL_IMAGE_PX)
+        if residual_px > limit_px:
+            found["large residual"] = (
+                f"After refinement the matches are still {residual_px:.1f} px off (median; expected below "
+                f"{limit_px:.1f} px): the poses or the lens are wrong, and the map may be bent."
+            )
+    return found
+
+
+def _join(texts: Sequence[str]) -> str:
+    return f"{', '.join(texts[:-1])} and {texts[-1]}" if len(texts) > 1 else texts[0]
 
 
 def _sentences(records: Mapping[str, Mapping[str, Any]], expected: Mapping[str, float]) -> Iterator[str]:
@@ -36,6 +85,8 @@ def _sentences(records: Mapping[str, Mapping[str, Any]], expected: Mapping[str, 
             f"{format_length(checked['rmse_v_m'])} off in height and "
             f"{format_length(checked['rmse_h_m'])} horizontally (RMSE)."
         )
+    elif not tied and _facts(records, "ingest").get("height_datum") == "unknown":
+        yield "Heights are as logged: their datum is unknown, so the whole map may be tens of metres too high or low."
     elif not measured and shared_m > MUCH * within_m:
         yield f"The height of the whole map should be right to {format_length(shared_m)}."
     if expected["worst_share"] > 0.0:

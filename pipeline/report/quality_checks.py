@@ -9,7 +9,8 @@ from typing import Any
 
 from pipeline.engine.progress import pluralize
 from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS
-from pipeline.report.accuracy_statement import MUCH, format_length
+from pipeline.refinement.refined_poses import list_warnings
+from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
 from pipeline.report.run_data import RunData
@@ -24,6 +25,8 @@ BIN_TIMES, BIN_LEAST = 1.5, 100
 MASKED_SHARE, UNSEEN_SHARE, UNCOMMON_SHARE = 0.3, 0.3, 0.5
 # A shift is reported if it is larger than both.
 _SHIFT_M, _SHIFT_SIGMAS = 0.05, 3.0
+# With this share of the photos in the largest part, the others are only worth a note.
+_WHOLE_SHARE = 0.9
 
 Numbers = Mapping[str, Any]
 
@@ -54,6 +57,20 @@ def _outdated(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
         if changed := sorted(name for name in made if parts.get(name, made[name]) not in {made[name], "missing"}):
             text = f"{stage} is out of date: {', '.join(changed)} changed after it ran. Run {stage} again."
             yield QualityIssue("outdated", SERIOUS, text)
+
+
+def _map(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
+    """The findings of the first paragraph."""
+    for rule, text in find_serious_problems(run.records).items():
+        yield QualityIssue(rule, SERIOUS, text)
+    facts = run.facts("depth")
+    # Refine warns of the parts that it knows.
+    known_parts = run.facts("refine").get("parts", 1)
+    if facts.get("parts") and (facts["mapped"] < facts["photos"] or len(facts["parts"]) > known_parts):
+        rank = CAUTION if facts["parts"][0] < _WHOLE_SHARE * facts["photos"] else NOTE
+        yield QualityIssue("mapped", rank, describe_coverage(run.records))
+    for phrase in run.facts("ingest").get("overruled", ()):
+        yield QualityIssue("overruled", NOTE, f"The photos overruled {phrase}.")
 
 
 def _nothing_independent(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
@@ -156,9 +173,12 @@ def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 
 def _warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
+    # `_map` reports this one as serious.
+    repeated = list_warnings({"settled": run.facts("refine").get("settled", True)})
     for stage in ("score", "sensitivity", "fuse", "depth", "refine", "match", "pair", "ingest"):
         for text in run.records.get(stage, {}).get("warnings", []):
-            yield QualityIssue(f"warning of {stage}", CAUTION, text[:1].upper() + text[1:])
+            if text not in repeated:
+                yield QualityIssue(f"warning of {stage}", CAUTION, text[:1].upper() + text[1:])
 
 
 def _problems(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
@@ -171,7 +191,8 @@ def _problems(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
         for row in run.frames.select(["frame_id", "usable", "problem"]).to_pylist()
         if row["usable"] and row["problem"]
     ]
-    if used:
+    # Ingest warns of the notes itself, where it records their number.
+    if len(used) > run.facts("ingest").get("photos_with_notes", 0):
         text = f"{pluralize(len(used), 'frame')} used despite a problem, for example {used[0][0]}: {used[0][1]}"
         yield QualityIssue("frames", CAUTION, text)
 
@@ -245,7 +266,12 @@ def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     datum, why = facts.get("height_datum"), facts.get("height_datum_why")
     if run.is_local:
         return
-    if datum in {"takeoff", "local", "unknown"}:
+    if run.facts("refine").get("control_points"):
+        yield QualityIssue("datum", NOTE, "The heights of the map follow the control points.")
+    elif datum == "unknown":
+        text = "The heights are as logged: their datum is unknown. If you know it, set ingest.height_datum."
+        yield QualityIssue("datum", CAUTION, text)
+    elif datum in {"takeoff", "local"}:
         text = f"The heights belong to no national height system. Their datum is: {datum} ({why})."
         yield QualityIssue("datum", CAUTION, text)
     elif why == "stated by the user":
@@ -259,10 +285,14 @@ def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
         yield QualityIssue("height above ground", NOTE, text)
 
 
-def _lens_calibration(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
+def _lens_calibration(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
+    """An uncalibrated lens matters only if the refinement does not estimate it."""
+    if run.setting("refine", "mode") == "flight":
+        return
     for camera in numbers["flown"]["cameras"]:
         if camera["source"].startswith("EXIF"):
             text = f"Camera {camera['camera_id']}: focal length from {camera['source']}, lens distortion unknown."
+            text += ' Set refine.mode = "flight" to estimate it, or set ingest.camera to a calibration file.'
             yield QualityIssue("camera", CAUTION, text)
 
 
@@ -275,6 +305,7 @@ def _untrained_networks(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 RULES: Sequence[Callable[[RunData, Numbers], Iterator[QualityIssue]]] = (
     _outdated,
     _nothing_independent,
+    _map,
     _sigmas,
     _warnings,
     _refinement,

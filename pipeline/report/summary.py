@@ -45,8 +45,9 @@ def headline(numbers: Numbers) -> list[Card]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
     density = f"{format_number(points['per_m2'], 2)} per m², height sigma {_format_metres(points['sigma_z_m'])}"
+    n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
-        Card(f"{flown['usable']} / {flown['frames']}", "frames used", f"{_area(points['area_m2'])} covered"),
+        Card(f"{n} / {flown['frames']}", what, f"{_area(points['area_m2'])} covered"),
         Card(format_number(points["n"]), "points", density),
     ]
     checked, at_checkpoints = numbers["checkpoints"], list[Card]()
@@ -73,7 +74,7 @@ def headline(numbers: Numbers) -> list[Card]:
 def flight_lines(numbers: Numbers) -> Iterator[Line]:
     """The panel "Flight"."""
     flown = numbers["flown"]
-    yield "Frames", f"{flown['usable']} of {flown['frames']} used" + (f", {flown['date']}" if flown["date"] else "")
+    yield "Frames", f"{flown['usable']} of {flown['frames']} usable" + (f", {flown['date']}" if flown["date"] else "")
     if flown["distance_m"] is not None:
         yield "Path", f"{format_number(flown['distance_m'])} m in {_duration(flown['duration_s'])}"
     above, gsd, reach = flown["above_ground_m"], flown["gsd_m"], flown["range_m"]
@@ -244,6 +245,7 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
     return {
         "frames": run.frames.num_rows,
         "usable": usable.num_rows,
+        "mapped": run.facts("depth").get("mapped"),
         "date": first.date().isoformat() if first else None,
         **track_statistics(run),
         "cameras": [

@@ -20,7 +20,7 @@ from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read
 from pipeline.flight import Flight, ImageFile, image_files, numpy_column, numpy_columns
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, is_orthometric
+from pipeline.geodesy.map_datum import MapDatum, map_facts
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.points.geoparquet import PointDataset
 
@@ -238,12 +238,10 @@ def map_frame(run: RunData) -> MapFrame:
     if points is None:
         return MapFrame(None, _LOCAL_AXES)
     facts, crs = run.facts("ingest"), points.crs
-    source = facts["height_datum"]
     transform = CrsTransform(
         crs,
         EnuFrame(**facts["origin"]),
-        # Ingest converts orthometric heights to ellipsoidal ones.
-        ELLIPSOIDAL if is_orthometric(source) else source,
+        MapDatum.from_facts(map_facts(facts, run.facts("fuse"))).frame_heights,
         run.setting("ingest", "geoid"),
     )
     horizontal, vertical = (part.name for part in crs.sub_crs_list) if crs.is_compound else (crs.name, "ellipsoidal")

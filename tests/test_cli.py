@@ -243,7 +243,8 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     code, out, err = spoken(capsys, "status", small_run)
     assert (code, err) == (0, "")
     answer, empty, *lines = out.splitlines()
-    assert answer.startswith("Compared with the reference, heights are typically right to ")
+    assert answer.startswith("6 of 6 photos are mapped")
+    assert "Compared with the reference, heights are typically right to " in answer
     assert not empty
     assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in STAGES]
     assert "6 of 6 photos usable" in lines[0]

@@ -62,14 +62,15 @@ def open_points(run: Path, crs: CRS | str | None = None) -> PointDataset:
     from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415
     from pipeline.geodesy.map_datum import map_facts  # noqa: PLC0415
     from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
-    from pipeline.points.reprojection import ReprojectedPoints, run_transform  # noqa: PLC0415
+    from pipeline.points.reprojection import ReprojectedPoints, facts_from_points, run_transform  # noqa: PLC0415
     from stages.workflow import stored_configuration  # noqa: PLC0415
 
     points = PointDataset(run / "points")
     if crs is None or crs == points.crs:
         return points
     folder = RunFolder(run)
-    facts = map_facts(*((folder.stage_record(stage) or {}).get("facts", {}) for stage in ("ingest", "fuse")))
+    ingested, fused = ((folder.stage_record(stage) or {}).get("facts", {}) for stage in ("ingest", "fuse"))
+    facts = map_facts(ingested or facts_from_points(points), fused)
     geoid = stored_configuration(folder).value("ingest.geoid")
     own = "local" if is_engineering(points.crs) else points.crs.to_wkt()
     target = crs if isinstance(crs, str) else crs.to_wkt()

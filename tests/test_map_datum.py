@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pyproj
 import pytest
-from flights import epitransfer
+from flights import copied, epitransfer
 from refinement_scenes import COMMON, OWN, Errors, chained, log_of, logged, matches_by_pair, seen_in, straight
 
 from pipeline.engine.config import resolve_configuration
@@ -209,3 +209,16 @@ def test_heights_are_as_logged_until_control_points_give_them_a_datum(
     assert stages["refine"]["facts"]["control_shift_m"][2] > 100.0
     assert abs(stages["score"]["facts"]["heights"]["shift_m"]) < 0.15
     assert epitransfer(*export).returncode == 0
+
+
+@pytest.mark.slow
+def test_points_change_their_crs_without_the_record_of_ingest(small_run: Path, tmp_path: Path) -> None:
+    run = copied(small_run, tmp_path / "run")
+    manifest = json.loads((run / "manifest.json").read_text())
+    del manifest["stages"]["ingest"]
+    (run / "manifest.json").write_text(json.dumps(manifest))
+    # NAD27: heights above NAVD 88 do not depend on the ellipsoid of the grid.
+    done = epitransfer("export", run, "--to", tmp_path / "a.parquet", "--crs", "EPSG:26717+5703")
+    assert done.returncode == 0, done.stderr
+    before, after = (np.sort(pq.read_table(at, columns=["z"])["z"]) for at in (run / "points", tmp_path / "a.parquet"))
+    assert after == pytest.approx(before, abs=1e-3)

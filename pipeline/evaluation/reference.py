@@ -404,8 +404,8 @@ def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameVi
     if survey.frame is None or abs(above_m) < max(_LEAST_M, _LEAST_SHARE * height_m):
         return
     found = f"the points lie {abs(above_m):.1f} m {'above' if above_m > 0.0 else 'below'} the LiDAR (median)"
-    if MAP_DATUM in context.facts("refine"):
-        context.warn(f"{found}; the scores include this difference. Check the height datum of the control points")
+    if MAP_DATUM in map_facts(context.facts("ingest"), context.facts("refine")):
+        context.warn(f"{found}; the scores include this difference. Check the height datums of map and LiDAR")
         return
     for transform in survey.transforms().values():
         if not isinstance(transform, CrsTransform) or not is_orthometric(transform.crs_datum):

@@ -179,7 +179,7 @@ def _check_height_datums(frame_datum: str, crs_datum: str, crs: CRS) -> None:
     raise MissingInformationError(
         "E-HEIGHT-06",
         "cannot convert the heights of the flight to those of the CRS",
-        found=f"the flight has {describe_heights(frame_datum)}; {crs.name} has {describe_heights(crs_datum)}",
+        found=f"the flight has {describe_heights(frame_datum)}; the CRS is {crs.name}",
         expected="the same height datum, or two datums that a geoid connects",
         hint=height_datum_hint(frame_datum) if frame_datum in UNCONVERTIBLE else "use a CRS with a known height datum",
     )
@@ -199,7 +199,8 @@ def height_datum_hint(datum: str) -> str:
         )
     return (
         "state the datum of the logged heights, for example --set ingest.height_datum=ellipsoidal (or egm96, egm2008, "
-        "navd88; these need ingest.geoid), or give surveyed points with a datum: --set refine.control_points=FILE"
+        "navd88), with --set ingest.geoid=METRES if heights above sea level are involved; or give surveyed points "
+        "with a datum: --set refine.control_points=FILE"
     )
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import asdict
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from pyproj import Transformer
 
-from pipeline.geodesy.crs import FrameTransform, local_output_transform, output_transform
-from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
+from pipeline.geodesy.crs import FrameTransform, crs_height_datum, local_output_transform, output_transform
+from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame, is_engineering
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.points.geoparquet import PointDataset, bounds_of, coordinates, covariances, tile_table
 from schemas.points import GEOMETRY
@@ -22,6 +24,16 @@ def run_transform(crs: str, geoid: float | str | None, facts: Mapping[str, Any])
     datum = MapDatum.from_facts(facts)
     chosen = datum.crs if crs.strip().lower() == "auto" else crs
     return output_transform(chosen, EnuFrame(**facts["origin"]), datum.frame_heights, geoid, source_datum=datum.heights)
+
+
+def facts_from_points(points: PointDataset) -> dict[str, Any]:
+    """Facts for `run_transform` from the points alone, for a run whose record of ingest is lost."""
+    if is_engineering(points.crs):
+        return {"world": LOCAL_WORLD}
+    x, y, z = points.bounds[:3]
+    longitude, latitude = Transformer.from_crs(points.crs.to_2d(), "EPSG:4326", always_xy=True).transform(x, y)
+    datum = crs_height_datum(points.crs)
+    return {"origin": asdict(EnuFrame(latitude, longitude, z)), **MapDatum(datum, datum).to_facts()}
 
 
 class ReprojectedPoints(PointDataset):

@@ -8,19 +8,24 @@ READY := $(VENV)/.ready
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
 override OUT := $(value OUT)
-export WORKFLOW OUT
+override CLONES := $(value CLONES)
+export WORKFLOW OUT CLONES
 
-.PHONY: help example run test fuzz lint bench bench-poses bench-logs bench-careless docs wheels pictures results clean
+.PHONY: help example run data test test-fast fuzz lint bench bench-poses bench-logs bench-careless bench-flights bench-damaged docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
+	@echo "make data                    download eight public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the tests"
+	@echo "make test-fast               run the quick tests only, without whole runs"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files"
 	@echo "make bench                   compare speed and accuracy with OpenCV and COLMAP, and the matchers"
 	@echo "make bench-poses             test refinement with known pose errors, real photos and a large flight"
 	@echo "make bench-logs              compare all log formats"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
+	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
+	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make results                 write the tables of docs/results.md and the picture of the README"
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
@@ -52,8 +57,14 @@ run: $(CORE)
 	@name=$$(basename -- "$$WORKFLOW" .toml) && \
 	$(BIN)/epitransfer run --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
+data: $(CORE)
+	$(BIN)/python benchmarks/flight_data.py $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
+
 test: $(READY)
 	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile
+
+test-fast: $(READY)
+	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile -m 'not slow and not real'
 
 fuzz: $(READY)
 	EPITRANSFER_FUZZ=10000 $(BIN)/python -m pytest -n $(JOBS) -k fuzz
@@ -85,6 +96,14 @@ bench-logs: $(READY) example
 bench-careless: $(READY)
 	$(BIN)/python benchmarks/careless_inputs.py runs/careless
 
+# COLMAP runs only the first time. OPTIONS=--help lists the options of these two.
+bench-flights: $(READY) data
+	$(BIN)/python benchmarks/flights_table.py $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/flights}" $(OPTIONS)
+
+bench-damaged: $(READY)
+	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'
+	$(BIN)/python benchmarks/damaged_tags.py $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
+
 docs: $(READY)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[docs]'
 	$(BIN)/sphinx-build -q -W -b html docs docs/site
@@ -107,4 +126,4 @@ results: $(READY) example room/workflow.toml
 	! command -v chromium >/dev/null || $(BIN)/python benchmarks/report_browser.py runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room planted real logs careless) $(VENV)
+	rm -rf example room $(addprefix runs/,example room planted real logs careless flights damaged) $(VENV)

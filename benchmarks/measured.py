@@ -20,6 +20,7 @@ class Cost:
     wall_s: float
     cpu_s: float  # processor time of all its processes
     memory_mib: float  # most memory its processes held together, files they share left out
+    exit_code: int = 0
 
 
 class _Processes:
@@ -54,8 +55,8 @@ class _Processes:
         self.peak_mib = max(self.peak_mib, held * os.sysconf("SC_PAGE_SIZE") / 2**20)
 
 
-def measured(command: Sequence[str | Path], log: Path) -> Cost:
-    """Runs a command to its end, on a system with /proc."""
+def measured(command: Sequence[str | Path], log: Path, *, check: bool = True) -> Cost:
+    """Runs a command to its end, on a system with /proc. With `check`, a failure raises an error."""
     with log.open("w", encoding="utf-8") as stream:
         start = time.perf_counter()
         process = subprocess.Popen([str(part) for part in command], stdout=stream, stderr=subprocess.STDOUT)
@@ -64,7 +65,7 @@ def measured(command: Sequence[str | Path], log: Path) -> Cost:
             processes.look()
             time.sleep(_INTERVAL_S)
         wall = time.perf_counter() - start
-    if process.returncode:
+    if check and process.returncode:
         last = log.read_text(encoding="utf-8", errors="replace")[-2000:]
         raise RuntimeError(f"{command[0]} ended with {process.returncode}:\n{last}")
-    return Cost(wall, processes.cpu_s, processes.peak_mib)
+    return Cost(wall, processes.cpu_s, processes.peak_mib, process.returncode)

@@ -1,8 +1,10 @@
-"""Fixtures shared by all tests."""
+"""Fixtures shared by all tests, and the choice of those that `make test-fast` leaves out."""
 
+import inspect
 import os
 import sys
 from pathlib import Path
+from types import CodeType
 
 from pipeline.engine.executors import limit_threads
 
@@ -22,6 +24,42 @@ PROJECT = Path(__file__).resolve().parents[1]
 # A time limit per example fails on a busy machine and says nothing about the code.
 settings.register_profile("project", deadline=None)
 settings.load_profile("project")
+
+# Code that uses one of these names starts a process, runs stages or renders a flight.
+_SLOW_NAMES = frozenset({"subprocess", "CliRunner", "run_stages", "write_example", "LocalCluster", "torch"})
+# These test modules compute for many seconds without any of those names.
+_SLOW_MODULES = frozenset({
+    "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
+    "flow_field", "guided", "ingest_video", "local_world", "matchers", "missing_attitudes", "monodepth", "photo_damage",
+    "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
+    "tracker", "volume",
+})  # fmt: skip
+_TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))
+
+
+def _names_in(code: CodeType) -> set[str]:
+    return set(code.co_names).union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
+
+
+def _uses_slow_name(function: object, seen: set[object]) -> bool:
+    """Whether a test or fixture uses one of the slow names, itself or through other functions of the tests."""
+    if not inspect.isfunction(function := inspect.unwrap(function)) or function in seen:
+        return False
+    seen.add(function)
+    if not function.__code__.co_filename.startswith(_TEST_CODE):
+        return function.__module__ == "stages.app"
+    names = _names_in(function.__code__)
+    return bool(names & _SLOW_NAMES) or any(_uses_slow_name(function.__globals__.get(name), seen) for name in names)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Adds `slow` marks before `-m` selects by them."""
+    for item in items:
+        fixtures = [definitions[-1].func for definitions in item._fixtureinfo.name2fixturedefs.values()]
+        listed = item.path.stem.removeprefix("test_") in _SLOW_MODULES
+        if listed or any(_uses_slow_name(function, set()) for function in (item.function, *fixtures)):
+            item.add_marker(pytest.mark.slow)
 
 
 @pytest.fixture(scope="session")

@@ -26,6 +26,7 @@ NO_DEPTH = "the rays do not meet in front of the cameras"
 TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"
 TOO_FAR = "beyond depth.max_range_m"
 RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
+PAIR_SET_ASIDE = "refine set the matches of this pair aside"
 # Sigma of a Gaussian over its median absolute deviation.
 _SIGMA_PER_MAD = 1.4826
 # A pair with this many kept depths puts both of its photos on the map.
@@ -40,6 +41,7 @@ class DepthLimits:
     max_range_m: float  # Distance from the ref camera
     max_miss_sigmas: float = np.inf  # Distance between the two rays, in sigmas of pose and pixels
     # Of the pair. With an uncalibrated lens all rays miss by more than their sigmas; this median keeps the usual ones.
+    # NaN for a pair without any right match.
     median_epipolar_error_rad: float = 0.0
 
 
@@ -100,7 +102,10 @@ def _apply_limits(found: Depths, rays: MatchRays, pose: RelativePose, limits: De
         uncertain = ~(sigma <= limits.max_relative_sigma * depth)
         misses = _exceeds_epipolar_error(rays, pose, limits)
         far = depth * np.linalg.norm(ray, axis=0) > limits.max_range_m
-    reason = np.select([none, misses, uncertain, far], [NO_DEPTH, RAYS_MISS, TOO_UNCERTAIN, TOO_FAR], "")
+    wrong = np.full(len(depth), np.isnan(limits.median_epipolar_error_rad))
+    reason = np.select(
+        [wrong, none, misses, uncertain, far], [PAIR_SET_ASIDE, NO_DEPTH, RAYS_MISS, TOO_UNCERTAIN, TOO_FAR], ""
+    )
     return reason == "", reason
 
 

@@ -59,6 +59,21 @@ class FramePair:
     src: str  # frame_id of the other frame
 
 
+# Errors of a first pose against its neighbours, as an angle; with the distance of the scene, also of its position.
+_FIRST_POSE_SIGMA_RAD = 0.005
+REPLACED = ("yaw_replaced", "tilt_replaced", "position_replaced")
+
+
+@dataclass(frozen=True, slots=True)
+class FirstPose(CameraPose):
+    """The pose and lens that the tie points give a frame: a start for the later stages, and no measurement."""
+
+    camera: Camera
+    distance_m: float  # Median depth of its tie points
+    # Whether the logged yaw, tilt and position were missing or wrong, and are copies of this pose
+    replaced: tuple[bool, ...] = (False, False, False)
+
+
 # Enough to compare the heights all over a map.
 _SPREAD_PAIRS = 12
 
@@ -83,6 +98,9 @@ class Flight:
     lens_errors: Mapping[str, Floats] = field(default_factory=dict)
     # (3,) logged rotation of each frame's camera, on its own axes
     turn_rad_s: Mapping[str, Floats] = field(default_factory=dict)
+    # Of the frames that do not start from their logged poses
+    first_poses: Mapping[str, FirstPose] = field(default_factory=dict)
+    tie_points: Mapping[str, Floats] = field(default_factory=dict)  # (n, 3) column, row and depth (m), by frame
 
     @classmethod
     def load(cls, context: Context, *inputs: str) -> Flight:
@@ -136,6 +154,31 @@ class Flight:
             errors,
             turn_rad_s,
         )
+
+    def with_orientation(self, context: Context) -> Flight:
+        """The flight with its first poses and tie points; older run folders have none."""
+        if "orientation" not in context.facts("ingest"):
+            return self
+        frames, poses, points = (context.read(name) for name in ("frames", "first_poses", "tie_points"))
+        lenses = cameras_from_table(context.read("first_cameras"))
+        camera_ids = dict(zip(numpy_column(frames, "frame_id"), numpy_column(frames, "camera_id"), strict=True))
+        first = {}
+        for row, pose in zip(poses.to_pylist(), _camera_poses(poses), strict=True):
+            name, replaced = row["frame_id"], tuple(row[column] for column in REPLACED)
+            camera = replace(lenses[camera_ids[name]], turn_rad=self.cameras[name].turn_rad)
+            first[name] = FirstPose(pose.rotation, pose.centre, camera, row["distance_m"], replaced)
+        by_frame = {name: numpy_columns(rows, ("u", "v", "depth_m")) for name, rows in _split(points, "frame_id")}
+        return replace(self, first_poses=first, tie_points=by_frame)
+
+    def at_start(self) -> Flight:
+        """The flight with first poses and lenses in place of the logged ones, to guide a search."""
+        poses, cameras = dict(self.logged_poses), dict(self.cameras)
+        sigma, nothing = np.full(3, _FIRST_POSE_SIGMA_RAD), PoseSigmas(np.zeros(3), np.zeros(3))
+        for name, first in self.first_poses.items():
+            own = PoseSigmas(sigma * first.distance_m, sigma)
+            poses[name] = MeasuredPose(first.rotation, first.centre, own, nothing, poses[name].time_s)
+            cameras[name] = first.camera
+        return replace(self, logged_poses=poses, cameras=cameras)
 
     def part(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> Flight:
         """Some frames and pairs. Workers get only those of their shard, so that their memory is limited."""
@@ -314,13 +357,17 @@ def selected_pairs(table: pa.Table) -> list[FramePair]:
 
 def split_by_pair(matches: pa.Table) -> Iterator[tuple[str, pa.Table]]:
     """The rows of each pair, in the table's order."""
-    if not matches.num_rows:
+    return _split(matches, "pair_id")
+
+
+def _split(table: pa.Table, column: str) -> Iterator[tuple[str, pa.Table]]:
+    if not table.num_rows:
         return
-    ids = matches.column("pair_id").combine_chunks().dictionary_encode()
+    ids = table.column(column).combine_chunks().dictionary_encode()
     codes = ids.indices.to_numpy()
     ends = np.flatnonzero(np.diff(codes, append=-1)) + 1
     for start, end in zip(np.concatenate([[0], ends[:-1]]), ends, strict=True):
-        yield ids.dictionary[int(codes[start])].as_py(), matches.slice(start, end - start)
+        yield ids.dictionary[int(codes[start])].as_py(), table.slice(start, end - start)
 
 
 def relative_pose_row(pair_id: str, pose: RelativePose) -> dict[str, object]:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import product
 from typing import Any
 
 import numpy as np
+from scipy.cluster.hierarchy import DisjointSet
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
 from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.coarse_depth import interpolate_inverse_depths
 from pipeline.geometry.poses import CameraPose
 
 # Frames per distance query; limits memory when the drone hovers and all frames are close together.
@@ -160,6 +164,8 @@ class PairingFrames:
     above_ground_m: Floats  # (n,) height above the ground; infinite without level ground
     camera: Ints  # (n,) index into `cameras`
     cameras: tuple[Camera, ...]
+    # (n, k) from `scene_inverse_depths`; NaN for frames without tie points, whose ground counts as level
+    inverse_depths: Floats | None = None
 
     def poses(self, index: Ints) -> CameraPose:
         """The poses of some frames."""
@@ -178,6 +184,14 @@ class PairCandidates:
     margin_px: Floats  # (m,) infinite if the epipole is at infinity; NaN if an earlier rule rejected the pair
     overlap: Floats  # (m,) NaN if an earlier rule rejected the pair
     reason: AnyArray  # (m,) why the pair is rejected; empty if selected
+
+
+def scene_inverse_depths(tie_points: Floats | None, camera: Camera) -> Floats:
+    """(k,) inverse depths at the pixels that measure the overlap, from a frame's tie points (n, 3); NaN without."""
+    pixels = _grid(camera, _GRID)
+    return (
+        np.full(len(pixels), np.nan) if tie_points is None else interpolate_inverse_depths(tie_points, camera, pixels)
+    )
 
 
 def select_pairs(frames: PairingFrames, rules: PairRules) -> PairCandidates:
@@ -236,10 +250,14 @@ def _overlaps(frames: PairingFrames, pairs: Ints, rules: PairRules, alive: Bools
 def _ground_overlap(frames: PairingFrames, pairs: Ints, rules: PairRules, rays: Floats, src_camera: Camera) -> Floats:
     ref, src = frames.poses(pairs[:, 0]), frames.poses(pairs[:, 1])
     above_ground_m = frames.above_ground_m[pairs[:, 0], None]
-    rays = rays[np.isfinite(rays).all(axis=1)]
+    seen = np.isfinite(rays).all(axis=1)
+    rays = rays[seen]
     world = np.einsum("mij,kj->mki", ref.rotation, rays)
     with np.errstate(divide="ignore"):
         scale = np.where(world[:, :, 2] < 0.0, above_ground_m / -world[:, :, 2], np.inf)
+        if frames.inverse_depths is not None:
+            inverse = frames.inverse_depths[pairs[:, 0]][:, seen]
+            scale = np.where(np.isnan(inverse), scale, 1.0 / inverse)
     counted = scale * np.linalg.norm(rays, axis=1) <= rules.max_range_m
     # If ref sees no ground (it looks at a façade), assume a distance.
     none = ~counted.any(axis=1, keepdims=True)
@@ -284,6 +302,43 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> P
     return replace(found, reason=reason)
 
 
+# Each photo keeps so many of its strongest overlaps, and so many separate sets of them connect the flight.
+_STRONGEST = 3
+
+
+def add_connecting_pairs(
+    found: PairCandidates, frames: PairingFrames, rules: PairRules, overlaps: Mapping[tuple[int, int], int]
+) -> PairCandidates:
+    """Also selects the strongest overlaps that hold the flight together, if they keep to wider rules.
+
+    `overlaps` has the number of common tie points by the indices of the later and the earlier frame.
+    """
+    tried = _evaluate_pairs(frames, np.array([*overlaps], np.int64).reshape(-1, 2), rules)
+    left = [row for row in np.argsort([-n for n in overlaps.values()], kind="stable").tolist() if not tried.reason[row]]
+    chosen = np.zeros(len(overlaps), np.bool_)
+    for _ in range(_STRONGEST):
+        # Kruskal's maximum spanning forest.
+        parts = DisjointSet(range(len(frames.centre)))
+        for row in left:
+            chosen[row] = chosen[row] or parts.merge(int(tried.ref[row]), int(tried.src[row]))
+    columns = [
+        np.concatenate([getattr(tried, name)[chosen], getattr(found, name)]) for name in PairCandidates.__slots__
+    ]
+    _, rows = np.unique(columns[0] * len(frames.centre) + columns[1], return_index=True)
+    return PairCandidates(*(column[rows] for column in columns))
+
+
+def join_separate_parts(found: PairCandidates, n_frames: int, least_overlap: float) -> PairCandidates:
+    """Also selects each frame's largest overlap with another part of the flight, as between strips far apart."""
+    selected = found.reason == ""
+    graph = coo_array((np.ones(selected.sum()), (found.ref[selected], found.src[selected])), shape=(n_frames, n_frames))
+    _, part = connected_components(graph, directed=False)
+    rows = np.flatnonzero((part[found.ref] != part[found.src]) & (found.overlap >= least_overlap))
+    reason = found.reason.copy()
+    reason[rows[_rank_in_group(found.ref[rows] * n_frames + part[found.src[rows]], -found.overlap[rows]) == 0]] = ""
+    return replace(found, reason=reason)
+
+
 def _rank_in_group(group: Ints, *keys: AnyArray) -> Ints:
     """Place of each row in its group, from 0, sorted by the keys; the first key counts most."""
     order = np.lexsort((*keys[::-1], group))
@@ -299,8 +354,8 @@ def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> d
     # Beyond these limits a pair gives no depth.
     shortest, longest = 0.01 * scene_m, 3.0 * scene_m
     open_rules = replace(
-        rules, baseline_m=(shortest, longest), max_view_angle_rad=np.pi / 2.0, min_overlap=0.1, epipole_margin_px=0.0,
-        report_factor=1.0,
+        rules, baseline_m=(shortest, longest), max_view_angle_rad=np.pi / 2.0, min_overlap=0.1,
+        epipole_margin_px=-_INFINITE_PX, report_factor=1.0,
     )  # fmt: skip
     found = select_pairs(frames, open_rules)
     low, high = rules.baseline_m
@@ -310,9 +365,10 @@ def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> d
         "epipole_margin_px": found.margin_px < rules.epipole_margin_px,
         "min_overlap": found.overlap < rules.min_overlap,
     }
-    values = (two_digits(shortest), two_digits(longest)), 90.0, 0.0, 0.1
     changes = np.stack(list(broken.values()), axis=1)[found.reason == ""]
     if not len(changes):
         return {}
-    needed = changes[np.argmin(changes.sum(axis=1))]
+    best = np.argmin(changes.sum(axis=1))
+    needed, is_inside = changes[best], found.margin_px[found.reason == ""][best] < 0.0
+    values = (two_digits(shortest), two_digits(longest)), 90.0, -_INFINITE_PX if is_inside else 0.0, 0.1
     return {name: value for name, value, must in zip(broken, values, needed, strict=True) if must}

@@ -9,6 +9,10 @@ from schemas.clocks import CLOCKS as CLOCKS
 from schemas.depths import DEPTHS as DEPTHS
 from schemas.frames import FRAMES as FRAMES
 from schemas.matches import MATCHES as MATCHES
+from schemas.orientation import FIRST_CAMERAS as FIRST_CAMERAS
+from schemas.orientation import FIRST_POSES as FIRST_POSES
+from schemas.orientation import OVERLAPS as OVERLAPS
+from schemas.orientation import TIE_POINTS as TIE_POINTS
 from schemas.pairs import PAIRS as PAIRS
 from schemas.points import POINTS as POINTS
 from schemas.pose_covariances import POSE_COVARIANCES as POSE_COVARIANCES
@@ -24,6 +28,10 @@ TABLES: dict[str, TableSchema] = {
         FRAMES,
         TRACKS,
         CLOCKS,
+        FIRST_CAMERAS,
+        FIRST_POSES,
+        OVERLAPS,
+        TIE_POINTS,
         PAIRS,
         MATCHES,
         RELATIVE_POSES,

@@ -40,7 +40,7 @@ class _DepthInputs:
     flight: Flight
     lenses: Mapping[str, SeenLens]  # By frame
     poses: Mapping[str, RelativePose]  # By pair
-    median_epipolar_error_px: Mapping[str, float]  # By pair
+    median_epipolar_error_px: Mapping[str, float]  # By pair; NaN if refine set its matches aside
 
     def part(self, matches: Path) -> tuple[Path, _DepthInputs]:
         """A file of matches with the inputs for its pairs only."""
@@ -58,7 +58,7 @@ class _DepthInputs:
 def run(config: DepthConfig, context: Context) -> str:
     """Computes the depths of all inliers and writes `depths`."""
     relative = context.read("relative_poses")
-    errors_px = np.nan_to_num(numpy_column(relative, "median_after_px"))
+    errors_px = numpy_column(relative, "median_after_px")
     flight = Flight.load(context, "refined_cameras", "poses", "pairs")
     inputs = _DepthInputs(
         config,

@@ -1,4 +1,4 @@
-"""ingest: reads photos, logs, bags and videos into `frames`, `cameras`, `tracks` and `clocks`."""
+"""ingest: reads photos, logs, bags and videos, and orients the photos."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ import numpy as np
 
 from pipeline.engine.stage import Context
 from pipeline.georeferencing import ingest
+from pipeline.georeferencing.constant_attitudes import check_attitudes_known, drop_unmeasured_attitudes
 from pipeline.georeferencing.ingest_tables import build_tables, clock_row, track_tables
 from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.georeferencing.neighbour_checks import compare_neighbours, correct_clock_offset
-from pipeline.georeferencing.photo_attitudes import (
-    check_attitudes_known,
-    drop_unmeasured_attitudes,
-    find_missing_attitudes,
-)
 from pipeline.georeferencing.photo_poses import georeference
+from pipeline.orientation.clock import correct_clock_offset
+from pipeline.orientation.log_checks import suggest_mount
+from pipeline.orientation.oriented_tables import admit_without_attitude, orient_frames
 from pipeline.readers.camera_intrinsics import read_calibration
 from pipeline.readers.files import as_list, find_logs, find_videos
 from pipeline.readers.pose_accuracy import local_sigmas
@@ -48,8 +46,8 @@ def run(config: IngestConfig, context: Context) -> str:
         partial(correct_clock_offset, context),
     )
     marks, unread = ingest.read_exposure_marks(photos)
-    build = partial(
-        build_tables,
+    found = build_tables(
+        admit_without_attitude(placed.records),
         marks=marks,
         root=root,
         height_datum=config.height_datum,
@@ -58,24 +56,27 @@ def run(config: IngestConfig, context: Context) -> str:
         local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
         log_clocks=[*(clock_row(line, root) for line in lines), *placed.clocks],
     )
-    records = placed.records
-    if not any(line.log.attitudes or line.log.poses for line in lines):
-        records = find_missing_attitudes(context, records, build, root)
-    check_attitudes_known(records)
-    found = build(records)
-    frames, scene = compare_neighbours(context, found.frames, found.cameras, root, mount)
-    found = replace(found, frames=frames)
-    context.write("frames", found.frames)
-    context.write("cameras", found.cameras)
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
     context.write("clocks", found.clocks)
     lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
     written = ingest.write_lidar_sweeps(context, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
     context.record_fact("sweep_points", written)
     ingest.record_facts(context, found, placed, root)
-    context.record_fact("scene", scene)
+    context.check_later_stages()
+    problems = [record.pose_problem for record in placed.records]
+    oriented = orient_frames(context, found.frames, found.cameras, root, found.origin, problems)
+    if not oriented.verdicts:
+        check_attitudes_known(placed.records)
+    for name, table in oriented.tables.items():
+        context.write(name, table)
+    for name, fact in oriented.facts.items():
+        context.record_fact(name, fact)
+    if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
+        context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
+    found = replace(found, frames=oriented.tables["frames"], cameras=oriented.tables["cameras"])
     ingest.report_warnings(context, found, placed, lines, unread, stated=clock_offset_s is not None)
-    return ingest.summary(found)
+    replaced = oriented.facts["orientation"]["attitudes_from_photos"]
+    return ingest.summary(found) + (f", {replaced} with attitudes from the photos" if replaced else "")
 
 
 def _mount(config: MountConfig) -> Mount:

@@ -1,4 +1,4 @@
-"""match: finds matching points in both images of every selected pair, guided by the logged poses."""
+"""match: finds matching points in both images of every selected pair, guided by the first poses."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import count_item, pluralize
 from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import count_rows
-from pipeline.flight import Flight, ImageFile, places_from_table
+from pipeline.flight import Flight, ImageFile, places_from_table, select
 from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import relative_pose
@@ -68,7 +68,7 @@ class _MatchInputs:
 
 def run(config: MatchConfig, context: Context) -> str:
     """Extracts the features of each image, matches the pairs and writes `matches`."""
-    flight = Flight.load(context, "cameras", "pairs", "images")
+    flight = Flight.load(context, "cameras", "pairs", "images").with_orientation(context).at_start()
     setting, pairs = _match_inputs(config, context, flight)
     new = [pair for pair in pairs if pair.key not in setting.earlier.locations]
     if len(new) < len(pairs):
@@ -92,6 +92,14 @@ def run(config: MatchConfig, context: Context) -> str:
     empty = len(pairs) - len({pair_id for pair_id, _, inlier in counts if inlier})
     by_sift = len({pair_id for pair_id, matcher, _ in counts if matcher == SIFT}) if setting.tracker is not None else 0
     context.record_item_counts(len(pairs), empty)
+    if not inliers and context.facts("ingest").get("orientation", {}).get("overlaps") == 0:
+        raise EmptyResultError(
+            "E-MATCH-01",
+            "the photos do not show the same ground from different places",
+            found=f"no overlap between any two photos; {found} matches in {len(pairs)} pairs, none fits",
+            expected="overlapping photos of one flight",
+            hint="check that the photos belong together, and that they show more than water, snow or sky",
+        )
     if not inliers:
         raise EmptyResultError(
             "E-MATCH-01",
@@ -116,12 +124,18 @@ def _match_inputs(config: MatchConfig, context: Context, flight: Flight) -> tupl
     context.record_fact("device", device)
     context.record_fact("weights", digests)
     places = places_from_table(context.read("frames"))
-    images = {
-        name: PosedImage(file, flight.cameras[name], flight.logged_poses[name], *places[name])
-        for name, file in flight.images.items()
-    }
     facts = context.facts("pair")
     scene_m, ground_m = facts["distances"]["scene_m"], facts["ground_height_m"]
+    if flight.first_poses:
+        # First poses depend on all photos, and stay on the axes of the flight.
+        places = {name: (None, pose.rotation) for name, pose in flight.logged_poses.items()}
+        if ground_m is not None and (origin := context.facts("ingest")["origin"]):
+            ground_m -= origin["height_m"]
+    points = select(flight.tie_points, flight.first_poses)
+    images = {
+        name: PosedImage(file, flight.cameras[name], flight.logged_poses[name], *places[name], points.get(name))
+        for name, file in flight.images.items()
+    }
     tracker = Tracker(
         config.max_image_px,
         config.spacing_px,

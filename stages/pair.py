@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -15,14 +15,17 @@ import pyarrow.compute as pc
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
-from pipeline.flight import cameras_from_table, measured_poses_from_table, numpy_column
+from pipeline.flight import Flight, numpy_column, select
 from pipeline.geometry.arrays import Floats
 from pipeline.pairing import (
     PairCandidates,
     PairingFrames,
     PairRules,
+    add_connecting_pairs,
     flight_distances,
+    join_separate_parts,
     keep_best_pairs,
+    scene_inverse_depths,
     select_pairs,
     suggest_limits,
     two_digits,
@@ -34,6 +37,8 @@ from stages.settings import PairConfig
 ASSUMED_ABOVE_GROUND_M = 50.0
 # The photos replace a logged height that differs by more than this factor, if their own error is below this share.
 _CONTRADICTION, _CERTAIN = 1.5, 0.15
+# Of a pair that joins two parts of the flight.
+_LEAST_OVERLAP = 0.15
 # The setting behind each reason.
 _SETTINGS = {
     "baseline": "baseline_m",
@@ -48,12 +53,15 @@ def run(config: PairConfig, context: Context) -> str:
     frames = context.read("frames")
     usable = frames.filter(frames.column("usable"))
     usable = usable.take(pc.sort_indices(usable, sort_keys=[("time", "ascending"), ("frame_id", "ascending")]))
-    scene = _find_scene(usable, context, config)
+    start = Flight.from_tables({"frames": usable, "cameras": context.read("cameras")}).with_orientation(context)
+    scene = _find_scene(usable, context, config, start)
     distances = flight_distances(scene.distance_m)
+    if start.first_poses and start.tie_points:
+        distances = _cover_tie_points(distances, start)
     context.record_fact("distances", distances)
     below = numpy_column(usable, "height_m") - scene.above_ground_m
     context.record_fact("ground_height_m", float(np.median(below)) if np.isfinite(below).any() else None)
-    flight = _pairing_frames(usable, context, scene)
+    flight = _pairing_frames(start.at_start(), scene)
     rules = PairRules(
         distances["baseline_m"] if config.baseline_m == "auto" else config.baseline_m,
         float(np.radians(config.max_view_angle_deg)),
@@ -63,7 +71,21 @@ def run(config: PairConfig, context: Context) -> str:
         distances["farthest_m"] if config.max_range_m == "auto" else config.max_range_m,
         scene.distance_m,
     )
-    found = keep_best_pairs(select_pairs(flight, rules), flight.centre, distances["scene_m"])
+    found, wider = select_pairs(flight, rules), _wider_rules(rules, config)
+    if wider.epipole_margin_px < rules.epipole_margin_px and _count_paired(found) < 0.5 * usable.num_rows:
+        # The camera moves towards the scene. The sigma of each depth masks the surroundings of the epipole.
+        forward = select_pairs(flight, replace(rules, epipole_margin_px=wider.epipole_margin_px))
+        if _count_paired(forward) > 2 * _count_paired(found):
+            context.record_fact("forward_motion", True)
+            found = forward
+    found = keep_best_pairs(found, flight.centre, distances["scene_m"])
+    if start.first_poses:
+        index = {name: k for k, name in enumerate(start.logged_poses)}
+        rows = context.read("overlaps").to_pylist()
+        overlaps = {(index[row["frame_id"]], index[row["other_frame_id"]]): row["n_tie_points"] for row in rows}
+        found = add_connecting_pairs(found, flight, wider, overlaps)
+    if start.tie_points:
+        found = join_separate_parts(found, usable.num_rows, max(wider.min_overlap, _LEAST_OVERLAP))
     table = _pairs_table(found, numpy_column(usable, "frame_id"))
     selected = pc.sum(table.column("selected")).as_py() or 0
     if not selected:
@@ -74,6 +96,33 @@ def run(config: PairConfig, context: Context) -> str:
         f"{pluralize(selected, 'pair')} of {pluralize(usable.num_rows, 'frame')}, "
         f"{_format_range(rules.baseline_m)} apart; {scene} ({table.num_rows - selected} candidates rejected)"
     )
+
+
+def _count_paired(found: PairCandidates) -> int:
+    return len(np.union1d(found.ref[found.reason == ""], found.src[found.reason == ""]))
+
+
+def _wider_rules(rules: PairRules, config: PairConfig) -> PairRules:
+    """The rules for a second try: only the limits that the user changed stay."""
+    default = PairConfig.model_validate({})
+    if config.baseline_m == "auto":
+        rules = replace(rules, baseline_m=(0.5 * rules.baseline_m[0], np.inf))
+    if config.max_view_angle_deg == default.max_view_angle_deg:
+        rules = replace(rules, max_view_angle_rad=0.5 * np.pi)
+    if config.min_overlap == default.min_overlap:
+        rules = replace(rules, min_overlap=0.0)
+    if (config.roi, config.epipole_margin_px) == (default.roi, default.epipole_margin_px):
+        rules = replace(rules, epipole_margin_px=-np.inf)
+    return rules
+
+
+def _cover_tie_points(distances: dict[str, Any], start: Flight) -> dict[str, Any]:
+    """Widens the ranges for frames that are much nearer to the scene than most, or much further from it."""
+    depths_m = [float(np.median(points[:, 2])) for points in start.tie_points.values()]
+    return distances | {
+        "nearest_m": min(distances["nearest_m"], two_digits(0.5 * min(depths_m))),
+        "farthest_m": max(distances["farthest_m"], two_digits(1.5 * max(depths_m))),
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +138,8 @@ class _Scene:
         return f"{what} {two_digits(self.distance_m):g} m away ({self.source})"
 
 
-def _find_scene(usable: pa.Table, context: Context, config: PairConfig) -> _Scene:
-    """The height above ground from the configuration, the log or the photos, in this order."""
+def _find_scene(usable: pa.Table, context: Context, config: PairConfig, start: Flight) -> _Scene:
+    """The height above ground from the configuration, the first poses, the log or the photos, in this order."""
     logged, up = (numpy_column(usable, name).astype(np.float64) for name in ("above_takeoff_m", "up_m"))
     measured = context.facts("ingest").get("scene") or {}
     distance_m, ground_m = measured.get("distance_m"), measured.get("above_ground_m")
@@ -98,10 +147,12 @@ def _find_scene(usable: pa.Table, context: Context, config: PairConfig) -> _Scen
     median_m = float(np.median(logged[known])) if known.any() else 0.0
     if config.above_ground_m != "auto":
         above, source = np.full(len(up), float(config.above_ground_m)), "pair.above_ground_m"
-    elif ground_m and _contradicts(median_m, ground_m, measured["relative_error"]):
+    elif start.first_poses and distance_m and not ground_m:
+        return _Scene(np.full(len(up), np.inf), distance_m, "measured from the photos")
+    elif ground_m and (start.first_poses or _contradicts(median_m, ground_m, measured["relative_error"])):
         # A frame near the ground, for example before take-off, still needs a height.
         above, source = np.maximum(up - np.median(up) + ground_m, 0.1 * ground_m), "measured from the photos"
-        if median_m:
+        if median_m and not start.first_poses:
             context.warn(
                 f"height above ground: {ground_m:g} m from the photos is used, not {two_digits(median_m):g} m above "
                 "the take-off point. To change it: --set pair.above_ground_m=HEIGHT"
@@ -130,16 +181,18 @@ def _contradicts(logged_m: float, measured_m: float, relative_error: float) -> b
     return relative_error < _CERTAIN and not 1.0 / _CONTRADICTION < logged_m / measured_m < _CONTRADICTION
 
 
-def _pairing_frames(usable: pa.Table, context: Context, scene: _Scene) -> PairingFrames:
-    cameras = cameras_from_table(context.read("cameras"))
-    names = list(cameras)
-    poses = list(measured_poses_from_table(usable).values())
+def _pairing_frames(start: Flight, scene: _Scene) -> PairingFrames:
+    cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.cameras.items()}
+    different, poses = tuple(dict.fromkeys(cameras.values())), start.logged_poses.values()
+    # Where the photos confirm the log, they also confirm level ground.
+    points = select(start.tie_points, start.first_poses)
     return PairingFrames(
         np.array([pose.rotation for pose in poses]).reshape(-1, 3, 3),
         np.array([pose.centre for pose in poses]).reshape(-1, 3),
         scene.above_ground_m,
-        np.array([names.index(name) for name in usable.column("camera_id").to_pylist()], np.int64),
-        tuple(cameras.values()),
+        np.array([different.index(camera) for camera in cameras.values()], np.int64),
+        different,
+        np.array([scene_inverse_depths(points.get(name), camera) for name, camera in cameras.items()]),
     )
 
 
@@ -191,7 +244,6 @@ def _no_pairs_error(
         "no pair of frames can give depth",
         found=f"{pluralize(n_frames, 'usable frame')}, {pluralize(table.num_rows, 'rejected pair')}"
         + (f" ({rejected}); {scene}" if rejected else ""),
-        expected=f"two frames {_format_range(rules.baseline_m)} apart that show the same ground, while "
-        "the camera did not move straight towards it or away from it (pair.roi)",
+        expected=f"two frames {_format_range(rules.baseline_m)} apart that show the same ground",
         hint=hint,
     )

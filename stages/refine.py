@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
+from pipeline.engine.stage import Context, apply_to_one
 from pipeline.engine.tables import count_rows, parquet_files, read_table
 from pipeline.evaluation.checkpoints import checkpoint_metrics
 from pipeline.flight import Flight, FramePair, frames_of_pairs, select, split_by_pair
@@ -96,7 +96,7 @@ class _Refiner:
 
 def run(config: RefineConfig, context: Context) -> str:
     """Refines the poses; writes `relative_poses`, `poses`, `pose_covariances` and `refined_cameras`."""
-    log = Flight.load(context, "cameras", "pairs")
+    log = Flight.load(context, "cameras", "pairs").with_orientation(context)
     near = covisible_pairs(log)
     parts = _match_parts(log, parquet_files(context.input_path("matches")))
     surveyed: list[GroundControlPoint] = []
@@ -105,7 +105,8 @@ def run(config: RefineConfig, context: Context) -> str:
         surveyed = find_control_points(context, "refine", named, datum, sigma_m, log.cameras)
     control = [point for point in surveyed if not is_checkpoint(point.name)]
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
-    _, shifted = shift_to_control(log, control, log.logged_poses, log.cameras)
+    start = log.at_start()
+    _, shifted = shift_to_control(log, control, start.logged_poses, start.cameras)
     flight = _refine_flight(context, shifted, parts, near, control) if config.mode == FLIGHT else None
     final = flight or logged_flight(log, near)
     lenses = {}
@@ -121,7 +122,7 @@ def run(config: RefineConfig, context: Context) -> str:
 
     def rows() -> Iterator[pa.Table]:
         for some, refined in context.map(
-            partial(_apply_to_one, _Refiner.refine_part), map(refiner, parts), shard=1, label="parts", total=len(parts)
+            partial(apply_to_one, _Refiner.refine_part), map(refiner, parts), shard=1, label="parts", total=len(parts)
         ):
             statistics.append(some.select(STATISTICS))
             pairs.extend(refined)
@@ -184,23 +185,14 @@ def _refine_flight(
         rejected |= reasons
     build = partial(_build_tracks, list(log.logged_poses), folder)
     tracks = [*context.map(build, _track_jobs(folder, parts), shard=1, label="tracks")]
-
-    def run(function: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
-        return context.map(partial(_apply_to_one, function), items, shard=1, label="adjustment")
-
-    refined = refine_flight(log, tracks, near, control=control, run=run)
+    refined = refine_flight(log, tracks, near, control=control, run=context.map_each)
     return replace(refined, rejected_pairs=rejected)
-
-
-def _apply_to_one(function: Callable[[Any], Any], items: Sequence[Any]) -> Any:
-    (item,) = items
-    return function(item)
 
 
 def _select_matches(folder: Path, parts: Sequence[_Part]) -> dict[str, str]:
     """Stores the matches that agree with each other; returns the reason by pair whose matches are not used."""
     (part,) = parts
-    selected, reasons = select_matches(part.log, part.load())
+    selected, reasons = select_matches(part.log, replace(part, log=part.log.at_start()).load())
     _selected_file(folder, part).write_bytes(pickle.dumps(selected))
     return reasons
 

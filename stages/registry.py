@@ -26,6 +26,8 @@ _DENSE_MATCH_SETTINGS = (
     "match.weights",
     "match.device",
 )
+# Run folders from before the orientation lack them.
+_ORIENTATION = ("first_poses", "first_cameras", "overlaps", "tie_points")
 
 
 def _call(stage: str, function: str, *arguments: Any) -> Any:
@@ -36,29 +38,31 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        7,
+        8,
         settings.IngestConfig,
         (),
-        ("frames", "cameras", "tracks", "clocks", "images", "sweeps"),
+        ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
         partial(_call, "ingest", "run"),
         source_folder=("photo_root", settings.IngestConfig.photo_root),
     ),
     Stage(
         "pair",
-        5,
+        6,
         settings.PairConfig,
-        ("frames", "cameras"),
+        ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
         partial(_call, "pair", "run"),
+        optional_inputs=_ORIENTATION,
         reads_facts=("ingest",),
     ),
     Stage(
         "match",
-        8,
+        9,
         settings.MatchConfig,
-        ("frames", "cameras", "pairs", "images"),
+        ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
         partial(_call, "match", "run"),
+        optional_inputs=_ORIENTATION,
         reads_facts=("ingest", "pair"),
         preflight=partial(_call, "match", "preflight"),
     ),
@@ -66,16 +70,17 @@ _STAGES = (
         "refine",
         12,
         settings.RefineConfig,
-        ("frames", "cameras", "pairs", "matches"),
+        ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("relative_poses", "poses", "pose_covariances", "refined_cameras"),
         partial(_call, "refine", "run"),
+        optional_inputs=_ORIENTATION,
         reads_settings=("ingest.geoid",),
         reads_facts=("ingest",),
         preflight=partial(_call, "refine", "preflight"),
     ),
     Stage(
         "depth",
-        5,
+        6,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),
@@ -121,7 +126,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        5,
+        6,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "scores", "sensitivity"),

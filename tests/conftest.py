@@ -14,6 +14,9 @@ limit_threads()
 import pytest
 from flights import epitransfer, write_small_flight
 from hypothesis import settings
+from survey_photos import write_survey
+
+from pipeline.simulation.flight import Trajectory
 
 # The tests start the program hundreds of times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -26,7 +29,7 @@ settings.register_profile("project", deadline=None)
 settings.load_profile("project")
 
 # Code that uses one of these names starts a process, runs stages or renders a flight.
-_SLOW_NAMES = frozenset({"subprocess", "CliRunner", "run_stages", "write_example", "LocalCluster", "torch"})
+_SLOW_NAMES = frozenset({"subprocess", "CliRunner", "run_stages", "Renderer", "write_example", "LocalCluster", "torch"})
 # These test modules compute for many seconds without any of those names.
 _SLOW_MODULES = frozenset({
     "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
@@ -87,3 +90,9 @@ def small_run(small_flight: Path, tmp_path_factory: pytest.TempPathFactory) -> P
     done = epitransfer("run", small_flight / "workflow.toml", "--out", run, "--jobs", 1)
     assert done.returncode == 0, done.stderr
     return run
+
+
+@pytest.fixture(scope="session")
+def survey(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Trajectory]:
+    """The photos of a small nadir survey, and their true poses; not to be changed."""
+    return write_survey(tmp_path_factory.mktemp("survey"))

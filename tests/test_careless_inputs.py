@@ -23,13 +23,14 @@ def run(name: str, flight: Path, folder: Path) -> Result:
 
 def test_the_mount_in_the_hint_gives_the_right_depths(small_flight: Path, tmp_path: Path) -> None:
     result = run("mount 90 deg off", small_flight, tmp_path)
-    assert result.code == 4
-    assert "E-ATTITUDE-02" in result.said
+    assert result.verdict == "right"
+    assert "ingest.mount does not fit" in result.said
     found = re.search(r"--set '(ingest\.mount=.*?)'", result.said)
     assert found is not None
     workflow, out = tmp_path / "case/workflow.toml", tmp_path / "run"
     done = epitransfer("run", workflow, "--out", out, "--jobs", 1, "--to", "depth", "--set", found[1])
     assert done.returncode == 0, done.stderr
+    assert "ingest.mount" not in done.stderr
     assert depth_errors(out, {"": FlightTruth.of(small_flight)}, lambda pixels: pixels).verdict == "right"
 
 

@@ -14,11 +14,11 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from bag_files import NS, write_folder, write_mcap
+from flights import SMALL, epitransfer
 from test_ingest import Recorder
 from test_ingest import ingest as ingest_photos
 from test_sources_video import CODECS, HEIGHT, WIDTH, painted, told, write_video
 
-from flights import SMALL, epitransfer
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats

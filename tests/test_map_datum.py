@@ -89,16 +89,20 @@ Spoiling = Callable[[list[GroundControlPoint]], list[GroundControlPoint]]
 
 
 def adjust(
-    offset_m: tuple[float, ...], sigmas: tuple[PoseSigmas, PoseSigmas] = (OWN, COMMON), spoil: Spoiling = list
+    offset_m: tuple[float, ...],
+    sigmas: tuple[PoseSigmas, PoseSigmas] = (OWN, COMMON),
+    spoil: Spoiling = list,
+    frames: int = 5,
 ) -> tuple[Floats, list[str]]:
     """Errors of the camera centres, and the warnings, of a flight whose log is off."""
-    rng, truth = np.random.default_rng(3), straight(5)
+    rng, truth = np.random.default_rng(3), straight(frames)
     pairs = chained(list(truth))
     poses = logged(truth, Errors.drawn(rng, len(truth), *sigmas), *sigmas)
     log = log_of({name: replace(pose, centre=pose.centre + offset_m) for name, pose in poses.items()}, pairs)
     tracks = TrackShard.of(tracks_by_ref(matches_by_pair(truth, pairs, rng, 60), list(truth)))
-    pixels = np.stack([seen_in(pose, PLACES_M)[0] for pose in truth.values()], axis=1)
-    control = spoil([GroundControlPoint(f"p{i}", at, 0.02, tuple(truth), pixels[i]) for i, at in enumerate(PLACES_M)])
+    marked = tuple(truth)[:5]
+    pixels = np.stack([seen_in(truth[name], PLACES_M)[0] for name in marked], axis=1)
+    control = spoil([GroundControlPoint(f"p{i}", at, 0.02, marked, pixels[i]) for i, at in enumerate(PLACES_M)])
     # One frame has no first pose.
     _, shifted = shift_to_control(log, control, dict(list(log.logged_poses.items())[:-1]), log.cameras)
     found = refine_flight(shifted, [tracks], covisible_pairs(log), control=control)
@@ -119,6 +123,11 @@ def test_a_level_offset_of_rtk_is_removed_and_reported() -> None:
     errors_m, (warning,) = adjust((4.7, -2.0, 50.0), RTK)
     assert np.abs(errors_m).max() < 0.1
     assert "shift the flight by -4." in warning
+
+
+def test_rtk_keeps_the_shape_far_from_the_control_points() -> None:
+    errors_m, _ = adjust((4.7, -2.0, 90.0), RTK, frames=40)
+    assert np.abs(errors_m[-5:].mean(axis=0) - errors_m[:5].mean(axis=0)).max() < 0.04
 
 
 def test_one_wrong_point_does_not_spoil_the_offset() -> None:

@@ -11,27 +11,23 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from flights import SMALL, epitransfer
+from flights import epitransfer
 from photo_files import exif_block, write_photo
+from survey_photos import FRAMES
 from test_ingest import ingest
 
 from pipeline.flight import measured_poses_from_table
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import (
     enu_from_cam,
-    gimbal_angles,
     gimbal_error_axes,
     rotation_from_vector,
     vector_from_rotation,
 )
-from pipeline.georeferencing.photo_attitudes import Alignment, Reconstruction, align
-from pipeline.simulation.example import logged_pose
-from pipeline.simulation.flight import FORWARD, Trajectory, frame_id
-from pipeline.simulation.photos import save_photo
-from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays, file_calibration
-from pipeline.simulation.site import FLIGHT_HEADING_RAD, ORIGIN, Site, enu_from_flight_axes
+from pipeline.orientation.alignment import Alignment, Reconstruction, align
+from pipeline.simulation.flight import Trajectory, frame_id
+from pipeline.simulation.site import ORIGIN
 
-FRAMES, SEED = 8, 7
 SITE = {"latitude": ORIGIN.latitude_deg, "longitude": ORIGIN.longitude_deg}
 
 
@@ -45,32 +41,6 @@ def without_attitude(photo: bytes) -> bytes:
 def all_zero(photo: bytes) -> bytes:
     """A photo of a gimbal that writes zeros."""
     return re.sub(rb'(?<=Degree=")[^"]*', lambda found: re.sub(rb"\d", b"0", found[0]), photo)
-
-
-@pytest.fixture(scope="module")
-def survey(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Trajectory]:
-    """Two lines, there and back, of a camera that looks down."""
-    folder, site = tmp_path_factory.mktemp("survey"), Site.from_seed(SEED)
-    rng, (line, step) = np.random.default_rng(SEED), np.divmod(np.arange(FRAMES), FRAMES // 2)
-    back = line == 1
-    level = enu_from_flight_axes(np.column_stack([30.0 * np.where(back, FRAMES // 2 - 1 - step, step), 40.0 * line]))
-    heading = FLIGHT_HEADING_RAD + np.pi * back
-    unsteady = np.radians(rng.normal(0.0, (2.0, 1.0, 3.0), (FRAMES, 3)))
-    aircraft = enu_from_cam(*(unsteady + np.column_stack([heading, np.zeros((FRAMES, 2))])).T)
-    true_poses = Trajectory(
-        time_s=2.0 * np.arange(FRAMES) + 40.0 * line,
-        leg=(FORWARD,) * FRAMES,
-        centre_in_enu_m=np.column_stack([level, np.full(FRAMES, 80.0)]) + rng.normal(0.0, 1.0, (FRAMES, 3)),
-        angles_rad=gimbal_angles(aircraft @ rotation_from_vector(np.array([-0.5 * np.pi, 0.0, 0.0]))),
-        velocity_m_s=np.zeros((FRAMES, 3)),
-    )
-    calibration = file_calibration(SMALL)
-    renderer = Renderer(SMALL, camera_rays(SMALL), Shader.from_site(site))
-    for k in range(FRAMES):
-        picture, _ = renderer.render(true_poses.rotation_enu_from_cam[k], true_poses.centre_in_enu_m[k], None)
-        image = add_sensor_noise(picture, np.random.default_rng(k))
-        save_photo(folder / f"{frame_id(k)}.JPG", image, calibration, logged_pose(site, true_poses, k))
-    return folder, true_poses
 
 
 def check_attitudes(frames: pa.Table, true_poses: Trajectory) -> None:
@@ -117,7 +87,9 @@ def test_the_photos_replace_attitudes_that_are_all_zero(survey: tuple[Path, Traj
 def test_a_photo_of_another_place_gets_a_reason(survey: tuple[Path, Trajectory], tmp_path: Path) -> None:
     folder, _ = survey
     photos = changed(folder, without_attitude, tmp_path / "photos")
-    write_photo(photos / "DJI_0009.JPG", xmp=None, exif=exif_block(place={**SITE, "altitude": 150.0}))
+    write_photo(
+        photos / "DJI_0009.JPG", xmp={"RelativeAltitude": "80"}, exif=exif_block(place={**SITE, "altitude": 150.0})
+    )
     rows = ingest(photos).rows("frames")
     assert [row["usable"] for row in rows] == [True] * FRAMES + [False]
     assert "too few matches with other photos" in rows[-1]["problem"]

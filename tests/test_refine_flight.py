@@ -52,7 +52,7 @@ from pipeline.geometry.poses import (
     velocities,
 )
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
-from pipeline.refinement import bundle_adjustment
+from pipeline.refinement import bundle_problem
 from pipeline.refinement.bundle_adjustment import BundleProblem, refine_flight
 from pipeline.refinement.feature_tracks import FeatureTracks, PairInliers, TrackShard, build_tracks, tracks_by_ref
 from pipeline.refinement.lens_calibration import LensCalibration
@@ -1002,7 +1002,7 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
 
 def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain(monkeypatch: pytest.MonkeyPatch) -> None:
     """No lens model is exact, however many photos there are; but each photo's own matches stay as good as they are."""
-    monkeypatch.setattr(bundle_adjustment, "_MOST_PHOTOS", 16)
+    monkeypatch.setattr(bundle_problem, "_MOST_PHOTOS", 16)
     one, many = vertical_flight(), vertical_flight(6)
     assert many.scatter == pytest.approx(one.scatter, rel=0.1)
     found = []

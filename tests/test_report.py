@@ -14,11 +14,11 @@ from typing import Any
 
 import numpy as np
 import pytest
+from flights import change_manifest, copied, epitransfer
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from test_report_figures import axis_titles
 
-from flights import change_manifest, copied, epitransfer
 from pipeline.depth import measure_parts
 from pipeline.engine.digests import digest_json
 from pipeline.engine.run_folder import RunFolder

@@ -232,6 +232,17 @@ def test_the_hint_names_the_setting_and_works(keys: dict[str, Any], names: set[s
     assert paired(context, **keys | {key: json.loads(value) for key, value in advice.items()}).pairs
 
 
+def test_forward_motion_is_used_unless_the_user_limits_the_epipole() -> None:
+    centres = np.column_stack([np.zeros(8), 0.3 * np.arange(8), np.full(8, 1.5)])
+    context = PairContext(frames_table(centres, pitch=0.0), ROOM)
+    assert len(paired(context).pairs) >= 7
+    assert all(pair["epipole_margin_px"] < 0.0 for pair in context.pairs)
+    with pytest.raises(EmptyResultError) as caught:
+        paired(context, roi="image")
+    advice = dict(re.findall(r"--set pair\.(\w+)='([^']+)'", caught.value.hint))
+    assert paired(context, roi="image", **{key: json.loads(value) for key, value in advice.items()}).pairs
+
+
 def test_a_hover_gets_no_useless_hint() -> None:
     centres = np.array([0.0, 0.0, 30.0]) + np.random.default_rng(0).normal(0.0, 0.03, (6, 3))
     with pytest.raises(EmptyResultError) as caught:

@@ -8,11 +8,15 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from flights import epitransfer
+from careless_inputs import depth_errors
+from flight_truth import FlightTruth
+from flights import SMALL, epitransfer
 from photo_files import GIMBAL, exif_block, write_photo
 from PIL import Image
+from scipy.spatial.transform import Rotation
 from test_ingest import ingest
 
+from pipeline.flight import measured_poses_from_table
 from pipeline.georeferencing.neighbour_checks import estimate_quarter_turns
 from pipeline.readers import dji_tags
 
@@ -51,24 +55,29 @@ def names(flight: Path) -> list[str]:
         (slice(0, 1), 3, False),
     ],
 )
-def test_turned_photos_are_rows_with_a_reason(
+def test_turned_photos_are_named_and_get_their_own_attitude(
     small_flight: Path, tmp_path: Path, *, which: slice, quarters: int, rewritten: bool
 ) -> None:
     some = dict.fromkeys(names(small_flight)[which], quarters)
     found = ingest(turned(small_flight, tmp_path / "photos", some, rewritten=rewritten), height_datum="takeoff")
     rows = {row["frame_id"]: row for row in found.rows("frames")}
-    assert {name for name, row in rows.items() if not row["usable"]} == set(some)
+    assert {name for name, row in rows.items() if "matches between photos" in row["pose_source"]} == set(some)
+    logged, now = (measured_poses_from_table(one.tables["frames"]) for one in (ingest(small_flight / "photos"), found))
     for name in some:
-        assert "rotated by" in rows[name]["problem"]
-        assert "use the original file" in rows[name]["problem"]
-    assert found.items == (len(rows), len(some))
+        assert f"rotated by {90 * quarters} deg" in rows[name]["problem"]
+        expected = logged[name].rotation @ Rotation.from_euler("z", -90 * quarters, degrees=True).as_matrix()
+        assert Rotation.from_matrix(expected.T @ now[name].rotation).magnitude() < np.radians(3.0)
+    assert found.items == (len(rows), 0)
 
 
-def test_a_flight_of_turned_photos_never_ends_with_points(small_flight: Path, tmp_path: Path) -> None:
+def test_a_flight_of_turned_photos_gives_the_right_depths(small_flight: Path, tmp_path: Path) -> None:
     photos = turned(small_flight, tmp_path / "photos", dict.fromkeys(names(small_flight), 1), rewritten=True)
-    done = epitransfer("run", "--photos", photos, "--out", tmp_path / "run", "--jobs", 1)
-    assert done.returncode != 0
-    assert "rotated by 90 deg" in done.stderr
+    done = epitransfer("run", "--photos", photos, "--out", tmp_path / "run", "--jobs", 1, "--to", "fuse")
+    assert done.returncode == 0, done.stderr
+    assert "overruled the logged attitude of 6 photos" in done.stdout
+    truth = {"": FlightTruth.of(small_flight)}
+    result = depth_errors(tmp_path / "run", truth, lambda px: np.column_stack([px[:, 1], SMALL.height - 1 - px[:, 0]]))
+    assert result.verdict == "right", result
 
 
 def test_photos_of_a_camera_that_was_held_upright_are_used(tmp_path: Path) -> None:
@@ -97,7 +106,7 @@ def test_real_photos_tell_it_without_the_editor_s_name(shared: Path, monkeypatch
     monkeypatch.setattr(dji_tags, "_ROTATING_VIEWERS", ())
     rows = {row["frame_id"]: row for row in ingest(shared / "data/photos/brighton_beach").rows("frames")}
     assert {name for name, row in rows.items() if "rotated by 180 deg" in row["problem"]} == {"DJI_0026", "DJI_0027"}
-    assert sum(row["usable"] for row in rows.values()) == 2
+    assert sum(row["usable"] for row in rows.values()) == 4
 
 
 @pytest.mark.real

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
 import importlib
 import logging
 import multiprocessing
 import os
+import platform
 import signal
 import sys
 import threading
@@ -38,6 +40,14 @@ def limit_threads() -> None:
     """Limits numeric libraries to one thread; call it before they are imported."""
     for name in _THREAD_COUNT_VARIABLES:
         os.environ[name] = "1"
+
+
+def keep_freed_memory() -> None:
+    """Lets glibc reuse freed images instead of returning them: fresh pages cost a quarter of the time of SIFT."""
+    if platform.libc_ver()[0] == "glibc":
+        trim_threshold, mmap_threshold, libc = -1, -3, ctypes.CDLL(None)
+        libc.mallopt(trim_threshold, 128 << 20)
+        libc.mallopt(mmap_threshold, 32 << 20)
 
 
 Item = TypeVar("Item")

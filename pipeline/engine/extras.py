@@ -30,7 +30,6 @@ EXTRAS: Mapping[str, Extra] = {
     # Before `baselines`, which needs some of the same packages.
     "networks": Extra("neural matchers", ("torch", "kornia", "safetensors", "pooch", "requests")),
     "baselines": Extra("depth networks to compare with", ("transformers", "huggingface_hub")),
-    "colmap": Extra("photos without attitude, and exports to COLMAP", ("pycolmap",)),
     "dask": Extra("runs on a Dask cluster", ("distributed",)),
     "gis": Extra("`compare`, and exports to GeoPackage, GeoTIFF and COPC,", ("pyogrio", "rasterio", "copclib")),
     "mavlink": Extra("telemetry logs (.tlog)", ("pymavlink",)),

@@ -205,6 +205,10 @@ class Context:
             yield from executor.map(partial(_run_job, job, finished), shards)
             job.unlink()
 
+    def map_each(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
+        """As `map`, for items that are shards already, such as those of an adjustment."""
+        return self.map(partial(apply_to_one, function), items, shard=1, label="adjustment")
+
     def map_to_dataset(
         self,
         name: str,
@@ -222,6 +226,12 @@ class Context:
         job = partial(_write_part, self.output_path(name), name, function, shard)
         for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
             pass
+
+
+def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> Result:
+    """Applies a function to the only item of a shard."""
+    (item,) = items
+    return function(item)
 
 
 @lru_cache(maxsize=1)

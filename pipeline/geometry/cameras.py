@@ -71,7 +71,10 @@ class Camera:
         xy = np.asarray(xy, np.float64)
         fold = self._fold_radius()
         if np.isfinite(fold):
-            xy = np.where(np.linalg.norm(xy, axis=-1, keepdims=True) < fold, xy, np.nan)
+            xy = np.where(xy[..., :1] ** 2 + xy[..., 1:] ** 2 < fold**2, xy, np.nan)
+        if self.model == "brown" and any(self.distortion):
+            x, y = split_components(xy)
+            return np.stack(_brown_terms(x, y, self.distortion, slopes=False), axis=-1)
         return self.distort_with_slope(xy)[0]
 
     def _project(self, points: Floats) -> Floats:
@@ -164,30 +167,31 @@ def _distort_brown(xy: Floats, coefficients: tuple[float, ...]) -> tuple[Floats,
     return np.stack([u, v], axis=-1), jacobian
 
 
-def _brown_terms(
-    x: Floats, y: Floats, coefficients: tuple[float, ...]
-) -> tuple[Floats, Floats, Floats, Floats, Floats]:
-    """The distorted u and v, and the derivatives du/dx, du/dy = dv/dx and dv/dy.
+def _brown_terms(x: Floats, y: Floats, coefficients: tuple[float, ...], *, slopes: bool = True) -> tuple[Floats, ...]:
+    """The distorted u and v, and with `slopes` the derivatives du/dx, du/dy = dv/dx and dv/dy.
 
     The formula is in OpenCV's documentation: calib3d, "Detailed Description".
     """
     k1, k2, p1, p2, k3, k4, k5, k6 = (*coefficients, *([0.0] * 8))[:8]
-    xx, xy, yy = x * x, x * y, y * y
+    xx, yy = x * x, y * y
     r2 = xx + yy
     radial = 1.0 + r2 * (k1 + r2 * (k2 + r2 * k3))
-    slope = 2.0 * (k1 + r2 * (2.0 * k2 + 3.0 * r2 * k3))
     if k4 or k5 or k6:
         bottom = 1.0 + r2 * (k4 + r2 * (k5 + r2 * k6))
         radial = radial / bottom
-        slope = (slope - 2.0 * radial * (k4 + r2 * (2.0 * k5 + 3.0 * r2 * k6))) / bottom
-    across, along = 2.0 * (p1 * x + p2 * y), 2.0 * (p1 * y + p2 * x)
+    along = 2.0 * (p1 * y + p2 * x)
     u = x * (radial + along) + p2 * r2
     v = y * (radial + along) + p1 * r2
+    if not slopes:
+        return u, v
+    slope = 2.0 * (k1 + r2 * (2.0 * k2 + 3.0 * r2 * k3))
+    if k4 or k5 or k6:
+        slope = (slope - 2.0 * radial * (k4 + r2 * (2.0 * k5 + 3.0 * r2 * k6))) / bottom
     return (
         u,
         v,
         radial + slope * xx + along + 4.0 * p2 * x,
-        slope * xy + across,
+        slope * (x * y) + 2.0 * (p1 * x + p2 * y),
         radial + slope * yy + along + 4.0 * p1 * y,
     )
 
@@ -343,6 +347,14 @@ def adjust_camera(camera: Camera, change: Floats) -> Camera:
         distortion=tuple(terms),
         readout_s=camera.readout_s + readout,
     )
+
+
+def lens_change(camera: Camera, changed: Camera) -> Floats:
+    """(10,) the change of LENS_PARAMETERS from one camera to another; the inverse of `adjust_camera`."""
+    before = lens_parameters(camera)
+    change = lens_parameters(changed) - before
+    change[:2] /= before[:2]
+    return change
 
 
 def lens_derivatives(camera: Camera, xy: Floats) -> Floats:

@@ -44,6 +44,8 @@ class MeasuredPose(CameraPose):
     own: PoseSigmas  # Sigmas of the error that is independent in each frame
     common: PoseSigmas  # Sigmas of the error that all frames of the flight share
     time_s: float = np.nan  # Of the exposure; without it, no part of the common error drifts
+    # Sigmas of a constant offset to the datum of the map: east, north, up. Only the adjustment of a flight uses them.
+    datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
 
     @property
     def error_axes(self) -> Floats:

@@ -17,6 +17,8 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.flight import RUN_IMAGES
 from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.map_datum import MapDatum
+from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
 from pipeline.georeferencing.camera_pose import camera_poses, sensor_poses
@@ -383,11 +385,14 @@ def write_lidar_sweeps(
 
 def record_facts(context: Context, found: IngestTables, placed: GeoreferencedPhotos, root: str) -> None:
     """Records facts for later stages and the manifest."""
+    source = found.heights.source_datum
     sources = Counter(record.time_source for record in placed.records if record.time_source)
     facts = {
         "photo_root": root,
         "world": found.world,
         "height_datum": found.heights.source_datum,
+        # Without a geoid, orthometric heights stay in the local frame.
+        **(MapDatum(source, source).to_facts() if found.heights.datum == UNKNOWN != source else {}),
         "height_datum_why": found.heights.reason,
         "files": len(placed.records),
         "origin": None if found.origin is None else asdict(found.origin),

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.errors import UsageError
+from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame, ecef_from_geodetic
 from pipeline.geodesy.vertical_datums import (
@@ -390,10 +390,21 @@ def choose_heights(records: Sequence[PhotoRecord], stated: str, geoid: float | s
     order = sorted(_WHY, key=lambda name: -votes[name]) if votes else [UNKNOWN]
     datum = order[0] if automatic else parse_height_datum(stated)
     values = [_height(record, datum, automatic=automatic) for record in records]
-    if is_orthometric(datum):
-        values = _add_undulation(records, values, Geoid.from_setting(geoid, datum))
     reason = _WHY[datum] if automatic else "stated by the user"
+    if is_orthometric(datum):
+        try:
+            values = _add_undulation(records, values, Geoid.from_setting(geoid, datum))
+        except MissingInformationError:
+            # Without a geoid the heights stay as logged, unless some of them are ellipsoidal.
+            if geoid is not None or not all(_is_logged_height(*pair) for pair in zip(records, values, strict=True)):
+                raise
+            return PhotoHeights(values, UNKNOWN, datum, reason)
     return PhotoHeights(values, ELLIPSOIDAL if is_orthometric(datum) else datum, datum, reason)
+
+
+def _is_logged_height(record: PhotoRecord, value_m: float | None) -> bool:
+    from_marks = record.position is not None and record.position.source == "mrk position"
+    return value_m is None or (record.absolute_m is not None and not from_marks)
 
 
 def _height(record: PhotoRecord, datum: str, *, automatic: bool) -> float | None:

@@ -1,13 +1,10 @@
-"""Checks logged poses and clocks with matches between neighbouring photos, and measures how far away the scene is."""
+"""The released checks of logged poses with matches between neighbours. Runs use `pipeline.orientation`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import pairwise
-from pathlib import Path
-from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -15,13 +12,10 @@ import pyarrow.compute as pc
 from scipy.optimize import least_squares
 from scipy.spatial.transform import Rotation
 
-from pipeline.engine.errors import InputError, MissingInformationError
-from pipeline.engine.progress import count_item
+from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
-from pipeline.flight import Flight, ImageFile, image_files
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import MeasuredPose
+from pipeline.flight import Flight, image_files
+from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.rotations import (
     ENU_FROM_NED,
     FRD_FROM_RDF,
@@ -29,24 +23,16 @@ from pipeline.geometry.rotations import (
     rotation_from_vector,
     vector_from_rotation,
 )
-from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes
-from pipeline.georeferencing.camera_pose import camera_poses
-from pipeline.georeferencing.log_streams import LogStreams, Mount
-from pipeline.matching.features import (
-    Features,
-    SiftExtractor,
-    cached_features,
-    extract_features,
-    mutual_matches,
-    root_sift,
-)
-from pipeline.matching.images import read_grey
-from pipeline.readers.remote_copies import find_copy
+from pipeline.georeferencing.log_streams import Mount
+from pipeline.orientation.clock import correct_clock_offset as correct_clock_offset
+from pipeline.orientation.links import epipolar_arc_distance as epipolar_arc_distance
+from pipeline.orientation.links import read_features as read_features
+from pipeline.orientation.scene_distance import MatchedRays as MatchedRays
+from pipeline.orientation.scene_distance import PairDistance as PairDistance
+from pipeline.orientation.scene_distance import combine_pairs as combine_pairs
+from pipeline.orientation.scene_distance import measure_pair as measure_pair
+from pipeline.orientation.view_graph import ViewGraph
 
-# Enough features to tell quarter turns apart.
-_EXTRACTOR = SiftExtractor(400, 800)
-_FEWEST_MATCHES = 20
-_SHARD = 6
 # Largest error of a correct rotation: a few degrees, from the attitude of a fixed wing.
 _LARGEST_MISS_RAD = np.radians(8.0)
 _FLOOR_RAD = np.radians(0.3)
@@ -54,44 +40,6 @@ _FLOOR_RAD = np.radians(0.3)
 _LEAST_ERROR_RATIO, _LEAST_ERROR_GAIN_RAD = 4.0, np.radians(1.0)
 # Cost of a rotated photo, so that photos only count as rotated with evidence.
 _ROTATION_COST = 0.5
-
-
-@dataclass(frozen=True, slots=True)
-class _PosedPhoto:
-    frame_id: str
-    file: ImageFile
-    camera: Camera
-    pose: MeasuredPose
-
-
-@dataclass(frozen=True, slots=True)
-class MatchedRays:
-    """Matched rays of two neighbouring photos."""
-
-    in_ref: Floats  # (n, 3) of length 1, in the camera axes of ref
-    in_src: Floats  # (n, 3) of length 1, in the camera axes of src
-    ref: MeasuredPose
-    src: MeasuredPose
-
-    @property
-    def towards(self) -> Floats:
-        """(3,) unit vector from src to ref, ENU."""
-        towards = self.ref.centre - self.src.centre
-        return towards / max(float(np.linalg.norm(towards)), 1e-9)
-
-    def sample(self) -> MatchedRays:
-        """At most `_MOST_RAYS` of them."""
-        rows = np.unique(np.linspace(0, len(self.in_ref) - 1, _MOST_RAYS).astype(int))
-        return MatchedRays(self.in_ref[rows], self.in_src[rows], self.ref, self.src)
-
-
-@dataclass(frozen=True, slots=True)
-class _Comparison:
-    """What the matches of two neighbours show; None with too few matches."""
-
-    turn_errors: Floats | None = None  # as from `epipolar_errors_by_turn`
-    distance: PairDistance | None = None
-    rays: MatchedRays | None = None
 
 
 def compare_neighbours(
@@ -107,18 +55,18 @@ def compare_neighbours(
     # In order of time, so that neighbours show the same ground.
     order = pc.sort_indices(frames, sort_keys=[("time", "ascending")])
     names = [name for name in frames.column("frame_id").take(order).to_pylist() if name in files]
-    shots = [_PosedPhoto(name, files[name], flight.cameras[name], flight.logged_poses[name]) for name in names]
-    found: dict[str, str] = {}
-    compared: list[_Comparison] = []
-    couples = zip([None, *shots[:-1]], shots, strict=True) if shots else ()
-    for undecoded, part in context.map(_compare_photos, couples, shard=_SHARD, label="photos"):
-        found |= undecoded
-        compared += part
-    turns = estimate_quarter_turns([pair.turn_errors for pair in compared])
-    upright = [pair for pair, (a, b) in zip(compared, pairwise(turns), strict=True) if not (a or b)]
+    graph = ViewGraph.of(context, replace(flight, images=files).part(names))
+    graph.link_in_sequence()
+    found, pairs = {names[k]: problem for k, problem in graph.undecoded.items()}, list[MatchedRays | None]()
+    for earlier, later in pairwise(graph.photos):
+        link, poses = graph.links.get((later.index, earlier.index)), flight.logged_poses
+        ends = poses[names[earlier.index]], poses[names[later.index]]
+        pairs.append(MatchedRays(*link.rays(later.camera, earlier.camera)[::-1], *ends) if link else None)
+    turns = estimate_quarter_turns([epipolar_errors_by_turn(pair) if pair else None for pair in pairs])
+    upright = [pair for pair, (a, b) in zip(pairs, pairwise(turns), strict=True) if pair and not (a or b)]
     sources = dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "time_source")), strict=True))
     of_log = {name: sources[name].startswith("log ") for name in names}
-    check_attitudes([pair.rays for pair in upright if pair.rays], mount, of_log=any(of_log.values()))
+    check_attitudes([pair.sample() for pair in upright], mount, of_log=any(of_log.values()))
     for name, turn in zip(names, turns.tolist(), strict=False):
         if turn:
             fix = "correct ingest.mount" if of_log[name] else "rotate it back with a tool that keeps the tags"
@@ -134,53 +82,7 @@ def compare_neighbours(
     for name, values in changes.items():
         field = frames.schema.field(name)
         frames = frames.set_column(frames.schema.get_field_index(name), field, pa.array(values, field.type))
-    return frames, combine_pairs([pair.distance for pair in upright if pair.distance])
-
-
-def _compare_photos(
-    couples: Sequence[tuple[_PosedPhoto | None, _PosedPhoto]],
-) -> tuple[dict[str, str], list[_Comparison]]:
-    """Compares consecutive photos, each with the one before it; also returns why photos cannot be decoded."""
-    undecoded: dict[str, str] = {}
-
-    def detect(shot: _PosedPhoto) -> Features:
-        try:
-            return extract_features(_EXTRACTOR, [read_grey(shot.file)])[0]
-        except InputError as error:
-            undecoded[shot.frame_id] = f"{error.message}: {error.found}"
-            return Features.empty()
-
-    out: list[_Comparison] = []
-    before = None
-    for ref, src in couples:
-        features = detect(src)
-        if ref is not None:
-            out.append(_compare(ref, src, (detect(ref) if before is None else before, features)))
-        before = features
-        count_item()
-    return undecoded, out
-
-
-def _compare(ref: _PosedPhoto, src: _PosedPhoto, features: tuple[Features, Features]) -> _Comparison:
-    rays = _match_rays(features, (ref.camera, src.camera), _FEWEST_MATCHES)
-    if rays is None:
-        return _Comparison()
-    pair = MatchedRays(*rays, ref.pose, src.pose)
-    errors = epipolar_errors_by_turn(pair)
-    return _Comparison(errors, None if errors is None else measure_pair(pair), pair.sample())
-
-
-def _match_rays(features: Sequence[Features], cameras: Sequence[Camera], fewest: int) -> tuple[Floats, Floats] | None:
-    """Rays of the matched features of two photos, (n, 3) of length 1 in camera axes; None with too few."""
-    if min(len(found.pixels) for found in features) < fewest:
-        return None
-    rows = mutual_matches(*(root_sift(found.descriptors) for found in features))
-    ref, src = (lens.rays(found.pixels[k]) for lens, found, k in zip(cameras, features, rows, strict=True))
-    good = np.all(np.isfinite(ref) & np.isfinite(src), axis=1)
-    if np.count_nonzero(good) < fewest:
-        return None
-    ref, src = (rays[good] / np.linalg.norm(rays[good], axis=1, keepdims=True) for rays in (ref, src))
-    return ref, src
+    return frames, combine_pairs([*filter(None, map(measure_pair, upright))])
 
 
 # --- photos that were rotated after capture
@@ -223,27 +125,9 @@ def epipolar_errors_by_turn(pair: MatchedRays) -> Floats | None:
     return out if out.min() < _LARGEST_MISS_RAD else None
 
 
-def epipolar_arc_distance(one: Floats, other: Floats, towards: Floats) -> Floats:
-    """Angles between the rays of src and the arc on which it can see the points on the rays of ref.
-
-    The arc goes from the direction of the ref ray (a distant point) to the ref camera. `one` and `other` are (n, 3)
-    unit rays of ref and src in ENU; `towards` is the unit vector from src to ref, (3,) or (n, 3).
-    """
-    normal = np.cross(one, towards)
-    length = np.linalg.norm(normal, axis=1, keepdims=True)
-    normal = normal / np.maximum(length, 1e-9)
-    across = np.cross(normal, one)
-    along = np.arctan2(np.sum(other * across, axis=1), np.sum(other * one, axis=1))
-    end = np.arctan2(length[:, 0], np.sum(one * towards, axis=1))
-    off_plane = np.abs(np.arcsin(np.clip(np.sum(other * normal, axis=1), -1.0, 1.0)))
-    to_start = np.arccos(np.clip(np.sum(other * one, axis=1), -1.0, 1.0))
-    to_end = np.arccos(np.clip(np.sum(other * towards, axis=1), -1.0, 1.0))
-    return np.where((along >= 0.0) & (along <= end), off_plane, np.minimum(to_start, to_end))
-
-
 # --- attitudes that are all off by the same rotation, as with a wrong mount
 
-_MOST_RAYS, _FEWEST_OFFSET_PAIRS = 60, 4
+_MOST_PAIRS, _FEWEST_OFFSET_PAIRS = 60, 4
 _WRONG_MATCH_RAD, _OFFSET_FLOOR_RAD = np.radians(0.5), np.radians(0.1)
 # Typical angle between the rays of neighbouring photos.
 _PARALLAX_RAD = 0.2
@@ -349,174 +233,3 @@ def _pose_noise_rad(pair: MatchedRays) -> float:
     turn_rad = np.sqrt(2.0 * np.mean([np.square(sigmas.gimbal_rad) for sigmas in own]))
     shift_m = np.sqrt(2.0 * np.mean([np.square(sigmas.position_m) for sigmas in own]))
     return float(np.hypot(turn_rad, _PARALLAX_RAD * min(shift_m / baseline_m, 1.0)) + _OFFSET_FLOOR_RAD)
-
-
-# --- the distance of the scene
-
-# Largest relative error of a pair, compared with the best pair and as such, and of the flight.
-_COMPARED, _LARGEST_OF_PAIR, _LARGEST = 2.0, 1.5, 0.5
-# Distances that differ by less than this factor, or by fewer sigmas, do not contradict each other.
-_ALIKE, _SIGMAS = 2.0, 3.0
-_FEWEST_POINTS = 15
-# On level ground, nearly all points are at the same height below the camera, within this share of it. Measured on
-# flights: 0.96 to 1.0 of the points; in a room: 0.3 to 0.7.
-_LEVEL_WITHIN, _LEVEL_SHARE = 0.3, 0.85
-
-
-class PairDistance(NamedTuple):
-    """The distance of the scene from one pair of photos."""
-
-    distance_m: float  # median distance between camera and points
-    below_m: float  # median height of the camera above the points
-    level_share: float  # share of the points that lie on one level
-    turn_error_per_m: float  # one sigma of the relative attitude over the baseline, rad/m
-    shift_error: float  # one sigma of the baseline over the baseline
-
-
-def measure_pair(pair: MatchedRays) -> PairDistance | None:
-    """Triangulates matched rays with the logged poses; None if too few rays meet."""
-    to_point, other = pair.in_ref @ pair.ref.rotation.T, pair.in_src @ pair.src.rotation.T
-    step = pair.src.centre - pair.ref.centre
-    cosine = np.sum(to_point * other, axis=1)
-    with np.errstate(divide="ignore", invalid="ignore"):
-        # Distances along both rays to the place where they are closest.
-        distance = (to_point @ step - cosine * (other @ step)) / (1.0 - cosine**2)
-        meets = (distance > 0.0) & (cosine * distance - other @ step > 0.0)
-    if np.count_nonzero(meets) < _FEWEST_POINTS:
-        return None
-    distance, drop = distance[meets], -distance[meets] * to_point[meets, 2]
-    distance_m, below_m = float(np.median(distance)), float(np.median(drop))
-    level = float(np.mean(np.abs(drop - below_m) <= _LEVEL_WITHIN * abs(below_m)))
-    turn_rad = np.hypot(np.max(pair.ref.own.gimbal_rad), np.max(pair.src.own.gimbal_rad))
-    shift_m = np.hypot(np.max(pair.ref.own.position_m), np.max(pair.src.own.position_m))
-    baseline_m = float(np.linalg.norm(step))
-    return PairDistance(distance_m, below_m, level, float(turn_rad) / baseline_m, float(shift_m) / baseline_m)
-
-
-def combine_pairs(pairs: Sequence[PairDistance]) -> dict[str, float | None] | None:
-    """The distance of a flight's scene, its height above level ground, and their relative error, with two digits.
-
-    None if the baselines are too short for the errors of the poses. The height is None if the scene is not level
-    ground, as in a room or before a facade.
-    """
-    if not pairs:
-        return None
-    distances_m, below_m, level_share, turn_error_per_m, shift_error = np.array(pairs).T
-    # A pair with a wrong attitude finds a wrong distance, so its error is judged at the distance that most pairs find.
-    errors = np.hypot(turn_error_per_m * np.median(distances_m), shift_error)
-    good = _select_precise(distances_m, errors)
-    if not good.any() or (error := np.median(errors[good]) / np.sqrt(np.count_nonzero(good))) > _LARGEST:
-        return None
-    height_m = np.median(below_m[good])
-    level = height_m > 0.0 and np.median(level_share[good]) >= _LEVEL_SHARE
-    values = {"distance_m": np.median(distances_m[good]), "above_ground_m": height_m, "relative_error": error}
-    return {
-        name: float(f"{value:.2g}") if level or name != "above_ground_m" else None for name, value in values.items()
-    }
-
-
-def _select_precise(distances_m: Floats, errors: Floats) -> Bools:
-    """(n,) the pairs with the smallest relative errors, unless most others contradict them.
-
-    Photos of two strips may look alike and show different places. Their long baseline promises a precise distance.
-    """
-    left = errors <= _LARGEST_OF_PAIR
-    while left.any():
-        good = left & (errors <= _COMPARED * errors[left].min())
-        others = left & ~good
-        if np.count_nonzero(others) <= np.count_nonzero(good):
-            return good
-        ratio = np.median(distances_m[good]) / np.median(distances_m[others])
-        if abs(np.log(ratio)) <= max(np.log(_ALIKE), _SIGMAS * np.median(errors[others])):
-            return good
-        left = others
-    return left
-
-
-# --- a small error of the photo clock
-
-_CLOCK_EXTRACTOR = SiftExtractor(800, 800)
-_CLOCK_SHARD = 8
-_MOST_PAIRS, _FEWEST_PAIRS, _FEWEST_CLOCK_MATCHES = 60, 5, 30
-_REACH_S, _STEP_S = 3.0, 0.05
-# Larger errors of a pair say nothing about the clock.
-_LARGEST_ERROR_RAD = np.radians(5.0)
-_CLOCK_FLOOR_RAD = np.radians(0.1)
-# Offsets this far from the best must be less likely by this margin (log-odds).
-_APART_S, _MARGIN = 0.5, 6.0
-# The log's attitudes are late by an unknown time.
-_LAG_SIGMA_S = 0.1
-
-_PairRays = tuple[int, int, Floats, Floats]
-"""Indices of two photos, and (n, 3) unit rays of their matches in each camera."""
-
-
-def correct_clock_offset(context: Context, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
-    """Corrects an unconfirmed clock offset so that the logged poses fit the matches, if the result is clear."""
-    usable = {
-        k: (ImageFile(find_copy(record.location, context.cache), record.sha256), record.camera.camera)
-        for k, record in enumerate(photos.records)
-        if record.camera is not None and not record.image_problem
-    }
-    steps = [(a, b) for skip in (1, 2) for a, b in zip(usable, list(usable)[skip:], strict=False)]
-    chosen = np.unique(np.linspace(0, len(steps) - 1, min(len(steps), _MOST_PAIRS)).astype(int)).tolist()
-    if len(chosen) < _FEWEST_PAIRS or not np.any(np.isfinite(camera_poses(streams, match.log_ns).rotation)):
-        return match
-    work = partial(_match_pairs, context.cache, usable)
-    parts = context.map(work, sorted(steps[k] for k in chosen), shard=_CLOCK_SHARD, label="clock")
-    pairs = [pair for part in parts for pair in part]
-    if len(pairs) < _FEWEST_PAIRS:
-        return match
-    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1) * _STEP_S
-    errors = np.array([_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
-    # The errors of the pairs have long tails: their sum is the likelihood of a Laplace distribution.
-    total = errors.sum(axis=1)
-    best = int(np.argmin(total))
-    cost = (total - total[best]) / max(float(errors[best].mean()), _CLOCK_FLOOR_RAD)
-    if np.min(cost[np.abs(offsets - offsets[best]) > _APART_S]) < _MARGIN or best in {0, len(offsets) - 1}:
-        return match
-    offset_s = float(offsets[best])
-    sigma_s = float(np.hypot(0.5 * _STEP_S * np.count_nonzero(cost < 0.5), _LAG_SIGMA_S))
-    return replace(
-        match,
-        log_ns=match.log_ns + round(offset_s * 1e9),
-        sigma_s=np.full(len(match.sigma_s), sigma_s),
-        method=f"{match.method}, corrected by matches between photos",
-        offset_s=match.offset_s + offset_s,
-        offset_sigma_s=sigma_s,
-        anchors=len(pairs),
-        note="",
-    )
-
-
-def read_features(cache: Path, extractor: SiftExtractor, file: ImageFile) -> Features:
-    """The features of a photo; none if it cannot be decoded, which `compare_neighbours` reports."""
-    try:
-        return cached_features(file, extractor, cache)
-    except InputError:
-        return Features.empty()
-
-
-def _match_pairs(
-    cache: Path, photos: Mapping[int, tuple[ImageFile, Camera]], pairs: Sequence[tuple[int, int]]
-) -> list[_PairRays]:
-    out = []
-    for ref, src in pairs:
-        (ref_file, ref_camera), (src_file, src_camera) = photos[ref], photos[src]
-        features = tuple(read_features(cache, _CLOCK_EXTRACTOR, file) for file in (ref_file, src_file))
-        rays = _match_rays(features, (ref_camera, src_camera), _FEWEST_CLOCK_MATCHES)
-        if rays is not None:
-            out.append((ref, src, *rays))
-    return out
-
-
-def _pair_errors(pairs: Sequence[_PairRays], streams: LogStreams, match: ClockMatch, offset_s: float) -> Floats:
-    """Median epipolar error of each pair, rad, if all photos were taken `offset_s` later."""
-    poses = camera_poses(streams, match.log_ns + round(offset_s * 1e9))
-    errors = []
-    for ref, src, in_ref, in_src in pairs:
-        towards = poses.centre_m[ref] - poses.centre_m[src]
-        rays = in_ref @ poses.rotation[ref].T, in_src @ poses.rotation[src].T
-        errors.append(np.median(epipolar_arc_distance(*rays, towards / max(float(np.linalg.norm(towards)), 1e-9))))
-    # Unknown poses count as wrong ones.
-    return np.fmin(errors, _LARGEST_ERROR_RAD)

@@ -215,10 +215,9 @@ class GeoreferencedPhotos:
                 attitude = photo_attitude(poses.rotation[k], poses.source, fixed_to_aircraft=poses.fixed_to_aircraft)
                 placed = replace(placed, attitude=attitude)
             if placed.attitude is None:
-                self.by_location[record.location] = replace(placed, pose_problem=reason)
-            else:
-                self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
-                self.used.add(streams.log.location)
+                placed = replace(placed, pose_problem=reason)
+            self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
+            self.used.add(streams.log.location)
 
     def _mark_unplaced(self, record: PhotoRecord, reason: str) -> None:
         """Notes why no log has a pose for this photo, if the photo has none of its own."""

@@ -156,14 +156,15 @@ def root_sift(descriptors: AnyArray) -> Singles:
 _RATIO = 0.75
 
 
-def mutual_matches(ref: Singles, src: Singles) -> tuple[Ints, Ints]:
+def mutual_matches(ref: Singles, src: Singles, ratio: float = _RATIO) -> tuple[Ints, Ints]:
     """Rows of two sets of RootSIFT descriptors that are each other's best match and pass the ratio test."""
     similarity = ref @ src.T
     best = np.argmax(similarity, axis=1)
     rows = np.arange(len(similarity))
     nearest = similarity[rows, best]
-    second = np.partition(similarity, -2, axis=1)[:, -2]
-    good = (np.argmax(similarity, axis=0)[best] == rows) & (1.0 - nearest < _RATIO**2 * (1.0 - second))
+    mutual = similarity.max(axis=0)[best] == nearest
+    similarity[rows, best] = -1.0
+    good = mutual & (1.0 - nearest < ratio**2 * (1.0 - similarity.max(axis=1)))
     return rows[good], best[good]
 
 

@@ -133,13 +133,14 @@ def matches_table(pair_id: str, found: Matches, matcher: str) -> pa.Table:
 
 @dataclass(frozen=True, slots=True)
 class PosedImage:
-    """An image file with its camera and logged pose."""
+    """An image file with its camera and the pose that matching starts from."""
 
     file: ImageFile
     camera: Camera
     pose: MeasuredPose  # on the axes of the flight
     place: EnuFrame | None  # the camera centre; None in a local frame
     rotation_at_place: Floats  # (3, 3) from the camera to east, north and up there
+    tie_points: Floats | None = None  # (n, 3) column, row and depth; None if the ground counts as level
 
     def pose_near(self, ref: PosedImage) -> MeasuredPose:
         """The pose on the axes at ref's place, with heights as logged.
@@ -157,7 +158,8 @@ class PosedImage:
         sigmas = [[values.tolist() for values in astuple(part)] for part in (self.pose.own, self.pose.common)]
         place = self.pose.centre.tolist() if self.place is None else asdict(self.place)
         camera, rotation = asdict(self.camera), self.rotation_at_place.tolist()
-        return digest_json([self.file.sha256, camera, place, rotation, sigmas, self.pose.time_s])
+        points = None if self.tie_points is None else self.tie_points.tolist()
+        return digest_json([self.file.sha256, camera, place, rotation, sigmas, self.pose.time_s, points])
 
 
 def load_pairs(

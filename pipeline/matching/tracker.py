@@ -1,4 +1,4 @@
-"""Matches a pair without descriptors: predicts each corner's place from the logged poses, and fits its patch there."""
+"""Matches a pair without descriptors: predicts each corner's place from the first poses, and fits its patch there."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.coarse_depth import interpolate_inverse_depths
 from pipeline.geometry.epipolar import epipolar_residuals, linearise_epipolar
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
@@ -45,20 +46,24 @@ class TrackedPhoto:
     """What the tracker needs of a photo."""
 
     camera: Camera  # of the photo as given
-    pose: MeasuredPose  # as logged
+    pose: MeasuredPose  # as logged, or the first pose
     small: PhotoLevel  # at the size of the optical flow
     half: PhotoLevel  # at half the matching size
     fine: tuple[PhotoLevel, ...]  # at matching size, then larger ones up to the photo as given
     corners: Floats  # (n, 2) px of the photo, one of each cell of a grid
     twins: float  # share of corners with a similar place nearby
+    inverse_depths: Floats | None = None  # at the nodes of the small image, from tie points
 
 
 @lru_cache(maxsize=16)
 def _node_rays(camera: Camera) -> Floats:
-    """(rows, columns, 3) rays of every `_NODE_PX` pixels of an image, with one node more on each side."""
-    columns, rows = (np.arange(-1, math.ceil(size / _NODE_PX) + 1) for size in (camera.width, camera.height))
-    pixels = np.stack(np.meshgrid(columns, rows), axis=-1).astype(np.float64) * _NODE_PX + 0.5 * (_NODE_PX - 1)
-    return camera.rays(pixels)
+    return camera.rays(_nodes(camera.width, camera.height))
+
+
+def _nodes(width: int, height: int) -> Floats:
+    """(rows, columns, 2) every `_NODE_PX` pixels of an image, with one node more on each side."""
+    columns, rows = (np.arange(-1, math.ceil(size / _NODE_PX) + 1) for size in (width, height))
+    return np.stack(np.meshgrid(columns, rows), axis=-1).astype(np.float64) * _NODE_PX + 0.5 * (_NODE_PX - 1)
 
 
 @lru_cache(maxsize=4)
@@ -92,11 +97,12 @@ class _Places:
         """The places of a plane's points.
 
         The product of `plane` (3,) with a ray of ref is the inverse depth of the ray's point; at most 0 is infinity.
+        Any other surface is given by its inverse depths (rows, columns) at the nodes.
         """
         ref_camera, src_camera = (photo.camera.resize(*photo.small.image.shape[::-1]) for photo in (ref, src))
         # The rotation while rows are read differs from photo to photo, and hardly matters here.
         rays = _node_rays(replace(ref_camera, turn_rad=(0.0, 0.0, 0.0)))
-        inverse_depth = np.maximum(rays @ plane, 0.0)
+        inverse_depth = np.maximum(rays @ plane, 0.0) if plane.ndim == 1 else plane
         nodes = src_camera.project(rays @ pose.rotation.T + inverse_depth[..., None] * pose.translation)
         nodes = np.where(np.isfinite(nodes), nodes, -1e4).astype(np.float32)
         whole = cv2.resize(nodes, None, fx=_NODE_PX, fy=_NODE_PX, interpolation=cv2.INTER_LINEAR)
@@ -169,7 +175,12 @@ class Tracker:
 
     def load(self, source: PosedImage) -> TrackedPhoto:
         """Reads and prepares a photo."""
-        return self.prepare(read_grey(source.file), source.camera, source.pose)
+        photo = self.prepare(read_grey(source.file), source.camera, source.pose)
+        if source.tie_points is None:
+            return photo
+        nodes = photo.small.full_pixels(_nodes(*photo.small.image.shape[::-1]))
+        inverse = interpolate_inverse_depths(source.tie_points, source.camera, nodes.reshape(-1, 2))
+        return replace(photo, inverse_depths=inverse.reshape(nodes.shape[:2]))
 
     def prepare(self, grey: Bytes, camera: Camera, pose: MeasuredPose) -> TrackedPhoto:
         """Shrinks a photo (height, width) and finds its corners."""
@@ -196,7 +207,9 @@ class Tracker:
         """Matches ref's corners to src; the score is the correlation of the patches."""
         pose = relative_pose(ref.pose, src.pose)
         planes = [np.array([0.0, 0.0, 1.0 / (factor * self.scene_m)]) for factor in _WALLS]
-        if self.ground_m is not None:
+        if ref.inverse_depths is not None:
+            planes = [ref.inverse_depths]
+        elif self.ground_m is not None:
             height_m = max(float(ref.pose.centre[2]) - self.ground_m, _LEAST_HEIGHT * self.scene_m)
             planes.insert(0, -ref.pose.rotation[2] / height_m)
         start = [_Places.on_plane(ref, src, pose, plane) for plane in planes[:1]]

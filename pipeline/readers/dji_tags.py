@@ -61,7 +61,9 @@ def read_exif(data: bytes) -> Exif:
 
     Source: CIPA DC-008 (EXIF 2.32); DJI MakerNotes tags 3 to 11 as ExifTool's DJI.pm names them.
     """
-    tags: Tags = exifread.process_file(_LimitedStream(data), details=True, extract_thumbnail=False)
+    # The MakerNote of newer DJI cameras is text, in which exifread would look for 30,000 tags.
+    details = not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
+    tags: Tags = exifread.process_file(_LimitedStream(data), details=details, extract_thumbnail=False)
     # TIFF files may have the EXIF tags in their main directory.
     tags = {**{name.replace("Image ", "EXIF ", 1): tag for name, tag in tags.items()}, **tags}
     latitude_ref, longitude_ref = _text(tags, "GPS GPSLatitudeRef").upper(), _text(tags, "GPS GPSLongitudeRef").upper()

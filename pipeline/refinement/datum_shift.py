@@ -41,11 +41,11 @@ def shift_to_control(
     level = bool(np.any(np.abs(shift[:2]) > _LEVEL_SIGMAS * _position_sigmas(log)[:2]))
     free = np.array([level, level, True])
     shift = np.where(free, shift, 0.0)
-    moved = {
-        name: _with_common_sigma(shift_pose(pose, shift), np.where(free, _FREE_M, pose.common.position_m))
-        for name, pose in log.logged_poses.items()
-    }
-    return shift, replace(log, logged_poses=moved)
+    # A wider common sigma would also let RTK positions drift.
+    sigma_m = tuple((free * _FREE_M).tolist())
+    moved = {name: replace(shift_pose(pose, shift), datum_sigma_m=sigma_m) for name, pose in log.logged_poses.items()}
+    first = {name: shift_pose(pose, shift) for name, pose in log.first_poses.items()}
+    return shift, replace(log, logged_poses=moved, first_poses=first)
 
 
 def shift_pose(pose: Pose, shift_m: Floats) -> Pose:

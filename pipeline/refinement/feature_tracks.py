@@ -80,6 +80,8 @@ def grid_cells(pixels: Floats, cells: tuple[int, int]) -> Ints:
 
 # Per ref frame. 200 well distributed tracks determine a pose to 0.01 px; more only cost time.
 MAX_TRACKS = 200
+# Each pair has at least one in so many of them.
+_PAIR_SHARE = 8
 _CELLS = (12, 9)
 _SAME_FEATURE_PX = 1.0
 # For an affine map of the image.
@@ -186,7 +188,7 @@ def _reverse_matches(matched: PairInliers, features: cKDTree) -> tuple[Ints, Pai
 
 
 def build_tracks(matched: Sequence[PairInliers], number: Mapping[str, int], most: int = MAX_TRACKS) -> FeatureTracks:
-    """Builds at most `most` tracks of one ref frame: evenly distributed, those seen by most frames first."""
+    """Builds about `most` tracks of one ref frame: evenly distributed, those seen by most frames first."""
     sizes = [len(some) for some in matched]
     ref_px = np.concatenate([some.ref_px for some in matched])
     noise = np.concatenate([some.covariance_px2 for some in matched])
@@ -195,6 +197,12 @@ def build_tracks(matched: Sequence[PairInliers], number: Mapping[str, int], most
     seen = np.bincount(track)
     uncertain = np.bincount(track, noise[:, 0] + noise[:, 2]) / np.maximum(seen, 1)
     kept = _select_evenly(pixels, seen, uncertain, most)
+    chosen = np.isin(np.arange(len(pixels)), kept)
+    for of_pair in np.split(track, np.cumsum(sizes)[:-1]):
+        # A pair with little overlap may be the only tie between two strips.
+        if len(of_pair) and np.count_nonzero(chosen[of_pair]) < most // _PAIR_SHARE:
+            chosen[of_pair[np.linspace(0, len(of_pair) - 1, most // _PAIR_SHARE).astype(np.int64)]] = True
+    kept = np.flatnonzero(chosen)
     place = np.full(len(pixels), -1, np.int64)
     place[kept] = np.arange(len(kept))
     rows = np.flatnonzero(place[track] >= 0)

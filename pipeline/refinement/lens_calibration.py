@@ -27,9 +27,9 @@ _SIZE = len(LENS_PARAMETERS)
 LENS_ERRORS = 6
 # A lens that is farther from its parameters than this has wrong ones, for example those of another camera.
 _FAR_SIGMAS, _USUAL_SIGMAS = 4.0, 2.0
+# Largest share of its prior sigma that a parameter keeps if the flight determines it.
+_DETERMINED = 0.5
 _CELLS = (8, 6)
-# Larger residuals are those of wrong matches or poses.
-_MOST_PX = 2.0
 N_CELLS = _CELLS[0] * _CELLS[1]
 
 
@@ -101,6 +101,8 @@ class LensCalibration:
             shift[rows] = velocity * camera.readout_s * shares
             slope[rows] = camera.pixel_jacobian(rays)
             by_lens[rows, :, start : start + READOUT] = ray_derivatives(camera, rays)
+            # The changes are shares of the given focal lengths, not of the current ones.
+            by_lens[rows, :, start : start + 2] /= 1.0 + change[start : start + 2]
             by_lens[rows, :, start + READOUT] = ray_turns(rays, turn) * shares
             shift_by_lens[rows, :, start + READOUT] = velocity * shares
         return LensRays(xy, shift, slope, by_lens[:, :, self.unknown], shift_by_lens[:, :, self.unknown], row_share)
@@ -115,9 +117,11 @@ class LensCalibration:
         """The tracks of each ref frame as seen by the changed lenses; `turned` is None if no camera turns.
 
         The noise of a match must not change the derivatives at its place: that would bias what the flight hardly
-        determines. So they are those at the positions that the latest whitened `residuals` (m, 2) predict.
+        determines. So they are those at the positions that the latest whitened `residuals` (m, 2) predict. This
+        matters most for large errors: at the matched position, a longer focal length seems to reduce them.
         """
-        away = [_predicted_offsets(*one) for one in zip(tracks, residuals, strict=True)]
+        sizes = np.array([(camera.width, camera.height) for camera in self.cameras])[self.of_frame]
+        away = [_predicted_offsets(one, off, sizes[one.src_frames]) for one, off in zip(tracks, residuals, strict=True)]
         frames = [some for one in tracks for some in (np.repeat(one.frames[:1], len(one.ref_px)), one.src_frames)]
         pixels = [some for one, off in zip(tracks, away, strict=True) for some in (one.ref_px, one.src_px + off)]
         # One call for all frames: each has few tracks.
@@ -172,12 +176,21 @@ class LensCalibration:
         weights[:, : turn.shape[1]] = vectors / root @ turn / scale[:, None]
         return out, weights
 
-    def prior_factors(self, change: Floats) -> Floats:
-        """(10 c,) factors for the sigmas: above 1 if the photos contradict the lenses, or their readout times."""
-        far = np.abs(change) / np.where(self.sigma > 0.0, self.sigma, np.inf)
-        of_readout = np.arange(len(far)) % _SIZE == READOUT
-        worst = np.where(of_readout, np.max(far[of_readout]), np.max(far[~of_readout]))
-        return np.where(worst > _FAR_SIGMAS, worst / _USUAL_SIGMAS, 1.0)
+    def prior_factors(self, change: Floats, covariance: Floats | None = None) -> Floats:
+        """(10 c,) factors for the sigmas: above 1 if the photos contradict a lens, or its readout time.
+
+        Only parameters that the flight determines can contradict; `covariance` (u, u) is that of the unknown ones. The
+        other parameters of that lens are then doubtful too, but no more than those of a lens without calibration.
+        """
+        sigma = np.where(self.sigma > 0.0, self.sigma, np.inf)
+        far = np.abs(change) / sigma
+        widest = np.concatenate([_uncalibrated_sigmas(camera) for camera in self.cameras]) / sigma
+        own = np.where(far > _FAR_SIGMAS, far / _USUAL_SIGMAS, 1.0)
+        factors = own.reshape(-1, _SIZE).copy()
+        factors[:, :READOUT] = factors[:, :READOUT].max(axis=1, keepdims=True)
+        if covariance is not None:
+            own[self.unknown[np.sqrt(np.diag(covariance)) > _DETERMINED * sigma[self.unknown]]] = 1.0
+        return np.maximum(own, np.minimum(factors.ravel(), widest))
 
     def errors_by_frame(self, main: Floats, covariance: Floats, names: Sequence[str]) -> dict[str, LensErrors]:
         """The errors of each frame's camera, from `main_errors` and the covariance (u, u) of the unknown parameters."""
@@ -206,9 +219,18 @@ class LensRays:
         return [LensRays(*part) for part in zip(*columns, strict=True)]
 
 
-def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles) -> Floats:
+def _uncalibrated_sigmas(camera: Camera) -> Floats:
+    """(10,) the largest sigmas that a lens gets without evidence."""
+    size_px = max(camera.width, camera.height)
+    return LensSigmas(0.04, 0.01, 0.015 * size_px, 0.03 * size_px, 0.02).of_parameters(camera)
+
+
+def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles, sizes: Ints) -> Floats:
     """(m, 2) px from the matched src positions to those that the whitened residuals (m, 2) predict."""
     root = tracks.sqrt_information
     across = residuals[:, 0] / root[:, 0, 0]
     down = (residuals[:, 1] - root[:, 1, 0] * across) / root[:, 1, 1]
-    return np.clip(np.stack([across, down], axis=1), -_MOST_PX, _MOST_PX)
+    # The distortion is not valid outside the images, whose sizes are (m, 2).
+    return np.clip(
+        np.stack([across, down], axis=1), np.minimum(-tracks.src_px, 0.0), np.maximum(sizes - tracks.src_px, 0.0)
+    )

@@ -54,6 +54,7 @@ from schemas import POSE_COVARIANCES, POSES, REFINED_CAMERAS
 
 NONE, PAIR, FLIGHT = "none", "pair", "flight"
 NO_INLIER = "no match agrees with the logged pose"
+WRONG_PAIR = "they contradict the other pairs of its photos"
 _SIGMAS = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _GIMBAL_SIGMAS = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
 
@@ -151,6 +152,7 @@ class RefinedFlight:
     # Estimated noise of the log relative to the usual one, by kind of observation
     noise_factors: Mapping[str, float] = field(default_factory=dict)
     velocities: Mapping[str, Floats] = field(default_factory=dict)  # (3,) m/s ENU by frame
+    wrong_pairs: frozenset[str] = frozenset()  # Pairs whose matches agree with each other, but not with the flight
 
     def part(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""
@@ -173,6 +175,8 @@ class RefinedFlight:
         off = np.concatenate([vector_from_rotation(now.rotation.T @ logged.rotation), now.centre - logged.centre])
         moved = float(np.sqrt(off @ invert_covariance(logged.covariance) @ off))
         reason = self.rejected_pairs.get(pair.pair_id, "" if len(matched) else NO_INLIER)
+        if pair.pair_id in self.wrong_pairs:
+            matched, reason = matched.without_matches(), WRONG_PAIR
         held = self.frames[pair.ref].refined and self.frames[pair.src].refined
         return RefinedPair(
             PairPoses.from_camera_poses(ref, src),
@@ -291,6 +295,7 @@ def check_gcps(
     residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where)
     moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)
     sigma = np.median([np.hypot(p.common.position_m, p.own.position_m) for p in logged.values()], axis=0)
+    sigma = np.hypot(sigma, np.median([pose.datum_sigma_m for pose in logged.values()], axis=0))
     return gcp_statistics(residuals), warnings + warn_of_shift("flight", moved, sigma)
 
 
@@ -348,7 +353,8 @@ def refinement_statistics(pairs: pa.Table, flight: RefinedFlight | None) -> dict
         out["settled"] = flight.converged
         out["frames_refined"] = sum(frame.refined for frame in flight.frames.values())
         out["frames_as_logged"] = [name for name, frame in flight.frames.items() if not frame.refined]
-        out["pairs_set_aside"] = dict(sorted(Counter(flight.rejected_pairs.values()).items()))
+        set_aside = {**flight.rejected_pairs, **dict.fromkeys(flight.wrong_pairs, WRONG_PAIR)}
+        out["pairs_set_aside"] = dict(sorted(Counter(set_aside.values()).items()))
         out["frames_off_the_log"] = {name: frame.problem for name, frame in flight.frames.items() if frame.problem}
         out["information_divided_by"] = round(flight.scatter, 3)
     return out
@@ -384,7 +390,7 @@ def list_warnings(facts: Mapping[str, Any]) -> list[str]:
     if facts.get("parts", 0) > 1:
         warnings.append(
             f"the flight falls into {facts['parts']} parts that no photo pair connects, so they fit together only as "
-            "well as the logged positions; for more pairs, increase pair.baseline_m or reduce pair.min_overlap"
+            "well as the logged positions; photos between the parts, or control points in each, tie them together"
         )
     if left := facts.get("frames_as_logged"):
         warnings.append(f"{pluralize(len(left), 'frame')} without matches, such as {left[0]}: logged pose kept")

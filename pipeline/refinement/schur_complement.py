@@ -188,6 +188,16 @@ class LinearSystem:
             self._waiting.clear()
             self._n_waiting = 0
 
+    def damp(self, share: float) -> None:
+        """Increases the diagonal by a share of itself (Marquardt), which shortens the step."""
+        self._add_waiting()
+        self._information.setdiag(self._information.diagonal() * (1.0 + share))
+
+    def predicted_gain(self, step: Mapping[int, Floats]) -> float:
+        """By how much the step of `solve` lowers the cost, if the problem is linear."""
+        values = np.concatenate([step[key] for key in self._unknowns.keys.tolist()]) / self._unknowns.scale
+        return float(-0.5 * self._gradient @ values)
+
     def solve(self) -> dict[int, Floats]:
         """The values of all unknowns at the minimum."""
         factors = self._factorize()

@@ -20,6 +20,8 @@ _LEVER_SIGMA_M = 0.1
 _CLOCK_SHARE, _LEVER_SHARE = 0.7, 0.3
 # Smallest share of the constant in the variance of the position.
 _CONSTANT_SHARE = 0.3
+# Share of the variance of the position errors that a delay must explain.
+_DELAY_SHARE = 0.25
 _KNOT_EVERY_S, _BETWEEN_FLIGHTS_S = 30.0, 600.0
 _NONE = 1e-9
 
@@ -43,8 +45,13 @@ class SystematicErrors:
         return np.exp(-np.diff(self.knot_s) / DRIFT_HOLDS_S)
 
 
-def model_systematic_errors(poses: Sequence[MeasuredPose], time_s: Floats) -> SystematicErrors:
-    """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown."""
+def model_systematic_errors(
+    poses: Sequence[MeasuredPose], time_s: Floats, first_m: Floats | None = None
+) -> SystematicErrors:
+    """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
+
+    `first_m` (n, 3) are the centres that the photos show; the clock may be as wrong as they suggest.
+    """
     velocity, rest = velocities(np.stack([pose.centre for pose in poses]), time_s)
     common_m = np.median([pose.common.position_m for pose in poses], axis=0)
     common_rad = np.median([pose.common.gimbal_rad for pose in poses], axis=0)
@@ -63,6 +70,9 @@ def model_systematic_errors(poses: Sequence[MeasuredPose], time_s: Floats) -> Sy
     # All parts together are the log's position variance.
     explained_m2 = np.mean(np.sum((effect[:, 3:] * sigma) ** 2, axis=2), axis=0) + drift_m**2
     sigma[7:] = np.sqrt(np.maximum(common_m**2 - explained_m2, _CONSTANT_SHARE * common_m**2))
+    sigma[7:] = np.hypot(sigma[7:], np.median([pose.datum_sigma_m for pose in poses], axis=0))
+    if first_m is not None:
+        sigma[3] = clock_s = max(clock_s, abs(_find_delay(first_m - [pose.centre for pose in poses], velocity)))
     names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION])
     used = sigma > _NONE
     knot_s = _knots(time_s)
@@ -70,6 +80,13 @@ def model_systematic_errors(poses: Sequence[MeasuredPose], time_s: Floats) -> Sy
     return SystematicErrors(
         tuple(names[used].tolist()), sigma[used], effect[:, :, used], knot_s, drift_m, before, share, clock_s * rest
     )
+
+
+def _find_delay(off_m: Floats, velocity: Floats) -> float:
+    """The time in s that explains much of the errors (n, 3) of positions; 0 if none does."""
+    off_m, velocity = off_m - off_m.mean(axis=0), velocity - velocity.mean(axis=0)
+    along, square = np.sum(off_m * velocity), np.sum(velocity**2)
+    return float(along / square) if along**2 > _DELAY_SHARE * square * np.sum(off_m**2) else 0.0
 
 
 def level_axes(rotation: Floats) -> Floats:

@@ -10,8 +10,10 @@ import numpy as np
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.matching.patch_kernels import compiled
 
-# Limits of inverse depths, 1/m: 1000 km and 0.1 m.
-_FARTHEST, _NEAREST = 1e-6, 10.0
+# Largest inverse depth, 1/m.
+_NEAREST = 10.0
+# Noise and pose errors put distant points beyond infinity. They may stay there, up to this parallax.
+_BEYOND_RAD = 0.05
 # Points behind a camera are ignored: mirrored, they could seem to fit.
 _LEAST_AHEAD = 1e-3
 _LEAST_INFORMATION = 1e-12
@@ -61,7 +63,7 @@ def triangulate_inverse_depths(rays: TrackRays, at: FramePoses) -> Floats:
         sine, length = rr * ss - rs * rs, ss * ra - rs * sa
         if sine > most[t]:
             most[t], out[t] = sine, sine / length if length > 0.0 else 0.0
-    longest = np.sqrt(longest)
+    longest = max(np.sqrt(longest), 1e-3)
     for t in range(len(out)):
         out[t] = min(max(out[t], 1.0 / (1000.0 * longest)), 1.0 / (0.1 * longest))
     return out
@@ -99,13 +101,25 @@ def _observe(
         for j in range(3):
             turned = wx * at.rotation[k, j, 0] + wy * at.rotation[k, j, 1] - (wx * x + wy * y) * at.rotation[k, j, 2]
             by_world[a, j] = turned / z
-    return 1.0 / (1.0 + square / scale**2)
+    # A pixel beyond the fold of the distortion has no ray. Reordered sums would remove a call of isfinite.
+    return 1.0 / (1.0 + square / scale**2) if square < np.inf else 0.0
+
+
+@compiled
+def _least_inverse_depth(at: FramePoses) -> float:
+    longest = 1e-6
+    for k in range(len(at.centre)):
+        square = 0.0
+        for j in range(3):
+            square += (at.centre[k, j] - at.centre[0, j]) ** 2
+        longest = max(longest, square)
+    return -_BEYOND_RAD / np.sqrt(longest)
 
 
 @compiled
 def improve_inverse_depths(rays: TrackRays, at: FramePoses, start: Floats, scale: float, steps: int) -> Floats:
     """(n,) inverse depths after some Gauss-Newton steps with fixed poses and a robust scale in sigmas."""
-    out, n = start.copy(), len(start)
+    out, n, least = start.copy(), len(start), _least_inverse_depth(at)
     residual, by_world, ray, point, baseline = np.zeros(2), np.zeros((2, 3)), np.zeros(3), np.zeros(3), np.zeros(3)
     for _ in range(steps):
         gradient, information = np.zeros(n), np.full(n, _LEAST_INFORMATION)
@@ -118,9 +132,10 @@ def improve_inverse_depths(rays: TrackRays, at: FramePoses, start: Floats, scale
                     gradient[t] += weight * slope * residual[a]
                     information[t] += weight * slope * slope
         for t in range(n):
-            # At most halve or double it: the first estimate may be far off.
-            moved = min(max(out[t] - gradient[t] / information[t], 0.5 * out[t]), 2.0 * out[t])
-            out[t] = min(max(moved, _FARTHEST), _NEAREST)
+            # At most about halve or double it: the first estimate may be far off.
+            reach = abs(out[t]) - least
+            step = min(max(-gradient[t] / information[t], -0.5 * reach), reach)
+            out[t] = min(max(out[t] + step, least), _NEAREST)
     return out
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import io
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,7 @@ import cv2
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from PIL import Image
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import open_dataset, table_errors
@@ -77,8 +79,10 @@ def draw_dots(ground: Bytes, full: tuple[int, int], pixels: Floats, colours: Byt
 
 def data_uri(picture: Bytes) -> str:
     """An (height, width, 3) RGB image as a WebP data URI."""
-    _, encoded = cv2.imencode(".webp", picture[:, :, ::-1], [cv2.IMWRITE_WEBP_QUALITY, _QUALITY])
-    return "data:image/webp;base64," + base64.b64encode(encoded.tobytes()).decode("ascii")
+    encoded = io.BytesIO()
+    # The default method is slow, and makes hardly smaller files.
+    Image.fromarray(picture).save(encoded, "WEBP", quality=_QUALITY, method=1)
+    return "data:image/webp;base64," + base64.b64encode(encoded.getvalue()).decode("ascii")
 
 
 # Width of the page, and smallest and largest width of a panel, px.

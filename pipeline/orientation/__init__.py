@@ -1,0 +1,1 @@
+"""What the photos say: their overlaps, first poses and lenses, and from these the checks of the log."""

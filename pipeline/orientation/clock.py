@@ -1,0 +1,90 @@
+"""Corrects a small error of the photo clock, so that the logged poses fit the links between photos."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+
+from pipeline.engine.stage import Context
+from pipeline.flight import ImageFile
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import CameraPose
+from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes
+from pipeline.georeferencing.camera_pose import camera_poses
+from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, epipolar_arc_distance, link_photos
+from pipeline.readers.remote_copies import find_copy
+
+_CLOCK_SHARD = 8
+_MOST_PAIRS, _FEWEST_PAIRS = 60, 5
+_REACH_S, _STEP_S = 3.0, 0.05
+# Larger errors of a pair say nothing about the clock.
+_LARGEST_ERROR_RAD = np.radians(5.0)
+_CLOCK_FLOOR_RAD = np.radians(0.1)
+# Offsets this far from the best must be less likely by this margin (log-odds).
+_APART_S, _MARGIN = 0.5, 6.0
+# The log's attitudes are late by an unknown time.
+_LAG_SIGMA_S = 0.1
+
+_PairRays = tuple[int, int, Floats, Floats]
+"""Indices of two photos, and (n, 3) unit rays of their matches in each camera."""
+
+
+def correct_clock_offset(context: Context, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
+    """Corrects an unconfirmed clock offset so that the logged poses fit the matches, if the result is clear."""
+    unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
+    usable = {
+        k: LinkedPhoto(
+            k, ImageFile(find_copy(record.location, context.cache), record.sha256), record.camera.camera, unknown
+        )
+        for k, record in enumerate(photos.records)
+        if record.camera is not None and not record.image_problem
+    }
+    steps = [(a, b) for skip in (1, 2) for a, b in zip(usable, list(usable)[skip:], strict=False)]
+    chosen = np.unique(np.linspace(0, len(steps) - 1, min(len(steps), _MOST_PAIRS)).astype(int)).tolist()
+    if len(chosen) < _FEWEST_PAIRS or not np.any(np.isfinite(camera_poses(streams, match.log_ns).rotation)):
+        return match
+    couples = [(usable[ref], usable[src]) for ref, src in sorted(steps[k] for k in chosen)]
+    parts = context.map(partial(link_photos, context.cache, SMALL_FEATURES), couples, shard=_CLOCK_SHARD, label="clock")
+    pairs = [
+        (link.ref, link.src, *link.rays(usable[link.ref].camera, usable[link.src].camera))
+        for part in parts
+        for link in part
+    ]
+    if len(pairs) < _FEWEST_PAIRS:
+        return match
+    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1) * _STEP_S
+    errors = np.array([_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
+    # The errors of the pairs have long tails: their sum is the likelihood of a Laplace distribution.
+    total = errors.sum(axis=1)
+    best = int(np.argmin(total))
+    cost = (total - total[best]) / max(float(errors[best].mean()), _CLOCK_FLOOR_RAD)
+    if np.min(cost[np.abs(offsets - offsets[best]) > _APART_S]) < _MARGIN or best in {0, len(offsets) - 1}:
+        return match
+    offset_s = float(offsets[best])
+    sigma_s = float(np.hypot(0.5 * _STEP_S * np.count_nonzero(cost < 0.5), _LAG_SIGMA_S))
+    return replace(
+        match,
+        log_ns=match.log_ns + round(offset_s * 1e9),
+        sigma_s=np.full(len(match.sigma_s), sigma_s),
+        method=f"{match.method}, corrected by matches between photos",
+        offset_s=match.offset_s + offset_s,
+        offset_sigma_s=sigma_s,
+        anchors=len(pairs),
+        note="",
+    )
+
+
+def _pair_errors(pairs: Sequence[_PairRays], streams: LogStreams, match: ClockMatch, offset_s: float) -> Floats:
+    """Median epipolar error of each pair, rad, if all photos were taken `offset_s` later."""
+    poses = camera_poses(streams, match.log_ns + round(offset_s * 1e9))
+    errors = []
+    for ref, src, in_ref, in_src in pairs:
+        towards = poses.centre_m[ref] - poses.centre_m[src]
+        rays = in_ref @ poses.rotation[ref].T, in_src @ poses.rotation[src].T
+        errors.append(np.median(epipolar_arc_distance(*rays, towards / max(float(np.linalg.norm(towards)), 1e-9))))
+    # Unknown poses count as wrong ones.
+    return np.fmin(errors, _LARGEST_ERROR_RAD)

@@ -1,0 +1,257 @@
+"""Small features of each photo, and the links between two photos: their matches and relative pose."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from pathlib import Path
+
+import cv2
+import numpy as np
+import poselib
+from scipy.spatial import cKDTree
+
+from pipeline.engine.errors import InputError
+from pipeline.engine.progress import count_item
+from pipeline.flight import ImageFile
+from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import cross, rotation_from_vector
+from pipeline.matching.features import Features, SiftExtractor, cached_features, mutual_matches, root_sift
+from pipeline.matching.images import read_grey
+
+FEWEST_MATCHES = 15
+# More do not improve a first pose.
+_MOST_MATCHES = 150
+_RATIO = 0.82
+# Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.
+_LARGEST_ERROR_PX = 2.0
+# A pose with this share of the best one's inliers explains the matches too.
+_AS_GOOD = 0.93
+# A second look needs so many matches within so many pixels of an affine map, which changes areas by a limited factor.
+_FEWEST_SEEDS, _SEED_PX, _LEAST_AREA = 5, 4.0, 0.08
+_Described = tuple[Floats, Singles]
+"""Pixels (n, 2) and RootSIFT descriptors of features."""
+_IDEAL_CAMERA = {"model": "SIMPLE_PINHOLE", "width": 1, "height": 1, "params": [1.0, 0.0, 0.0]}
+
+
+@dataclass(frozen=True, slots=True)
+class EvenSift(SiftExtractor):
+    """SIFT after a local stretch of the contrast, so that a field beside a village gets features too."""
+
+    @property
+    def cache_key(self) -> str:
+        """See `Extractor.cache_key`."""
+        return f"even {super(EvenSift, self).cache_key}"
+
+    def detect(self, pieces: Sequence[Bytes]) -> list[Features]:
+        """See `Extractor.detect`."""
+        stretch = cv2.createCLAHE(4.0, (6, 6))
+        return SiftExtractor.detect(self, [np.asarray(stretch.apply(piece), np.uint8) for piece in pieces])
+
+
+# Every photo gets the small features; only those that they do not connect get the large ones.
+SMALL_FEATURES, LARGE_FEATURES = EvenSift(640, 1500), EvenSift(1280, 5000)
+
+
+@dataclass(frozen=True, slots=True)
+class LinkedPhoto:
+    """What a link needs of a photo."""
+
+    index: int  # Place in the flight, in order of time
+    file: ImageFile
+    camera: Camera
+    logged: CameraPose  # The rotation is NaN if none was logged
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """Two photos that overlap."""
+
+    ref: int  # Index of the later photo
+    src: int
+    ref_px: Singles  # (n, 2) matches that agree with the pose
+    src_px: Singles  # (n, 2)
+    n_matches: int  # Before the weakest ones were left out
+    ref_from_src: Floats  # (3, 3)
+    direction: Floats  # (3,) unit vector from ref to src, on the axes of ref
+    spread: float  # Baseline over the median distance of the scene
+
+    def rays(self, ref: Camera, src: Camera) -> tuple[Floats, Floats]:
+        """The rays (n, 3) of the matches, of length 1, on the axes of each camera."""
+        ref_px, src_px = self.ref_px.astype(np.float64), self.src_px.astype(np.float64)
+        return unit_vectors(ref.rays(ref_px)), unit_vectors(src.rays(src_px))
+
+
+def pixel_size(camera: Camera) -> float:
+    """Pixels of a photo per pixel of its small image."""
+    return max(1.0, max(camera.width, camera.height) / SMALL_FEATURES.max_image_px)
+
+
+def read_features(cache: Path, extractor: SiftExtractor, file: ImageFile) -> Features:
+    """The features of a photo; none if it cannot be decoded, which `cache_features` reports."""
+    try:
+        return cached_features(file, extractor, cache)
+    except InputError:
+        return Features.empty()
+
+
+def cache_features(cache: Path, extractor: SiftExtractor, photos: Sequence[LinkedPhoto]) -> dict[int, str]:
+    """Finds the features of photos; returns why some cannot be decoded, by index."""
+    problems = {}
+    for photo in photos:
+        try:
+            cached_features(photo.file, extractor, cache)
+        except InputError as error:
+            problems[photo.index] = f"{error.message}: {error.found}"
+        count_item()
+    return problems
+
+
+def link_photos(
+    cache: Path, extractor: SiftExtractor, couples: Sequence[Sequence[LinkedPhoto]], *, rectify: bool = False
+) -> list[Link]:
+    """The links of those couples of ref and src that overlap; with `rectify`, a few matches get a second look."""
+
+    @lru_cache(maxsize=16)
+    def load(file: ImageFile) -> _Described:
+        return _describe(read_features(cache, extractor, file))
+
+    links = []
+    for ref, src in couples:
+        matches = _match(load(ref.file), load(src.file))
+        link = fit_link(ref, src, *matches)
+        if link is None and rectify:
+            link = fit_link(ref, src, *_match_rectified(ref, src, *matches))
+        links.append(link)
+        count_item()
+    return [link for link in links if link is not None]
+
+
+def _describe(features: Features) -> _Described:
+    return features.pixels, root_sift(features.descriptors)
+
+
+def _match(ref: _Described, src: _Described) -> tuple[Floats, Floats]:
+    """Matched pixels (n, 2) of ref and src."""
+    if min(len(ref[0]), len(src[0])) < FEWEST_MATCHES:
+        return np.empty((0, 2)), np.empty((0, 2))
+    in_ref, in_src = mutual_matches(ref[1], src[1], _RATIO)
+    # A feature with two orientations matches twice.
+    once = np.sort(np.unique(ref[0][in_ref] @ (1.0, 1.0j), return_index=True)[1])
+    return ref[0][in_ref[once]], src[0][in_src[once]]
+
+
+def _match_rectified(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats) -> tuple[Floats, Floats]:
+    """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines."""
+    if len(ref_px) < _FEWEST_SEEDS:
+        return ref_px, src_px
+    affine, agree = cv2.estimateAffine2D(ref_px, src_px, ransacReprojThreshold=_SEED_PX * pixel_size(src.camera))
+    if np.count_nonzero(agree) < _FEWEST_SEEDS or not _LEAST_AREA < np.linalg.det(affine[:, :2]) < 1.0 / _LEAST_AREA:
+        return ref_px, src_px
+    side, step = SMALL_FEATURES.max_image_px, 0.5 * pixel_size(ref.camera)
+    corner = np.median(ref_px[agree.ravel() > 0], axis=0) - 0.5 * side * step
+    ref_from_window = np.vstack([np.column_stack([step * np.eye(2), corner]), (0.0, 0.0, 1.0)])
+    described = []
+    for photo, warp in ((ref, ref_from_window[:2]), (src, affine @ ref_from_window)):
+        smooth = cv2.GaussianBlur(read_grey(photo.file), (0, 0), 0.4 * np.sqrt(np.linalg.det(warp[:, :2])))
+        flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+        window = cv2.warpAffine(smooth, warp, (side, side), flags=flags, borderMode=cv2.BORDER_REPLICATE)
+        found = LARGE_FEATURES.detect([np.asarray(window, np.uint8)])[0]
+        found = replace(found, pixels=found.pixels @ warp[:, :2].T + warp[:, 2])
+        described.append(_describe(found.take(np.flatnonzero(photo.camera.contains(found.pixels)))))
+    return _match(*described)
+
+
+def fit_link(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats) -> Link | None:
+    """The link from matches (n, 2), the strongest first; None if too few agree with one pose."""
+    rows = np.flatnonzero(_move_like_neighbours(ref_px, src_px))
+    some = rows[:_MOST_MATCHES]
+    one, other = ref.camera.rays(ref_px[some]), src.camera.rays(src_px[some])
+    known = np.isfinite(one + other).all(axis=1)
+    some, one, other = some[known], one[known], other[known]
+    if len(some) < FEWEST_MATCHES:
+        return None
+    limit = _LARGEST_ERROR_PX * pixel_size(ref.camera) / ref.camera.focal_px
+    poses = _relative_poses(one, other, ref.logged, src.logged, limit)
+    fits = [intersect_rays(one, other @ pose.rotation.T, pose.centre) for pose in poses]
+    counts = np.array([np.count_nonzero(error < limit) for _, error in fits])
+    best = int(np.argmax(counts >= _AS_GOOD * counts.max()))
+    if counts[best] < FEWEST_MATCHES:
+        return None
+    (inverse_range, error), pose = fits[best], poses[best]
+    kept, total = some[error < limit], round(counts[best] * len(rows) / len(some))
+    pixels = ref_px[kept].astype(np.float32), src_px[kept].astype(np.float32)
+    spread = float(np.median(inverse_range[error < limit]))
+    return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, spread)
+
+
+def _move_like_neighbours(ref_px: Floats, src_px: Floats) -> Bools:
+    """(n,) matches with some of the same neighbours in both photos. Chance matches may fit a pose, but not this."""
+    if len(ref_px) < FEWEST_MATCHES:
+        return np.zeros(len(ref_px), np.bool_)
+    one, other = (np.asarray(cKDTree(pixels).query(pixels, 7)[1])[:, 1:] for pixels in (ref_px, src_px))
+    return np.sum(one[:, :, None] == other[:, None, :], axis=(1, 2)) >= 3
+
+
+def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose, limit: float) -> list[CameraPose]:
+    """Poses of src on the axes of ref that fit rays (n, 3), with a baseline of 1; the more plausible ones first.
+
+    Two poses explain flat ground. The one near the log, or else near parallel optical axes, is the right one.
+    """
+    options = {"max_epipolar_error": limit, "min_iterations": 30, "max_iterations": 500}
+    polish = {"loss_scale": 0.5 * limit, "max_iterations": 25}
+    cameras = _IDEAL_CAMERA, _IDEAL_CAMERA
+    best, report = poselib.estimate_relative_pose(other[:, :2], one[:, :2], *cameras, options, polish)
+    good = np.flatnonzero(report["inliers"])
+    found = []
+    if len(good) >= FEWEST_MATCHES:
+        a, b = (rays[good, 0] + 1j * rays[good, 1] for rays in (one, other))
+        turn = np.angle(np.vdot(b - b.mean(), a - a.mean()))
+        shift = a.mean() - np.exp(1j * turn) * b.mean()
+        starts = (
+            (ref.rotation.T @ src.rotation, (src.centre - ref.centre) @ ref.rotation),
+            (rotation_from_vector(np.array([0.0, 0.0, turn])), np.array([shift.real, shift.imag, 0.0])),
+        )
+        for rotation, centre in starts:
+            if np.isfinite(rotation).all() and centre.any():
+                start = poselib.CameraPose()
+                start.R, start.t = rotation, unit_vectors(centre)
+                found.append(poselib.refine_relative_pose(other[good, :2], one[good, :2], start, *cameras, polish)[0])
+    return [CameraPose(np.array(pose.R), unit_vectors(np.array(pose.t))) for pose in (*found, best)]
+
+
+def unit_vectors(vectors: Floats) -> Floats:
+    """Vectors (..., 3) at length 1; zero stays zero."""
+    return vectors / np.maximum(np.linalg.norm(vectors, axis=-1, keepdims=True), 1e-12)
+
+
+def intersect_rays(one: Floats, other: Floats, baseline: Floats) -> tuple[Floats, Floats]:
+    """Inverse ranges (n,) from ref, and the angles (n,) by which the rays miss each other in front of the cameras.
+
+    The rays (n, 3) of ref and src, and the baseline (3,) from ref to src, are on the same axes.
+    """
+    one, other = unit_vectors(one), unit_vectors(other)
+    normal = cross(baseline, other)
+    inverse_range = np.sum(cross(one, other) * normal, axis=1) / np.maximum(np.sum(normal**2, axis=1), 1e-18)
+    return np.maximum(inverse_range, 0.0), epipolar_arc_distance(one, other, unit_vectors(-baseline))
+
+
+def epipolar_arc_distance(one: Floats, other: Floats, towards: Floats) -> Floats:
+    """Angles between the rays of src and the arc on which it can see the points on the rays of ref.
+
+    The arc goes from the direction of the ref ray (a distant point) to the ref camera. `one` and `other` are (n, 3)
+    unit rays of ref and src in ENU; `towards` is the unit vector from src to ref, (3,) or (n, 3).
+    """
+    normal = cross(one, towards)
+    length = np.linalg.norm(normal, axis=1, keepdims=True)
+    normal = normal / np.maximum(length, 1e-9)
+    across = cross(normal, one)
+    along = np.arctan2(np.sum(other * across, axis=1), np.sum(other * one, axis=1))
+    end = np.arctan2(length[:, 0], np.sum(one * towards, axis=1))
+    off_plane = np.abs(np.arcsin(np.clip(np.sum(other * normal, axis=1), -1.0, 1.0)))
+    to_start = np.arccos(np.clip(np.sum(other * one, axis=1), -1.0, 1.0))
+    to_end = np.arccos(np.clip(np.sum(other * towards, axis=1), -1.0, 1.0))
+    return np.where((along >= 0.0) & (along <= end), off_plane, np.minimum(to_start, to_end))

@@ -1,0 +1,161 @@
+"""Compares the log with the first poses, and replaces what is missing or clearly wrong."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from scipy.spatial.transform import Rotation
+
+from pipeline.engine.progress import pluralize
+from pipeline.flight import camera_pose_row
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import (
+    ENU_FROM_NED,
+    FRD_FROM_RDF,
+    gimbal_angles,
+    gimbal_error_axes,
+    rotation_from_vector,
+    vector_from_rotation,
+)
+from pipeline.georeferencing.log_streams import Mount
+from pipeline.orientation.alignment import tilt_errors
+from pipeline.orientation.model import Orientation
+
+SOURCE = "matches between photos"
+# A logged angle is wrong beyond this, and beyond so many sigmas. Refinement corrects smaller errors.
+_WRONG_RAD, _WRONG_SIGMAS = np.radians(10.0), 4.0
+# A logged position is wrong beyond so many times the usual error, and beyond this share of the scene's distance.
+_WRONG_POSITION, _WRONG_SHARE = 8.0, 0.15
+# One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
+OWN_SIGMA_RAD = np.radians(0.5)
+# One sigma of a position from the photos, as a share of the scene's distance.
+_POSITION_SHARE = 0.03
+
+
+@dataclass(frozen=True, slots=True)
+class LogVerdict:
+    """Which parts of a frame's logged pose the photos replace."""
+
+    yaw: bool
+    tilt: bool
+    position: bool
+    logged_from_true: Floats  # (3, 3) between the camera's axes; NaN without a logged attitude
+    off_m: float  # Distance between the logged position and the first one
+
+    @property
+    def off_deg(self) -> float:
+        """The angle between the logged attitude and the first one; NaN without a logged one."""
+        return float(np.degrees(np.arccos(np.clip(0.5 * (np.trace(self.logged_from_true) - 1.0), -1.0, 1.0))))
+
+    @property
+    def quarter_turns(self) -> int:
+        """By how many quarter turns the pixels seem to be rotated clockwise; 0 if that does not explain the error."""
+        turns = rotation_from_vector(np.outer(np.arange(4) * 0.5 * np.pi, (0.0, 0.0, 1.0))) @ self.logged_from_true
+        return int(np.argmax(np.trace(turns, axis1=1, axis2=2) > 1.0 + 2.0 * np.cos(_WRONG_RAD)))
+
+
+def judge_log(found: Orientation) -> dict[str, LogVerdict]:
+    """The verdict for each frame with a first pose."""
+    first, logged = found.flight.first_poses, found.flight.logged_poses
+    off_m = {name: float(np.linalg.norm(pose.centre - logged[name].centre)) for name, pose in first.items()}
+    usual_m, verdicts = np.median([*off_m.values()] or 0.0), {}
+    for name, pose in first.items():
+        given, offset = logged[name], logged[name].rotation.T @ pose.rotation
+        sigma_rad = np.hypot(np.hypot(given.own.gimbal_rad, given.common.gimbal_rad), attitude_sigmas(found, name))
+        limit_rad = np.maximum(_WRONG_RAD, _WRONG_SIGMAS * sigma_rad)
+        tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
+        yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
+        least_m = max(_WRONG_SHARE * pose.distance_m, _WRONG_SIGMAS * given.common.position_m.max())
+        position = off_m[name] > max(_WRONG_POSITION * usual_m, least_m)
+        verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
+    return verdicts
+
+
+def _yaw_error(pose: CameraPose, logged: CameraPose) -> float:
+    turn = pose.rotation @ logged.rotation.T
+    return float(np.arctan2(turn[1, 0] - turn[0, 1], turn[0, 0] + turn[1, 1]))
+
+
+def attitude_sigmas(found: Orientation, name: str) -> Floats:
+    """(3,) sigmas of yaw, pitch and roll that a first pose shares with its neighbours, rad."""
+    flight = found.flight
+    axes = gimbal_error_axes(flight.first_poses[name].rotation)
+    # A wrong principal point tilts the camera.
+    lens_rad = flight.lens_sigmas[name].centre_px / flight.cameras[name].fx
+    return np.sqrt(np.einsum("ik,ij,jk->k", axes, found.covariances[name], axes) + np.square([0.0, lens_rad, lens_rad]))
+
+
+def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, origin: EnuFrame | None) -> None:
+    """Replaces the missing and wrong values in a row of `frames`."""
+    name = row["frame_id"]
+    first, logged = found.flight.first_poses[name], found.flight.logged_poses[name]
+    rotation, centre, sources, notes = logged.rotation, logged.centre, [row["pose_source"]], [row["problem"]]
+
+    def widen(column: str, own: float, common: float) -> None:
+        own = max(own, row[f"own_sigma_{column}"])
+        row.update({f"own_sigma_{column}": own, f"sigma_{column}": float(np.hypot(own, common))})
+
+    if verdict.position:
+        centre = first.centre
+        place = (None, None, centre[2]) if origin is None else map(float, origin.geodetic_from_enu(centre))
+        row.update(zip(("latitude_deg", "longitude_deg", "height_m"), place, strict=True), above_takeoff_m=None)
+        for column, common_m in zip(("east_m", "north_m", "up_m"), logged.common.position_m, strict=True):
+            widen(column, _POSITION_SHARE * first.distance_m, common_m)
+        sources.append(f"position from {SOURCE}")
+        notes.append(f"the logged position is off by {verdict.off_m:.0f} m")
+    if verdict.yaw:
+        what, columns, rotation = "attitude", ["yaw_deg", "pitch_deg", "roll_deg"], first.rotation
+        if not verdict.tilt:
+            what, columns = "yaw", columns[:1]
+            rotation = rotation_from_vector(np.array([0.0, 0.0, _yaw_error(first, logged)])) @ logged.rotation
+        for column, common_deg in zip(columns, np.degrees(attitude_sigmas(found, name)), strict=False):
+            widen(column, float(np.degrees(OWN_SIGMA_RAD)), common_deg)
+        at_camera = rotation
+        if origin is not None:
+            here = EnuFrame(row["latitude_deg"], row["longitude_deg"], 0.0)
+            at_camera = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ rotation
+        row.update(
+            zip(("yaw_deg", "pitch_deg", "roll_deg"), np.degrees(gimbal_angles(at_camera)).tolist(), strict=True)
+        )
+        sources.append(f"{what} from {SOURCE}")
+        notes.append(_describe_attitude(verdict, what))
+    if verdict.position or verdict.yaw:
+        row.update(camera_pose_row(CameraPose(rotation, centre)))
+        row.update(pose_source=", ".join(filter(None, sources)), problem="; ".join(filter(None, notes)))
+
+
+def _describe_attitude(verdict: LogVerdict, what: str) -> str:
+    if verdict.quarter_turns:
+        return f"its pixels are rotated by {90 * verdict.quarter_turns} deg against its logged attitude"
+    return f"the logged {what} is off by {verdict.off_deg:.0f} deg" if np.isfinite(verdict.off_deg) else ""
+
+
+def list_overruled(verdicts: Mapping[str, LogVerdict]) -> list[str]:
+    """Short phrases for the logged values that were wrong."""
+    attitudes = {name: one.off_deg for name, one in verdicts.items() if one.yaw and np.isfinite(one.off_deg)}
+    positions = {name: one.off_m for name, one in verdicts.items() if one.position}
+    return [
+        f"the logged {what} of {next(iter(off)) if len(off) == 1 else pluralize(len(off), 'photo')} "
+        f"(off by about {np.median([*off.values()]):.0f} {unit})"
+        for what, off, unit in (("attitude", attitudes, "deg"), ("position", positions, "m"))
+        if off
+    ]
+
+
+def suggest_mount(verdicts: Sequence[LogVerdict], mount: Mount) -> str:
+    """The setting for the mount that the photos show; empty unless the stated one explains the wrong attitudes."""
+    offsets = np.array([one.logged_from_true for one in verdicts if one.yaw and np.isfinite(one.off_deg)])
+    if mount.body_from_sensor is None or 2 * len(offsets) <= len(verdicts):
+        return ""
+    mean = Rotation.from_matrix(offsets).mean().as_matrix()
+    if np.median(np.linalg.norm(vector_from_rotation(mean.T @ offsets), axis=1)) > _WRONG_RAD:
+        return ""
+    true_mount = ENU_FROM_NED @ mount.body_from_sensor @ FRD_FROM_RDF @ mean
+    yaw, pitch, roll = np.round(np.degrees(gimbal_angles(true_mount))).astype(int).tolist()
+    lever = ", ".join(f"{value:g}" for value in mount.lever_arm_m)
+    return f"--set 'ingest.mount={{yaw_deg={yaw}, pitch_deg={pitch}, roll_deg={roll}, lever_arm_m=[{lever}]}}'"

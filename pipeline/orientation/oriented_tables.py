@@ -1,0 +1,130 @@
+"""Orients the frames of ingest, corrects them, and builds the tables that the later stages start from."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.stage import Context
+from pipeline.flight import REPLACED, Flight, camera_pose_row, image_files
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
+from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
+from pipeline.orientation.model import Orientation, orient
+from pipeline.orientation.scene_distance import combine_pairs
+from pipeline.readers.photos import PhotoRecord
+from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
+
+
+@dataclass(frozen=True, slots=True)
+class OrientedTables:
+    """The frames and cameras after their check against the photos."""
+
+    tables: Mapping[str, pa.Table]  # By name
+    facts: Mapping[str, Any]  # For the manifest
+    verdicts: Mapping[str, LogVerdict]  # By frame
+
+
+def admit_without_attitude(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
+    """Makes photos usable that only lack their attitude, so that they can be oriented."""
+    return [
+        replace(record, pose_problem="")
+        if record.attitude is None and not record.image_problem and (record.position or record.local_m)
+        else record
+        for record in records
+    ]
+
+
+def orient_frames(
+    context: Context, frames: pa.Table, cameras: pa.Table, root: str, origin: EnuFrame | None, problems: Sequence[str]
+) -> OrientedTables:
+    """Orients the usable frames; `problems` says for each frame why it has no attitude, if so.
+
+    Raises an error if the photos match, but neither the log nor their positions give any of them an attitude.
+    """
+    rows, lenses = frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()}
+    images = image_files(frames, root, context.output_path("images"), context.cache)
+    order = pc.sort_indices(frames, sort_keys=[("time", "ascending"), ("frame_id", "ascending")])
+
+    def tables() -> dict[str, pa.Table]:
+        used = sorted({row["camera_id"] for row in rows} & lenses.keys())
+        return {"frames": FRAMES.from_rows(rows), "cameras": CAMERAS.from_rows(lenses[name] for name in used)}
+
+    def orient_rows() -> Orientation:
+        now = tables()
+        return orient(context, Flight.from_tables(now | {"frames": now["frames"].take(order)}, images))
+
+    found, overruled = orient_rows(), []
+    if separate_turned_photos(rows, lenses, judge_log(found)):
+        found = orient_rows()
+    # The model of a lens is settled before its focal length.
+    for _ in range(2):
+        if changed := revise_lenses(rows, lenses, found):
+            overruled += changed
+            found = orient_rows()
+    verdicts = judge_log(found)
+    for row in rows:
+        if verdict := verdicts.get(row["frame_id"]):
+            correct_frame(row, verdict, found, origin)
+    _leave_out_unoriented(rows, problems, found)
+    facts = {
+        "scene": combine_pairs([one.distance for one in found.links if one.distance]),
+        "overruled": [*list_overruled(verdicts), *overruled],
+        "orientation": {
+            "log_confirmed": found.is_confirmed,
+            "frames_oriented": len(verdicts),
+            "attitudes_from_photos": sum(one.yaw for one in verdicts.values()),
+            "overlaps": len(found.links),
+        },
+    }
+    return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts)
+
+
+def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: Orientation) -> None:
+    """Marks the frames that cannot be decoded or still have no attitude."""
+    for row, problem in zip(rows, problems, strict=True):
+        name = row["frame_id"]
+        if name in found.undecoded:
+            row.update(usable=False, problem=found.undecoded[name])
+        elif row["usable"] and row["qw"] is None:
+            why = found.undetermined.get(name, "too few matches with other photos")
+            row.update(usable=False, problem=f"the photos do not show its attitude ({why}); {problem}")
+    if found.undetermined and not any(row["usable"] for row in rows):
+        example = next(row for row in rows if row["frame_id"] in found.undetermined)
+        raise MissingInformationError(
+            "E-ATTITUDE-01",
+            "the attitudes of the photos are unknown",
+            where=example["image"],
+            found=example["problem"],
+            expected="gimbal angles in the photos, a flight log, or overlapping photos of several flight lines",
+            hint="add photos from other places, or the flight log: --set ingest.logs=FILE",
+        )
+
+
+def _model_tables(
+    frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, verdicts: Mapping[str, LogVerdict]
+) -> dict[str, pa.Table]:
+    names, first, points = list(found.flight.logged_poses), found.flight.first_poses, found.flight.tie_points
+    lenses = {row["camera_id"]: first[row["frame_id"]].camera for row in frames if row["frame_id"] in first}
+    u, v, depth_m = np.concatenate([np.empty((0, 3)), *points.values()], dtype=np.float32).T
+    return {
+        "first_poses": FIRST_POSES.from_rows(
+            {"frame_id": name, **camera_pose_row(first[name]), "distance_m": first[name].distance_m}
+            | dict(zip(REPLACED, (one.yaw, one.tilt, one.position), strict=True))
+            for name, one in verdicts.items()
+        ),
+        "first_cameras": FIRST_CAMERAS.from_rows(cameras[name] | asdict(lens) for name, lens in lenses.items()),
+        "overlaps": OVERLAPS.from_rows(
+            {"frame_id": names[one.link.ref], "other_frame_id": names[one.link.src], "n_tie_points": one.link.n_matches}
+            for one in found.links
+        ),
+        "tie_points": TIE_POINTS.from_columns(
+            {"frame_id": [name for name, some in points.items() for _ in some], "u": u, "v": v, "depth_m": depth_m}
+        ),
+    }

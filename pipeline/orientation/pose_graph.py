@@ -1,0 +1,164 @@
+"""Coarse poses of linked photos, from their relative poses and the logged positions.
+
+COLMAP's global mapper averages the rotations. Its next step, which finds positions from the photos alone, needs points
+that three photos see; the logged positions also hold strips together that only pairs of photos connect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import cross, skew, vector_from_rotation
+from pipeline.orientation.alignment import align_baselines, level_directions
+from pipeline.orientation.links import Link
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
+from pipeline.refinement.schur_complement import LinearSystem, elimination_order
+
+# Of a link's rotation and direction, with a lens that is not calibrated.
+_LINK_SIGMA_RAD = np.radians(2.0)
+_TILT_SIGMA_RAD = np.radians(15.0)
+# Of each step, in sigmas.
+_ROBUST_SCALES = (20.0, 10.0, 5.0, 3.0, 2.0, 2.0, 2.0, 2.0)
+# A link is wrong beyond so many sigmas.
+_WRONG_SIGMAS = 8.0
+# A logged baseline contradicts a link if it is off by this share of its length, or so many times too long.
+_OFF_SHARE, _TOO_LONG = 0.6, 5.0
+_FEW_MISPLACED = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class CoarsePoses:
+    """Poses of the n photos of a connected part, good to a few degrees."""
+
+    poses: CameraPose
+    fitting: Bools  # (m,) links that agree with them
+    misplaced: Bools  # (n,) photos whose logged position contradicts their links
+    n_contradicting: int  # Number of links that contradict the logged positions
+
+
+def average_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
+    """(n, 3, 3) rotations from the cameras to common axes of any direction; `ends` (m, 2) count the photos from 0."""
+    import pycolmap  # noqa: PLC0415 - heavy
+
+    pycolmap.logging.minloglevel = pycolmap.logging.Level.ERROR.value
+    model, graph, numbers = pycolmap.Reconstruction(), pycolmap.PoseGraph(), range(1, int(ends.max()) + 2)
+    camera = pycolmap.Camera(model="SIMPLE_PINHOLE", width=1, height=1, params=(1.0, 0.0, 0.0), camera_id=1)
+    model.add_camera_with_trivial_rig(camera)
+    for number in numbers:
+        model.add_image_with_trivial_frame(pycolmap.Image(name=str(number), camera_id=1, image_id=number))
+    for (ref, src), link in zip((ends + 1).tolist(), links, strict=True):
+        edge = pycolmap.PoseGraphEdge(pycolmap.Rigid3d(np.column_stack([link.ref_from_src, link.direction])))
+        edge.num_matches = link.n_matches
+        graph.add_edge(src, ref, edge)
+    # Without a limit of the error, every photo gets a rotation.
+    options = pycolmap.RotationEstimatorOptions(random_seed=1, max_rotation_error_deg=0.0)
+    pycolmap.run_rotation_averaging(options, graph, model, [])
+    images = [model.image(number) for number in numbers]
+    return np.array([image.cam_from_world().rotation.matrix().T if image.has_pose else np.eye(3) for image in images])
+
+
+def fit_coarse_poses(links: Sequence[Link], logged: CameraPose, sigma_m: float) -> CoarsePoses:
+    """Fits a connected part to the log. Its links count the photos from 0; logged rotations may be NaN.
+
+    `sigma_m` is that of a logged position against its neighbours.
+    """
+    ends = link_ends(links)
+    ref, src = ends.T
+    direction, spread = np.array([link.direction for link in links]), np.array([link.spread for link in links])
+    baseline = logged.centre[src] - logged.centre[ref]
+    length_m = np.linalg.norm(baseline, axis=1)
+    expected_m = spread * scene_distance(links, logged.centre)
+    sigma_rad = _LINK_SIGMA_RAD * np.hypot(1.0, 3.0 * LEAST_SPREAD / np.maximum(spread, 1e-4))
+    rotation = average_rotations(ends, links)
+    total_rad = np.hypot(sigma_rad, sigma_m / np.maximum(length_m, 1e-6))
+    rotation = align_baselines(_rotate(rotation[ref], direction), baseline, total_rad, rotation, logged.rotation)
+
+    def distances_to_log(rotation: Floats) -> Floats:
+        along_m = np.minimum(length_m, _TOO_LONG * expected_m)
+        return np.linalg.norm(baseline - along_m[:, None] * _rotate(rotation[ref], direction), axis=1)
+
+    graph = _PoseGraph(
+        ends, np.array([link.ref_from_src for link in links]), direction, sigma_rad, logged.centre,
+        level_directions(rotation, logged.rotation),
+    )  # fmt: skip
+    noise_m = max(sigma_m, 0.5 * float(np.median(distances_to_log(rotation))))
+    sigmas_m = np.full(len(rotation), noise_m)
+    poses, errors = graph.solve(CameraPose(rotation, logged.centre), length_m, sigmas_m)
+    excess_m = distances_to_log(poses.rotation) - _OFF_SHARE * length_m
+    wrong = excess_m > 4.0 * noise_m
+    against, total = np.bincount(ends[wrong].ravel(), minlength=len(rotation)), np.bincount(ends.ravel())
+    misplaced = (against > 0.7 * total) & (against > 1)
+    loose = misplaced[ends].any(axis=1)
+    if misplaced.any() and not loose.all():
+        step, centre = expected_m[:, None] * _rotate(poses.rotation[ref], direction), poses.centre.copy()
+        for k in np.flatnonzero(misplaced):
+            places = (poses.centre[ref] + step)[src == k], (poses.centre[src] - step)[ref == k]
+            centre[k] = np.median(np.concatenate(places), axis=0)
+        sigmas_m[misplaced] = np.inf
+        poses, errors = graph.solve(CameraPose(poses.rotation, centre), np.where(loose, expected_m, length_m), sigmas_m)
+    too_long = ~loose & wrong & (length_m > _TOO_LONG * expected_m)
+    # Single wrong positions say nothing against the log as a whole.
+    excused = loose & (np.count_nonzero(misplaced) <= max(1.0, _FEW_MISPLACED * len(misplaced)))
+    contradicting = int(np.count_nonzero((excess_m > 4.0 * sigma_m) & ~excused))
+    return CoarsePoses(poses, (errors < _WRONG_SIGMAS) & ~too_long, misplaced, contradicting)
+
+
+def _rotate(rotations: Floats, vectors: Floats) -> Floats:
+    return np.einsum("nij,nj->ni", rotations, vectors)
+
+
+@dataclass(frozen=True, slots=True)
+class _PoseGraph:
+    """The m links of n photos, and their log. It keeps small errors of the links from adding up along a strip."""
+
+    ends: Ints  # (m, 2) ref and src
+    ref_from_src: Floats  # (m, 3, 3)
+    direction: Floats  # (m, 3)
+    sigma_rad: Floats  # (m,) of the direction
+    position_m: Floats  # (n, 3) as logged
+    level: Floats  # (n, 2, 3) directions on the axes of each camera that are about level; zero if unknown
+
+    def solve(self, poses: CameraPose, length_m: Floats, sigma_m: Floats) -> tuple[CameraPose, Floats]:
+        """The poses, and the error (m,) of each link in sigmas, from rough lengths (m,) and position sigmas (n,)."""
+        photos, (ref, src) = np.arange(len(sigma_m)), self.ends.T
+        order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
+        across_m = self.sigma_rad * length_m + 0.1 * sigma_m.min()
+        errors = np.zeros(len(ref))
+        for scale in _ROBUST_SCALES:
+            system = LinearSystem(units, order)
+            way = _rotate(poses.rotation[ref], self.direction)
+            along = way[:, :, None] * way[:, None, :]
+            # A link says nothing about the length of its baseline.
+            whitening = (np.eye(3) - along) / across_m[:, None, None] + along / (length_m + across_m)[:, None, None]
+            turn = vector_from_rotation(poses.rotation[ref] @ self.ref_from_src @ poses.rotation[src].swapaxes(1, 2))
+            shift = poses.centre[src] - poses.centre[ref] - length_m[:, None] * way
+            rows = np.zeros((len(ref), 6, 12))
+            rows[:, :3, :3], rows[:, :3, 6:9] = np.eye(3) / _LINK_SIGMA_RAD, -np.eye(3) / _LINK_SIGMA_RAD
+            rows[:, 3:, :3] = whitening @ skew(length_m[:, None] * way)
+            rows[:, 3:, 3:6], rows[:, 3:, 9:] = -whitening, whitening
+            turned = _add_robustly(system, self.ends, rows[:, :3], turn / _LINK_SIGMA_RAD, scale)
+            shifted = _add_robustly(system, self.ends, rows[:, 3:], _rotate(whitening, shift), min(scale, 3.0))
+            # A short link between two noisy positions may still be right.
+            errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m.min()))
+            off = (poses.centre - self.position_m) / sigma_m[:, None]
+            _add_robustly(system, photos[:, None], np.eye(6)[3:] / sigma_m[:, None, None], off, 3.0)
+            level = self.level @ poses.rotation.swapaxes(1, 2) / _TILT_SIGMA_RAD
+            rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
+            _add_robustly(system, photos[:, None], rows, level[:, :, 2], 1.0)
+            system.damp(1e-4)
+            step = system.solve()
+            poses = poses.perturb(np.array([step[k] for k in photos.tolist()]))
+        return poses, errors
+
+
+def _add_robustly(system: LinearSystem, keys: Ints, rows: Floats, residuals: Floats, scale: float) -> Floats:
+    """Adds residuals (m, r) in sigmas with Cauchy's weights; returns their lengths."""
+    length = np.linalg.norm(residuals, axis=1)
+    root = 1.0 / np.hypot(1.0, length / scale)
+    system.add_rows(keys, rows * root[:, None, None], -residuals * root[:, None])
+    return length

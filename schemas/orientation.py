@@ -1,0 +1,44 @@
+"""What the photos say before they are matched in full: first poses and lenses, overlaps and tie points."""
+
+from schemas._columns import TableSchema, count, flag, float32, float64, text
+from schemas.cameras import CAMERAS
+from schemas.frames import pose_columns
+
+FIRST_POSES = TableSchema(
+    "first_poses",
+    1,
+    "Poses that pair, match and refine start from. A frame without a row starts from its logged pose.",
+    (
+        text("frame_id", "The frame in `frames`."),
+        *pose_columns(),
+        float64("distance_m", "m", "Median depth of the frame's tie points."),
+        flag("yaw_replaced", "Whether the yaw in `frames` comes from the photos, and so is no measurement."),
+        flag("tilt_replaced", "The same for pitch and roll."),
+        flag("position_replaced", "The same for the position."),
+    ),
+)
+
+FIRST_CAMERAS = TableSchema("first_cameras", 1, "The lenses that belong to `first_poses`.", CAMERAS.columns)
+
+OVERLAPS = TableSchema(
+    "overlaps",
+    1,
+    "Frames whose features show that they overlap.",
+    (
+        text("frame_id", "The later frame."),
+        text("other_frame_id", "The earlier frame."),
+        count("n_tie_points", "Number of their common tie points."),
+    ),
+)
+
+TIE_POINTS = TableSchema(
+    "tie_points",
+    1,
+    "Coarse depths all over each frame, under the poses that the later stages start from.",
+    (
+        text("frame_id", "The frame in `frames`."),
+        float32("u", "px", "Column.", frame="image"),
+        float32("v", "px", "Row.", frame="image"),
+        float32("depth_m", "m", "Distance along the optical axis."),
+    ),
+)

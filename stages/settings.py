@@ -200,7 +200,7 @@ class MatchConfig(StageConfig):
 
     matcher: Literal["track", "sift", "xfeat", "raft", "dis"] = Field(
         "track",
-        description="Matcher; track follows corners from the logged poses, and leaves pairs with few matches to sift",
+        description="Matcher; track follows corners from the first poses, and leaves pairs with few matches to sift",
     )
     spacing_px: float = Field(
         20.0, ge=4.0, description="Distance between the corners that track follows, in the reduced image (px)"

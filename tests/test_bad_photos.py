@@ -106,7 +106,8 @@ def test_only_bad_photos_still_give_tables(tmp_path: Path) -> None:
         write(tmp_path / f"{name}.JPG")
     found = ingest(tmp_path)
     assert found.items == (len(BAD), len(BAD))
-    assert found.known["origin"] is None
+    # The photos that only lack their attitude have a place.
+    assert found.known["origin"]["latitude_deg"] == 37.5
     assert found.tables["frames"].num_rows == len(BAD)
 
 

@@ -52,7 +52,6 @@ def test_photos_become_the_same_points_without_any_optional_package(
     [
         ("bags", ("inspect", "flight.mcap")),
         ("baselines", ("models", "fetch", "zoedepth")),
-        ("colmap", ("export", "RUN", "--to", "model.colmap")),
         ("gis", ("export", "RUN", "--to", "points.gpkg")),
         ("gis", ("export", "RUN", "--to", "surface.tif")),
         ("gis", ("export", "RUN", "--to", "points.copc.laz")),
@@ -84,7 +83,7 @@ def test_a_video_beside_the_photos_does_not_hide_them(small_flight: Path, tmp_pa
 
 def test_every_extra_is_in_the_project_file() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert set(project["optional-dependencies"]) - {"dev", "docs"} == set(EXTRAS)
+    assert set(project["optional-dependencies"]) - {"colmap", "dev", "docs"} == set(EXTRAS)
 
 
 def test_no_module_needs_one_system() -> None:

@@ -41,6 +41,12 @@ RTK_M, RTK_DEG = 0.056, 0.05
 FOOT_M = 0.3048
 
 
+@pytest.fixture(autouse=True)
+def without_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The film is a test pattern, which would contradict the flight that the subtitles describe."""
+    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_: None)
+
+
 def way(time_s: Floats | float) -> Floats:
     """Where the drone is, ENU of home: north, then from second 5 on east as well; it climbs."""
     time_s = np.asarray(time_s, np.float64)

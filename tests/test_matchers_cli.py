@@ -96,12 +96,12 @@ def test_without_weights_a_run_ends_before_its_long_stages_and_names_the_remedy(
     assert f"epitransfer models fetch {'raft-small' if name == 'raft' else 'xfeat'}" in err
     assert "match.weights=FOLDER" in err
     assert str(home) in err
-    # Nothing but ingest has run; no other matcher has stepped in.
+    # Ingest stopped before it oriented the photos; no other matcher has stepped in.
     assert not (run / "matches").exists()
     assert not (run / "pairs.parquet").exists()
     assert leftovers(run) == []
     found = statuses(say, run)
-    assert found.pop("ingest") == "fresh"
+    assert found.pop("ingest") == "failed"
     assert set(found.values()) == {"missing"}
 
 

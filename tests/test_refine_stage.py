@@ -17,6 +17,7 @@ from flights import STAGES, copied, outputs
 from pydantic import ValidationError
 
 from pipeline.engine.executors import Executor, ProcessExecutor, SerialExecutor
+from pipeline.engine.stage import Context
 from pipeline.flight import (
     Flight,
     camera_poses_from_table,
@@ -83,6 +84,8 @@ class FakeContext:
 
     def record_fact(self, key: str, value: Any) -> None:
         self.recorded[key] = json.loads(json.dumps(value, allow_nan=False))
+
+    map_each = Context.map_each
 
     def map(
         self,

@@ -45,7 +45,8 @@ def test_every_table_of_a_run_is_of_its_schema(small_run: Path) -> None:
         for file in files:
             with pq.ParquetFile(file, arrow_extensions_enabled=False) as stored:
                 schema.check_schema(stored.schema_arrow)
-                assert stored.metadata.num_rows > 0
+                # The photos confirm the log of this flight.
+                assert (stored.metadata.num_rows > 0) != name.startswith("first_")
 
 
 @pytest.mark.real

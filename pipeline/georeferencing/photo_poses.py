@@ -215,8 +215,10 @@ class GeoreferencedPhotos:
                 attitude = photo_attitude(poses.rotation[k], poses.source, fixed_to_aircraft=poses.fixed_to_aircraft)
                 placed = replace(placed, attitude=attitude)
             if placed.attitude is None:
-                placed = replace(placed, pose_problem=reason)
-            self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
+                # Another log, or the photos, may still give the attitude.
+                self.by_location[record.location] = replace(placed, pose_problem=reason)
+            else:
+                self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
             self.used.add(streams.log.location)
 
     def _mark_unplaced(self, record: PhotoRecord, reason: str) -> None:

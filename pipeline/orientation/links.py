@@ -53,7 +53,7 @@ class EvenSift(SiftExtractor):
 
 
 # Every photo gets the small features; only those that they do not connect get the large ones.
-SMALL_FEATURES, LARGE_FEATURES = EvenSift(640, 1500), EvenSift(1280, 5000)
+SMALL_FEATURES, LARGE_FEATURES = EvenSift(640, 1500), EvenSift(1000, 16000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ def link_photos(
 ) -> list[Link]:
     """The links of those couples of ref and src that overlap; with `rectify`, a few matches get a second look."""
 
-    @lru_cache(maxsize=16)
+    @lru_cache(maxsize=8)
     def load(file: ImageFile) -> _Described:
         return _describe(read_features(cache, extractor, file))
 
@@ -146,6 +146,8 @@ def _match(ref: _Described, src: _Described) -> tuple[Floats, Floats]:
 
 def _match_rectified(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats) -> tuple[Floats, Floats]:
     """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines."""
+    seeds = _move_like_neighbours(ref_px, src_px)
+    ref_px, src_px = ref_px[seeds], src_px[seeds]
     if len(ref_px) < _FEWEST_SEEDS:
         return ref_px, src_px
     affine, agree = cv2.estimateAffine2D(ref_px, src_px, ransacReprojThreshold=_SEED_PX * pixel_size(src.camera))

@@ -95,6 +95,8 @@ def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: O
         elif row["usable"] and row["qw"] is None:
             why = found.undetermined.get(name, "too few matches with other photos")
             row.update(usable=False, problem=f"the photos do not show its attitude ({why}); {problem}")
+        elif problem not in row["problem"] and not row["usable"]:
+            row["problem"] = f"{problem}; {row['problem']}"
     if found.undetermined and not any(row["usable"] for row in rows):
         example = next(row for row in rows if row["frame_id"] in found.undetermined)
         raise MissingInformationError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 import numpy as np
 from scipy.sparse import coo_array
@@ -23,10 +23,12 @@ _PHOTO_SHARD, _COUPLE_SHARD = 6, 24
 _NEAREST, _SECTORS, _AMONG = 4, 6, 64
 # One in so many photos checks the log between strips.
 _ACROSS_EVERY = 3
-# Of each further try: features, number of neighbours, and the number of links below which a photo gets it.
-_FURTHER_TRIES = (SMALL_FEATURES, 24, 3), (LARGE_FEATURES, 5, 1)
-# Couples per separate part, in numbers of neighbours.
-_PER_PART = 5
+# A photo with fewer links, or in a separate part, is tried with so many more neighbours.
+_ENOUGH_LINKS, _MORE = 3, 24
+# Couples per separate part for that.
+_PER_PART = 120
+# Large features take a second per couple. Their couples: per photo of a part, per flight, and more per photo of it.
+_LARGE_PER_PHOTO, _LARGE_PER_FLIGHT, _LARGE_SHARE = 4, 10, 0.1
 # Photos further apart than this many distances of the scene do not look alike.
 _REACH = 1.5
 # Below this spread, two photos do not show the direction of their baseline.
@@ -103,8 +105,21 @@ class ViewGraph:
             chosen = np.append(others[:_NEAREST], others[np.unique(sector, return_index=True)[1]])
             couples += [(k, other) for other in chosen.tolist()]
         self._try(SMALL_FEATURES, couples)
-        for extractor, count, enough in _FURTHER_TRIES:
-            self._try(extractor, self._missing_couples(near, count, enough))
+        degree = np.bincount(link_ends(self.links.values()).ravel(), minlength=len(near))
+        couples = [
+            (k, other) for k in np.flatnonzero(degree < _ENOUGH_LINKS).tolist() for other in near[k][0][:_MORE].tolist()
+        ]
+        self._try(SMALL_FEATURES, chain(couples, *(some[:_PER_PART] for some in self._bridges(near, 2 * _MORE))))
+        left = _LARGE_PER_FLIGHT + int(_LARGE_SHARE * len(near))
+        while left > 0:
+            untried = (
+                [one for one in some if (LARGE_FEATURES, one) not in self._tried]
+                for some in self._bridges(near, _LARGE_PER_PHOTO)
+            )
+            if not (couples := list(dict.fromkeys(some[0] for some in untried if some))[:left]):
+                break
+            self._try(LARGE_FEATURES, couples)
+            left -= len(couples)
 
     def _neighbours(self, centres: Floats) -> list[tuple[Ints, Floats]]:
         """For each photo those that it may overlap, the most promising first, and their distances in m."""
@@ -122,19 +137,15 @@ class ViewGraph:
         order = [row[near[k, row]] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
         return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
 
-    def _missing_couples(self, near: Sequence[tuple[Ints, Floats]], count: int, enough: int) -> list[tuple[int, int]]:
-        links = self.links.values()
-        degree, part = np.bincount(link_ends(links).ravel(), minlength=len(near)), label_parts(links, len(near))
-        size = np.bincount(part)[part]
-        couples, bridges = [], dict[int, list[tuple[float, int, int]]]()
-        for k, (others, apart_m) in enumerate(near):
-            if degree[k] < enough:
-                couples += [(k, other) for other in others[:count].tolist()]
-            # The smaller part looks for the larger one.
-            larger = (part[others] != part[k]) & (size[others] >= size[k]) & (size[k] > 1)
-            for row in np.flatnonzero(larger)[: 2 * count]:
-                bridges.setdefault(part[k], []).append((apart_m[row], k, int(others[row])))
-        return couples + [(k, other) for some in bridges.values() for _, k, other in sorted(some)[: _PER_PART * count]]
+    def _bridges(self, near: Sequence[tuple[Ints, Floats]], per_photo: int) -> list[list[tuple[int, int]]]:
+        """For each part, large ones first, the couples that may join it to a larger one, the most promising first."""
+        part = label_parts(self.links.values(), len(near))
+        size, found = np.bincount(part)[part], dict[int, list[tuple[float, int, int]]]()
+        for k in np.argsort(-size, kind="stable").tolist():
+            others, apart_m = near[k]
+            for row in np.flatnonzero((part[others] != part[k]) & (size[others] >= size[k]))[:per_photo]:
+                found.setdefault(part[k], []).append((apart_m[row], k, int(others[row])))
+        return [[(max(k, other), min(k, other)) for _, k, other in sorted(some)] for some in found.values()]
 
     def _extract(self, extractor: SiftExtractor, indices: Iterable[int]) -> None:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
@@ -148,7 +159,8 @@ class ViewGraph:
         new = [couple for couple in wanted if (extractor, couple) not in self._tried]
         self._tried.update((extractor, couple) for couple in new)
         self._extract(extractor, sorted({k for couple in new for k in couple}))
-        work = partial(link_photos, self.context.cache, extractor, rectify=extractor == LARGE_FEATURES)
+        is_large = extractor == LARGE_FEATURES
+        work = partial(link_photos, self.context.cache, extractor, rectify=is_large)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
-        for links in self.context.map(work, jobs, shard=_COUPLE_SHARD, label="overlaps"):
+        for links in self.context.map(work, jobs, shard=1 if is_large else _COUPLE_SHARD, label="overlaps"):
             self.links |= {(link.ref, link.src): link for link in links}

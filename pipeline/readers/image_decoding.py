@@ -123,6 +123,8 @@ def decode_image(data: bytes, *, colour: bool) -> Bytes:
     if pixels.ndim == 3:
         pixels = pixels[..., :3] if pixels.shape[2] >= 3 else pixels[..., 0]
     if pixels.dtype != np.uint8:
+        if pixels.ndim == 3 and not colour:
+            pixels = cv2.cvtColor(pixels.astype(np.float32), cv2.COLOR_BGR2GRAY)
         pixels = _scale_to_8_bits(pixels)
     if (pixels.ndim == 3) != colour:
         pixels = cv2.cvtColor(pixels, cv2.COLOR_GRAY2BGR if colour else cv2.COLOR_BGR2GRAY)

@@ -25,7 +25,7 @@ from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tr
 from pipeline.refinement.schur_complement import Covariances
 
 # The photos confirm the log if the rays of the usual link, and of one link of every photo, miss each other by less.
-_USUAL_MISS_RAD, _LARGEST_MISS_RAD = np.radians(0.3), np.radians(1.0)
+_USUAL_MISS_RAD, _LARGEST_MISS_RAD = np.radians(0.4), np.radians(1.0)
 # Smallest share of the photos with a link, and of the links that confirm.
 _NEARLY_ALL = 0.8
 # Largest distance between the ground of a link and that of the flight, in heights above it.
@@ -94,7 +94,7 @@ def _confirming_links(links: Sequence[Link], log: Flight) -> list[LinkPoints]:
     good = (errors < _LARGEST_MISS_RAD) & ~uneven
     # A late position or a compass error is the same along a strip.
     across = np.array([link.ref - link.src > 1 for link in links])
-    if across.any() and np.quantile(errors[across], _NEARLY_ALL) > 2.0 * _USUAL_MISS_RAD:
+    if across.any() and np.quantile(errors[across], _NEARLY_ALL) > 1.5 * _USUAL_MISS_RAD:
         return []
     if np.mean(good) < _NEARLY_ALL or len(np.unique(link_ends(links)[good])) < len(linked):
         return []

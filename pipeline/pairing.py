@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import product
@@ -304,6 +305,8 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> P
 
 # Each photo keeps so many of its strongest overlaps, and so many separate sets of them connect the flight.
 _STRONGEST = 3
+# Number of pairs that support a lone overlap, and the least overlap of a pair that no tie points confirm.
+_BESIDE, LEAST_OVERLAP = 4, 0.15
 
 
 def add_connecting_pairs(
@@ -321,8 +324,21 @@ def add_connecting_pairs(
         parts = DisjointSet(range(len(frames.centre)))
         for row in left:
             chosen[row] = chosen[row] or parts.merge(int(tried.ref[row]), int(tried.src[row]))
+    linked: dict[int, set[int]] = defaultdict(set)
+    for ref, src in overlaps:
+        linked[ref].add(src)
+        linked[src].add(ref)
+    blocks = [(tried, np.flatnonzero(chosen))]
+    for ref, src in zip(tried.ref[chosen].tolist(), tried.src[chosen].tolist(), strict=True):
+        if not linked[ref] & linked[src]:
+            # One pair alone does not pass the scale on. Poses now let the neighbours of its photos be matched too.
+            couples = {(max(a, b), min(a, b)) for a, b in product(linked[ref], linked[src])} - overlaps.keys()
+            beside = _evaluate_pairs(frames, np.array(sorted(couples), np.int64).reshape(-1, 2), rules)
+            good = np.flatnonzero((beside.reason == "") & (beside.overlap >= LEAST_OVERLAP))
+            blocks.append((beside, good[np.argsort(-beside.overlap[good], kind="stable")[:_BESIDE]]))
+    blocks.append((found, np.arange(len(found.ref))))
     columns = [
-        np.concatenate([getattr(tried, name)[chosen], getattr(found, name)]) for name in PairCandidates.__slots__
+        np.concatenate([getattr(some, name)[rows] for some, rows in blocks]) for name in PairCandidates.__slots__
     ]
     _, rows = np.unique(columns[0] * len(frames.centre) + columns[1], return_index=True)
     return PairCandidates(*(column[rows] for column in columns))

@@ -18,6 +18,7 @@ from pipeline.engine.stage import Context
 from pipeline.flight import Flight, numpy_column, select
 from pipeline.geometry.arrays import Floats
 from pipeline.pairing import (
+    LEAST_OVERLAP,
     PairCandidates,
     PairingFrames,
     PairRules,
@@ -37,8 +38,6 @@ from stages.settings import PairConfig
 ASSUMED_ABOVE_GROUND_M = 50.0
 # The photos replace a logged height that differs by more than this factor, if their own error is below this share.
 _CONTRADICTION, _CERTAIN = 1.5, 0.15
-# Of a pair that joins two parts of the flight.
-_LEAST_OVERLAP = 0.15
 # The setting behind each reason.
 _SETTINGS = {
     "baseline": "baseline_m",
@@ -85,7 +84,7 @@ def run(config: PairConfig, context: Context) -> str:
         overlaps = {(index[row["frame_id"]], index[row["other_frame_id"]]): row["n_tie_points"] for row in rows}
         found = add_connecting_pairs(found, flight, wider, overlaps)
     if start.tie_points:
-        found = join_separate_parts(found, usable.num_rows, max(wider.min_overlap, _LEAST_OVERLAP))
+        found = join_separate_parts(found, usable.num_rows, max(wider.min_overlap, LEAST_OVERLAP))
     table = _pairs_table(found, numpy_column(usable, "frame_id"))
     selected = pc.sum(table.column("selected")).as_py() or 0
     if not selected:

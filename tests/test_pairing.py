@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import tracemalloc
+from dataclasses import replace
 
 import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from pipeline import pairing
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
@@ -350,3 +352,35 @@ def test_a_long_hover_stays_within_memory() -> None:
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 80 << 20
+
+
+def nadir_strips(across_m: float) -> tuple[PairingFrames, PairRules]:
+    """Two strips of three photos that each see 60 x 45 m."""
+    centres = np.array([(east, north, 50.0) for east in (0.0, across_m) for north in (0.0, 10.0, 20.0)])
+    rotations = np.tile(np.diag([1.0, -1.0, -1.0]), (6, 1, 1))
+    lens = Camera("pinhole", 600, 450, 500.0, 500.0, 299.5, 224.5)
+    frames = PairingFrames(rotations, centres, np.full(6, 50.0), np.zeros(6, np.int64), (lens,))
+    return frames, PairRules((2.0, 50.0), 0.8, 0.4, 50.0, "ground", 160.0)
+
+
+def across_strips(found: pairing.PairCandidates) -> set[tuple[int, int]]:
+    rows = (found.reason == "") & (found.ref >= 3) & (found.src < 3)
+    return set(zip(found.ref[rows].tolist(), found.src[rows].tolist(), strict=True))
+
+
+def test_strips_with_little_overlap_are_joined() -> None:
+    frames, rules = nadir_strips(40.0)
+    found = select_pairs(frames, rules)
+    assert across_strips(found) == set()
+    assert across_strips(pairing.join_separate_parts(found, 6, 0.15)) == {(3, 0), (4, 1), (5, 2)}
+    overlaps = {(1, 0): 90, (2, 1): 90, (4, 3): 90, (5, 4): 90, (4, 1): 20}
+    joined = across_strips(pairing.add_connecting_pairs(found, frames, replace(rules, min_overlap=0.0), overlaps))
+    assert joined >= {(3, 0), (4, 1), (5, 2)}
+    assert across_strips(pairing.add_connecting_pairs(found, frames, rules, overlaps)) == set()
+
+
+def test_overlap_follows_the_tie_points() -> None:
+    frames, rules = nadir_strips(40.0)
+    # In a valley 100 m below, each photo sees 120 m across.
+    found = select_pairs(replace(frames, inverse_depths=np.full((6, 36), 0.01)), rules)
+    assert found.overlap[(found.ref == 3) & (found.src == 0)] == pytest.approx([80.0 / 120.0])

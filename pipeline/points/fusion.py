@@ -222,7 +222,9 @@ def _significant_occlusions(
     range_m = np.linalg.norm(claims.to_point, axis=1)
     sight = claims.to_point @ to_crs.T / range_m[:, None]
     gap = np.sum((merged.xyz[claims.seen] - merged.xyz[claims.point]) * sight, axis=1)
-    apart = gap > _SIGMAS * np.sqrt(np.einsum("ni,nij,nj->n", sight, of_point + of_seen, sight))
+    variance_m2 = np.einsum("ni,nij,nj->n", sight, of_point + of_seen, sight)
+    # Covariances that are not `known` have any value.
+    apart = gap > _SIGMAS * np.sqrt(np.where(known & known_too, variance_m2, np.inf))
     across = np.eye(3) - sight[:, :, None] * sight[:, None, :]
     # Rounding can leave a tiny negative variance.
     beside_m = np.sqrt(np.maximum(np.trace(across @ of_point @ across, axis1=1, axis2=2), 0.0) / 2.0)

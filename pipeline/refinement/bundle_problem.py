@@ -37,8 +37,9 @@ _ROUNDING = 1e-10
 _COST_NOISE = 0.002
 # A pair is wrong if its median residual is above so many sigmas, and so many times the usual one.
 _WRONG_PAIR = 6.0
-# Sigma of an attitude that comes from the photos: it is no second measurement of them.
-_REPLACED_SIGMA_RAD = np.radians(10.0)
+# Attitudes that come from the photos are no second measurement. Together they have this sigma, which holds the rotation
+# about a single strip.
+_REPLACED_SIGMA_RAD = np.radians(4.0)
 # The drift changes the position, and the rotation about the vertical.
 _DRIFTING = [3, 4, 5, 2]
 # Largest last step, in sigmas of the log.
@@ -148,7 +149,8 @@ class BundleProblem:
         by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
         noise = np.array([0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
-        sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), _REPLACED_SIGMA_RAD)
+        replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
+        sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
         sigma[:, 3:] = np.where(sigma[:, 3:] < _RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
         yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) else 0.0, _LEAST_RAD)
         return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad)

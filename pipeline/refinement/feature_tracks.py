@@ -45,7 +45,9 @@ class PairInliers:
         ref, src = cameras[pair.ref], cameras[pair.src]
         covariance = numpy_columns(kept, ("cov_uu", "cov_uv", "cov_vv"))
         rays = MatchRays.from_pixels(ref_px, src_px, ref, src, covariance)
-        return cls(pair, matches.num_rows, ref_px, src_px, rays, src.focal_px, covariance)
+        # The lens that guided the matching may have rays in corners where this one has none.
+        known = np.flatnonzero(np.isfinite(rays.ref[:, 0] + rays.src[:, 0]))
+        return cls(pair, matches.num_rows, ref_px, src_px, rays, src.focal_px, covariance).take(known)
 
     def take(self, rows: Ints) -> PairInliers:
         """Some of the matches."""

@@ -50,7 +50,7 @@ def model_systematic_errors(
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
-    `first_m` (n, 3) are the centres that the photos show; the clock may be as wrong as they suggest.
+    `first_m` (n, 3) are the centres that the photos show; clock and drift may be as large as they suggest.
     """
     velocity, rest = velocities(np.stack([pose.centre for pose in poses]), time_s)
     common_m = np.median([pose.common.position_m for pose in poses], axis=0)
@@ -72,7 +72,13 @@ def model_systematic_errors(
     sigma[7:] = np.sqrt(np.maximum(common_m**2 - explained_m2, _CONSTANT_SHARE * common_m**2))
     sigma[7:] = np.hypot(sigma[7:], np.median([pose.datum_sigma_m for pose in poses], axis=0))
     if first_m is not None:
-        sigma[3] = clock_s = max(clock_s, abs(_find_delay(first_m - [pose.centre for pose in poses], velocity)))
+        off_m = first_m - [pose.centre for pose in poses]
+        delay_s = _find_delay(off_m, velocity)
+        sigma[3] = clock_s = max(clock_s, abs(delay_s))
+        # RTK positions do not drift.
+        drift_m = np.maximum(drift_m, _find_drift((off_m - delay_s * velocity)[np.argsort(time_s, kind="stable")])) * (
+            drift_m > _NONE
+        )
     names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION])
     used = sigma > _NONE
     knot_s = _knots(time_s)
@@ -87,6 +93,12 @@ def _find_delay(off_m: Floats, velocity: Floats) -> float:
     off_m, velocity = off_m - off_m.mean(axis=0), velocity - velocity.mean(axis=0)
     along, square = np.sum(off_m * velocity), np.sum(velocity**2)
     return float(along / square) if along**2 > _DELAY_SHARE * square * np.sum(off_m**2) else 0.0
+
+
+def _find_drift(off_m: Floats) -> Floats:
+    """(3,) sigma of what consecutive errors (n, 3) have in common."""
+    off_m = off_m - off_m.mean(axis=0)
+    return np.sqrt(np.maximum(np.sum(off_m[1:] * off_m[:-1], axis=0), 0.0) / len(off_m))
 
 
 def level_axes(rotation: Floats) -> Floats:

@@ -89,6 +89,13 @@ def test_damaged_tags_give_the_clean_map(survey: Survey, clean: Path, tmp_path: 
     assert max(difference.distance_sigmas, difference.height_sigmas) < 1.0, difference
 
 
+def test_a_wrong_compass_does_not_make_the_camera_unsteady(survey: Survey, clean: Path, tmp_path: Path) -> None:
+    assert run(write_damaged(survey[0], tmp_path / "photos", "yaw"), tmp_path / "run", last="ingest") == 0
+    columns = [f"own_sigma_{angle}_deg" for angle in ("yaw", "pitch", "roll")]
+    before, after = (pq.read_table(out / "frames.parquet", columns=columns) for out in (clean, tmp_path / "run"))
+    assert after.equals(before)
+
+
 def test_two_processes_orient_to_the_same_bytes(survey: Survey, tmp_path: Path) -> None:
     photos = write_damaged(survey[0], tmp_path / "photos", "half_attitudes")
     assert run(photos, tmp_path / "one", last="refine") == 0

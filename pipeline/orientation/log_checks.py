@@ -114,7 +114,8 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
             what, columns = "yaw", columns[:1]
             rotation = rotation_from_vector(np.array([0.0, 0.0, _yaw_error(first, logged)])) @ logged.rotation
         for column, common_deg in zip(columns, np.degrees(attitude_sigmas(found, name)), strict=False):
-            widen(column, float(np.degrees(OWN_SIGMA_RAD)), common_deg)
+            # The own sigmas also say how steady a camera is, and a wrong compass does not change that.
+            widen(column, float(np.degrees(OWN_SIGMA_RAD)) if verdict.tilt else 0.0, common_deg)
         at_camera = rotation
         if origin is not None:
             here = EnuFrame(row["latitude_deg"], row["longitude_deg"], 0.0)

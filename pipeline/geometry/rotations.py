@@ -136,6 +136,11 @@ def gimbal_error_axes(rotation_enu_from_cam: Floats) -> Floats:
     return np.stack([down, right, forward], axis=-1)
 
 
+def look_straight_down(rotations_enu_from_cam: Floats) -> bool:
+    """Whether four in five of the cameras (n, 3, 3) look down within 7 deg."""
+    return bool(np.quantile(-rotations_enu_from_cam[:, 2, 2], 0.2) > np.cos(np.radians(7.0)))
+
+
 def vector_from_rotation(rotation: Floats) -> Floats:
     """Rotation vector (..., 3) in rad of a matrix (..., 3, 3); the inverse of `rotation_from_vector` below 180 deg."""
     q = quaternion_from_rotation(rotation)

@@ -9,6 +9,7 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
+from pipeline.geometry.rotations import look_straight_down
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
 from pipeline.orientation.model import Orientation
 from pipeline.readers.camera_intrinsics import GUESSED_FOCAL_SIGMA
@@ -17,7 +18,7 @@ Row = dict[str, Any]
 # A stated focal length is wrong beyond this factor.
 _WRONG_FOCAL = 1.25
 # The photos determine a focal length if they leave a smaller sigma, and do not all look straight down.
-_DETERMINED, _NADIR_RAD = 0.08, np.radians(7.0)
+_DETERMINED = 0.08
 # Sigma of a focal length from the photos, wide because refinement sees the same photos; and of one that rests on
 # ground as high as the take-off point.
 _FOUND_SIGMA, _TAKEOFF_SIGMA = 0.1, 0.2
@@ -48,8 +49,8 @@ def revise_lenses(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orie
         if not guessed and abs(np.log(lens.fx / row["fx"])) < np.log(_WRONG_FOCAL):
             continue
         focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
-        down = np.array([-found.flight.first_poses[frame["frame_id"]].rotation[2, 2] for frame in oriented])
-        if found.focal_sigmas[name] > _DETERMINED or np.quantile(down, 0.2) > np.cos(_NADIR_RAD):
+        rotations = np.array([found.flight.first_poses[frame["frame_id"]].rotation for frame in oriented])
+        if found.focal_sigmas[name] > _DETERMINED or look_straight_down(rotations):
             if not guessed:
                 continue
             focal_px *= _height_ratio(oriented, found)

@@ -13,7 +13,7 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
+from pipeline.geometry.rotations import gimbal_error_axes, look_straight_down, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.gcp_solver import PixelRays, eliminate_point, triangulate
@@ -59,6 +59,9 @@ _PRIOR_FRAMES = 6.0
 _MODEL_ERROR_PX = 0.08
 # More photos of a camera do not determine its lens any better.
 _MOST_PHOTOS = 50
+# Photos that look straight down take their focal length from small errors of the model if its prior is this vague. On
+# real flights, it was then off by up to three times its sigma.
+_VAGUE_FOCAL, _OPEN_FOCAL_INFLATION = 0.15, 9.0
 
 
 # Applies a function to items, perhaps in several processes; the results keep their order.
@@ -263,14 +266,21 @@ class BundleProblem:
         """How many times more photos there are than determine the lenses, at least 1."""
         return max(1.0, self.n_frames / len(self.lenses.cameras) / _MOST_PHOTOS) if len(self.lenses.unknown) else 1.0
 
+    @property
+    def _shared_inflation(self) -> float:
+        """Factor by which the flight overstates what it knows of the lenses and the constant errors."""
+        vague = np.any(self.lenses.sigma[:: len(LENS_PARAMETERS)] >= _VAGUE_FOCAL)
+        is_open = vague and not self.control and look_straight_down(self.logged.rotation)
+        return self.surplus * (_OPEN_FOCAL_INFLATION if is_open else 1.0)
+
     def covariances(self, state: AdjustmentState, of_matches: LinearSystem) -> Covariances:
         """Covariances of all unknowns at the minimum."""
         system = self._system(state, of_matches, ROBUST_SCALE)
         try:
-            return system.covariances(self.surplus)
+            return system.covariances(self._shared_inflation)
         except np.linalg.LinAlgError:
             system.damp(_ROUNDING)
-            return system.covariances(self.surplus)
+            return system.covariances(self._shared_inflation)
 
     def common_inflation(self, state: AdjustmentState, covariances: Covariances) -> float:
         """The factor by which the information is too large because all photos are distorted alike.
@@ -290,7 +300,7 @@ class BundleProblem:
         width = max(camera.width for camera in self.lenses.cameras)
         flat = moved.reshape(-1, unknown) * _MODEL_ERROR_PX * max(1.0, width / 1600.0)
         excess = float(np.trace(np.linalg.solve(with_lens[self.key_of_lens], flat.T @ flat)) / unknown)
-        return 1.0 + excess / self.surplus**2
+        return 1.0 + excess / (self.surplus * self._shared_inflation)
 
     def noise_factors(self, state: AdjustmentState, covariances: Covariances) -> Floats:
         """(n, 6) factors that bring `own_sigma` into line with the deviations from the log.
@@ -466,8 +476,8 @@ class BundleProblem:
             yield self.n_frames + np.arange(self.n_frames)[:, None], np.eye(3) / limit[:, :, None], state.turned / limit
         # The first two keep the influence that they have on a flight with fewer photos.
         for key, value, sigma in (
-            (self.key_of_constant, state.constant, shared.sigma / np.sqrt(self.surplus)),
-            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] / np.sqrt(self.surplus)),
+            (self.key_of_constant, state.constant, shared.sigma / np.sqrt(self._shared_inflation)),
+            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] / np.sqrt(self._shared_inflation)),
             (self.key_of_knots, state.drift[0], self._drift_sigmas()),
         ):
             yield np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]

@@ -35,7 +35,7 @@ _SLOW_MODULES = frozenset({
     "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
     "flow_field", "guided", "ingest_video", "local_world", "matchers", "missing_attitudes", "monodepth", "photo_damage",
     "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
-    "tracker", "volume",
+    "tracker", "volume", "map_datum", "runner", "depthing", "robust_adjustment",
 })  # fmt: skip
 _TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))
 

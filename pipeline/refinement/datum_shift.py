@@ -33,7 +33,7 @@ def shift_to_control(
     """The shift (3,) from the log to the control points, ENU m, and the flight with its logged poses shifted.
 
     `poses` and `cameras` are first estimates by frame, in the datum of the log; frames may be missing. The shifted log
-    says nothing of the absolute height, and nothing of the level position if the control points contradict it.
+    leaves the absolute height free, and also the level position if the control points contradict it.
     """
     if not control:
         return np.zeros(3), log

@@ -99,6 +99,18 @@ _STAGES = (
         preflight=partial(_call, "fuse", "preflight"),
     ),
     Stage(
+        "dense",
+        1,
+        settings.DenseConfig,
+        ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
+        ("dense",),
+        partial(_call, "dense", "run"),
+        reads_settings=(
+            "ingest.crs", "ingest.geoid", "refine.mode", "depth.methods", "depth.max_range_m", "fuse.tile_m",
+        ),
+        reads_facts=("ingest", "pair", "refine", "fuse"),
+    ),
+    Stage(
         "score",
         10,
         settings.ScoreConfig,
@@ -129,15 +141,15 @@ _STAGES = (
         7,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
-         "scores", "sensitivity"),
+         "dense", "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
-        reads_records=("ingest", "pair", "match", "refine", "depth", "fuse", "score", "sensitivity"),
-        optional_inputs=("points", "scores", "sensitivity"),
+        reads_records=("ingest", "pair", "match", "refine", "depth", "fuse", "dense", "score", "sensitivity"),
+        optional_inputs=("points", "dense", "scores", "sensitivity"),
     ),
 )  # fmt: skip
 
 STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
 CONFIG_MODELS: dict[str, type[StageConfig]] = {name: stage.config for name, stage in STAGES.items()}
-# Not run without a workflow: score needs a reference, and sensitivity is slow.
-OPTIONAL_STAGES = frozenset({"score", "sensitivity"})
+# Not run without a workflow: score needs a reference, and the others are slow.
+OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})

@@ -364,6 +364,14 @@ class FuseConfig(StageConfig):
         return self
 
 
+class DenseConfig(StageConfig):
+    """Options of the depth maps and the dense points."""
+
+    max_image_px: int = Field(
+        800, ge=128, description="Longer side of a depth map; twice as much takes four times as long (px)"
+    )
+
+
 class ScoreConfig(StageConfig):
     """The reference and the methods to compare."""
 

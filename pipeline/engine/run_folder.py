@@ -27,8 +27,10 @@ FAILURE_FILE = "failure.txt"
 # QGIS projects are made to be changed: a changed one does not make its stage stale.
 USER_PROJECT = ".qgs"
 DATASETS = frozenset(
-    {"matches", "depths", "points", "observations", "scores", "images", "sweeps", "report", "sensitivity"}
+    {"matches", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report", "sensitivity"}
 )
+# The folders in `dense`.
+DENSE_DEPTH, DENSE_POINTS = "depth", "points"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})
 
 
@@ -218,10 +220,11 @@ class RunFolder:
             relative = path.relative_to(place).as_posix()
             if path.is_symlink() or self.digests.digest(path) != known.get(relative):
                 target = made / relative
+                is_rows = path.suffix == ".parquet" and (place.name in TABLES or path.parent.name in TABLES)
                 if target.exists() and target.name.endswith(USER_PROJECT):
                     target = _unused_path(target)
                     moved.append(place / target.relative_to(made))
-                elif target.exists() or not made.is_dir() or (place.name in TABLES and path.suffix == ".parquet"):
+                elif target.exists() or not made.is_dir() or is_rows:
                     target = _unused_path(self.root / "saved" / path.relative_to(self.root))
                     moved.append(target)
                 target.parent.mkdir(parents=True, exist_ok=True)

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from pipeline.engine.errors import MissingInformationError, UsageError
-from stages.export import open_points
+from stages.results import open_points
 
 
 def command(

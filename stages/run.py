@@ -63,12 +63,14 @@ def run(
     camera: CameraFile = None,
     lidar: Annotated[str | None, typer.Option(help="LiDAR tiles to compare the depths with.")] = None,
     as_json: AsJson = False,
+    dense: Annotated[bool, typer.Option("--dense", help="Also compute depth maps and dense points.")] = False,
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
     folder = RunFolder(out)
     layers = [
         _base_layer(workflow, _named_inputs(photos, logs, bags, videos, camera), lidar, folder),
         *_command_line(set_, device),
+        ("command line", {"dense": {}} if dense else {}),
     ]
     configuration = resolve_settings(layers)
     if "ingest" not in configuration.sections:
@@ -276,6 +278,6 @@ def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> di
     }
 
 
-pair, refine, depth, fuse, score, sensitivity, report = (
-    _stage_command(name) for name in ("pair", "refine", "depth", "fuse", "score", "sensitivity", "report")
+pair, refine, depth, fuse, dense, score, sensitivity, report = (
+    _stage_command(name) for name in ("pair", "refine", "depth", "fuse", "dense", "score", "sensitivity", "report")
 )

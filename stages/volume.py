@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from pipeline.engine.progress import ProgressReporter, run_counted
-from stages.export import open_points
+from stages.results import open_points
 
 
 def command(

@@ -31,7 +31,7 @@ EXTRAS: Mapping[str, Extra] = {
     "networks": Extra("neural matchers", ("torch", "kornia", "safetensors", "pooch", "requests")),
     "baselines": Extra("depth networks to compare with", ("transformers", "huggingface_hub")),
     "dask": Extra("runs on a Dask cluster", ("distributed",)),
-    "gis": Extra("`compare`, and exports to GeoTIFF and COPC,", ("rasterio", "copclib")),
+    "gis": Extra("exports to COPC", ("copclib",)),
     "http": Extra("photos, logs and tiles on web servers", ("aiohttp",)),
     "mavlink": Extra("telemetry logs (.tlog)", ("pymavlink",)),
     "s3": Extra("photos, logs and tiles in S3 storage", ("s3fs",)),

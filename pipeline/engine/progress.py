@@ -56,13 +56,32 @@ def run_counted(file: Path, function: Callable[[Sequence[Item]], Result], items:
         count(left)
 
 
+_LISTENER: ContextVar[Callable[[str], None] | None] = ContextVar("listener", default=None)
+
+
+@contextmanager
+def send_messages(listener: Callable[[str], None]) -> Iterator[None]:
+    """During a `with` block, the messages of this thread go to a function, and no progress is shown."""
+    before = _LISTENER.set(listener)
+    try:
+        yield
+    finally:
+        _LISTENER.reset(before)
+
+
+def say(text: str) -> None:
+    """Gives the user a note or a warning: one line on stderr, unless `send_messages` takes it."""
+    ProgressReporter().print_message(text)
+
+
 class ProgressReporter:
     """Shows messages and progress on a stream; default: stderr."""
 
     def __init__(self, stream: TextIO | None = None) -> None:
         self._stream = stream or sys.stderr
         self._console: Any = None
-        if self._stream.isatty():
+        self._listener = None if stream else _LISTENER.get()
+        if not self._listener and self._stream.isatty():
             # Workers and scripts need no bars, and rich is slow to import.
             from rich.console import Console  # noqa: PLC0415
 
@@ -70,7 +89,9 @@ class ProgressReporter:
 
     def print_message(self, text: str) -> None:
         """Prints one line."""
-        if self._console:
+        if self._listener:
+            self._listener(text)
+        elif self._console:
             self._console.print(text, soft_wrap=True, markup=False)
         else:
             self._stream.write(f"{text}\n")
@@ -81,7 +102,7 @@ class ProgressReporter:
         """Shows during a `with` block how many of `total` items are finished; `file` grows by one byte for each."""
         with suppress(OSError):
             file.unlink()
-        if not total:
+        if self._listener or not total:
             yield
             return
         if not self._console:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import math
-import tempfile
 import zipfile
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +19,7 @@ import numpy as np
 from pipeline.engine.progress import count_item
 from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singles
+from pipeline.matching.image_cache import write_cache_file
 from pipeline.matching.images import read_grey, resize_image, shrunk_size, to_full_pixels
 
 
@@ -254,14 +255,6 @@ def _read_cached(file: Path) -> Features | None:
 
 
 def _write_cached(features: Features, file: Path) -> None:
-    file.parent.mkdir(parents=True, exist_ok=True)
-    # Two processes may write the features of identical photos at the same time.
-    with tempfile.NamedTemporaryFile(dir=file.parent, prefix=".", suffix=".tmp", delete=False) as stream:
-        temporary = Path(stream.name)
-        try:
-            np.savez(stream, **{name: getattr(features, name) for name in _COLUMNS})
-            stream.flush()
-            temporary.replace(file)
-        except BaseException:
-            temporary.unlink(missing_ok=True)
-            raise
+    stream = io.BytesIO()
+    np.savez(stream, **{name: getattr(features, name) for name in _COLUMNS})
+    write_cache_file(file, stream.getvalue())

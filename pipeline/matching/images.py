@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import cv2
@@ -13,7 +15,7 @@ from pipeline.engine.storage import open_file
 from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.readers.dji_tags import UnusablePhotoError
-from pipeline.readers.image_decoding import decode_image
+from pipeline.readers.image_decoding import decode_image, decode_reduced, halve_to
 
 # Grey levels between the 5 % darkest and the 5 % brightest pixels. Usual photos have more than 90, dark ones 10 to 35.
 _FEWEST_LEVELS = 48
@@ -23,7 +25,11 @@ _CONTRAST_LIMIT, _CONTRAST_TILES = 4.0, (8, 8)
 
 def read_grey(image: ImageFile | Path | str) -> Bytes:
     """Luminance (height, width) of a photo for matching; dark and flat photos get more local contrast."""
-    grey = _decode(image, colour=False)
+    return stretch_contrast(_decode(image, partial(decode_image, colour=False)))
+
+
+def stretch_contrast(grey: Bytes) -> Bytes:
+    """Gives a dark or flat image (height, width) more local contrast; others stay as they are."""
     darkest, brightest = np.percentile(grey[::8, ::8], (5.0, 95.0))
     if brightest - darkest >= _FEWEST_LEVELS:
         return grey
@@ -32,10 +38,15 @@ def read_grey(image: ImageFile | Path | str) -> Bytes:
 
 def read_colour(image: ImageFile | Path | str) -> Bytes:
     """Red, green and blue (height, width, 3) of a photo; see `read_grey`."""
-    return _decode(image, colour=True)
+    return _decode(image, partial(decode_image, colour=True))
 
 
-def _decode(image: ImageFile | Path | str, *, colour: bool) -> Bytes:
+def read_reduced(image: ImageFile | Path | str, least_px: int) -> Bytes:
+    """As `read_colour`, but halved as often as the longer side keeps `least_px`."""
+    return _decode(image, partial(decode_reduced, least_px=least_px))
+
+
+def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], Bytes]) -> Bytes:
     location, sha256 = (image.location, image.sha256) if isinstance(image, ImageFile) else (str(image), None)
     try:
         with open_file(location) as stream:
@@ -59,7 +70,7 @@ def _decode(image: ImageFile | Path | str, *, colour: bool) -> Bytes:
             hint="restore the photo, or read all photos again: epitransfer ingest RUN",
         )
     try:
-        return decode_image(data, colour=colour)
+        return decode(data)
     except UnusablePhotoError as error:
         raise InputError(
             "E-IMAGE-02",
@@ -81,6 +92,11 @@ def resize_image(image: Bytes, size: tuple[int, int]) -> Bytes:
     if size == (image.shape[1], image.shape[0]):
         return image
     return np.asarray(cv2.resize(image, size, interpolation=cv2.INTER_AREA), np.uint8)
+
+
+def resize_quickly(image: Bytes, size: tuple[int, int]) -> Bytes:
+    """Resizes an image by halving and interpolating: ten times as fast as `resize_image`, with a little aliasing."""
+    return np.asarray(cv2.resize(halve_to(image, max(size)), size), np.uint8)
 
 
 def to_full_pixels(pixels: Floats, shrunk: tuple[int, int], full: tuple[int, int]) -> Floats:

@@ -6,29 +6,13 @@ The first call on a machine compiles them, which takes seconds; later processes 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
-import numba
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
+from pipeline.geometry.compiled import compiled as compiled
 from pipeline.matching.subpixel import FitOptions, FitWindow
-
-# Sums may be reordered, but checks for NaN must stay.
-_MATH = {"reassoc", "contract", "arcp", "nsz"}
-Function = TypeVar("Function", bound=Callable[..., Any])
-
-
-def compiled(function: Function) -> Function:
-    """Compiles a function at its first call; the result stays on disk."""
-    found: Any
-    try:
-        found = numba.njit(cache=True, fastmath=_MATH, error_model="numpy")(function)
-    except RuntimeError:
-        # No folder is writable, so every process compiles for itself.
-        found = numba.njit(fastmath=_MATH, error_model="numpy")(function)
-    return found
 
 
 @compiled

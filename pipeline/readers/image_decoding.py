@@ -131,6 +131,33 @@ def decode_image(data: bytes, *, colour: bool) -> Bytes:
     return np.asarray(cv2.cvtColor(pixels, cv2.COLOR_BGR2RGB) if colour else pixels, np.uint8)
 
 
+def decode_reduced(data: bytes, least_px: int) -> Bytes:
+    """Red, green and blue (height, width, 3), halved as often as the longer side keeps `least_px`.
+
+    JPEG files are reduced while they are decoded, which saves time and memory. A truncated file is an error.
+    """
+    if image_format(data) != "JPEG":
+        pixels = decode_image(data, colour=True)
+    else:
+        with convert_image_errors(), open_image(data) as image:
+            width, height = image.size
+            # With a factor that does not divide both sides, the decoder would add part of a pixel.
+            exact = [k for k in (2, 4, 8) if width % k == height % k == 0 and max(width, height) >= k * least_px]
+            factor = max(exact, default=1)
+            image.draft("RGB", (width // factor, height // factor))
+            image.load()
+            pixels = np.asarray(image if image.mode == "RGB" else image.convert("RGB"))
+    return halve_to(pixels, least_px)
+
+
+def halve_to(image: Bytes, least_px: int) -> Bytes:
+    """Halves an image (height, width[, 3]) as often as its longer side keeps `least_px`."""
+    while max(image.shape[:2]) >= 2 * least_px and min(image.shape[:2]) > 1:
+        # At half the size this is the mean of four pixels, and also quick for odd sizes.
+        image = np.asarray(cv2.resize(image, (image.shape[1] // 2, image.shape[0] // 2)), np.uint8)
+    return image
+
+
 def decode_stored_values(data: bytes, flags: int) -> AnyArray:
     """Decodes an image file with the given flags of `cv2.imdecode`."""
     with convert_image_errors():

@@ -1,0 +1,1 @@
+"""Searches along epipolar lines under good poses: single points, and depth maps."""

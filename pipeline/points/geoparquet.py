@@ -152,9 +152,13 @@ class PointsWriter:
 
 
 class PointDataset:
-    """Reads the points dataset of a run; raises an InputError if there is none, or a file is damaged."""
+    """Reads the points dataset of a run; raises an InputError if there is none, or a file is damaged.
 
-    def __init__(self, folder: Path) -> None:
+    Dense points come with `correlation_m`: those nearer to one another than this share their local errors.
+    """
+
+    def __init__(self, folder: Path, correlation_m: float = 0.0) -> None:
+        self.correlation_m = correlation_m
         self.files = parquet_files(folder)
         if not self.files:
             raise InputError(
@@ -182,6 +186,16 @@ class PointDataset:
         self.bounds = (*boxes[:, :3].min(axis=0).tolist(), *boxes[:, 3:].max(axis=0).tolist())
 
     @property
+    def is_dense(self) -> bool:
+        """Whether these are the points of depth maps."""
+        return self.correlation_m > 0.0
+
+    @property
+    def box(self) -> tuple[float, ...]:
+        """West, south, east and north of the bounds."""
+        return (*self.bounds[:2], *self.bounds[3:5])
+
+    @property
     def middle(self) -> Floats:
         """(3,) the middle of the bounds."""
         return np.mean([self.bounds[:3], self.bounds[3:]], axis=0)
@@ -192,17 +206,55 @@ class PointDataset:
 
     def tables(self) -> Iterator[pa.Table]:
         """Yields the row groups as tables of POINTS with plain WKB."""
-        for path in self.files:
-            yield from self.file_tables(path)
+        return self.within(None)
 
-    def file_tables(self, path: Path) -> Iterator[pa.Table]:
-        """Yields those of one file."""
+    def within(self, box: Sequence[float] | None, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+        """Yields the points in a box (west, south, east, north), or all; reads only the row groups there.
+
+        With `columns`, the tables have x, y, z, quality and these.
+        """
+        for path in self.files if box is None else self.files_within(box):
+            for table in self.file_tables(path, columns, box):
+                inside = table
+                if box is not None:
+                    x, y = (table.column(axis).to_numpy() for axis in "xy")
+                    inside = table.filter((x >= box[0]) & (y >= box[1]) & (x <= box[2]) & (y <= box[3]))
+                if inside.num_rows:
+                    yield inside
+
+    def files_within(self, box: Sequence[float]) -> list[Path]:
+        """The files whose bounds touch a box."""
+        touched = np.all((self.boxes[:, :2] <= box[2:]) & (self.boxes[:, 3:5] >= box[:2]), axis=1)
+        return [self.files[number] for number in np.flatnonzero(touched)]
+
+    def file_tables(
+        self, path: Path, columns: Sequence[str] | None = None, box: Sequence[float] | None = None
+    ) -> Iterator[pa.Table]:
+        """Yields the row groups of one file, or those that touch a box."""
+        names = None if columns is None else list(dict.fromkeys((*_AXES, "quality", *columns)))
         try:
             with pq.ParquetFile(path, arrow_extensions_enabled=False) as file:
+                # Earlier versions lack some columns.
+                stored = names is not None and {*names} <= {*file.schema_arrow.names} - {GEOMETRY}
                 for group in range(file.num_row_groups):
-                    yield upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
+                    if box is not None and not _touches(file.metadata, group, box):
+                        continue
+                    if stored:
+                        yield file.read_row_group(group, names, use_threads=False)
+                    else:
+                        table = upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
+                        yield table if names is None else table.select(names)
         except (pa.ArrowException, OSError) as error:
             raise _unreadable(path, str(error)) from error
+
+
+def _touches(metadata: pq.FileMetaData, group: int, box: Sequence[float]) -> bool:
+    """Whether a row group may have points in a box, by its statistics."""
+    ranges = (metadata.row_group(group).column(metadata.schema.names.index(axis)).statistics for axis in "xy")
+    return all(
+        found is None or not found.has_min_max or (found.min <= high and found.max >= low)
+        for found, low, high in zip(ranges, box[:2], box[2:], strict=True)
+    )
 
 
 def remove_extension_type(table: pa.Table) -> pa.Table:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,9 @@ from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame, IdentityTransform
 from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geodesy.vertical_datums import GeoidSetting
-from pipeline.points.geoparquet import PointDataset, bounds_of, coordinates, covariances, tile_table
+from pipeline.geometry.arrays import Floats
+from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances, tile_table
+from pipeline.points.selection import PointView
 from schemas.points import GEOMETRY
 
 
@@ -78,25 +81,41 @@ def convert_points(
     return ReprojectedPoints(points, source, target), messages
 
 
-class ReprojectedPoints(PointDataset):
+class ReprojectedPoints(PointView):
     """The points of a run in another CRS, with their covariances."""
 
     def __init__(self, points: PointDataset, source: FrameTransform, target: FrameTransform) -> None:
-        self._points, self._source, self._target = points, source, target
-        self.files, self.rows, self.last_time_ns = points.files, points.rows, points.last_time_ns
-        self.crs = target.crs
+        self._source, self.transform = source, target
         middle = source.enu_from_crs(points.middle)
         # The Jacobian hardly changes over a flight.
         self._turn = MetricTransform(target).jacobian(middle) @ np.linalg.inv(MetricTransform(source).jacobian(middle))
-        self._set_boxes(np.array([bounds_of(pa.concat_tables(self.file_tables(path))) for path in self.files]))
+        super().__init__(points, target.crs)
 
-    def file_tables(self, path: Path) -> Iterator[pa.Table]:
-        """Yields the row groups of one file as tables of POINTS."""
-        for table in self._points.file_tables(path):
-            yield self._convert(table)
+    def file_tables(
+        self, path: Path, columns: Sequence[str] | None = None, box: Sequence[float] | None = None
+    ) -> Iterator[pa.Table]:
+        """As `PointDataset.file_tables`."""
+        stored_box = None if box is None else self._stored_box(box)
+        # The errors of heights are the same in every CRS.
+        whole = columns is None or bool({*columns} & ({*COVARIANCE, GEOMETRY, "bbox"} - {"sigma_z_m"}))
+        for table in self._points.file_tables(path, None if whole else columns, stored_box):
+            xyz = self.transform.crs_from_enu(self._source.enu_from_crs(coordinates(table)))
+            if whole:
+                yield self._convert(table, xyz)
+            else:
+                stored = {name: table.column(name) for name in table.column_names}
+                yield pa.table(stored | dict(zip("xyz", xyz.T, strict=True)))
 
-    def _convert(self, table: pa.Table) -> pa.Table:
-        xyz = self._target.crs_from_enu(self._source.enu_from_crs(coordinates(table)))
+    def _stored_box(self, box: Sequence[float]) -> list[float]:
+        """A box in the CRS of the files around one in the new CRS."""
+        west, south, east, north = np.clip(box, self.box[:2] * 2, self.box[2:] * 2)
+        corners = np.array(list(product((west, east), (south, north), self.bounds[2::3])))
+        xy = self._source.crs_from_enu(self.transform.enu_from_crs(corners))[:, :2]
+        # Straight edges bend a little.
+        margin = 0.01 * (1.0 + np.ptp(xy, axis=0).max())
+        return [*(xy.min(axis=0) - margin), *(xy.max(axis=0) + margin)]
+
+    def _convert(self, table: pa.Table, xyz: Floats) -> pa.Table:
         covariance = self._turn @ covariances(table) @ self._turn.T
         columns = {name: table.column(name) for name in table.column_names if name not in {GEOMETRY, "bbox", "tile"}}
         for i, axis in enumerate("xyz"):

@@ -20,8 +20,6 @@ from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
-from flight_errors import HEIGHT_M, LENS, TRUE, Redraw, redraw
-from planted import pose_columns
 
 from pipeline.engine.config import resolve_configuration
 from pipeline.engine.digests import digest_file
@@ -44,6 +42,8 @@ from pipeline.readers.image_decoding import encode_png
 from pipeline.refinement.feature_tracks import PairInliers
 from schemas import CAMERAS, CLOCKS, FRAMES, PAIRS, TRACKS
 from stages.registry import CONFIG_MODELS, STAGES
+from tests.support.flight_errors import HEIGHT_M, LENS, TRUE, Redraw, redraw
+from tests.support.planted import pose_columns
 
 # Flat heaps 10 m across, in m: where they are and how high.
 HEAPS = ((2.0, 2.0, 0.1), (20.0, 14.0, 0.2), (-4.0, 22.0, 0.4), (24.0, 38.0, 0.7), (2.0, 42.0, 1.0))

@@ -10,69 +10,20 @@ from __future__ import annotations
 
 import argparse
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 
-import numpy as np
-import pandas as pd
 from flight_data import CACHE
 from flights_table import add_run_options, print_heading, print_row, run_afresh, run_cells
-from scipy.spatial import KDTree
-from tag_damages import DAMAGES, write_damaged
 
-_SAME_PIXEL_PX = 1.0
-_XYZ = ["x", "y", "z"]
-_SIGMAS = ["sigma_x_m", "sigma_y_m", "sigma_z_m"]
+from tests.support.map_difference import MapDifference, compare_maps
+from tests.support.tag_damages import DAMAGES, write_damaged
+
 # Heading and width.
 _COLUMNS = {
     "flight": 9, "damage": 15, "exit": 14, "mapped": 10, "parts": 8, "converged": 0, "points": 9, "compared": 9,
     "3D m": 7, "3D sigmas": 0, "3D within": 0, "3D clean sigmas": 0, "height m": 0, "height sigmas": 0,
     "height within": 0,
 }  # fmt: skip
-
-
-@dataclass(frozen=True, slots=True)
-class MapDifference:
-    """Medians of the absolute differences between two maps, and the shares within one sigma."""
-
-    points: int
-    distance_m: float
-    distance_sigmas: float
-    distance_within: float
-    distance_clean_sigmas: float
-    height_m: float
-    height_sigmas: float
-    height_within: float
-
-
-def compare_maps(clean: Path, damaged: Path) -> MapDifference | None:
-    """Compares the points of two runs; None if they have none in common."""
-    if not ((clean / "points").exists() and (damaged / "points").exists()):
-        return None
-    columns = ["frame_id", "u", "v", *_XYZ, *_SIGMAS]
-    before, after = (pd.read_parquet(run / "points", columns=columns) for run in (clean, damaged))
-    partner = np.full(len(after), -1)
-    by_frame = dict(list(before.groupby("frame_id", observed=True)))
-    for frame, rows in after.groupby("frame_id", observed=True):
-        if frame in by_frame:
-            apart_px, nearest = KDTree(by_frame[frame][["u", "v"]]).query(rows[["u", "v"]])
-            partner[rows.index] = np.where(apart_px <= _SAME_PIXEL_PX, by_frame[frame].index[nearest], -1)
-    before, after = before.iloc[partner[partner >= 0]], after[partner >= 0]
-    if after.empty:
-        return None
-    difference_m = after[_XYZ].to_numpy() - before[_XYZ].to_numpy()
-    distance_m, height_m = np.linalg.norm(difference_m, axis=1), np.abs(difference_m[:, 2])
-    distance, height = distance_m / np.linalg.norm(after[_SIGMAS], axis=1), height_m / after.sigma_z_m.to_numpy()
-    return MapDifference(
-        points=len(after),
-        distance_m=float(np.median(distance_m)),
-        distance_sigmas=float(np.median(distance)),
-        distance_within=float(np.mean(distance <= 1.0)),
-        distance_clean_sigmas=float(np.median(distance_m / np.linalg.norm(before[_SIGMAS], axis=1))),
-        height_m=float(np.median(height_m)),
-        height_sigmas=float(np.median(height)),
-        height_within=float(np.mean(height <= 1.0)),
-    )
 
 
 def _difference_cells(difference: MapDifference | None) -> dict[str, str]:

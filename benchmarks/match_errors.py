@@ -16,15 +16,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
-from flight_truth import FlightTruth, reprojection_errors
-from lawn import HALL_INDEX, LAWN_M, Crown, lawn_site
 
 from pipeline.engine.tables import read_table
 from pipeline.flight import Flight, numpy_columns, split_by_pair
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.cameras import Camera
+from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors
 from pipeline.simulation.site import GROUND, enu_from_flight_axes
 from pipeline.simulation.solids import TOP
+from tests.support.lawn import HALL_INDEX, LAWN_M, Crown, lawn_site
 
 MATCHERS = ("track", "sift", "xfeat", "raft", "dis")
 SURFACES = ("lawn", "trees", "facade", "roof", "other")

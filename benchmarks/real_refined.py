@@ -15,7 +15,6 @@ from pathlib import Path
 
 import numpy as np
 from colmap_side import colmap_observations
-from flight_truth import facts
 from match_sets import EXACT, PhotoSet, real_sets, shared_folder
 from measured import Cost
 from real_runs import (
@@ -50,6 +49,7 @@ from real_truth import (
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView, transfer_depths
+from pipeline.simulation.flight_truth import facts
 
 PLANTED = {"hololens": Planted(0.02, 0.5), "fountain_p11": Planted(0.05, 0.5)}
 # Beside the modes: longer pairs.

@@ -12,13 +12,13 @@ import numpy as np
 import pycolmap
 from match_sets import PhotoSet
 from measured import Cost, measured
-from planted import turned
 
 from pipeline.engine.tables import read_table
 from pipeline.flight import FramePair, measured_poses_from_table, relative_poses_from_table, selected_pairs
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose, MeasuredPose, RelativePose, relative_pose_with_covariance
 from pipeline.geometry.rotations import quaternion_from_rotation, rotation_from_quaternion
+from tests.support.planted import turned
 
 MODES = ("none", "pair", "flight")
 # Our side and COLMAP get one thread each.

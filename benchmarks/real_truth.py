@@ -13,7 +13,6 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 import pycolmap
 from colmap_side import colmap_observations
-from flight_truth import facts, sampled
 from pyproj import CRS, Transformer
 from real_runs import model_poses
 from scipy.optimize import least_squares
@@ -25,6 +24,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, RelativePose
 from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.simulation.flight_truth import facts, sampled
 
 # How many times larger the photos were that the ground points were clicked in.
 CLICKED_AT = 5.0

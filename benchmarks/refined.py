@@ -18,9 +18,6 @@ from typing import Any
 import numpy as np
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
-from example_truth import MAX_RANGE_M, clipped, coded
-from flight_truth import LEGS, FlightTruth, configured, facts
-from planted import CASES, CLOCK, YAW, Case, planted_errors, planted_poses, planted_run, squares_of, times_of
 
 from pipeline.engine.executors import usable_cores
 from pipeline.engine.tables import read_table
@@ -38,7 +35,20 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.transfer import VirtualView, transfer_depths
+from pipeline.simulation.flight_truth import LEGS, FlightTruth, configured, facts
 from stages.app import run as epitransfer
+from tests.support.planted import (
+    CASES,
+    CLOCK,
+    YAW,
+    Case,
+    planted_errors,
+    planted_poses,
+    planted_run,
+    squares_of,
+    times_of,
+)
+from tests.support.true_depths import MAX_RANGE_M, clipped, coded
 
 MODES = ("none", "pair", "flight")
 SEED = 23

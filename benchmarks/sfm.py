@@ -21,7 +21,6 @@ import numpy as np
 import pyarrow.dataset as ds
 import pycolmap
 from colmap_side import Observed, colmap_observations
-from flight_truth import FlightTruth
 from measured import Cost, measured
 from refined import points_of
 
@@ -30,6 +29,7 @@ from pipeline.engine.tables import read_table
 from pipeline.flight import Flight, measured_poses_from_table, numpy_column, numpy_columns
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
+from pipeline.simulation.flight_truth import FlightTruth
 
 THREADS = 2
 MAX_RANGE_M = 100.0

@@ -11,7 +11,8 @@ from __future__ import annotations
 import sys
 
 import numpy as np
-from flight_errors import TrueErrors, depth_errors, redraw
+
+from tests.support.flight_errors import TrueErrors, depth_errors, redraw
 
 CASES = {
     "half the priors": TrueErrors(0.5),

@@ -12,13 +12,13 @@ from pipeline.engine.executors import limit_threads
 # Before numpy and torch are imported: processes of tests that each take all cores wait for one another.
 limit_threads()
 
-import fuzzing
 import pytest
-from flights import epitransfer, write_small_flight
 from hypothesis import settings
-from survey_photos import write_survey
 
 from pipeline.simulation.flight import Trajectory
+from tests.support import fuzzing
+from tests.support.flights import epitransfer, write_small_flight
+from tests.support.survey_photos import write_survey
 
 # The tests start the program hundreds of times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -37,7 +37,7 @@ _SLOW_MODULES = frozenset({
     "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
     "flow_field", "guided", "ingest_video", "local_world", "matchers", "missing_attitudes", "monodepth", "photo_damage",
     "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
-    "tracker", "volume", "map_datum", "runner", "depthing", "robust_adjustment",
+    "tracker", "volume", "map_datum", "runner", "depth", "robust_adjustment",
 })  # fmt: skip
 _TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))
 

@@ -1,0 +1,65 @@
+"""`make run`: any file name reaches the command as it is, and none is executed."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+PROJECT = Path(__file__).resolve().parents[2]
+NAMES = [
+    "my flight.toml",
+    "a;touch pwned.toml",
+    "$(touch pwned).toml",
+    "$(shell touch pwned).toml",
+    "`touch pwned`.toml",
+    'it\'s "so" #1 & $HOME $$ %.toml',
+    "-x.toml",
+]
+
+pytestmark = pytest.mark.skipif(shutil.which("make") is None, reason="no make")
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """The Makefile with an environment whose `epitransfer` writes down what it is given."""
+    shutil.copy(PROJECT / "Makefile", tmp_path)
+    program = tmp_path / ".venv" / "bin" / "epitransfer"
+    program.parent.mkdir(parents=True)
+    program.write_text('#!/bin/sh\nprintf "%s\\0" "$@" > given\n')
+    program.chmod(0o755)
+    for name in ("pyproject.toml", "constraints.txt", ".venv/.core"):
+        (tmp_path / name).touch()
+    return tmp_path
+
+
+def make(project: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["make", *arguments], cwd=project, capture_output=True, text=True, check=False, timeout=60)
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_any_name_is_a_name(project: Path, name: str) -> None:
+    for out in ("", f"out {name}"):
+        done = make(project, "run", f"WORKFLOW={name}", *([f"OUT={out}"] if out else []))
+        assert done.returncode == 0, done.stderr
+        given = (project / "given").read_text().split("\0")[:-1]
+        assert given[0] == "run"
+        assert given[given.index("--out") + 1] == (out or f"runs/{name.removesuffix('.toml')}")
+        assert given[-2:] == ["--", name]
+    assert not (project / "pwned").exists()
+
+
+def test_without_a_workflow_the_usage_is_told(project: Path) -> None:
+    done = make(project, "run")
+    assert done.returncode == 2
+    assert "make run WORKFLOW=" in done.stderr
+
+
+def test_a_folder_of_the_users_is_no_example_to_replace(project: Path) -> None:
+    """It is the command that refuses a folder with files in it, so Make must not empty it first."""
+    (project / "example").mkdir()
+    (project / "example" / "notes.txt").write_text("mine")
+    make(project, "example")
+    assert (project / "example" / "notes.txt").read_text() == "mine"

@@ -1,0 +1,1 @@
+"""Generated inputs, oracles and fixtures that tests and benchmarks share."""

@@ -1,0 +1,134 @@
+"""Small flights, runs of them, and the command line, for tests of the whole."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from PIL import Image
+from PIL.ExifTags import GPS, IFD
+
+from pipeline.engine.digests import digest_json
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry.cameras import Camera, LensSigmas
+from pipeline.simulation.example import write_example
+from pipeline.simulation.flight import ALL_ERRORS, FlightErrors
+from pipeline.simulation.renderer import CAMERA
+from pipeline.simulation.site import ORIGIN
+
+# The example's camera at a third of its size: the same lens, a flight in seconds.
+SMALL = CAMERA.resize(480, 360)
+PROGRAM = (sys.executable, "-c", "from stages.app import main; main()")
+_PLACE = ("Latitude", "Longitude")
+STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "score", "report")
+
+
+def write_small_flight(
+    folder: Path, frames: int = 6, camera: Camera = SMALL, errors: FlightErrors = ALL_ERRORS
+) -> Path:
+    """An example flight of small photos."""
+    write_example(folder, frames, 7, 1, camera, errors)
+    return folder
+
+
+def epitransfer(
+    *arguments: object, cwd: Path | None = None, timeout_s: float = 180.0, prepare: Callable[[], None] | None = None
+) -> subprocess.CompletedProcess[str]:
+    """Runs the command line as a user does, in a process of its own."""
+    return subprocess.run(
+        [*PROGRAM, *map(str, arguments)], cwd=cwd, text=True, capture_output=True, timeout=timeout_s, check=False,
+        preexec_fn=prepare,
+    )  # fmt: skip
+
+
+def outputs(run: Path) -> dict[str, str]:
+    """Digest of every file of a run that the contract promises, but manifest and report, which tell its time."""
+    return {
+        path.relative_to(run).as_posix(): hashlib.sha256(path.read_bytes()).hexdigest()
+        for path in sorted(run.rglob("*"))
+        if path.is_file() and not any(part.startswith((".", "report", "saved")) for part in path.relative_to(run).parts)
+        and path.name != "manifest.json"
+    }  # fmt: skip
+
+
+def leftovers(run: Path) -> list[str]:
+    """What a run folder should not hold when nothing runs: temporary files, and outputs that are not in place."""
+    outside = [path for path in run.rglob("*.tmp") if ".epitransfer" not in path.parts]
+    return [str(path.relative_to(run)) for path in [*outside, *run.glob(".epitransfer/pending/*")]]
+
+
+def copied(run: Path, place: Path) -> Path:
+    """A run folder to change; times of change are kept, so that it is as fresh as the original."""
+    shutil.copytree(run, place, copy_function=shutil.copy2)
+    return place
+
+
+def change_manifest(run: Path, change: Callable[[dict[str, Any]], object]) -> None:
+    """Edits the manifest of a run, so that its records still count as whole."""
+    manifest = json.loads((run / "manifest.json").read_text())
+    change(manifest)
+    for record in manifest["stages"].values():
+        if isinstance(record, dict):
+            record.pop("checksum")
+            record["checksum"] = digest_json(record)
+    (run / "manifest.json").write_text(json.dumps(manifest))
+
+
+def processes_of(group: int) -> list[int]:
+    """Processes of a process group that are alive."""
+    found = []
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            try:
+                fields = (entry / "stat").read_text().rpartition(")")[2].split()
+            except OSError:
+                continue
+            if int(fields[2]) == group and fields[0] != "Z":
+                found.append(int(entry.name))
+    return found
+
+
+def is_root() -> bool:
+    """Whether permission bits stop nobody here."""
+    return os.geteuid() == 0
+
+
+def moved(flight: Path, folder: Path, site: EnuFrame) -> Path:
+    """The photos of an example flight as if they were taken somewhere else: the same pictures, other positions."""
+    folder.mkdir(parents=True)
+    for photo in sorted((flight / "photos").iterdir()):
+        with Image.open(photo) as image:
+            packet, exif = image.info["xmp"].decode(), image.getexif()
+            latitude, longitude = (float(re.search(rf'Gps{name}="(.*?)"', packet)[1]) for name in _PLACE)  # type: ignore[index]
+            east, north, _ = ORIGIN.enu_from_geodetic(latitude, longitude, ORIGIN.height_m)
+            place = site.geodetic_from_enu(np.array([east, north, 0.0]))
+            for name, value in zip(_PLACE, place, strict=False):
+                packet = re.sub(rf'Gps{name}=".*?"', f'Gps{name}="{value:+.10f}"', packet)
+            # The position in EXIF would win over the one in XMP.
+            for tag in (GPS.GPSLatitude, GPS.GPSLongitude, GPS.GPSLatitudeRef, GPS.GPSLongitudeRef):
+                exif.get_ifd(IFD.GPSInfo).pop(tag)
+            image.save(folder / photo.name, "JPEG", quality="keep", exif=exif, xmp=packet.encode())
+    return folder
+
+
+def camera_row(camera_id: str, camera: Camera, *, refined: bool = False) -> dict[str, Any]:
+    """A row of `cameras` or `refined_cameras` for an exact lens."""
+    sigmas = dict.fromkeys((f"sigma_{name}" for name in LensSigmas.__dataclass_fields__), 0.0)
+    lens = {**asdict(camera), "distortion": list(camera.distortion)}
+    row = {"camera_id": camera_id, **lens, "source": "", **sigmas}
+    return {**row, "lens_errors": [0.0] * 60, "lens_covariance": [0.0] * 100} if refined else row
+
+
+def tree(folder: Path) -> dict[str, bytes | None]:
+    """Everything below a folder: files with their bytes, folders with None."""
+    return {str(p.relative_to(folder)): p.read_bytes() if p.is_file() else None for p in sorted(folder.rglob("*"))}

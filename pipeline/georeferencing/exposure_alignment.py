@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy.optimize import minimize
 from scipy.special import ndtr
 
 from pipeline.geometry.arrays import Floats, Ints
@@ -194,6 +193,8 @@ def _polish(problem: _Problem, fit: _Alignment) -> _Alignment:
         return -_scored(problem, changed(by_s)).score
 
     start = problem.tick_s / 10.0 * np.array([[0.0, 0.0], [1.0, 0.0], [0.0, 1.0]])
+    from scipy.optimize import minimize  # noqa: PLC0415 - slow to import, and tagged photos do not need it
+
     best = minimize(
         cost,
         np.zeros(2),

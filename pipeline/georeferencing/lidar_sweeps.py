@@ -8,9 +8,7 @@ from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-import laspy
 import numpy as np
-from laspy.vlrs.known import WktCoordinateSystemVlr
 
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
@@ -179,6 +177,9 @@ def _tile_name(tile: tuple[int, int], edge_m: float, part: int = 0) -> str:
 
 
 def _write_tile(path: Path, points_m: Floats, day: date) -> None:
+    import laspy  # noqa: PLC0415 - slow to import, and only bags have sweeps
+    from laspy.vlrs.known import WktCoordinateSystemVlr  # noqa: PLC0415
+
     header = laspy.LasHeader(point_format=6, version="1.4")
     # The specification asks for the day of writing; the day of the data keeps the bytes reproducible.
     header.creation_date = day

@@ -1,0 +1,130 @@
+"""What the user and later stages learn from ingest: facts, warnings and the summary."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+
+from pipeline.engine.progress import pluralize
+from pipeline.engine.stage import Context
+from pipeline.geodesy.map_datum import MapDatum
+from pipeline.geodesy.vertical_datums import UNKNOWN
+from pipeline.georeferencing.ingest_tables import IngestTables
+from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
+from pipeline.readers.dji_tags import PositionTrust
+from pipeline.readers.photos import group_notes
+
+
+def record_facts(context: Context, found: IngestTables, placed: GeoreferencedPhotos, root: str) -> None:
+    """Records facts for later stages and the manifest."""
+    source = found.heights.source_datum
+    sources = Counter(record.time_source for record in placed.records if record.time_source)
+    facts = {
+        "photo_root": root,
+        "world": found.world,
+        "height_datum": found.heights.source_datum,
+        # Without a geoid, orthometric heights stay in the local frame.
+        **(MapDatum(source, source).to_facts() if found.heights.datum == UNKNOWN != source else {}),
+        "height_datum_why": found.heights.reason,
+        "files": len(placed.records),
+        "origin": None if found.origin is None else asdict(found.origin),
+        "time_sources": dict(sorted(sources.items())),
+        "position_sources": _count_position_sources(found),
+    }
+    if placed.unmatched_exposures:
+        facts["exposures_without_photo"] = {name: list(texts) for name, texts in placed.unmatched_exposures.items()}
+    for name, fact in facts.items():
+        context.record_fact(name, fact)
+
+
+def _count_position_sources(found: IngestTables) -> dict[str, int]:
+    """The number of usable photos by the source of their positions, most frequent first."""
+    names = {
+        PositionTrust.TAGS: "the tags",
+        PositionTrust.MARK: "the .MRK file",
+        PositionTrust.CORRECTED_EXIF: "corrected EXIF",
+    }
+    counts = Counter(names.get(r.trust, r.position.source) for r in found.records if r.position and not r.problem)
+    return dict(counts.most_common())
+
+
+def _position_problems(found: IngestTables) -> Iterator[str]:
+    usable = [record for record in found.records if not record.problem]
+    kinds = {record.trust for record in usable}
+    if len(kinds) > 1:
+        sources = ", ".join(f"{count} from {name}" for name, count in _count_position_sources(found).items())
+        worst = min(usable, key=lambda record: record.trust)
+        yield f"the positions have several sources, which may disagree: {sources}. {worst.frame_id} lacks the best one"
+    if PositionTrust.MARK in kinds:
+        yield from (f"{name}: {use.note}" for name, use in sorted(found.marks.files.items()) if use.note)
+    yield from found.warnings
+
+
+def report_warnings(
+    context: Context,
+    found: IngestTables,
+    placed: GeoreferencedPhotos,
+    logs: Sequence[LogStreams],
+    unread: Sequence[str],
+    *,
+    stated: bool = False,  # noqa: ARG001 - released; a time zone that matters is an error of the clock matching
+) -> None:
+    """Warns about everything that may make the result worse."""
+    frames = found.frames.to_pylist()
+    unusable = [frame for frame in frames if not frame["usable"]]
+    context.record_item_counts(len(frames), len(unusable))
+    unfit = [f"{name}: {use.problem}" for name, use in sorted(found.marks.files.items()) if use.problem]
+    needs_marks = any(record.trust < PositionTrust.MARK and not record.image_problem for record in placed.records)
+    for text in [*unread, *unfit] if needs_marks else []:
+        context.warn(f"RTK positions of the .MRK file not used: {text}")
+    for text in (*_log_problems(placed, logs), *_position_problems(found)):
+        context.warn(text)
+    if lost := placed.unmatched_exposures.get("photos"):
+        context.warn(f"{pluralize(len(lost), 'photo')} in the log, but not among your files: {_join_first(lost)}")
+    if spare := placed.unmatched_exposures.get("triggers"):
+        context.warn(
+            f"{pluralize(len(spare), 'exposure')} in the log without a photo: {_join_first(spare)}. "
+            "This does not change the positions of the photos."
+        )
+    if unusable:
+        first = f"{unusable[0]['image']}: {unusable[0]['problem']}"
+        context.warn(f"{len(unusable)} of {len(frames)} photos are not usable, for example {first}")
+    noted = [record for record, frame in zip(placed.records, frames, strict=True) if frame["usable"] and record.notes]
+    context.record_fact("photos_with_notes", len(noted))
+    for note, records in group_notes(noted).items():
+        context.warn(f"{pluralize(len(records), 'photo')}, such as {records[0].frame_id}: {note}")
+
+
+def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:
+    for streams in logs:
+        yield from (f"{streams.log.location}: {text}" for text in streams.log.losses)
+        if streams.log.location not in placed.used:
+            why = "no photo got a pose from it" if streams.track else "it has no positions"
+            yield f"{streams.log.location} is not used: {why}"
+    for row in placed.clocks:
+        if row["problem"]:
+            yield f"{row['clock_id']}: {row['method']}, {row['offset_s']:+.2f} s: {row['problem']}"
+    yield from placed.notes
+
+
+def _join_first(texts: Sequence[str]) -> str:
+    return "; ".join(texts[:5]) + (f" and {len(texts) - 5} more" if len(texts) > 5 else "")
+
+
+def summary(found: IngestTables) -> str:
+    """The summary line of the stage."""
+    usable = found.frames.column("usable").to_pylist()
+    marked = sum(record.trust is PositionTrust.MARK for record in found.records)
+    logged = sum(record.trust is PositionTrust.NAMED_FILE for record in found.records)
+    sources = list(_count_position_sources(found))
+    clocks = [row["offset_s"] for row in found.clocks.to_pylist() if row["source"] == "photos"]
+    return (
+        f"{usable.count(True)} of {len(usable)} photos usable, {pluralize(found.cameras.num_rows, 'camera')}, "
+        f"height datum {found.heights.source_datum}"
+        + (f", {marked} with RTK exposure marks" if marked else "")
+        + (f", {logged} with poses from logs" if logged else "")
+        + "".join(f", {offset_s:+.1f} s added to the camera clock" for offset_s in clocks if abs(offset_s) >= 1.0)
+        + (f", positions from {_join_first(sources)}" if sources else "")
+    )

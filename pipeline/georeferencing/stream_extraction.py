@@ -1,0 +1,181 @@
+"""Writes the images and LiDAR sweeps of bags and videos into the run folder."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+
+from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.stage import Context
+from pipeline.flight import RUN_IMAGES
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
+from pipeline.georeferencing.camera_pose import camera_poses, sensor_poses
+from pipeline.georeferencing.lidar_sweeps import shift_clock, write_sweeps
+from pipeline.georeferencing.log_sources import LogSource
+from pipeline.georeferencing.log_streams import LogStreams, Mount
+from pipeline.georeferencing.photo_poses import LogStamp
+from pipeline.readers.bag_sensor_data import read_images, read_sweeps
+from pipeline.readers.camera_intrinsics import CameraCalibration
+from pipeline.readers.files import (
+    frame_ids,
+)
+from pipeline.readers.flight_log import FlightLog, ImageStream
+from pipeline.readers.photos import PhotoRecord, read_photo
+from pipeline.readers.video import read_frames
+
+# Parts of a stream are read in parallel. Each has enough images to make up for the seek.
+_IMAGES = 200
+# Steps shorter than this share of the spacing count as receiver noise.
+_NOISE_SHARE = 0.1
+# Least straight-line distance between two frames, as a share of the spacing; noise at hover stays below it.
+_STRAIGHT_SHARE = 0.5
+
+
+def extract_images(
+    context: Context,
+    sources: Sequence[LogSource],
+    calibration: CameraCalibration | None,
+    spacing_m: float,
+    clock_offset_s: float,
+) -> list[tuple[PhotoRecord, LogStamp]]:
+    """Writes images from bags and videos at a spacing into the run folder, in order of source and time."""
+    jobs = []
+    # The images are named after their source, with its folder if names repeat.
+    filmed = [(number, source) for number, source in enumerate(sources) if source.images is not None]
+    prefixes = frame_ids([source.video or source.streams.log.location for _, source in filmed])
+    for (number, source), prefix in zip(filmed, prefixes, strict=True):
+        chosen = _select_images(source, [other.streams for other in sources], spacing_m, clock_offset_s)
+        parts = [chosen[begin : begin + _IMAGES] for begin in range(0, len(chosen), _IMAGES)]
+        jobs += [(number, source, prefix.replace("/", "_"), part) for part in parts]
+    take = partial(_extract_shard, context.output_path("images"), calibration)
+    return [image for part in context.map(take, jobs, shard=1, label="bags") for image in part]
+
+
+def _select_images(source: LogSource, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float) -> Ints:
+    """Selects images at the spacing, along the path of the first log that has positions."""
+    own, stream = source.streams, source.images
+    if stream is None:
+        return np.empty(0, np.int64)
+    others = [streams for streams in logs if streams is not own and streams.clock is not None and own.clock is not None]
+    # The user's offset applies to other logs than the images' own.
+    stated_ns = round(clock_offset_s * 1e9)
+    for streams in [own, *others]:
+        if streams.track is not None:
+            at_ns = (
+                stream.time_ns if streams is own else streams.log_from_utc(own.utc_from_log(stream.time_ns + stated_ns))
+            )
+            centres_m = camera_poses(streams, at_ns).centre_m
+            chosen = select_by_spacing(centres_m, spacing_m)
+            if len(chosen):
+                return chosen
+    raise _no_positions_error(own, [streams for streams in others if streams.track], stream)
+
+
+def select_by_spacing(positions_enu_m: Floats, spacing_m: float) -> Ints:
+    """Selects frames at a spacing along the path of (n, 3) positions; those with NaN are not selected."""
+    points = np.asarray(positions_enu_m, np.float64)
+    known = np.flatnonzero(np.isfinite(points).all(axis=1))
+    if not len(known):
+        return np.empty(0, np.int64)
+    chosen = [int(known[0])]
+    last = corner = tuple(points[known[0]])
+    way_m = 0.0
+    for index, point in zip(known[1:].tolist(), map(tuple, points[known[1:]].tolist()), strict=True):
+        step_m = math.dist(point, corner)
+        if way_m + step_m >= spacing_m and math.dist(point, last) >= _STRAIGHT_SHARE * spacing_m:
+            chosen.append(index)
+            last, corner, way_m = point, point, 0.0
+        elif step_m >= _NOISE_SHARE * spacing_m:
+            corner, way_m = point, way_m + step_m
+    return np.array(chosen, np.int64)
+
+
+def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: ImageStream) -> MissingInformationError:
+    found = [f"{len(stream.time_ns)} images of {stream.stream}, and no positions at their times"]
+    hints = ["add the log of this flight (ingest.logs), or set the topic with the positions (ingest.pose_topic)"]
+    images_ns = own.utc_from_log(stream.time_ns)
+    for streams in others:
+        if streams.track is not None and len(images_ns):
+            first_ns, last_ns = streams.utc_from_log(streams.track.time_ns[[0, -1]]).tolist()
+            images = format_time_span(*images_ns[[0, -1]].tolist())
+            found.append(f"images {images}, {streams.log.location} {format_time_span(first_ns, last_ns)}")
+            if not np.any((images_ns >= first_ns) & (images_ns <= last_ns)):
+                hints.append(no_overlap_hint(images_ns, first_ns, last_ns, "images"))
+    return MissingInformationError(
+        "E-BAG-21",
+        "the positions of the images are unknown",
+        where=own.log.location,
+        found="; ".join(found),
+        expected="poses or GNSS positions in the same file, an .SRT file beside a video, or a log with UTC times",
+        hint="; ".join(hints),
+    )
+
+
+def _extract_shard(
+    folder: Path, calibration: CameraCalibration | None, jobs: Sequence[tuple[int, LogSource, str, Ints]]
+) -> list[tuple[PhotoRecord, LogStamp]]:
+    out = []
+    for number, source, prefix, chosen in jobs:
+        stream, log = source.images, source.streams.log
+        if stream is None:
+            continue
+        times_ns, what = stream.time_ns[chosen], "video" if source.video else "bag"
+        location = source.video or log.location
+        images = (
+            read_frames(location, times_ns) if source.video else read_images(location, stream.stream, times_ns.tolist())
+        )
+        files = {
+            time_ns: folder / f"{prefix}_{index:06d}.png"
+            for time_ns, index in zip(times_ns.tolist(), chosen.tolist(), strict=True)
+        }
+        camera, records = calibration or find_calibration(log, stream.frame), {}
+        for time_ns, data, suffix in images:
+            file = files[time_ns].with_suffix(suffix)
+            file.write_bytes(data)
+            records[time_ns] = replace(read_photo(str(file), camera), location=f"{RUN_IMAGES}{file.name}")
+        undecoded = f"damaged {what}: this image cannot be decoded; copy the {what} again"
+        for time_ns, file in sorted(files.items()):
+            record = records.get(time_ns) or PhotoRecord(f"{RUN_IMAGES}{file.name}", file.stem, image_problem=undecoded)
+            time = source.streams.utc_datetime(time_ns)
+            notes = (*record.notes, stream.note) if stream.note else record.notes
+            record = replace(record, time=time, time_source="header stamp" if time else "", notes=notes)
+            out.append((record, LogStamp(number, time_ns)))
+    return out
+
+
+def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:
+    """The log's calibration for a camera frame, or its only calibration."""
+    named = [camera for camera in log.cameras if frame and camera.frame == frame]
+    chosen = named or (list(log.cameras) if len(log.cameras) == 1 else [])
+    if not chosen:
+        return None
+    return CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
+
+
+def write_lidar_sweeps(
+    context: Context, sources: Sequence[LogSource], origin: EnuFrame | None, mount: Mount | None, clock_offset_s: float
+) -> int:
+    """Writes the LiDAR sweeps of bags as tiles into `sweeps`; returns the number of points."""
+    written = 0
+    for number, source in enumerate(sources):
+        log = source.streams.log
+        if source.images is None or not log.sweeps or source.streams.track is None:
+            continue
+        stream = max(log.sweeps, key=lambda sweeps: sweeps.points)
+        try:
+            poses = sensor_poses(source.streams, stream, mount, origin)
+        except MissingInformationError as error:
+            # The output points do not need the sweeps. Without them, `score` reports that it has no reference.
+            context.warn(f"LiDAR scans of {stream.stream} are skipped: {error.message}. What to do: {error.hint}")
+            continue
+        folder = context.output_path("sweeps") / f"bag-{number:02d}"
+        sweeps = read_sweeps(log.location, stream.stream, log.time_base.epoch)
+        written += write_sweeps(sweeps, shift_clock(poses, clock_offset_s), folder)
+    return written

@@ -11,13 +11,14 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 export WORKFLOW OUT CLONES
 
-.PHONY: help example run data test test-fast fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
+.PHONY: help example run data test test-fast coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
 	@echo "make data                    download eight public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the tests"
 	@echo "make test-fast               run the quick tests only, without whole runs"
+	@echo "make coverage                run the tests and list the share of lines that they reach"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files"
 	@echo "make bench                   compare speed and accuracy with OpenCV and COLMAP, and the matchers"
@@ -68,6 +69,12 @@ test: $(READY)
 test-fast: $(READY)
 	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile -m 'not slow and not real'
 
+coverage: $(READY)
+	$(BIN)/coverage erase
+	$(BIN)/coverage run -m pytest -n $(JOBS) --dist loadfile
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report --skip-covered
+
 fuzz: $(READY)
 	EPITRANSFER_FUZZ=10000 $(BIN)/python -m pytest -n $(JOBS) -m fuzz
 
@@ -108,7 +115,7 @@ bench-flights: $(READY) data
 # Reads the runs of bench-flights.
 bench-accuracy: $(READY)
 	$(BIN)/python benchmarks/flight_accuracy.py "$${OUT:-runs/flights}"
-	PYTHONPATH=tests $(BIN)/python benchmarks/wrong_priors.py
+	$(BIN)/python benchmarks/wrong_priors.py
 
 bench-damaged: $(READY)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-import importlib
+import gc
 import os
 import re
 import sys
@@ -14,7 +14,7 @@ import typer.core
 import typer.main
 
 from pipeline.engine.errors import EpiTransferError, ResourceError
-from pipeline.engine.executors import limit_threads
+from pipeline.engine.executors import import_quickly, limit_threads
 from pipeline.engine.extras import missing_package_error
 
 # Name: (module, function or Typer app, help).
@@ -53,7 +53,7 @@ class _LazyCommand(typer.core.TyperCommand):
 
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         module, name, _ = COMMANDS[str(self.name)]
-        found = getattr(importlib.import_module(module), name)
+        found = getattr(import_quickly(module), name)
         if not isinstance(found, typer.Typer):
             single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
             single.command(self.name, help=self.help)(found)
@@ -105,7 +105,10 @@ def _root(
 def main() -> None:
     """The console command `epitransfer`."""
     limit_threads()
-    sys.exit(run(sys.argv[1:]))
+    code = run(sys.argv[1:])
+    # Else Python searches all objects for garbage several times before it ends.
+    gc.freeze()
+    sys.exit(code)
 
 
 def run(arguments: list[str]) -> int:

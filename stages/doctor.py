@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import importlib.metadata
 import json
-import os
 import platform
 import shutil
-import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -15,8 +13,8 @@ import pyproj
 import typer
 
 from pipeline.engine.errors import MissingDependencyError, MissingInformationError
-from pipeline.engine.executors import usable_cores
 from pipeline.engine.extras import EXTRAS, install_command
+from pipeline.engine.machine import default_jobs, usable_cores, usable_memory_bytes
 from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
 from pipeline.geodesy.grids import downloaded_grids
 from pipeline.geodesy.vertical_datums import Geoid
@@ -48,7 +46,8 @@ def command(as_json: Annotated[bool, typer.Option("--json", help="One JSON objec
         },
         "leap_seconds_known_until": f"{LEAP_SECONDS_VALID_UNTIL:%Y-%m-%d}",
         "cores": usable_cores(),
-        "memory_gib": _memory_gib(),
+        "memory_gib": round(usable_memory_bytes() / 2**30, 1),
+        "default_jobs": default_jobs(),
         "disk_free_gib": round(shutil.disk_usage(Path.cwd()).free / 2**30, 1),
     }
     if as_json:
@@ -70,13 +69,6 @@ def _describe_device() -> str:
     from pipeline.matching.devices import describe_device  # noqa: PLC0415
 
     return describe_device()
-
-
-def _memory_gib() -> float | None:
-    """Memory of this machine; None on Windows."""
-    if sys.platform == "win32":
-        return None
-    return round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1)
 
 
 def _grid_status(datum: str) -> str:

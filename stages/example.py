@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from pipeline.engine.executors import usable_cores
+from pipeline.engine.machine import default_jobs
 from pipeline.simulation.example import write_example
 
 
@@ -18,7 +18,9 @@ def command(
     indoor: Annotated[
         bool, typer.Option("--indoor", help="Write a room with motion capture as a ROS 2 bag instead.")
     ] = False,
-    jobs: Annotated[int | None, typer.Option(min=1, help="Number of processes; default: all cores.")] = None,
+    jobs: Annotated[
+        int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+    ] = None,
 ) -> None:
     """Writes photos with DJI tags, a log, LiDAR tiles, control points, ground truth and workflows."""
     if indoor:
@@ -28,7 +30,7 @@ def command(
         typer.echo(f"{directory}: {room.frames} images, {room.sweeps} LiDAR scans, {room.returns} returns")
         typer.echo(f"next: epitransfer run {directory / 'workflow.toml'} --out RUN", err=True)
         return
-    workers = jobs or usable_cores()
+    workers = jobs or default_jobs()
     typer.echo(f"rendering {frames} photos with {workers} processes; each photo takes about three seconds", err=True)
     made = write_example(directory, frames, seed, workers)
     typer.echo(

@@ -32,9 +32,12 @@ def open_points(run: Path, crs: CRS | str | None = None, *, dense: bool | None =
             say(f"note: using the dense points of {run}")
         elif RunFolder(run).stage_record("dense"):
             say(f"warning: using the sparse points, because the dense ones are out of date: epitransfer dense {run}")
-    if dense and not (run / "dense" / "points").is_dir():
+    if not dense:
+        points = PointDataset(run / "points")
+    elif (record := RunFolder(run).stage_record("dense")) and (run / "dense" / "points").is_dir():
+        points = PointDataset(run / "dense" / "points", record["facts"]["correlation_m"])
+    else:
         raise InputError("E-POINTS-01", "the run has no dense points", where=str(run), hint=f"epitransfer dense {run}")
-    points = PointDataset(run / "dense" / "points" if dense else run / "points")
     folder = open_result(run, "dense", "dense points") if dense else open_result(run, "fuse", "points")
     return points if crs is None or crs == points.crs else _convert(folder, points, crs)
 

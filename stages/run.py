@@ -12,7 +12,7 @@ import typer
 
 from pipeline.engine.config import Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError
-from pipeline.engine.executors import usable_cores
+from pipeline.engine.machine import default_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.earlier_settings import translate_settings
@@ -26,7 +26,9 @@ Overrides = Annotated[
         "--set", metavar="KEY=VALUE", help="Set a configuration key, for example depth.max_range_m=80; repeatable."
     ),
 ]
-Jobs = Annotated[int | None, typer.Option(min=1, help="Number of processes; default: all cores.")]
+Jobs = Annotated[
+    int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+]
 Device = Annotated[
     str | None,
     typer.Option(metavar="DEVICE", help="Device for neural networks: auto, cpu, cuda or mps (match.device)."),
@@ -83,7 +85,7 @@ def run(
     if workflow is None:
         _note_dropped_settings(folder, configuration.overrides)
     names = select_stages(configuration, first, last)
-    records = run_stages(folder, configuration, names, jobs=jobs or usable_cores(), scheduler=scheduler, forced=first)
+    records = run_stages(folder, configuration, names, jobs=jobs or default_jobs(), scheduler=scheduler, forced=first)
     # With --from, the earlier stages did not run now, but their findings still apply.
     stored = folder.manifest["stages"]
     earlier = {name: stored[name] for name in takewhile(lambda name: name not in records, STAGES) if name in stored}
@@ -262,7 +264,7 @@ def _run_stage(
     as_json: bool,
 ) -> None:
     configuration = resolve_settings(layers)
-    records = run_stages(folder, configuration, [name], jobs=jobs or usable_cores(), scheduler=scheduler)
+    records = run_stages(folder, configuration, [name], jobs=jobs or default_jobs(), scheduler=scheduler)
     typer.echo(json.dumps(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
 
 

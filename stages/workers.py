@@ -1,8 +1,7 @@
-"""Imports what worker processes need, once for all of them, while the first stage begins."""
+"""Imports what worker processes need, once for all of them."""
 
 import sys
 from contextlib import suppress
-from functools import partial
 
 import pyarrow as pa
 
@@ -12,14 +11,26 @@ import stages.ingest
 import stages.match
 import stages.refine  # noqa: F401
 from pipeline.engine.executors import keep_freed_memory
+from pipeline.engine.progress import say
 from pipeline.matching import tracker
 from pipeline.refinement import track_kernels
 
+
+class _NoPandas:
+    """With its first array, pyarrow imports pandas if it finds it. That is slow, and no stage needs it."""
+
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "pandas":
+            raise ModuleNotFoundError(name)
+
+
 keep_freed_memory()
-announce = partial(print, file=sys.stderr, flush=True)
-# These take time at their first use: pyarrow imports pandas if it is installed, and compiled loops are read from disk.
-# An error here appears again in the workers, which report it.
-with suppress(Exception):
+sys.meta_path.insert(0, finder := _NoPandas())
+try:
     pa.array([0.0])
-    tracker.compile_kernels(announce)
-    track_kernels.compile_kernels(announce)
+finally:
+    sys.meta_path.remove(finder)
+# Compiled loops are read from disk at their first use. An error here appears again in the workers, which report it.
+with suppress(Exception):
+    tracker.compile_kernels(say)
+    track_kernels.compile_kernels(say)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -12,7 +11,7 @@ from pipeline.engine.config import Configuration, Sections, load_workflow, resol
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, TooManyFailuresError, UsageError, run_checks
 from pipeline.engine.executors import DaskExecutor, local_executor
-from pipeline.engine.progress import ProgressReporter
+from pipeline.engine.progress import ProgressReporter, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, run_stage, stage_state
 from pipeline.engine.stage import Stage
@@ -43,7 +42,8 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
     translated = []
     for origin, given in layers:
         sections, notes = translate_settings(given)
-        sys.stderr.writelines(f"note: {note} ({origin})\n" for note in notes)
+        for note in notes:
+            say(f"note: {note} ({origin})")
         translated.append((origin, sections))
     return resolve_configuration(translated, CONFIG_MODELS)
 
@@ -53,9 +53,7 @@ def store_configuration(folder: RunFolder, configuration: Configuration) -> None
     migrates = folder.manifest["schema"] == 1
     folder.save_workflow(configuration.overrides)
     if migrates:
-        sys.stderr.write(
-            f"note: the settings are now in manifest.json; the run's {_FORMAT_1_WORKFLOW} is not read again\n"
-        )
+        say(f"note: the settings are now in manifest.json; the run's {_FORMAT_1_WORKFLOW} is not read again")
 
 
 def stored_configuration(folder: RunFolder) -> Configuration:
@@ -87,13 +85,12 @@ def warn_if_stale(folder: RunFolder, stage: str, table: str) -> None:
     configuration = stored_configuration(folder)
     state = stage_states(folder, configuration).get(stage)
     if stage in records and records[stage]["version"] < STAGES[stage].version:
-        sys.stderr.write(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are\n")
+        say(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are")
     elif state is not None and state.status != "fresh" and not _only_sources_are_gone(folder, configuration, stage):
-        sys.stderr.write(
-            f"warning: the {table} are out of date ({state.reason}); update them: epitransfer run --out {folder.root}\n"
-        )
+        say(f"warning: the {table} are out of date ({state.reason}); update them: epitransfer run --out {folder.root}")
     if stage == "fuse":
-        sys.stderr.writelines(f"warning: {text}\n" for text in describe_earlier_points(records))
+        for text in describe_earlier_points(records):
+            say(f"warning: {text}")
 
 
 def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:

@@ -7,6 +7,7 @@ import json
 import os
 import time
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from pipeline.engine.errors import remote_errors
 from pipeline.engine.storage import find_filesystem, open_file
 
 _BLOCK = 1 << 20
+_READERS = 4
 _CLOCK_TICK_NS = 20_000_000
 
 
@@ -96,14 +98,17 @@ class FileDigests:
         listed = [str(path) for path in paths]
         folders = {os.path.dirname(text) for text in listed}  # noqa: PTH120 - URLs too
         shared = "" if any("://" in text for text in listed) else common_folder(folders)
-        entries = sorted([os.path.relpath(text, shared) if shared else text, self.digest(text)] for text in listed)
+        # Hashing releases the interpreter's lock.
+        with ThreadPoolExecutor(_READERS) as pool:
+            found = zip(listed, pool.map(self.digest, listed), strict=True)
+            entries = sorted([os.path.relpath(text, shared) if shared else text, sha] for text, sha in found)
         return {"files": len(entries), "sha256": digest_json(entries)}
 
     def rename_folder(self, folder: Path, target: Path) -> None:
         """Keeps the cached digests of the files in a renamed folder."""
-        prefix = f"{folder}/"
+        prefix = f"{folder}{os.sep}"
         for path in [path for path in self._entries if path.startswith(prefix)]:
-            self._entries[f"{target}/{path.removeprefix(prefix)}"] = self._entries.pop(path)
+            self._entries[f"{target}{os.sep}{path.removeprefix(prefix)}"] = self._entries.pop(path)
             self._changed = True
 
     def save(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import gc
 import importlib
 import logging
 import multiprocessing
@@ -21,11 +22,13 @@ from functools import partial
 from itertools import islice
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from types import TracebackType
+from types import ModuleType, TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
+from pipeline.engine.machine import default_jobs as default_jobs
+from pipeline.engine.machine import usable_cores as usable_cores
 from pipeline.engine.versions import source_digest
 
 # Shards already use all cores, and the number of BLAS threads would change the last digits of results.
@@ -58,9 +61,16 @@ Result = TypeVar("Result")
 _TIMEOUT_S = 30.0
 
 
-def usable_cores() -> int:
-    """Number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+def import_quickly(module: str) -> ModuleType:
+    """Imports a module while the garbage collector rests. It would search the new objects again and again."""
+    if module in sys.modules or not gc.isenabled():
+        return importlib.import_module(module)
+    gc.disable()
+    try:
+        return importlib.import_module(module)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 class Executor(Protocol):
@@ -73,7 +83,7 @@ class Executor(Protocol):
         """The results in order; raises the exceptions of workers."""
 
     def __enter__(self) -> Self:
-        """Workers start with the first item."""
+        """Workers start with `prepare`, or with the first item."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -86,7 +96,7 @@ class SerialExecutor:
 
     def prepare(self, module: str) -> None:
         """As `Executor.prepare`."""
-        importlib.import_module(module)
+        import_quickly(module)
 
     def map(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
         """As `Executor.map`."""
@@ -110,45 +120,34 @@ class ProcessExecutor:
         self._jobs = min(jobs, _MOST_WINDOWS_PROCESSES) if sys.platform == "win32" else jobs
         self._pool: ProcessPoolExecutor | None = None
         self._others: frozenset[BaseProcess] = frozenset()
-        # fork would copy locked locks of other threads, and libraries of macOS do not survive a fork.
-        self._forks = sys.platform == "linux"
-        self._context = multiprocessing.get_context("forkserver" if self._forks else "spawn")
-        self._prepared = False
 
     def prepare(self, module: str) -> None:
-        """As `Executor.prepare`; on Linux the import runs beside this process, and all workers share it."""
-        if not self._forks:
-            importlib.import_module(module)
-            return
-        if self._prepared:
-            return
-        self._prepared = True
-        self._context.set_forkserver_preload([module])
-        # A folder `pipeline` or `stages` of the user must not be imported instead of ours.
-        safe = os.environ.get("PYTHONSAFEPATH")
-        os.environ["PYTHONSAFEPATH"] = "1"
-        # The server inherits this: only this process handles Ctrl-C.
-        handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
-        try:
-            importlib.import_module("multiprocessing.forkserver").ensure_running()
-        finally:
-            signal.signal(signal.SIGINT, handler)
-            del os.environ["PYTHONSAFEPATH"]
-            if safe is not None:
-                os.environ["PYTHONSAFEPATH"] = safe
+        """As `Executor.prepare`. On Linux the workers then start as copies of this process, and import nothing."""
+        import_quickly(module)
+        # A copy would have the locked locks of other threads, and libraries of macOS do not survive a fork.
+        if self._pool is None and sys.platform == "linux" and threading.active_count() == 1:
+            # The first task starts all workers. Ctrl-C waits until they can ignore it.
+            blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+            try:
+                self._create_pool("fork").submit(os.getpid)
+            finally:
+                signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+
+    def _create_pool(self, method: str) -> ProcessPoolExecutor:
+        self._others = frozenset(multiprocessing.active_children())
+        self._pool = ProcessPoolExecutor(self._jobs, multiprocessing.get_context(method), _initialize_worker)
+        return self._pool
 
     def map(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
         """As `Executor.map`; at most two shards per process wait, which limits memory."""
-        if self._pool is None:
-            self._others = frozenset(multiprocessing.active_children())
-            self._pool = ProcessPoolExecutor(self._jobs, mp_context=self._context, initializer=_initialize_worker)
+        pool = self._pool or self._create_pool("spawn")
         source = iter(items)
         waiting: deque[Future[Result]] = deque()
         try:
-            waiting.extend(self._pool.submit(function, item) for item in islice(source, 2 * self._jobs))
+            waiting.extend(pool.submit(function, item) for item in islice(source, 2 * self._jobs))
             while waiting:
                 result = waiting.popleft().result()
-                waiting.extend(self._pool.submit(function, item) for item in islice(source, 1))
+                waiting.extend(pool.submit(function, item) for item in islice(source, 1))
                 yield result
         except BrokenProcessPool as error:
             raise ResourceError(
@@ -172,21 +171,11 @@ class ProcessExecutor:
                 for worker in frozenset(multiprocessing.active_children()) - self._others:
                     worker.terminate()
             self._pool.shutdown(cancel_futures=True)
-        # Other processes that it started, such as the one that decodes LiDAR tiles, would count as crashed.
-        if self._prepared and not multiprocessing.active_children():
-            _stop_fork_server()
-
-
-def _stop_fork_server() -> None:
-    """Ends the server. It may still be importing, and would keep our output open until it is done."""
-    server = importlib.import_module("multiprocessing.forkserver")._forkserver  # noqa: SLF001 - there is no other way
-    with suppress(OSError):
-        os.kill(server._forkserver_pid, signal.SIGTERM)  # noqa: SLF001
-        server._stop()  # noqa: SLF001
 
 
 def _initialize_worker() -> None:
     limit_threads()
+    keep_freed_memory()
     # Ctrl-C reaches all processes; only the parent handles it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     threading.Thread(target=_exit_with_parent, daemon=True).start()

@@ -17,6 +17,7 @@ from pipeline.engine.config import Configuration, is_path_field
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import EpiTransferError, InputError, MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.executors import Executor
+from pipeline.engine.machine import MemoryWatch
 from pipeline.engine.manifests import digest_facts
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import DATASETS, RunFolder, output_name, write_text
@@ -190,7 +191,8 @@ def run_stage(
     failure = folder.failure_file(stage.name, state.key)
     failure.unlink(missing_ok=True)
     try:
-        summary = stage.run(configuration.sections[stage.name], context)
+        with MemoryWatch() as memory:
+            summary = stage.run(configuration.sections[stage.name], context)
     except EpiTransferError as error:
         with suppress(OSError):
             write_text(failure, f"{error}\n")
@@ -210,7 +212,7 @@ def run_stage(
         "place": stage.source_folder[0] if stage.source_folder else None,
         "warnings": context.warnings,
         "seconds": round(time.monotonic() - began, 3),
-        "peak_memory_mib": peak_memory_mib(),
+        "peak_memory_mib": memory.peak_mib,
         "versions": installed_versions(),
     }
     moved = folder.commit(stage.name, work, record)

@@ -7,14 +7,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any, BinaryIO
 
-import fsspec
-
 # A download may take any time, as long as data keep coming.
 _SILENCE_S = 60.0
 
 
 def find_filesystem(location: str) -> tuple[Any, str]:
     """The file system of fsspec for a URL, and the path in it. The user's configuration of fsspec comes first."""
+    import fsspec  # noqa: PLC0415 - slow to import, and local files do not need it
+
     scheme = location.partition("://")[0].lower()
     configured, options = fsspec.config.conf.get(scheme, {}), dict[str, Any]()
     if scheme in {"http", "https"}:

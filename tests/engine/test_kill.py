@@ -61,8 +61,8 @@ def begun(run: Path) -> bool:
 
 def is_matching(run: Path, main: int) -> bool:
     """Whether the workers of a run match the photos."""
-    # The main process, the fork server, its resource tracker, and at least one worker.
-    return bool(list(run.glob(".epitransfer/work/match-*"))) and len(processes_of(main)) >= 4
+    # The main process and its workers.
+    return bool(list(run.glob(".epitransfer/work/match-*"))) and len(processes_of(main)) > JOBS
 
 
 def kill_worker(main: int) -> bool:

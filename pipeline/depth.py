@@ -30,7 +30,7 @@ PAIR_SET_ASIDE = "refine set the matches of this pair aside"
 # Sigma of a Gaussian over its median absolute deviation.
 _SIGMA_PER_MAD = 1.4826
 # A pair with this many kept depths puts both of its photos on the map.
-_FEWEST_DEPTHS = 30
+FEWEST_DEPTHS = 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLi
 
 def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
     """Photos in each connected part of the map, largest first, from the number of kept depths by (ref, src)."""
-    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= _FEWEST_DEPTHS]
+    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
     if not pairs:
         return []
     names, indices = np.unique(pairs, return_inverse=True)

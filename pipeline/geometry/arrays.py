@@ -13,6 +13,15 @@ Bools = NDArray[np.bool_]
 Bytes = NDArray[np.uint8]
 AnyArray = NDArray[Any]
 
+SIGMA_PER_MAD = 1.4826
+"""Sigma of a Gaussian over its median absolute deviation."""
+
+
+def plain(values: Any, dtype: type = np.float64) -> AnyArray:
+    """A contiguous, writable array. A loop would be compiled again for every other kind."""
+    found: AnyArray = np.ascontiguousarray(values, dtype)
+    return found if found.flags.writeable else found.copy()
+
 
 def covariances_from_columns(columns: Sequence[AnyArray]) -> Floats:
     """Covariances, (n, 3, 3) m^2, from columns (n,) of sigma x, y, z and covariance xy, xz, yz."""

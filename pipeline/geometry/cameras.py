@@ -6,18 +6,15 @@ Pixel (0, 0) is the centre of the top-left pixel. Rays are in the camera's right
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import cache, lru_cache
+from importlib import import_module
+from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats
-from pipeline.geometry.lens_residual import residual_shifts
-from pipeline.geometry.rotations import cross, split_components
-
-_NEWTON_STEPS = 30
-# Largest error of an undistorted coordinate that needs no further step.
-_NEWTON_DONE = 1e-13
-_ROW_STEPS = _RESIDUAL_STEPS = 3
+from pipeline.geometry.arrays import Bools, Floats, plain
+from pipeline.geometry.lens_residual import residual_polynomial
+from pipeline.geometry.rotations import cross
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,51 +47,23 @@ class Camera:
 
     def project(self, points: Floats) -> Floats:
         """Pixels (..., 2) of points (..., 3) in the camera frame; NaN if behind it or beyond the distortion's fold."""
-        points = np.asarray(points, np.float64)
-        pixels = self._project(points)
-        if any(self.turn_rad):
-            # The row depends on the rotation until then, and the rotation on the row.
-            for _ in range(_ROW_STEPS):
-                pixels = self._project(rotate_slightly(points, -self._turns(pixels)))
+        pixels = np.empty((*np.shape(points)[:-1], 2))
+        _kernels().fill_pixels(*_numbers(self), plain(points).reshape(-1, 3), pixels.reshape(-1, 2))
         return pixels
 
     def rays(self, pixels: Floats) -> Floats:
         """Rays (..., 3) of pixels (..., 2), undistorted to 1e-9; NaN beyond the distortion's fold."""
-        pixels = np.asarray(pixels, np.float64)
-        target = (pixels + self._residual_shifts(pixels) - (self.cx, self.cy)) / (self.fx, self.fy)
-        xy = self.undistort(target)
-        rays = np.concatenate([xy, np.ones((*xy.shape[:-1], 1))], axis=-1)
-        if not any(self.turn_rad):
-            return rays
-        rays = rotate_slightly(rays, self._turns(pixels))
-        return rays / rays[..., 2:]
+        rays = np.empty((*np.shape(pixels)[:-1], 3))
+        _kernels().fill_rays(*_numbers(self), plain(pixels).reshape(-1, 2), rays.reshape(-1, 3))
+        return rays
 
     def distort(self, xy: Floats) -> Floats:
         """Distorts coordinates (..., 2) with z = 1; NaN beyond the fold, where rays would return into the image."""
-        xy = np.asarray(xy, np.float64)
-        fold = self._fold_radius()
-        if np.isfinite(fold):
-            xy = np.where(xy[..., :1] ** 2 + xy[..., 1:] ** 2 < fold**2, xy, np.nan)
-        if self.model == "brown" and any(self.distortion):
-            x, y = split_components(xy)
-            return np.stack(_brown_terms(x, y, self.distortion, slopes=False), axis=-1)
-        return self.distort_with_slope(xy)[0]
+        return self._unit().project(np.concatenate([xy, np.ones((*np.shape(xy)[:-1], 1))], axis=-1))
 
-    def _project(self, points: Floats) -> Floats:
-        z = np.where(points[..., 2] > 0.0, points[..., 2], np.nan)
-        xy = self.distort(points[..., :2] / z[..., None])
-        pixels = ideal = xy * (self.fx, self.fy) + (self.cx, self.cy)
-        for _ in range(_RESIDUAL_STEPS if self.residual_distortion else 0):
-            pixels = ideal - self._residual_shifts(pixels)
-        return pixels
-
-    def _residual_shifts(self, pixels: Floats) -> Floats | float:
-        terms = self.residual_distortion
-        return residual_shifts(pixels, self.width, self.height, terms) if terms else 0.0
-
-    def _turns(self, pixels: Floats) -> Floats:
-        """Rotation vectors (..., 3) from the middle row's pose to that of each pixel."""
-        return np.nan_to_num(self.row_shares(pixels))[..., None] * np.array(self.turn_rad)
+    def _unit(self) -> Camera:
+        """The distortion alone."""
+        return Camera(self.model, 1, 1, 1.0, 1.0, 0.0, 0.0, self.distortion)
 
     def row_times(self, pixels: Floats) -> Floats:
         """Exposure times (...) of pixels (..., 2), in s after the middle row."""
@@ -106,17 +75,11 @@ class Camera:
 
     def undistort(self, target: Floats) -> Floats:
         """Inverts `distort` by Newton's method; NaN for coordinates without a ray on this side of the fold."""
-        target = np.asarray(target, np.float64)
-        if self.model == "fisheye":
-            return _undistort_fisheye(target, self.distortion, self._fold_radius())
-        if self.model == "pinhole" or not any(self.distortion):
-            return target.copy()
-        return _undistort_brown(target, self.distortion, self._fold_radius())
+        return self._unit().rays(target)[..., :2].copy()
 
     def pixel_jacobian(self, rays: Floats) -> Floats:
         """Derivative (..., 2, 2) of the pixel by the ideal image-plane coordinates, at rays (..., 3) with z = 1."""
-        jacobian = self.distort_with_slope(np.asarray(rays, np.float64)[..., :2])[1]
-        return jacobian * np.array([[self.fx], [self.fy]])
+        return _slopes(self, rays)[1]
 
     def plane_covariance(self, rays: Floats, covariance: Floats) -> Floats:
         """Converts a pixel covariance (n, 3), uu, uv, vv, to ideal image-plane coordinates (3, n), xx, xy, yy."""
@@ -137,8 +100,9 @@ class Camera:
 
     def contains(self, pixels: Floats) -> Bools:
         """Whether pixels (..., 2) are inside the image; False for NaN."""
-        size = np.array([self.width, self.height]) - 0.5
-        return np.all((pixels >= -0.5) & (pixels <= size), axis=-1)
+        pixels = np.asarray(pixels)
+        u, v = pixels[..., 0], pixels[..., 1]
+        return (u >= -0.5) & (u <= self.width - 0.5) & (v >= -0.5) & (v <= self.height - 0.5)
 
     def resize(self, width: int, height: int) -> Camera:
         """The camera of the resized image."""
@@ -146,113 +110,41 @@ class Camera:
         cx, cy = (self.cx + 0.5) * sx - 0.5, (self.cy + 0.5) * sy - 0.5
         return replace(self, width=width, height=height, fx=self.fx * sx, fy=self.fy * sy, cx=cx, cy=cy)
 
-    def _fold_radius(self) -> float:
-        """Radius at z = 1 up to which the radial distortion grows; infinite if it always grows."""
-        if self.model == "brown" and any(self.distortion):
-            return _brown_fold(self.distortion)
-        if self.model == "fisheye":
-            return _fisheye_fold(self.distortion)
-        return float("inf")
-
     def distort_with_slope(self, xy: Floats) -> tuple[Floats, Floats]:
         """Distorts (..., 2) without a check for the fold; also returns the Jacobian (..., 2, 2)."""
-        if self.model == "brown" and any(self.distortion):
-            return _distort_brown(xy, self.distortion)
-        if self.model == "fisheye":
-            return _distort_fisheye(xy, self.distortion)
-        return xy.copy(), np.broadcast_to(np.eye(2), (*xy.shape, 2)).copy()
+        return _slopes(self._unit(), xy)[:2]
+
+
+@cache
+def _kernels() -> Any:
+    """The compiled loops. Commands that compute no ray do not wait for the import of the compiler."""
+    return import_module("pipeline.geometry.lens_kernels")
+
+
+def _numbers(camera: Camera) -> tuple[Any, Floats]:
+    """The `Lens` and the residual distortion for the compiled loops."""
+    fisheye = camera.model == "fisheye"
+    given = () if camera.model == "pinhole" else camera.distortion[: 4 if fisheye else 8]
+    terms = (*map(float, given), *[0.0] * 8)[:8]
+    fold = _fisheye_fold(terms) if fisheye else _brown_fold(terms)
+    sizes = map(float, (camera.width, camera.height, camera.fx, camera.fy, camera.cx, camera.cy))
+    lens = _kernels().Lens(fisheye, *sizes, terms, fold, tuple(map(float, camera.turn_rad)))
+    return lens, residual_polynomial(camera.width, camera.height, camera.residual_distortion)
+
+
+def _slopes(camera: Camera, rays: Floats, *, by_lens: bool = False) -> tuple[Floats, Floats, Floats]:
+    """The results of `fill_slopes`."""
+    *shape, size = np.shape(rays)
+    flat = plain(rays).reshape(-1, size)
+    xy, slope, change = np.empty((*shape, 2)), np.empty((*shape, 2, 2)), np.empty((len(flat) * by_lens, 2, READOUT))
+    _kernels().fill_slopes(_numbers(camera)[0], flat, xy.reshape(-1, 2), slope.reshape(-1, 2, 2), change)
+    return xy, slope, change
 
 
 def rotate_slightly(vectors: Floats, angles: Floats) -> Floats:
     """Rotates vectors (..., 3) by rotation vectors (..., 3) of up to a few degrees."""
     across = cross(angles, vectors)
     return vectors + across + 0.5 * cross(angles, across)
-
-
-def _distort_brown(xy: Floats, coefficients: tuple[float, ...]) -> tuple[Floats, Floats]:
-    """OpenCV's rational model and its Jacobian."""
-    x, y = split_components(xy)
-    u, v, by_x, mixed, by_y = _brown_terms(x, y, coefficients)
-    jacobian = np.stack([by_x, mixed, mixed, by_y], axis=-1).reshape(*xy.shape, 2)
-    return np.stack([u, v], axis=-1), jacobian
-
-
-def _brown_terms(x: Floats, y: Floats, coefficients: tuple[float, ...], *, slopes: bool = True) -> tuple[Floats, ...]:
-    """The distorted u and v, and with `slopes` the derivatives du/dx, du/dy = dv/dx and dv/dy.
-
-    The formula is in OpenCV's documentation: calib3d, "Detailed Description".
-    """
-    k1, k2, p1, p2, k3, k4, k5, k6 = (*coefficients, *([0.0] * 8))[:8]
-    xx, yy = x * x, y * y
-    r2 = xx + yy
-    radial = 1.0 + r2 * (k1 + r2 * (k2 + r2 * k3))
-    if k4 or k5 or k6:
-        bottom = 1.0 + r2 * (k4 + r2 * (k5 + r2 * k6))
-        radial = radial / bottom
-    along = 2.0 * (p1 * y + p2 * x)
-    u = x * (radial + along) + p2 * r2
-    v = y * (radial + along) + p1 * r2
-    if not slopes:
-        return u, v
-    slope = 2.0 * (k1 + r2 * (2.0 * k2 + 3.0 * r2 * k3))
-    if k4 or k5 or k6:
-        slope = (slope - 2.0 * radial * (k4 + r2 * (2.0 * k5 + 3.0 * r2 * k6))) / bottom
-    return (
-        u,
-        v,
-        radial + slope * xx + along + 4.0 * p2 * x,
-        slope * (x * y) + 2.0 * (p1 * x + p2 * y),
-        radial + slope * yy + along + 4.0 * p1 * y,
-    )
-
-
-def _undistort_brown(target: Floats, coefficients: tuple[float, ...], fold: float) -> Floats:
-    """Inverts the distortion by Newton's method; NaN for coordinates without a ray on this side of the fold."""
-    # Separate arrays for x and y are twice as fast as one.
-    goal_x, goal_y = split_components(target)
-    x, y = goal_x, goal_y
-    with np.errstate(invalid="ignore", over="ignore", divide="ignore"):
-        for step in range(_NEWTON_STEPS + 1):
-            u, v, by_x, mixed, by_y = _brown_terms(x, y, coefficients)
-            off_x, off_y = u - goal_x, v - goal_y
-            determinant = by_x * by_y - mixed * mixed
-            error = np.maximum(np.abs(off_x), np.abs(off_y))
-            # NaN is beyond the fold, and stays there.
-            if step == _NEWTON_STEPS or not np.any(error > _NEWTON_DONE):
-                break
-            safe = np.where(np.abs(determinant) < 1e-12, np.nan, determinant)
-            next_x = x - (by_y * off_x - mixed * off_y) / safe
-            next_y = y - (by_x * off_y - mixed * off_x) / safe
-            radius = np.hypot(next_x, next_y)
-            if np.any(over := radius > fold):
-                # A step over the fold would find another branch of the polynomial. Go halfway to the fold instead.
-                back = fold / radius
-                next_x = np.where(over, 0.5 * (x + next_x * back), next_x)
-                next_y = np.where(over, 0.5 * (y + next_y * back), next_y)
-            x, y = next_x, next_y
-        good: Bools = (determinant > 0.0) & (error < 1e-9)
-    return np.where(good[..., None], np.stack([x, y], axis=-1), np.nan)
-
-
-def _distort_fisheye(xy: Floats, coefficients: tuple[float, ...]) -> tuple[Floats, Floats]:
-    """OpenCV's fisheye model (Kannala-Brandt) and its Jacobian."""
-    k1, k2, k3, k4 = (*coefficients, *([0.0] * 4))[:4]
-    r = np.linalg.norm(xy, axis=-1)
-    theta = np.arctan(r)
-    t2 = theta * theta
-    theta_d = theta * (1.0 + t2 * (k1 + t2 * (k2 + t2 * (k3 + t2 * k4))))
-    d_theta = 1.0 + t2 * (3.0 * k1 + t2 * (5.0 * k2 + t2 * (7.0 * k3 + t2 * 9.0 * k4)))
-    small = r < 1e-9
-    safe = np.where(small, 1.0, r)
-    scale = np.where(small, 1.0, theta_d / safe)
-    slope = np.where(small, 0.0, (d_theta / (1.0 + r * r) - scale) / safe**2)
-    value = xy * scale[..., None]
-    jacobian = scale[..., None, None] * np.eye(2) + slope[..., None, None] * xy[..., :, None] * xy[..., None, :]
-    return value, jacobian
-
-
-def _determinant(jacobian: Floats) -> Floats:
-    return jacobian[..., 0, 0] * jacobian[..., 1, 1] - jacobian[..., 0, 1] * jacobian[..., 1, 0]
 
 
 def _first_root(polynomial: np.polynomial.Polynomial) -> float:
@@ -276,32 +168,10 @@ def _brown_fold(coefficients: tuple[float, ...]) -> float:
 
 @lru_cache(maxsize=64)
 def _fisheye_fold(coefficients: tuple[float, ...]) -> float:
-    """Tangent of the angle at which theta_d stops growing; infinite from 90 deg."""
+    """The angle at which theta_d stops growing, at most 90 deg."""
     k1, k2, k3, k4 = (*coefficients, *([0.0] * 4))[:4]
     theta = np.sqrt(_first_root(np.polynomial.Polynomial([1.0, 3.0 * k1, 5.0 * k2, 7.0 * k3, 9.0 * k4])))
-    return float(np.tan(theta)) if theta < 0.5 * np.pi else float("inf")
-
-
-def _undistort_fisheye(target: Floats, coefficients: tuple[float, ...], fold: float) -> Floats:
-    """Inverts theta_d(theta), which grows up to the fold, by Newton's method with bounds."""
-    k1, k2, k3, k4 = (*coefficients, *([0.0] * 4))[:4]
-    theta_d = np.linalg.norm(target, axis=-1)
-    low, high = np.zeros_like(theta_d), np.full_like(theta_d, np.arctan(fold))
-    theta = np.minimum(theta_d, high)
-    with np.errstate(invalid="ignore", divide="ignore"):
-        for _ in range(_NEWTON_STEPS):
-            t2 = theta * theta
-            error = theta * (1.0 + t2 * (k1 + t2 * (k2 + t2 * (k3 + t2 * k4)))) - theta_d
-            slope = 1.0 + t2 * (3.0 * k1 + t2 * (5.0 * k2 + t2 * (7.0 * k3 + t2 * 9.0 * k4)))
-            low, high = np.where(error < 0.0, theta, low), np.where(error > 0.0, theta, high)
-            newton = theta - error / slope
-            before, theta = theta, np.where((newton >= low) & (newton <= high), newton, 0.5 * (low + high))
-            if not np.any(np.abs(theta - before) > 1e-15):
-                break
-        xy = target * np.where(theta_d > 0.0, np.tan(theta) / theta_d, 1.0)[..., None]
-    # Without a root, theta converges to the fold or to 90 deg, and the error stays large.
-    good = (np.abs(error) < 1e-9) & (theta < 0.5 * np.pi)
-    return np.where(good[..., None], xy, np.nan)
+    return float(min(theta, 0.5 * np.pi))
 
 
 LENS_PARAMETERS = ("focal", "aspect", "cx", "cy", "k1", "k2", "k3", "p1", "p2", "readout")
@@ -369,36 +239,13 @@ def lens_change(camera: Camera, changed: Camera) -> Floats:
 
 def lens_derivatives(camera: Camera, xy: Floats) -> Floats:
     """Derivatives (n, 2, 9) of the pixels of rays xy (n, 2) by the parameters, without the readout."""
-    x, y = xy.T
-    r2 = x * x + y * y
-    out = np.zeros((len(xy), 2, READOUT))
-    with np.errstate(invalid="ignore", over="ignore"):
-        plane = camera.distort_with_slope(xy)[0]
-        if camera.model == "fisheye":
-            r = np.sqrt(np.maximum(r2, 1e-24))
-            theta = np.arctan(r)
-            radial = [theta**power / r for power in (3, 5, 7)]
-        else:
-            k4, k5, k6 = (*camera.distortion, *([0.0] * 8))[5:8]
-            bottom = 1.0 + r2 * (k4 + r2 * (k5 + r2 * k6))
-            radial = [r2**power / bottom for power in (1, 2, 3)]
-            out[:, 0, 7], out[:, 1, 7] = 2.0 * x * y, r2 + 2.0 * y * y
-            out[:, 0, 8], out[:, 1, 8] = r2 + 2.0 * x * x, 2.0 * x * y
-        for column, factor in enumerate(radial, start=4):
-            out[:, :, column] = xy * factor[:, None]
-        out[:, :, 0] = plane
-        out[:, 1, 1] = plane[:, 1]
-        out *= np.array([[camera.fx], [camera.fy]])
-    out[:, 0, 2] = out[:, 1, 3] = 1.0
-    return out
+    _, slope, of_rays = _slopes(camera, xy, by_lens=True)
+    return -slope @ of_rays
 
 
 def ray_derivatives(camera: Camera, rays: Floats) -> Floats:
     """Derivatives (n, 2, 9) of the rays (n, 3) of fixed pixels by the parameters, without the readout."""
-    a, b, c, d = camera.pixel_jacobian(rays).reshape(-1, 4).T
-    inverse = np.stack([d, -b, -c, a], axis=1).reshape(-1, 2, 2) / (a * d - b * c)[:, None, None]
-    # The pixel stays, so the ray moves against the change.
-    return -inverse @ lens_derivatives(camera, rays[:, :2])
+    return _slopes(camera, rays, by_lens=True)[2]
 
 
 def ray_turns(rays: Floats, turn: Floats) -> Floats:

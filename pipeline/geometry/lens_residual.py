@@ -24,13 +24,20 @@ def residual_terms(pixels: Floats, width: int, height: int) -> Floats:
 
 def residual_shifts(pixels: Floats, width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
     """Shifts (..., 2) from pixels (..., 2) of the photo to those of the lens model, px."""
-    return _powers(pixels, width, height) @ (_weights(width, height) @ coefficients)
+    return _powers(pixels, width, height) @ residual_polynomial(width, height, coefficients)
+
+
+@lru_cache(maxsize=32)
+def residual_polynomial(width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
+    """(19, 2) factors of `_powers` in the shifts; empty without coefficients."""
+    return _weights(width, height) @ coefficients if coefficients else np.zeros((0, 2))
 
 
 def _centred(pixels: Floats, width: int, height: int) -> Floats:
     """Coordinates (2, ...) in half diagonals. Outside the image they stay at its edge, where polynomials are tame."""
-    half = 0.5 * np.array([width, height])
-    return np.moveaxis(np.clip(pixels + 0.5 - half, -half, half) / np.hypot(*half), -1, 0)
+    sides = enumerate((0.5 * width, 0.5 * height))
+    found = [np.minimum(np.maximum(pixels[..., axis] + (0.5 - half), -half), half) for axis, half in sides]
+    return np.array(found) * (2.0 / np.hypot(width, height))
 
 
 def _powers(pixels: Floats, width: int, height: int) -> Floats:

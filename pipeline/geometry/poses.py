@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 import numpy as np
 
@@ -50,7 +51,13 @@ class MeasuredPose(CameraPose):
     @property
     def error_axes(self) -> Floats:
         """(3, 3): columns are the ENU axes about which yaw, pitch and roll errors rotate the camera."""
-        return gimbal_error_axes(self.rotation)
+        return _error_axes(tuple(self.rotation.ravel().tolist())).copy()
+
+
+@lru_cache(maxsize=1024)
+def _error_axes(rotation: tuple[float, ...]) -> Floats:
+    """Every pair of a frame asks for them several times."""
+    return gimbal_error_axes(np.reshape(rotation, (3, 3)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,9 +238,15 @@ class PoseCovariances:
 
     def joint(self, ref: str, src: str) -> Floats:
         """(12, 12) covariance of two frames: rotation and shift of ref, then of src."""
-        return np.block(
-            [[self.between(ref, ref), self.between(ref, src)], [self.between(src, ref), self.between(src, src)]]
-        )
+        return self.of_frames((ref, src))
+
+    def of_frames(self, names: Sequence[str]) -> Floats:
+        """(6 k, 6 k) covariance of k frames; raises a KeyError if a part of it is not stored."""
+        frames = np.array([self.index[name] for name in names])
+        blocks, known = self.covariance_blocks(frames[:, None], frames[None])
+        if not known.all():
+            raise KeyError(f"no covariance between {' and '.join(names)}")
+        return blocks.swapaxes(1, 2).reshape(6 * len(frames), -1)
 
 
 # No survey drone flies faster.

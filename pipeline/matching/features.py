@@ -220,28 +220,33 @@ def prefetch(make: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[
 
 def store_features(images: Sequence[ImageFile], extractor: Extractor, cache: Path) -> None:
     """Extracts and caches the features that are not in the cache yet."""
-    missing = [image for image in images if _read_cached(_cache_file(image.sha256, extractor, cache)) is None]
+    missing = [image for image in images if _read_cached(_cache_file(image.sha256, extractor.cache_key, cache)) is None]
     decoded = prefetch(read_grey, missing)
     for start in range(0, len(missing), extractor.batch):
         part = missing[start : start + extractor.batch]
         pixels = list(islice(decoded, len(part)))
         for image, features in zip(part, extract_features(extractor, pixels), strict=True):
-            _write_cached(features, _cache_file(image.sha256, extractor, cache))
+            _write_cached(features, _cache_file(image.sha256, extractor.cache_key, cache))
             count_item()
 
 
 def cached_features(image: ImageFile, extractor: Extractor, cache: Path) -> Features:
     """The features of an image, from the cache if possible."""
-    file = _cache_file(image.sha256, extractor, cache)
+    return keep_features(image, extractor.cache_key, cache, lambda: extract_features(extractor, [read_grey(image)])[0])
+
+
+def keep_features(image: ImageFile, key: str, cache: Path, extract: Callable[[], Features]) -> Features:
+    """The cached features of an image with the `Extractor.cache_key`; calls `extract` if there are none."""
+    file = _cache_file(image.sha256, key, cache)
     features = _read_cached(file)
     if features is None:
-        features = extract_features(extractor, [read_grey(image)])[0]
+        features = extract()
         _write_cached(features, file)
     return features
 
 
-def _cache_file(digest: str, extractor: Extractor, cache: Path) -> Path:
-    name = hashlib.sha256(f"{_DECODER_VERSION} {digest} {extractor.cache_key}".encode()).hexdigest()
+def _cache_file(digest: str, key: str, cache: Path) -> Path:
+    name = hashlib.sha256(f"{_DECODER_VERSION} {digest} {key}".encode()).hexdigest()
     return cache / "features" / name[:2] / f"{name}.npz"
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
-from pipeline.geometry.compiled import compiled as compiled
+from pipeline.geometry.compiled import compiled
 from pipeline.matching.subpixel import FitOptions, FitWindow
 
 

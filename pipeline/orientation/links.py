@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -19,13 +20,25 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross, rotation_from_vector
-from pipeline.matching.features import Features, SiftExtractor, cached_features, mutual_matches, root_sift
-from pipeline.matching.images import read_grey
+from pipeline.matching.features import (
+    Features,
+    SiftExtractor,
+    cached_features,
+    keep_features,
+    mutual_matches,
+    root_sift,
+)
+from pipeline.matching.image_cache import read_working_copy
+from pipeline.matching.images import resize_quickly, to_full_pixels
 
 FEWEST_MATCHES = 15
 # More do not improve a first pose.
 _MOST_MATCHES = 150
 _RATIO = 0.82
+# The strongest features are compared first, which is quick. If they give so many matches, the others are not needed.
+_STRONGEST, _PLENTY = 600, 70
+# Longer side of the small image, to which limits refer.
+_SMALL_PX = 640
 # Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.
 _LARGEST_ERROR_PX = 2.0
 # A pose with this share of the best one's inliers explains the matches too.
@@ -38,22 +51,33 @@ _IDEAL_CAMERA = {"model": "SIMPLE_PINHOLE", "width": 1, "height": 1, "params": [
 
 
 @dataclass(frozen=True, slots=True)
-class EvenSift(SiftExtractor):
-    """SIFT after a local stretch of the contrast, so that a field beside a village gets features too."""
+class LinkFeatures:
+    """A kind of features for links."""
 
-    @property
-    def cache_key(self) -> str:
-        """See `Extractor.cache_key`."""
-        return f"even {super(EvenSift, self).cache_key}"
+    image_area_px: int  # Of the image in which they are found; small photos are enlarged, at most to twice their size
+    most: int
 
-    def detect(self, pieces: Sequence[Bytes]) -> list[Features]:
-        """See `Extractor.detect`."""
-        stretch = cv2.createCLAHE(4.0, (6, 6))
-        return SiftExtractor.detect(self, [np.asarray(stretch.apply(piece), np.uint8) for piece in pieces])
+    def detect(self, grey: Bytes) -> Features:
+        """The features of an image as it is. A local stretch of the contrast gives a field beside a village some too."""
+        from pipeline.orientation.quick_sift import detect_features  # noqa: PLC0415 - numba is slow to import
+
+        return detect_features(np.asarray(cv2.createCLAHE(4.0, (6, 6)).apply(grey), np.uint8), self.most)
+
+    def read(self, photo: LinkedPhoto, cache: Path) -> Features:
+        """The features of a photo, from the cache if possible."""
+
+        def extract() -> Features:
+            full = photo.camera.width, photo.camera.height
+            scale = min(2.0, math.sqrt(self.image_area_px / math.prod(full)))
+            size = math.ceil(scale * full[0]), math.ceil(scale * full[1])
+            found = self.detect(resize_quickly(read_working_copy(photo.file, cache), size))
+            return replace(found, pixels=to_full_pixels(found.pixels, size, full))
+
+        return keep_features(photo.file, f"quick-1 {cv2.__version__} {self}", cache, extract)
 
 
 # Every photo gets the small features; only those that they do not connect get the large ones.
-SMALL_FEATURES, LARGE_FEATURES = EvenSift(640, 1500), EvenSift(1000, 16000)
+SMALL_FEATURES, LARGE_FEATURES = LinkFeatures(350_000, 1500), LinkFeatures(1_000_000, 6000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +98,7 @@ class Link:
     src: int
     ref_px: Singles  # (n, 2) matches that agree with the pose
     src_px: Singles  # (n, 2)
-    n_matches: int  # Before the weakest ones were left out
+    n_matches: int  # Among all features; estimated if only the strongest were compared
     ref_from_src: Floats  # (3, 3)
     direction: Floats  # (3,) unit vector from ref to src, on the axes of ref
     spread: float  # Baseline over the median distance of the scene
@@ -87,23 +111,23 @@ class Link:
 
 def pixel_size(camera: Camera) -> float:
     """Pixels of a photo per pixel of its small image."""
-    return max(1.0, max(camera.width, camera.height) / SMALL_FEATURES.max_image_px)
+    return max(1.0, max(camera.width, camera.height) / _SMALL_PX)
 
 
 def read_features(cache: Path, extractor: SiftExtractor, file: ImageFile) -> Features:
-    """The features of a photo; none if it cannot be decoded, which `cache_features` reports."""
+    """The features of a photo; none if it cannot be decoded."""
     try:
         return cached_features(file, extractor, cache)
     except InputError:
         return Features.empty()
 
 
-def cache_features(cache: Path, extractor: SiftExtractor, photos: Sequence[LinkedPhoto]) -> dict[int, str]:
+def cache_features(cache: Path, extractor: LinkFeatures, photos: Sequence[LinkedPhoto]) -> dict[int, str]:
     """Finds the features of photos; returns why some cannot be decoded, by index."""
     problems = {}
     for photo in photos:
         try:
-            cached_features(photo.file, extractor, cache)
+            extractor.read(photo, cache)
         except InputError as error:
             problems[photo.index] = f"{error.message}: {error.found}"
         count_item()
@@ -111,23 +135,38 @@ def cache_features(cache: Path, extractor: SiftExtractor, photos: Sequence[Linke
 
 
 def link_photos(
-    cache: Path, extractor: SiftExtractor, couples: Sequence[Sequence[LinkedPhoto]], *, rectify: bool = False
+    cache: Path, extractor: LinkFeatures, couples: Sequence[Sequence[LinkedPhoto]], *, rectify: bool = False
 ) -> list[Link]:
     """The links of those couples of ref and src that overlap; with `rectify`, a few matches get a second look."""
+    photos = {photo.file: photo for couple in couples for photo in couple}
 
-    @lru_cache(maxsize=8)
+    @lru_cache(maxsize=64)
     def load(file: ImageFile) -> _Described:
-        return _describe(read_features(cache, extractor, file))
+        try:
+            return _describe(extractor.read(photos[file], cache))
+        except InputError:
+            # `cache_features` reports it.
+            return _describe(Features.empty())
 
     links = []
     for ref, src in couples:
-        matches = _match(load(ref.file), load(src.file))
-        link = fit_link(ref, src, *matches)
+        one, other = load(ref.file), load(src.file)
+        link = _link_strongest(ref, src, one, other) or fit_link(ref, src, *(matches := _match(one, other)))
         if link is None and rectify:
-            link = fit_link(ref, src, *_match_rectified(ref, src, *matches))
+            link = fit_link(ref, src, *_match_rectified(cache, ref, src, *matches))
         links.append(link)
         count_item()
     return [link for link in links if link is not None]
+
+
+def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, one: _Described, other: _Described) -> Link | None:
+    """The link by the strongest features, if it is a strong one."""
+    share = _STRONGEST / max(1, min(len(one[0]), len(other[0])))
+    if share >= 1.0:
+        return None
+    ref_px, src_px = _match(*((pixels[:_STRONGEST], values[:_STRONGEST]) for pixels, values in (one, other)))
+    link = fit_link(ref, src, ref_px, src_px) if len(ref_px) >= _PLENTY else None
+    return replace(link, n_matches=round(link.n_matches / share)) if link and link.n_matches >= 0.7 * _PLENTY else None
 
 
 def _describe(features: Features) -> _Described:
@@ -144,7 +183,9 @@ def _match(ref: _Described, src: _Described) -> tuple[Floats, Floats]:
     return ref[0][in_ref[once]], src[0][in_src[once]]
 
 
-def _match_rectified(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats) -> tuple[Floats, Floats]:
+def _match_rectified(
+    cache: Path, ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats
+) -> tuple[Floats, Floats]:
     """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines."""
     seeds = _move_like_neighbours(ref_px, src_px)
     ref_px, src_px = ref_px[seeds], src_px[seeds]
@@ -153,15 +194,18 @@ def _match_rectified(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px:
     affine, agree = cv2.estimateAffine2D(ref_px, src_px, ransacReprojThreshold=_SEED_PX * pixel_size(src.camera))
     if np.count_nonzero(agree) < _FEWEST_SEEDS or not _LEAST_AREA < np.linalg.det(affine[:, :2]) < 1.0 / _LEAST_AREA:
         return ref_px, src_px
-    side, step = SMALL_FEATURES.max_image_px, 0.5 * pixel_size(ref.camera)
+    side, step = _SMALL_PX, 0.5 * pixel_size(ref.camera)
     corner = np.median(ref_px[agree.ravel() > 0], axis=0) - 0.5 * side * step
     ref_from_window = np.vstack([np.column_stack([step * np.eye(2), corner]), (0.0, 0.0, 1.0)])
     described = []
     for photo, warp in ((ref, ref_from_window[:2]), (src, affine @ ref_from_window)):
-        smooth = cv2.GaussianBlur(read_grey(photo.file), (0, 0), 0.4 * np.sqrt(np.linalg.det(warp[:, :2])))
+        grey = read_working_copy(photo.file, cache)
+        scale = grey.shape[1] / photo.camera.width
+        in_grey = scale * warp + (0.0, 0.0, 0.5 * (scale - 1.0))
+        smooth = cv2.GaussianBlur(grey, (0, 0), 0.4 * np.sqrt(np.linalg.det(in_grey[:, :2])))
         flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-        window = cv2.warpAffine(smooth, warp, (side, side), flags=flags, borderMode=cv2.BORDER_REPLICATE)
-        found = LARGE_FEATURES.detect([np.asarray(window, np.uint8)])[0]
+        window = cv2.warpAffine(smooth, in_grey, (side, side), flags=flags, borderMode=cv2.BORDER_REPLICATE)
+        found = LARGE_FEATURES.detect(np.asarray(window, np.uint8))
         found = replace(found, pixels=found.pixels @ warp[:, :2].T + warp[:, 2])
         described.append(_describe(found.take(np.flatnonzero(photo.camera.contains(found.pixels)))))
     return _match(*described)

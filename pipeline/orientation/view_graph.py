@@ -15,10 +15,17 @@ from scipy.spatial import cKDTree
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.matching.features import SiftExtractor
-from pipeline.orientation.links import LARGE_FEATURES, SMALL_FEATURES, Link, LinkedPhoto, cache_features, link_photos
+from pipeline.orientation.links import (
+    LARGE_FEATURES,
+    SMALL_FEATURES,
+    Link,
+    LinkedPhoto,
+    LinkFeatures,
+    cache_features,
+    link_photos,
+)
 
-_PHOTO_SHARD, _COUPLE_SHARD = 6, 24
+_PHOTO_SHARD, _COUPLE_SHARD = 6, 48
 # Each photo is tried with its nearest, and with the nearest in each direction, among so many.
 _NEAREST, _SECTORS, _AMONG = 4, 6, 64
 # One in so many photos checks the log between strips.
@@ -27,7 +34,7 @@ _ACROSS_EVERY = 3
 _ENOUGH_LINKS, _MORE = 3, 24
 # Couples per separate part for that.
 _PER_PART = 120
-# Large features take a second per couple. Their couples: per photo of a part, per flight, and more per photo of it.
+# Large features take twenty times as long. Their couples: per photo of a part, per flight, and more per photo of it.
 _LARGE_PER_PHOTO, _LARGE_PER_FLIGHT, _LARGE_SHARE = 4, 10, 0.1
 # Photos further apart than this many distances of the scene do not look alike.
 _REACH = 1.5
@@ -71,8 +78,8 @@ class ViewGraph:
     photos: Sequence[LinkedPhoto]  # In order of time
     links: dict[tuple[int, int], Link] = field(default_factory=dict)  # By ref and src
     undecoded: dict[int, str] = field(default_factory=dict)  # Why a photo cannot be read
-    _tried: set[tuple[SiftExtractor, tuple[int, int]]] = field(default_factory=set)
-    _extracted: set[tuple[SiftExtractor, int]] = field(default_factory=set)
+    _tried: set[tuple[LinkFeatures, tuple[int, int]]] = field(default_factory=set)
+    _extracted: set[tuple[LinkFeatures, int]] = field(default_factory=set)
 
     @classmethod
     def of(cls, context: Context, log: Flight) -> ViewGraph:
@@ -147,14 +154,14 @@ class ViewGraph:
                 found.setdefault(part[k], []).append((apart_m[row], k, int(others[row])))
         return [[(max(k, other), min(k, other)) for _, k, other in sorted(some)] for some in found.values()]
 
-    def _extract(self, extractor: SiftExtractor, indices: Iterable[int]) -> None:
+    def _extract(self, extractor: LinkFeatures, indices: Iterable[int]) -> None:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
         self._extracted.update((extractor, photo.index) for photo in new)
         work = partial(cache_features, self.context.cache, extractor)
         for problems in self.context.map(work, new, shard=_PHOTO_SHARD, label="features"):
             self.undecoded |= problems
 
-    def _try(self, extractor: SiftExtractor, couples: Iterable[tuple[int, int]]) -> None:
+    def _try(self, extractor: LinkFeatures, couples: Iterable[tuple[int, int]]) -> None:
         wanted = sorted({(max(couple), min(couple)) for couple in couples} - self.links.keys())
         new = [couple for couple in wanted if (extractor, couple) not in self._tried]
         self._tried.update((extractor, couple) for couple in new)

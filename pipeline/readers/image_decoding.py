@@ -32,6 +32,14 @@ _MAGIC = {
 # Pillow refuses images above twice its own limit (179 megapixels). All aerial cameras have less.
 _MAX_PIXELS = 2 * (Image.MAX_IMAGE_PIXELS or 89_478_485)
 _TOO_LARGE = f"more than {_MAX_PIXELS // 1_000_000} megapixels: not an aerial photo"
+_UNDECODED = "its pixels cannot be decoded: copy it again from the card, or export it as JPEG"
+# OpenCV's flags by the factor; despite their names they say nothing about colour.
+_REDUCTIONS = {
+    1: 0,
+    2: cv2.IMREAD_REDUCED_GRAYSCALE_2,
+    4: cv2.IMREAD_REDUCED_GRAYSCALE_4,
+    8: cv2.IMREAD_REDUCED_GRAYSCALE_8,
+}
 # Deflate, the strongest compression of the three formats, reaches at most a factor of 1032.
 _MOST_PIXELS_PER_BYTE = 1032
 # Quantiles of the values that become black and white when a file has more than 8 bits: ignores a few hot pixels.
@@ -137,17 +145,18 @@ def decode_reduced(data: bytes, least_px: int) -> Bytes:
     JPEG files are reduced while they are decoded, which saves time and memory. A truncated file is an error.
     """
     if image_format(data) != "JPEG":
-        pixels = decode_image(data, colour=True)
-    else:
-        with convert_image_errors(), open_image(data) as image:
-            width, height = image.size
-            # With a factor that does not divide both sides, the decoder would add part of a pixel.
-            exact = [k for k in (2, 4, 8) if width % k == height % k == 0 and max(width, height) >= k * least_px]
-            factor = max(exact, default=1)
-            image.draft("RGB", (width // factor, height // factor))
+        return halve_to(decode_image(data, colour=True), least_px)
+    with convert_image_errors(), open_image(data) as image:
+        width, height = image.size
+        # With a factor that does not divide both sides, the decoder would add part of a pixel.
+        exact = [k for k in _REDUCTIONS if width % k == height % k == 0 and max(width, height) >= k * least_px]
+        flags = _REDUCTIONS[max(exact, default=1)] | cv2.IMREAD_COLOR_RGB | cv2.IMREAD_IGNORE_ORIENTATION
+        pixels = cv2.imdecode(np.frombuffer(data, np.uint8), flags)
+        if pixels is None:
+            # OpenCV gives no reason; Pillow may.
             image.load()
-            pixels = np.asarray(image if image.mode == "RGB" else image.convert("RGB"))
-    return halve_to(pixels, least_px)
+            raise UnusablePhotoError(_UNDECODED)
+    return halve_to(np.asarray(pixels, np.uint8), least_px)
 
 
 def halve_to(image: Bytes, least_px: int) -> Bytes:
@@ -166,7 +175,7 @@ def decode_stored_values(data: bytes, flags: int) -> AnyArray:
                 size = image.size
         values = cv2.imdecode(np.frombuffer(data, np.uint8), flags | cv2.IMREAD_IGNORE_ORIENTATION)
     if values is None or sorted(values.shape[:2]) != sorted(size):
-        raise UnusablePhotoError("its pixels cannot be decoded: copy it again from the card, or export it as JPEG")
+        raise UnusablePhotoError(_UNDECODED)
     return values
 
 

@@ -54,13 +54,13 @@ class Exif:
     original_width_px: float | None = None  # RelatedImageWidth, which editors leave alone when they resize
 
 
-def read_exif(data: bytes) -> Exif:
+def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
     """Reads the EXIF tags of an image file. exifread raises many types of exceptions for damaged tags.
 
     Source: CIPA DC-008 (EXIF 2.32); DJI MakerNotes tags 3 to 11 as ExifTool's DJI.pm names them.
     """
     # The MakerNote of newer DJI cameras is text, in which exifread would look for 30,000 tags.
-    details = not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
+    details = maker_notes and not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
     tags: Tags = exifread.process_file(_LimitedStream(data), details=details, extract_thumbnail=False)
     # TIFF files may have the EXIF tags in their main directory.
     tags = {**{name.replace("Image ", "EXIF ", 1): tag for name, tag in tags.items()}, **tags}

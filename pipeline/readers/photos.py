@@ -17,7 +17,14 @@ from pipeline.readers import dji_tags, makers
 from pipeline.readers.camera_intrinsics import CameraCalibration, camera_from_tags
 from pipeline.readers.dji_tags import UnusablePhotoError
 from pipeline.readers.files import open_source, printable_location, stem, time_in_name
-from pipeline.readers.image_decoding import convert_image_errors, decode_image, image_format, open_image, read_tiff_xmp
+from pipeline.readers.image_decoding import (
+    convert_image_errors,
+    decode_image,
+    decode_reduced,
+    image_format,
+    open_image,
+    read_tiff_xmp,
+)
 from pipeline.readers.photo_tags import Exif, Xmp, find_xmp_packet, read_exif, read_xmp
 from pipeline.readers.pose_accuracy import LoggedSigmas, pose_sigmas
 
@@ -94,10 +101,13 @@ class PhotoRecord:
         return self.attitude is not None and self.attitude.fixed_to_aircraft
 
 
-def read_photo(location: str, calibration: CameraCalibration | None = None) -> PhotoRecord:
+def read_photo(
+    location: str, calibration: CameraCalibration | None = None, decode: Callable[[str, bytes], object] | None = None
+) -> PhotoRecord:
     """Reads the tags of a photo and checks that its pixels can be decoded. Problems are reported in the record.
 
-    A `calibration` from the user replaces the tags.
+    A `calibration` from the user replaces the tags. `decode` does that check instead and may keep the pixels; it gets
+    the SHA-256 and the bytes of the file.
     """
     if (text := printable_location(location)) != location:
         return PhotoRecord(text, stem(text), image_problem="the file or folder name is not valid UTF-8: rename it")
@@ -110,7 +120,11 @@ def read_photo(location: str, calibration: CameraCalibration | None = None) -> P
         return PhotoRecord(location, name, image_problem=f"the file has more than {_MAX_BYTES >> 20} MiB: not a photo")
     digest = hashlib.sha256(data).hexdigest()
     try:
-        width, height, packet = _check_pixels(data)
+        width, height, packet = _read_header(data)
+        if decode:
+            decode(digest, data)
+        else:
+            decode_reduced(data, 1)
     except UnusablePhotoError as error:
         return PhotoRecord(location, name, digest, image_problem=str(error))
     notes: list[str] = []
@@ -210,8 +224,8 @@ def _result_or_none(read: Callable[[], Found], problems: list[str]) -> Found | N
         return None
 
 
-def _check_pixels(data: bytes) -> tuple[int, int, bytes]:
-    """Decodes all pixels; returns size and XMP packet, or raises UnusablePhotoError."""
+def _read_header(data: bytes) -> tuple[int, int, bytes]:
+    """Size and XMP packet; raises UnusablePhotoError."""
     if image_format(data) == "TIFF":
         # Many types of TIFF exist. Decode it in the same way as matching does.
         height, width = decode_image(data, colour=False).shape
@@ -220,9 +234,6 @@ def _check_pixels(data: bytes) -> tuple[int, int, bytes]:
     with convert_image_errors(), open_image(data) as image:
         (width, height), kind = image.size, image.format
         packet = _xmp_packet(image, data)
-        # Decoding at 1/8 of the size reads the whole file but needs little memory.
-        image.draft("L", (max(1, width // 8), max(1, height // 8)))
-        image.load()
     # After an interrupted copy. Decoders show the missing part as grey.
     if kind in {"JPEG", "MPO"} and data.endswith(bytes(64)) and not data.rstrip(b"\0").endswith(b"\xff\xd9"):
         raise UnusablePhotoError("damaged or truncated (the end of the photo is missing): copy it again from the card")
@@ -238,15 +249,19 @@ def _xmp_packet(image: Image.Image, data: bytes) -> bytes:
 
 def _read_tags(data: bytes, packet: bytes, notes: list[str]) -> tuple[Exif, Xmp]:
     try:
-        exif = read_exif(data)
+        xmp = read_xmp(packet) if packet else Xmp()
+    except ValueError as error:
+        notes.append(f"the XMP packet cannot be read ({error})")
+        xmp = Xmp()
+    # MakerNotes are slow to read, and only stand in for these angles.
+    has_angles = all(
+        dji_tags.xmp_number(xmp, name) is not None for name in (*makers.GIMBAL_TAGS[0], makers.HEADING_TAGS[0])
+    )
+    try:
+        exif = read_exif(data, maker_notes=not has_angles)
     except MemoryError:
         raise
     except Exception as error:  # noqa: BLE001 - exifread raises many types of exceptions for damaged tags
         notes.append(f"EXIF cannot be read ({type(error).__name__}: {error})")
         exif = Exif()
-    try:
-        xmp = read_xmp(packet) if packet else Xmp()
-    except ValueError as error:
-        notes.append(f"the XMP packet cannot be read ({error})")
-        xmp = Xmp()
     return exif, xmp

@@ -25,24 +25,22 @@ class PairFit:
 
     pose: RelativePose  # With the covariance of the prior
     inlier: Bools  # (n,)
-    median_px: float  # Of the residuals; infinite without a fit
+    residual_px: Floats  # (n,) infinite outside the band of the prior, and without a fit
 
 
 def fit_pair(rays: MatchRays, prior: RelativePose, band_sigmas: float, focal_px: float, fewest: int) -> PairFit:
-    """Fits the pose to the matches within `band_sigmas` of the prior's epipolar lines, if there are `fewest` or more."""
+    """Fits the pose to the matches within `band_sigmas` of the prior's epipolar lines; it needs `fewest`."""
     logged = epipolar_residuals(rays.ref, rays.src @ prior.rotation, prior, rays.noise.T)
     in_band = np.abs(logged.angle_rad) <= band_sigmas * logged.sigma_rad
     rows = np.flatnonzero(in_band)
     if len(rows) < fewest:
-        return PairFit(prior, np.zeros(len(in_band), np.bool_), np.inf)
+        return PairFit(prior, np.zeros(len(in_band), np.bool_), np.full(len(in_band), np.inf))
     rotation, centre = _fit_pose(rays.take(rows[:: math.ceil(len(rows) / _POSE_MATCHES)]), prior, focal_px)
     found = linearise_epipolar(rays, rotation, centre)
-    residual_px = np.abs(found.sine) * focal_px
-    median_px = float(np.median(residual_px[rows]))
-    inlier = in_band & (
-        residual_px < np.maximum(_SIGMAS * found.sigma * focal_px, max(_SMALL_PX, _MEDIANS * median_px))
-    )
-    return PairFit(replace(prior, rotation=rotation.T, translation=-centre @ rotation), inlier, median_px)
+    residual_px = np.where(in_band, np.abs(found.sine) * focal_px, np.inf)
+    usual_px = max(_SMALL_PX, _MEDIANS * float(np.median(residual_px[rows])))
+    inlier = residual_px < np.maximum(_SIGMAS * found.sigma * focal_px, usual_px)
+    return PairFit(replace(prior, rotation=rotation.T, translation=-centre @ rotation), inlier, residual_px)
 
 
 def _fit_pose(rays: MatchRays, prior: RelativePose, focal_px: float) -> tuple[Floats, Floats]:

@@ -26,9 +26,9 @@ from pipeline.georeferencing.sensor_frames import FRD_FROM_FLU, place_sensor
 from pipeline.readers.dji_tags import PhotoAttitude
 from pipeline.readers.flight_log import AttitudeStream, Frame, LocalPoseStream, Nanoseconds, PositionStream, SweepStream
 from pipeline.readers.interpolation import Bracket, rotations_at
-from pipeline.readers.interpolation import find_brackets as find_brackets  # noqa: PLC0414 - released here
-from pipeline.readers.interpolation import interpolate as interpolate  # noqa: PLC0414 - released here
-from pipeline.readers.interpolation import slerp as slerp  # noqa: PLC0414 - released here
+from pipeline.readers.interpolation import find_brackets as find_brackets
+from pipeline.readers.interpolation import interpolate as interpolate
+from pipeline.readers.interpolation import slerp as slerp
 
 # A larger angle between gimbal and stated mount is a contradiction; flexing and levelling stay below it.
 LARGEST_MOUNT_ERROR_DEG = 5.0

@@ -34,10 +34,10 @@ from pipeline.geometry.rotations import (
 )
 from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile, apply_mark, assign_marks
 from pipeline.georeferencing.log_streams import ClockFit, LogStreams, clock_problem
-from pipeline.georeferencing.photo_heights import AUTO as AUTO  # noqa: PLC0414
-from pipeline.georeferencing.photo_heights import PhotoHeights as PhotoHeights  # noqa: PLC0414
-from pipeline.georeferencing.photo_heights import best_height_datum as best_height_datum  # noqa: PLC0414
-from pipeline.georeferencing.photo_heights import choose_heights as choose_heights  # noqa: PLC0414
+from pipeline.georeferencing.photo_heights import AUTO as AUTO
+from pipeline.georeferencing.photo_heights import PhotoHeights as PhotoHeights
+from pipeline.georeferencing.photo_heights import best_height_datum as best_height_datum
+from pipeline.georeferencing.photo_heights import choose_heights as choose_heights
 from pipeline.readers.dji_tags import PositionTrust
 from pipeline.readers.files import frame_ids, relative_to
 from pipeline.readers.flight_log import AttitudeStream, LocalPoseStream, PositionStream

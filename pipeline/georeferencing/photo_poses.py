@@ -24,12 +24,12 @@ from pipeline.georeferencing.camera_clock import (
     photo_times,
 )
 from pipeline.georeferencing.camera_pose import CameraPoses, camera_poses, photo_attitude
-from pipeline.georeferencing.exposure_marks import MarkAssignment as MarkAssignment  # noqa: PLC0414
-from pipeline.georeferencing.exposure_marks import MarkFile as MarkFile  # noqa: PLC0414
-from pipeline.georeferencing.exposure_marks import MarkUse as MarkUse  # noqa: PLC0414
-from pipeline.georeferencing.exposure_marks import apply_mark as apply_mark  # noqa: PLC0414
-from pipeline.georeferencing.exposure_marks import assign_marks as assign_marks  # noqa: PLC0414
-from pipeline.georeferencing.exposure_marks import running_number as running_number  # noqa: PLC0414
+from pipeline.georeferencing.exposure_marks import MarkAssignment as MarkAssignment
+from pipeline.georeferencing.exposure_marks import MarkFile as MarkFile
+from pipeline.georeferencing.exposure_marks import MarkUse as MarkUse
+from pipeline.georeferencing.exposure_marks import apply_mark as apply_mark
+from pipeline.georeferencing.exposure_marks import assign_marks as assign_marks
+from pipeline.georeferencing.exposure_marks import running_number as running_number
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_sets import distance_m
 from pipeline.readers.dji_tags import RTK_FIXED, PhotoPosition, PositionAccuracy, PositionTrust

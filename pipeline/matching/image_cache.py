@@ -29,7 +29,9 @@ _SPARE_BYTES = 4 << 30
 
 
 def store_copies(cache: Path, sha256: str, data: bytes) -> None:
-    """Decodes the file of a photo and keeps both copies; raises UnusablePhotoError."""
+    """Decodes a photo and keeps both copies, unless an earlier run has done so; raises UnusablePhotoError."""
+    if _preview_file(cache, sha256).exists():
+        return
     colour = decode_reduced(data, WORKING_PX)
     _store_working_copy(colour, _working_file(cache, sha256))
     _store_preview(colour, _preview_file(cache, sha256))

@@ -13,9 +13,9 @@ from pipeline.engine.digests import digest_bytes
 from pipeline.engine.errors import InputError
 from pipeline.engine.storage import open_file
 from pipeline.flight import ImageFile
-from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.geometry.arrays import AnyArray, Bytes, Floats
 from pipeline.readers.dji_tags import UnusablePhotoError
-from pipeline.readers.image_decoding import decode_image, decode_reduced, halve_to
+from pipeline.readers.image_decoding import decode_image, decode_reduced, decode_stored_values, halve_to
 
 # Grey levels between the 5 % darkest and the 5 % brightest pixels. Usual photos have more than 90, dark ones 10 to 35.
 _FEWEST_LEVELS = 48
@@ -46,7 +46,12 @@ def read_reduced(image: ImageFile | Path | str, least_px: int) -> Bytes:
     return _decode(image, partial(decode_reduced, least_px=least_px))
 
 
-def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], Bytes]) -> Bytes:
+def read_values(image: ImageFile) -> AnyArray:
+    """The values (height, width[, bands]) of a photo in their stored type, with colours in OpenCV's order."""
+    return _decode(image, partial(decode_stored_values, flags=cv2.IMREAD_UNCHANGED))
+
+
+def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], AnyArray]) -> AnyArray:
     location, sha256 = (image.location, image.sha256) if isinstance(image, ImageFile) else (str(image), None)
     try:
         with open_file(location) as stream:

@@ -17,8 +17,8 @@ from pipeline.flight import ImageFile
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.epipolar import epipolar_residuals, rays_in_ref
-from pipeline.geometry.matches import Matches
+from pipeline.geometry.matches import Matches, MatchRays
+from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import MeasuredPose, RelativePose
 from pipeline.matching.features import Features, cached_features, prefetch
 from pipeline.matching.images import read_colour, read_grey
@@ -29,6 +29,7 @@ from schemas import MATCHES
 
 Item = TypeVar("Item")
 
+_FEWEST_MATCHES, _CLEAR_MAJORITY = 5, 0.8
 _RANSAC_CONFIDENCE = 0.9999
 _RANSAC_ITERATIONS = 10_000
 
@@ -52,7 +53,7 @@ def unique_match_mask(
 
 def essential_matrix_inliers(ref_xy: Floats, src_xy: Floats, threshold: float) -> Bools:
     """Matches (n,) that agree with one essential matrix (MAGSAC++), in ideal image-plane coordinates (n, 2)."""
-    if len(ref_xy) < 5:
+    if len(ref_xy) < _FEWEST_MATCHES:
         return np.zeros(len(ref_xy), np.bool_)
     # A fundamental matrix would be undetermined on flat ground.
     _, mask = cv2.findEssentialMat(
@@ -100,14 +101,14 @@ def match_pair(
 
 def _epipolar_inliers(matches: Matches, ref: Camera, src: Camera, pose: RelativePose, limits: SearchLimits) -> Bools:
     """Matches that agree with the pose within its error, and with each other."""
-    ref_ray = rays_in_ref(matches.ref_px, ref, np.eye(3))
-    src_ray = rays_in_ref(matches.src_px, src, pose.rotation.T)
-    in_src = src_ray @ pose.rotation.T
-    noise = src.plane_covariance(in_src / in_src[:, 2:], matches.covariance_px2)
-    residual = epipolar_residuals(ref_ray, src_ray, pose, noise)
-    inlier: Bools = np.abs(residual.angle_rad) <= limits.band.sigmas * residual.sigma_rad
-    ref_xy, src_xy = (rays[inlier, :2] / rays[inlier, 2:] for rays in (ref_ray, in_src))
-    inlier[inlier] = essential_matrix_inliers(ref_xy, src_xy, limits.consensus_px * limits.pixel_rad(ref))
+    rays = MatchRays.from_pixels(matches.ref_px, matches.src_px, ref, src, matches.covariance_px2)
+    residual_px = fit_pair(rays, pose, limits.band.sigmas, 1.0 / limits.pixel_rad(ref), _FEWEST_MATCHES).residual_px
+    inlier: Bools = residual_px <= limits.consensus_px
+    rows = np.flatnonzero(np.isfinite(residual_px))
+    if inlier.sum() < _CLEAR_MAJORITY * len(rows):
+        # The fit starts from all matches. With so many wrong ones, only samples find the right ones.
+        limit = limits.consensus_px * limits.pixel_rad(ref)
+        inlier[rows] = essential_matrix_inliers(rays.ref[rows, :2], rays.src[rows, :2], limit)
     return inlier
 
 
@@ -115,12 +116,12 @@ def matches_table(pair_id: str, found: Matches, matcher: str) -> pa.Table:
     """The rows of `matches` of one pair."""
     return MATCHES.from_columns(
         {
-            "pair_id": [pair_id] * len(found.score),
+            "pair_id": pa.repeat(pair_id, len(found)),
             "ref_u": found.ref_px[:, 0],
             "ref_v": found.ref_px[:, 1],
             "src_u": found.src_px[:, 0],
             "src_v": found.src_px[:, 1],
-            "matcher": [matcher] * len(found.score),
+            "matcher": pa.repeat(matcher, len(found)),
             "score": found.score.astype("float32"),
             **{
                 name: found.covariance_px2[:, i].astype("float32")

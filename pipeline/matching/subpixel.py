@@ -84,9 +84,14 @@ class PhotoLevel:
         """Resizes an image of any level; sizes are width and height."""
         return cls(resize_image(image, size), np.array(size) / np.array(full))
 
+    def halve(self) -> PhotoLevel:
+        """The level at half the size; an odd last row or column is left out."""
+        height, width = (max(1, side // 2) for side in self.image.shape)
+        return PhotoLevel(resize_image(self.image[: 2 * height, : 2 * width], (width, height)), 0.5 * self.scale)
+
     def blur(self) -> PhotoLevel:
         """The level as `PatchFits.refit` needs it."""
-        return PhotoLevel(np.asarray(cv2.GaussianBlur(self.image, (5, 5), _BLUR_PX), np.uint8), self.scale)
+        return PhotoLevel(np.asarray(cv2.GaussianBlur(self.image, (3, 3), _BLUR_PX), np.uint8), self.scale)
 
     def pixels(self, full_px: Floats) -> Floats:
         """Converts pixels (n, 2) of the photo."""
@@ -115,6 +120,11 @@ class PatchFits:
     warp: Floats  # (n, 2, 2) d src / d ref
     correlation: Floats  # (n,) -1 if the fit failed
     covariance: Floats  # (n, 3) px^2 of src: uu, uv, vv
+
+    @classmethod
+    def start(cls, ref_px: Floats, src_px: Floats, warp: Floats) -> PatchFits:
+        """Predicted patches, before any fit."""
+        return cls(ref_px, src_px, warp, np.zeros(len(ref_px)), np.zeros((len(ref_px), 3)))
 
     def take(self, rows: Bools) -> PatchFits:
         """Some of the fits."""

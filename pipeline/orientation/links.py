@@ -58,7 +58,7 @@ class LinkFeatures:
     most: int
 
     def detect(self, grey: Bytes) -> Features:
-        """The features of an image as it is. A local stretch of the contrast gives a field beside a village some too."""
+        """The features of an image. A local stretch of the contrast gives a field beside a village some too."""
         from pipeline.orientation.quick_sift import detect_features  # noqa: PLC0415 - numba is slow to import
 
         return detect_features(np.asarray(cv2.createCLAHE(4.0, (6, 6)).apply(grey), np.uint8), self.most)

@@ -159,3 +159,8 @@ def _describe(image: Singles, blobs: Singles) -> Bytes:
     # Values above a quarter of the length are cut off, so that one bright edge does not decide.
     cells *= 4.0 * 255.0 / np.maximum(np.linalg.norm(cells, axis=1, keepdims=True), 1e-6)
     return np.rint(np.clip(cells, 0.0, 255.0)).astype(np.uint8)
+
+
+def compile_kernels() -> None:
+    """Compiles the loops for this machine, or reads them from disk."""
+    detect_features(np.random.default_rng(0).integers(0, 256, (64, 64), np.uint8), 10)

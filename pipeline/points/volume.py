@@ -16,8 +16,8 @@ from pipeline.engine.progress import count_item
 from pipeline.geodesy.units import GroundScale
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.poses import RelativePose
-from pipeline.points.areas import Area as Area  # noqa: PLC0414 - released here
-from pipeline.points.areas import read_areas as read_areas  # noqa: PLC0414 - released here
+from pipeline.points.areas import Area as Area
+from pipeline.points.areas import read_areas as read_areas
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.surface import WORST_QUALITY
 from pipeline.readers.outlines import SkippedOutline

@@ -11,9 +11,9 @@ import numpy as np
 
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.readers import limits, makers
-from pipeline.readers.calibration_files import camera_from_parameters as camera_from_parameters  # noqa: PLC0414
-from pipeline.readers.calibration_files import parse_calibration as parse_calibration  # noqa: PLC0414
-from pipeline.readers.calibration_files import validate_camera as validate_camera  # noqa: PLC0414
+from pipeline.readers.calibration_files import camera_from_parameters as camera_from_parameters
+from pipeline.readers.calibration_files import parse_calibration as parse_calibration
+from pipeline.readers.calibration_files import validate_camera as validate_camera
 from pipeline.readers.dji_tags import UnusablePhotoError, find_rotating_viewer
 from pipeline.readers.files import open_source
 from pipeline.readers.photo_tags import Exif, Xmp, parse_numbers, xmp_number

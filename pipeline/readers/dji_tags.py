@@ -16,15 +16,15 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, height_datum_from_crs
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, gimbal_angles, ned_from_frd
 from pipeline.readers import makers
 from pipeline.readers.gps_time import LEAP_SECONDS
-from pipeline.readers.photo_tags import Exif as Exif  # noqa: PLC0414
-from pipeline.readers.photo_tags import Xmp as Xmp  # noqa: PLC0414
-from pipeline.readers.photo_tags import find_xmp_packet as find_xmp_packet  # noqa: PLC0414
-from pipeline.readers.photo_tags import plausible_date as plausible_date  # noqa: PLC0414
-from pipeline.readers.photo_tags import positive_or_none as positive_or_none  # noqa: PLC0414
-from pipeline.readers.photo_tags import read_exif as read_exif  # noqa: PLC0414
-from pipeline.readers.photo_tags import read_xmp as read_xmp  # noqa: PLC0414
-from pipeline.readers.photo_tags import utc_offset as utc_offset  # noqa: PLC0414
-from pipeline.readers.photo_tags import xmp_number as xmp_number  # noqa: PLC0414
+from pipeline.readers.photo_tags import Exif as Exif
+from pipeline.readers.photo_tags import Xmp as Xmp
+from pipeline.readers.photo_tags import find_xmp_packet as find_xmp_packet
+from pipeline.readers.photo_tags import plausible_date as plausible_date
+from pipeline.readers.photo_tags import positive_or_none as positive_or_none
+from pipeline.readers.photo_tags import read_exif as read_exif
+from pipeline.readers.photo_tags import read_xmp as read_xmp
+from pipeline.readers.photo_tags import utc_offset as utc_offset
+from pipeline.readers.photo_tags import xmp_number as xmp_number
 
 RTK_SINGLE, RTK_FIXED = 16, 50
 # Only a receiver with corrections has a smaller sigma.

@@ -19,8 +19,9 @@ from pipeline.geometry.poses import RelativePose
 _NEIGHBOURS = 8
 # Pixels in one cell of a grid share their known points; cells along the longer side.
 _CELLS = 24
-# A surface may leave the depths of the known points with this slope.
-_STEEPEST = 2.0
+# A surface may leave the depths of the known points with this slope, by at most this share.
+_STEEPEST, _MOST_SLACK = 2.0, 0.4
+_DOUBT = 8.0
 # Side of a patch, most places along a line, and places beyond both ends of the interval.
 _SIDE, _LONGEST, _MARGIN = 9, 160, 3
 
@@ -35,8 +36,10 @@ class DepthIntervals:
     slope: Floats  # (n, 2) by x and y of the ray
 
     @classmethod
-    def around(cls, xy: Floats, known_xy: Floats, inverse_depths: Floats) -> DepthIntervals:
-        """The intervals of rays (n, 2) from those (m, 2) with inverse depths (m,); x and y are at z = 1."""
+    def around(cls, xy: Floats, known: Floats) -> DepthIntervals:
+        """The intervals of rays (n, 2) from points (m, 3): x and y of their rays at z = 1, and inverse depth."""
+        known = np.nan_to_num(known)
+        known_xy, inverse_depths = known[:, :2], known[:, 2]
         size = max(float(np.ptp(xy, axis=0).max()) / _CELLS, 1e-6)
         cell = np.floor(xy / size)
         _, first, of_ray = np.unique(cell @ (1.0, 2.0 * _CELLS), return_index=True, return_inverse=True)
@@ -45,15 +48,12 @@ class DepthIntervals:
         values = inverse_depths[rows]
         ordered = np.sort(values, axis=1)
         expected = ordered[:, len(count) // 2]
-        slack = expected * np.minimum(_STEEPEST * (apart[:, 0] + size), 0.4)
+        slack = expected * np.minimum(_STEEPEST * (apart[:, 0] + size), _MOST_SLACK)
         far, near = np.maximum(ordered[:, 0] - 0.5 * slack, 0.0), ordered[:, -1] + slack
         overall = _fit_slopes(known_xy[None], inverse_depths[None], 0.0)[0]
         # A plane through the crown of a tree and the ground beside it is no surface; then that of all points counts.
-        slope = overall + _fit_slopes(known_xy[rows], values - known_xy[rows] @ overall, DOUBT)
+        slope = overall + _fit_slopes(known_xy[rows], values - known_xy[rows] @ overall, _DOUBT)
         return cls(expected[of_ray], far[of_ray], near[of_ray], slope[of_ray])
-
-
-DOUBT = 8.0
 
 
 def _fit_slopes(xy: Floats, values: Floats, doubt: float) -> Floats:

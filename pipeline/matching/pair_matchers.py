@@ -1,0 +1,101 @@
+"""The one interface through which a flight is matched: pairs of posed photos in, matches out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+import numpy as np
+
+from pipeline.engine.progress import count_item
+from pipeline.flight import ImageFile
+from pipeline.geometry.matches import Matches
+from pipeline.geometry.poses import relative_pose
+from pipeline.matching.features import store_features
+from pipeline.matching.guides import GuidedPair
+from pipeline.matching.matcher import SearchLimits
+from pipeline.matching.matcher_factory import DENSE_MATCHERS, MatcherOptions
+from pipeline.matching.pair_matching import load_pair_images, load_pairs, match_pair
+
+if TYPE_CHECKING:
+    from pipeline.matching.tracker import Tracker
+
+TRACK, SIFT = "track", "sift"
+# Items per shard. Dense matchers take seconds per pair, and a shard should not take minutes.
+FEATURE_SHARD, PAIR_SHARD, DENSE_SHARD = 8, 20, 4
+# The tracker prepares each photo once per shard, so shards grow with the flight.
+TRACKER_SHARD = 12, 80
+# Prepared photos that a worker keeps for the next pairs.
+TRACKED_PHOTOS = 24
+
+
+class PairMatcher(Protocol):
+    """Matches pairs of a flight; small, because every worker gets a copy."""
+
+    def shard_size(self, n_pairs: int) -> int:
+        """Pairs per call of `match`, in a flight with so many."""
+
+    def match(self, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
+        """The matches of each pair, and the name of the matcher that found them."""
+
+
+@dataclass(frozen=True, slots=True)
+class BandMatcher:
+    """Matches descriptors or optical flow within the epipolar band."""
+
+    options: MatcherOptions
+    limits: SearchLimits
+    subpixel: bool
+    cache: Path
+    notes: list[str] = field(default_factory=list)  # Receives messages for the user
+
+    def extract(self, images: Sequence[ImageFile]) -> None:
+        """Caches the features of photos, so that no two shards find the same ones."""
+        if (extractor := self.options.build(self.notes).extractor) is not None:
+            store_features(images, extractor, self.cache)
+
+    def shard_size(self, n_pairs: int) -> int:
+        """See `PairMatcher.shard_size`."""
+        del n_pairs
+        return DENSE_SHARD if self.options.name in DENSE_MATCHERS else PAIR_SHARD
+
+    def match(self, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
+        """See `PairMatcher.match`."""
+        matcher = self.options.build(self.notes)
+        images = load_pair_images([(pair.ref, pair.src) for pair in pairs], matcher, self.cache)
+        for pair, (ref, src) in zip(pairs, images, strict=True):
+            pose, up = relative_pose(pair.ref.pose, pair.src.pose), pair.ref.pose.rotation[2]
+            found = match_pair(matcher, ref, src, pose, self.limits, up_in_ref=up, subpixel=self.subpixel)
+            count_item()
+            yield found, self.options.name
+
+
+@dataclass(frozen=True, slots=True)
+class TrackMatcher:
+    """The tracker, with a second matcher for lost pairs that the flight needs."""
+
+    tracker: Tracker
+    fallback: PairMatcher
+    cache: Path
+
+    def shard_size(self, n_pairs: int) -> int:
+        """See `PairMatcher.shard_size`."""
+        return int(np.clip(n_pairs // 8, *TRACKER_SHARD))
+
+    def match(self, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
+        """See `PairMatcher.match`."""
+        refs = {pair.ref.file for pair in pairs}
+        photos = load_pairs(
+            [(pair.ref, pair.src) for pair in pairs],
+            lambda image: self.tracker.load(image, self.cache, is_ref=image.file in refs),
+            TRACKED_PHOTOS,
+        )
+        for pair, (ref, src) in zip(pairs, photos, strict=True):
+            found = [(self.tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose)), TRACK)]
+            if pair.is_needed and self.tracker.is_lost(ref, found[0][0]):
+                found += self.fallback.match([pair])
+            else:
+                count_item()
+            yield max(found, key=lambda one: np.count_nonzero(one[0].inlier))

@@ -1,28 +1,44 @@
 """Fixtures shared by all tests, and the choice of those that `make test-fast` leaves out."""
 
+import gc
 import inspect
+import multiprocessing
 import os
+import shutil
+import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 from types import CodeType
 
-from pipeline.engine.executors import limit_threads
+import pytest
+
+from pipeline.engine import executors
 
 # Before numpy and torch are imported: processes of tests that each take all cores wait for one another.
-limit_threads()
+executors.limit_threads()
+# Commands without --jobs stay in this process, for the same reason.
+executors.usable_cores = lambda: 1
+# All commands with --jobs share one fork server. A new one would import the program again.
+executors._stop_fork_server = lambda: None
+multiprocessing.set_forkserver_preload(["stages.workers"])
+pytest.register_assert_rewrite("tests.support")
 
-import pytest
+from filelock import FileLock
 from hypothesis import settings
 
-from pipeline.simulation.flight import Trajectory
+from pipeline.simulation.flight import NO_ERRORS, Trajectory
 from tests.support import fuzzing
-from tests.support.flights import epitransfer, write_small_flight
-from tests.support.survey_photos import write_survey
+from tests.support.flights import BuildOnce, run_flight, write_small_flight
+from tests.support.survey_photos import survey_poses, write_survey
 
-# The tests start the program hundreds of times: it should not be compiled each time.
+# The tests start the program many times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+
+# Without keys, the S3 client would ask the network for some.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 PROJECT = Path(__file__).resolve().parents[1]
 
@@ -57,12 +73,24 @@ def _names_used(function: object, seen: set[object]) -> set[str]:
     return names.union(*(_names_used(function.__globals__.get(name), seen) for name in names))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Keeps the garbage collector from searching all imported libraries again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Adds the marks `slow` and `fuzz` before `-m` selects by them."""
+    names_used = cache(lambda function: _names_used(function, set()))
     for item in items:
         fixtures = [definitions[-1].func for definitions in item._fixtureinfo.name2fixturedefs.values()]
-        names = set().union(*(_names_used(function, set()) for function in (item.function, *fixtures)))
+        names = set().union(*map(names_used, (item.function, *fixtures)))
         if item.path.stem.removeprefix("test_") in _SLOW_MODULES or names & {*_SLOW_NAMES, "stages.app"}:
             item.add_marker(pytest.mark.slow)
         if "mutations_wanted" in names:
@@ -105,21 +133,51 @@ def shared() -> Path:
 
 
 @pytest.fixture(scope="session")
-def small_flight(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
+    """Gives a folder by its name. The first of the parallel test processes builds it, and the others wait."""
+    base = tmp_path_factory.getbasetemp()
+    root = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "built"
+    root.mkdir(exist_ok=True)
+
+    def built(name: str, build: Callable[[Path], object]) -> Path:
+        folder, done = root / name, root / f"{name}.done"
+        with FileLock(root / f"{name}.lock"):
+            if not done.exists():
+                shutil.rmtree(folder, ignore_errors=True)
+                build(folder)
+                done.touch()
+        return folder
+
+    return built
+
+
+@pytest.fixture(scope="session")
+def small_flight(build_once: BuildOnce) -> Path:
     """An example flight of six small photos, with its tiles and workflow; not to be changed."""
-    return write_small_flight(tmp_path_factory.mktemp("flight") / "flight")
+    return build_once("flight", write_small_flight)
 
 
 @pytest.fixture(scope="session")
-def small_run(small_flight: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def exact_flight(build_once: BuildOnce) -> Path:
+    """`small_flight` with an exact lens file, without GNSS drift and rolling shutter; not to be changed."""
+    return build_once("exact_flight", lambda folder: write_small_flight(folder, errors=NO_ERRORS))
+
+
+@pytest.fixture(scope="session")
+def small_run(small_flight: Path, build_once: BuildOnce) -> Path:
     """A finished, undisturbed run of `small_flight`; not to be changed."""
-    run = tmp_path_factory.mktemp("run") / "run"
-    done = epitransfer("run", small_flight / "workflow.toml", "--out", run, "--jobs", 1)
-    assert done.returncode == 0, done.stderr
-    return run
+    return build_once("run", lambda folder: run_flight(small_flight, folder))
 
 
 @pytest.fixture(scope="session")
-def survey(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Trajectory]:
+def survey(build_once: BuildOnce) -> tuple[Path, Trajectory]:
     """The photos of a small nadir survey, and their true poses; not to be changed."""
-    return write_survey(tmp_path_factory.mktemp("survey"))
+    return build_once("survey", write_survey), survey_poses()
+
+
+@pytest.fixture
+def closed_port() -> Iterator[int]:
+    """A local port that refuses connections; no other program can take it during the test."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]

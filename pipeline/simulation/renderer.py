@@ -12,14 +12,14 @@ import numpy as np
 from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.simulation.site import GROUND, SKY, RayHits, Site, enu_from_flight_axes
-from pipeline.simulation.solids import TOP, Room, Solid, dot, length, squared_distance_to_line
+from pipeline.simulation.solids import TOP, Room, Solid, dot, length
 from pipeline.simulation.surfaces import NoiseTexture, blend, edge_coverage, sample_bilinear
 
 # The camera of a small drone at reduced size, with an off-centre principal point and some distortion.
 CAMERA = Camera("brown", 1600, 1200, 1121.3, 1119.8, 803.2, 595.1, (-0.03, 0.01, 0.0004, -0.0003, 0.0))
 SENSOR_SIGMA = 2.0
-# Rows per step, so that the arrays stay in the processor's cache.
-_ROWS = 24
+# Pixels per step, so that the arrays stay in the processor's cache.
+_BLOCK_PIXELS = 38_400
 _NEAREST_M = 0.5
 # Positions of the samples in a pixel on an outline, px.
 _SAMPLES_PX = ((-0.375, -0.125), (0.125, -0.375), (0.375, 0.125), (-0.125, 0.375))
@@ -52,9 +52,12 @@ class Shader:
         x, y = (a.ravel() for a in np.meshgrid(*(low[:, None] + step_m * np.arange(_SHADOW_CELLS))))
         p = np.stack([x, y, site.terrain.height(x, y)], axis=1)
         lit, to_light = np.ones(len(p), np.float32), np.broadcast_to(site.to_light, p.shape)
+        across_light = np.linalg.svd(site.to_light[None])[2][1:]
+        u, v = across_light @ p.T
         for solid in site.solids:
-            beside = squared_distance_to_line(solid.centre_in_enu_m, p, to_light)
-            near = np.flatnonzero(beside <= solid.bounding_radius_m**2)
+            outline = solid.corners() @ across_light.T
+            (u0, v0), (u1, v1) = outline.min(axis=0), outline.max(axis=0)
+            near = np.flatnonzero((u >= u0) & (u <= u1) & (v >= v0) & (v <= v1))
             if len(near) and not isinstance(solid, Room):
                 lit[near[np.isfinite(solid.cast(p[near], to_light[near])[0])]] = 0.0
         grid = lit.reshape(_SHADOW_CELLS, _SHADOW_CELLS)
@@ -176,7 +179,7 @@ def camera_rays(camera: Camera) -> Floats:
     """(height, width, 3) rays of all pixels, RDF with z = 1."""
     columns = np.arange(camera.width, dtype=np.float64)
     out = np.empty((camera.height, camera.width, 3))
-    for rows in _row_blocks(camera.height):
+    for rows in _row_blocks(camera):
         u, v = np.meshgrid(columns, np.arange(rows.start, rows.stop, dtype=np.float64))
         out[rows] = camera.rays(np.stack([u, v], axis=-1))
     return out
@@ -208,7 +211,7 @@ class Renderer:
         ends = centres[[0, -1]]
         windows = [self._bounding_window(solid, rotation_enu_from_cam, ends) for solid in self.shader.site.solids]
         pixel_rad = 1.0 / self.camera.focal_px
-        for rows in _row_blocks(height):
+        for rows in _row_blocks(self.camera):
             directions = self.rays[rows].reshape(-1, 3) @ rotation_enu_from_cam.T
             origins = centre_in_enu_m if row_motion_m is None else np.repeat(centres[rows], width, axis=0)
             hits = self._cast(rows, directions, origins, windows)
@@ -292,8 +295,9 @@ def add_sensor_noise(picture: Singles, rng: np.random.Generator) -> Bytes:
     return np.clip(read, 0.0, 255.0, out=read).astype(np.uint8)
 
 
-def _row_blocks(height: int) -> Iterator[slice]:
-    return (slice(start, min(start + _ROWS, height)) for start in range(0, height, _ROWS))
+def _row_blocks(camera: Camera) -> Iterator[slice]:
+    rows = max(_BLOCK_PIXELS // camera.width, 1)
+    return (slice(start, min(start + rows, camera.height)) for start in range(0, camera.height, rows))
 
 
 def _clipped_slice(low: float, high: float, size: int) -> slice:

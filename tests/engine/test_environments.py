@@ -122,4 +122,4 @@ def test_make_fuzz_cannot_miss_a_test() -> None:
     readers = [file.name for file in (PROJECT / "tests").rglob("*.py") if "EPITRANSFER_FUZZ" in file.read_text("utf-8")]
     assert sorted(readers) == ["fuzzing.py", Path(__file__).name]
     with pytest.raises(pytest.fail.Exception, match=r"mark\.fuzz"):
-        vars(pytest.importorskip("fuzzing"))["mutations_wanted"]()
+        vars(pytest.importorskip("tests.support.fuzzing"))["mutations_wanted"]()

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from pipeline.engine.tables import read_table
-from tests.support.flights import epitransfer, outputs
+from tests.support import flights
+from tests.support.flights import epitransfer_process, outputs
 from tests.support.object_storage import Storage, storage_with
 
-pytest.importorskip("s3fs")
+s3fs = pytest.importorskip("s3fs")
 FOLDER = "flights/June 1+2"
 
 
@@ -28,6 +30,15 @@ def storage(small_flight: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sto
         yield served
 
 
+def epitransfer(*arguments: object) -> subprocess.CompletedProcess[str]:
+    """Runs a command that knows neither the address nor the listings of an earlier one."""
+    s3fs.S3FileSystem.clear_instance_cache()
+    try:
+        return flights.epitransfer(*arguments)
+    finally:
+        s3fs.S3FileSystem.clear_instance_cache()
+
+
 def remote_workflow(flight: Path, name: str, place: Path) -> Path:
     """A workflow of the example with URLs instead of paths."""
     text = (flight / name).read_text(encoding="utf-8")
@@ -40,7 +51,7 @@ def test_a_flight_in_a_bucket_gives_the_same_bytes(
     storage: Storage, small_flight: Path, small_run: Path, tmp_path: Path
 ) -> None:
     workflow, run = remote_workflow(small_flight, "workflow.toml", tmp_path / "workflow.toml"), tmp_path / "run"
-    done = epitransfer("run", workflow, "--out", run, "--jobs", 2)
+    done = epitransfer_process("run", workflow, "--out", run, "--jobs", 2)
     assert done.returncode == 0, done.stderr
     assert storage.failed > 0
     assert outputs(run) == outputs(small_run)
@@ -68,11 +79,11 @@ def test_a_flight_in_a_bucket_gives_the_same_bytes(
 
 
 def test_storage_that_is_away(
-    storage: Storage, small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    storage: Storage, closed_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos, run = f"s3://bucket/{FOLDER}/photos", tmp_path / "run"
     assert epitransfer("run", "--photos", photos, "--out", run, "--to", "pair").returncode == 0
-    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{closed_port}")
     again = epitransfer("run", "--out", run, "--to", "pair")
     assert again.stderr.count("up to date") == 2, again.stderr
     refused = epitransfer("run", "--photos", photos, "--out", tmp_path / "other")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import pickle
 import shutil
@@ -24,8 +25,9 @@ from pipeline.evaluation import baseline_models
 from pipeline.evaluation.baseline_models import BaselineOptions, FoundModel, find_models, model_files, read_model
 from pipeline.evaluation.baselines import MonoDepth, predict_depth_maps, sample_bilinear
 from pipeline.geometry.arrays import Bytes, Floats
-from tests.support import tiny_monodepth
 
+# Its import takes seconds, so only the process that runs these tests does it.
+TINY_MODELS = "tests.support.tiny_monodepth"
 NAMES = tuple(baseline_models.BASELINES)
 HEIGHT, WIDTH = 150, 200
 
@@ -34,6 +36,7 @@ HEIGHT, WIDTH = 150, 200
 def tiny(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Both tiny models, in folders named after the baselines; not to be changed."""
     folder = tmp_path_factory.mktemp("models")
+    tiny_monodepth = importlib.import_module(TINY_MODELS)
     tiny_monodepth.write_zoedepth(folder / "zoedepth")
     tiny_monodepth.write_depth_anything(folder / "depth-anything-v2")
     return folder
@@ -67,7 +70,7 @@ def test_a_depth_map_has_the_images_own_size(name: str, tiny: Path, image: Bytes
     network = MonoDepth(find_models([name], tiny)[0], "cpu")
     depth = network.depth_map(image)
     assert (depth.shape, depth.dtype) == ((HEIGHT, WIDTH), np.float32)
-    assert np.all((depth > 0.0) & (depth <= tiny_monodepth.MAX_DEPTH_M))
+    assert np.all((depth > 0.0) & (depth <= importlib.import_module(TINY_MODELS).MAX_DEPTH_M))
     assert np.ptp(depth) > 0.001  # it depends on the image
     assert np.array_equal(depth, network.depth_map(image))
     again = MonoDepth(find_models([name], tiny)[0], "cpu").depth_map(image)

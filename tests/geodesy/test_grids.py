@@ -11,7 +11,7 @@ import pytest
 
 from pipeline.engine.errors import EpiTransferError
 from pipeline.geodesy import grids, vertical_datums
-from tests.support.flights import epitransfer
+from tests.support.flights import epitransfer_process
 
 GRID = vertical_datums._EGM96.read_bytes()
 # Content, and how many more bytes are announced. EGM96 stands in for GEOID18.
@@ -46,7 +46,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def test_the_command_of_the_hint_installs_the_geoid() -> None:
     code = "from pipeline.geodesy.vertical_datums import Geoid; print(Geoid('navd88').undulation(37.5, -78.3))"
     before = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    done = epitransfer(*before.stderr.partition("hint     epitransfer ")[2].partition(";")[0].split())
+    done = epitransfer_process(*before.stderr.partition("hint     epitransfer ")[2].partition(";")[0].split())
     assert done.returncode == 0, done.stderr
     assert float(subprocess.check_output([sys.executable, "-c", code])) == pytest.approx(-32.9061, abs=0.002)
 

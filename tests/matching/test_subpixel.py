@@ -19,9 +19,8 @@ from pipeline.geometry.poses import RelativePose
 from pipeline.matching.images import read_grey
 from pipeline.matching.subpixel import level_sizes, refine_subpixel
 from pipeline.matching.warps import predict_affines
-from pipeline.simulation.flight import NO_ERRORS
 from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors
-from tests.support.flights import SMALL, write_small_flight
+from tests.support.flights import SMALL
 
 WIDTH, HEIGHT = 320, 240
 PLAIN = WIDTH
@@ -388,16 +387,15 @@ def test_photos_under_known_homographies(shared: Path, name: str, median_px: flo
 
 
 @pytest.mark.slow
-def test_matches_of_a_rendered_flight(tmp_path: Path) -> None:
-    small_flight = write_small_flight(tmp_path / "flight", errors=NO_ERRORS)
-    truth = FlightTruth.of(small_flight)
+def test_matches_of_a_rendered_flight(exact_flight: Path) -> None:
+    truth = FlightTruth.of(exact_flight)
     camera = SMALL
     squares, before, after = [], [], []
     names = list(truth.poses)
     for ref, src in pairwise(names):
         if not truth.neighbours(ref, src):
             continue
-        images = [read_grey(small_flight / "photos" / f"{name}.JPG") for name in (ref, src)]
+        images = [read_grey(exact_flight / "photos" / f"{name}.JPG") for name in (ref, src)]
         at = cv2.goodFeaturesToTrack(images[0], 400, 0.005, 6)[:, 0].astype(np.float64)
         poses = truth.poses[ref], truth.poses[src]
         depth = truth.depths(ref, at)

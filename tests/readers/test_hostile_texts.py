@@ -96,12 +96,12 @@ def test_fuzz_texts(name: str, text: str, read: Callable[[str], Any], tmp_path: 
     ],
 )
 def test_texts_that_kept_a_reader_busy(read: Callable[[bytes, str], Any], text: str) -> None:
-    began = time.monotonic()
+    began = time.process_time()
     try:
         read(text.encode(), "the file")
     except InputError as error:
         assert error.where.startswith("the file")  # noqa: PT017
-    assert time.monotonic() - began < SLOWEST_S
+    assert time.process_time() - began < SLOWEST_S
 
 
 @pytest.mark.parametrize("read", [dji_csv.read, trajectory.read])
@@ -113,9 +113,9 @@ def test_headers_that_kept_a_reader_busy(read: Callable[[str], Any], long: str, 
     )
     values = "45,7,3,2020-01-01 00:00:00" if read is dji_csv.read else "1,2,3,4,1,0,0,0"
     path.write_text(f"{names},{long}\n{values},1\n")
-    began = time.monotonic()
+    began = time.process_time()
     assert read(str(path)).format_name
-    assert time.monotonic() - began < SLOWEST_S
+    assert time.process_time() - began < SLOWEST_S
 
 
 def test_a_number_is_never_read_from_its_middle() -> None:
@@ -127,9 +127,9 @@ def test_metadata_of_a_bag_that_expands_without_end(tmp_path: Path) -> None:
     folder = write_folder(tmp_path / "bag", [("/fix", 1_700_000_000_000_000_000, fix(1_700_000_000_000_000_000, 45.0))])
     metadata = folder / "metadata.yaml"
     metadata.write_text(BOMB + metadata.read_text())
-    began = time.monotonic()
+    began = time.process_time()
     log = read_bag(str(folder))
-    assert time.monotonic() - began < SLOWEST_S
+    assert time.process_time() - began < SLOWEST_S
     assert any("aliases" in loss for loss in log.losses)
     assert len(log.positions) == 1
 

@@ -63,9 +63,9 @@ def read_all(path: Path, data: bytes, count: int, number: Synchronized[int], res
     for at, mutated in enumerate(mutations(data, count)):
         number.value = at
         path.write_bytes(mutated)
-        began = time.monotonic()
+        began = time.process_time()
         outcomes[outcome(path)] += 1
-        slowest = max(slowest, time.monotonic() - began)
+        slowest = max(slowest, time.process_time() - began)
     grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) << 10
     results.put((dict(outcomes), slowest, grown))
 
@@ -88,7 +88,7 @@ def outcome(path: Path) -> str:
 @pytest.mark.parametrize("kind", SOURCES)
 def test_damaged_photos(tmp_path: Path, kind: str) -> None:
     count = mutations_wanted()
-    context = multiprocessing.get_context("spawn")
+    context = multiprocessing.get_context("forkserver" if sys.platform == "linux" else "spawn")
     number, results = context.Value("i", -1), context.Queue()
     process = context.Process(
         target=read_all, args=(tmp_path / f"DJI_0001.{kind[:4]}", SOURCES[kind](), count, number, results)

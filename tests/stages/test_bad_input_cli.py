@@ -18,7 +18,7 @@ import pytest
 from stages.app import environment_error
 from stages.app import run as command_line
 from tests.support.bad_photos import BAD
-from tests.support.flights import change_manifest, copied, epitransfer, is_root, leftovers, outputs
+from tests.support.flights import change_manifest, copied, epitransfer, epitransfer_process, is_root, leftovers, outputs
 from tests.support.photo_files import exif_block, write_photo
 from tests.support.photo_folders import photos_of, run_of
 from tests.support.weight_server import serving
@@ -272,7 +272,7 @@ def test_files_that_may_not_grow(largest: int, jobs: int, small_flight: Path, sm
         resource.setrlimit(resource.RLIMIT_FSIZE, (largest, largest))
 
     given = ("run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", jobs)
-    done = epitransfer(*given, prepare=limit)
+    done = epitransfer_process(*given, prepare=limit)
     assert done.returncode == 6, done.stderr
     assert "Traceback" not in done.stderr
     assert "File too large" in done.stderr
@@ -295,7 +295,7 @@ def test_score_finds_the_disk_full(jobs: int, small_run: Path, tmp_path: Path) -
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (10_000, 10_000))
 
-    done = epitransfer("score", run, "--jobs", jobs, "--set", "score.max_range_m=90", prepare=limit)
+    done = epitransfer_process("score", run, "--jobs", jobs, "--set", "score.max_range_m=90", prepare=limit)
     assert done.returncode == 6, done.stderr
     assert "E-RES-02" in done.stderr
     assert "Traceback" not in done.stderr

@@ -360,11 +360,21 @@ def test_every_outcome_has_its_exit_code(
 
 
 def test_a_missing_part_names_the_command_that_installs_it(
-    small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    small_flight: Path,
+    closed_port: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
     code, out, err = spoken(
-        capsys, "run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--scheduler", "tcp://127.0.0.1:1"
+        capsys,
+        "run",
+        small_flight / "workflow.toml",
+        "--out",
+        tmp_path / "run",
+        "--scheduler",
+        f"tcp://127.0.0.1:{closed_port}",
     )
     assert (code, out) == (7, "")
     assert "pip install 'epitransfer[dask]'" in err
@@ -376,16 +386,26 @@ def _impatient(client: Any, address: str, **_: object) -> Any:
 
 @pytest.mark.slow
 def test_a_scheduler_that_does_not_answer(
-    small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    small_flight: Path,
+    closed_port: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     distributed = pytest.importorskip("distributed")
     monkeypatch.setattr(distributed, "Client", partial(_impatient, distributed.Client))
     code, _, err = spoken(
-        capsys, "run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--scheduler", "tcp://127.0.0.1:1"
+        capsys,
+        "run",
+        small_flight / "workflow.toml",
+        "--out",
+        tmp_path / "run",
+        "--scheduler",
+        f"tcp://127.0.0.1:{closed_port}",
     )
     assert code == 6
     assert "E-EXEC-03" in err
-    assert "tcp://127.0.0.1:1" in err
+    assert f"tcp://127.0.0.1:{closed_port}" in err
 
 
 def test_what_the_data_do_not_say_the_user_must(

@@ -17,10 +17,9 @@ import pyarrow.parquet as pq
 import pytest
 
 from pipeline.flight import relative_poses_from_table
-from pipeline.simulation.flight import NO_ERRORS
 from schemas import TABLES
 from stages.app import run as command_line
-from tests.support.flights import SMALL, STAGES, copied, epitransfer, leftovers, outputs, write_small_flight
+from tests.support.flights import SMALL, STAGES, copied, epitransfer, leftovers, outputs, run_flight, write_small_flight
 
 TABLE_FILES = {"cameras", "frames", "tracks", "clocks", "pairs", "relative_poses", "poses"} | {
     "pose_covariances",
@@ -59,17 +58,8 @@ def test_the_contract_s_own_checker_agrees(
     assert ended.value.code == 0, capsys.readouterr().out
 
 
-@pytest.fixture(scope="module")
-def exact_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A run of a flight with an exact lens file, without GNSS drift and rolling shutter."""
-    folder = tmp_path_factory.mktemp("exact")
-    flight = write_small_flight(folder / "flight", errors=NO_ERRORS)
-    done = epitransfer("run", flight / "workflow.toml", "--out", folder / "run", "--to", "score", "--jobs", 1)
-    assert done.returncode == 0, done.stderr
-    return folder / "run"
-
-
-def test_its_figures_are_sane(exact_run: Path) -> None:
+def test_its_figures_are_sane(exact_flight: Path, tmp_path: Path) -> None:
+    exact_run = run_flight(exact_flight, tmp_path / "run", "--to", "score")
     metrics = json.loads((exact_run / "scores" / "metrics.json").read_text())
     methods = metrics["methods"]
     assert set(methods) == {"epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"}

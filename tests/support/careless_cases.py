@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -33,6 +31,7 @@ from pipeline.simulation.flight import (
 from pipeline.simulation.flight_truth import FlightTruth
 from pipeline.simulation.renderer import CAMERA, file_calibration
 from pipeline.simulation.site import Site
+from tests.support.flights import epitransfer
 
 FRAMES, SEED = 8, 7
 SMALL = CAMERA.resize(480, 360)
@@ -276,9 +275,7 @@ def run_case(case: Case, flights: Flights, folder: Path) -> Result:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     (folder / "workflow.toml").write_text(case.prepare(flights, folder / "input"), encoding="utf-8")
-    program = (sys.executable, "-c", "from stages.app import main; main()")
-    options = ("run", folder / "workflow.toml", "--out", folder / "run", "--jobs", 1, "--to", case.last)
-    done = subprocess.run([*program, *map(str, options)], text=True, capture_output=True, check=False)
+    done = epitransfer("run", folder / "workflow.toml", "--out", folder / "run", "--jobs", 1, "--to", case.last)
     said = done.stderr + done.stdout
     (folder / "said.txt").write_text(said, encoding="utf-8")
     if done.returncode:

@@ -1,8 +1,8 @@
 """An error at the 1st, 2nd, ... nth write, sync, rename and unlink of a stage, below all libraries.
 
-Run as a script with tests/faults.c preloaded. It loads the program once and runs each attempt in a fork of its own:
+Run as a script with faults.c preloaded. It loads the program once and runs each attempt in a fork of its own:
 
-    python tests/faults.py FLIGHT WORK STEP
+    python -m tests.support.faults FLIGHT WORK STEP
 
 FLIGHT is a small example flight, WORK an empty folder. The calls fail in three ways by turns; every STEP-th is tried.
 Prints one JSON object: stage to the number of calls, how many faults were tried, and what went wrong.
@@ -84,8 +84,8 @@ def problems(
 def main() -> None:
     """Runs the flight once, and then every stage from the state before it with one fault at a time."""
     flight, work, step = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
-    # Otherwise each fork imports them again.
-    for module in ("pyarrow.dataset", "pipeline.matching.tracker", "stages.run", *map("stages.{}".format, STAGES)):
+    # Otherwise each fork imports them again, and loads the compiled loops.
+    for module in ("pyarrow.dataset", "stages.workers", "stages.run", *map("stages.{}".format, STAGES)):
         importlib.import_module(module)
     saved, told = work / "saved", {}
     for stage in STAGES:

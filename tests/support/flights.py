@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import chdir, redirect_stderr, redirect_stdout
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -25,10 +27,13 @@ from pipeline.simulation.example import write_example
 from pipeline.simulation.flight import ALL_ERRORS, FlightErrors
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import ORIGIN
+from stages.app import run as command_line
 
 # The example's camera at a third of its size: the same lens, a flight in seconds.
 SMALL = CAMERA.resize(480, 360)
 PROGRAM = (sys.executable, "-c", "from stages.app import main; main()")
+# The fixture `build_once`: from a name and a function that writes a new folder, to that folder.
+BuildOnce = Callable[[str, Callable[[Path], object]], Path]
 _PLACE = ("Latitude", "Longitude")
 STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "score", "report")
 
@@ -41,14 +46,29 @@ def write_small_flight(
     return folder
 
 
-def epitransfer(
+def epitransfer(*arguments: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+    """Runs the command line in this process."""
+    words, out, err = [str(argument) for argument in arguments], io.StringIO(), io.StringIO()
+    with chdir(cwd or "."), redirect_stdout(out), redirect_stderr(err):
+        code = command_line(words)
+    return subprocess.CompletedProcess(words, code, out.getvalue(), err.getvalue())
+
+
+def epitransfer_process(
     *arguments: object, cwd: Path | None = None, timeout_s: float = 180.0, prepare: Callable[[], None] | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Runs the command line as a user does, in a process of its own."""
+    """Runs the command line in a new process, which takes seconds: for signals, limits and environments."""
     return subprocess.run(
         [*PROGRAM, *map(str, arguments)], cwd=cwd, text=True, capture_output=True, timeout=timeout_s, check=False,
         preexec_fn=prepare,
     )  # fmt: skip
+
+
+def run_flight(flight: Path, run: Path, *more: object) -> Path:
+    """Runs the workflow of an example flight, which must succeed."""
+    done = epitransfer("run", flight / "workflow.toml", "--out", run, "--jobs", 1, *more)
+    assert done.returncode == 0, done.stderr
+    return run
 
 
 def outputs(run: Path) -> dict[str, str]:

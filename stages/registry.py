@@ -6,6 +6,7 @@ import importlib
 from functools import partial
 from typing import Any
 
+from pipeline.engine.export_settings import ExportConfig
 from pipeline.engine.stage import Stage, StageConfig
 from stages import settings
 
@@ -151,5 +152,6 @@ _STAGES = (
 
 STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
 CONFIG_MODELS: dict[str, type[StageConfig]] = {name: stage.config for name, stage in STAGES.items()}
+CONFIG_MODELS["export"] = ExportConfig  # A section without a stage
 # Not run without a workflow: score needs a reference, and the others are slow.
 OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})

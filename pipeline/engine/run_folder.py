@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import sys
+import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property
@@ -269,6 +270,19 @@ def sync(path: Path) -> None:
         os.fsync(handle)
     finally:
         os.close(handle)
+
+
+@contextmanager
+def finished_file(path: Path, unfinished: Path) -> Iterator[Path]:
+    """A temporary name in the folder `unfinished`; the file becomes `path` only when it is complete."""
+    for folder in (unfinished, path.parent):
+        folder.mkdir(parents=True, exist_ok=True)
+    # A cluster may run a shard twice at once, so each run writes its own file; both have the same bytes.
+    temporary = unfinished / f"{uuid.uuid4().hex}{path.suffix}"
+    yield temporary
+    # Sync before the rename: after a power cut, an existing file counts as complete.
+    sync(temporary)
+    temporary.replace(path)
 
 
 def _sync_tree(folder: Path) -> None:

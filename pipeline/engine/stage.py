@@ -17,7 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator
 from pipeline.engine.config import Configuration
 from pipeline.engine.executors import Executor, SerialExecutor, limit_threads
 from pipeline.engine.progress import ProgressReporter, run_counted
-from pipeline.engine.run_folder import RunFolder, output_name, sync
+from pipeline.engine.run_folder import RunFolder, finished_file, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
 from schemas import TABLES
 
@@ -269,11 +269,5 @@ def _write_part(
     if path.exists():
         return
     table = _checked(name, function([item for _, item in items]))
-    # A cluster may run a shard twice at once, so each run writes its own file; both have the same bytes.
-    unfinished = folder.parent / "unfinished"
-    unfinished.mkdir(exist_ok=True)
-    temporary = unfinished / f"{uuid.uuid4().hex}.parquet"
-    write_table(temporary, table)
-    # Sync before the rename: after a power cut, an existing part counts as complete.
-    sync(temporary)
-    temporary.replace(path)
+    with finished_file(path, folder.parent / "unfinished") as temporary:
+        write_table(temporary, table)

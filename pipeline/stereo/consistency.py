@@ -1,0 +1,164 @@
+"""Compares the depth map of a view with those of its neighbours, and averages the depths that agree."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from numpy import float32 as f32
+
+from pipeline.geometry.arrays import AnyArray, Bools, Singles
+from pipeline.geometry.compiled import compiled
+from pipeline.stereo.sweep_kernels import map_pixel
+from pipeline.stereo.views import PinholeView, PixelMapping
+
+# Every second row and column is compared and may give a point. Windows overlap, so the others add little.
+STRIDE = 2
+# Two depths agree within so many sigmas, and always within this share.
+_SIGMAS, _SHARE = 2.5, 0.003
+# Least support of a depth that one, two, and more maps confirm. Two maps may share a wrong match.
+_LEAST_SUPPORT = np.array([np.inf, 0.5, 0.25, 0.1], f32)
+# A depth with a larger sigma, as a share of it, has too little parallax to be checked.
+_LARGEST_SIGMA = 0.03
+# Patches with fewer samples are dropped; neighbours belong to one patch if their depths differ by less than this share.
+_SMALLEST_PATCH, _PATCH_STEP = 24, 0.03
+_AGREE, _THROUGH, _WEIGHT, _CHANGE, _SQUARE, _BETTER = range(6)
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedDepths:
+    """The samples (height / STRIDE, width / STRIDE) of a view."""
+
+    inverse: Singles  # Mean inverse depth of the maps that agree, 1/m; 0 if the sample is dropped
+    sigma: Singles  # Of the matches, as a share of the depth
+    n_maps: AnyArray  # Maps that agree, with this one
+    is_best: Bools  # Whether the sample is kept, and none of these maps shows the place in more detail
+
+
+@dataclass(frozen=True, slots=True)
+class RawDepths:
+    """The unchecked map of a view."""
+
+    inverse: Singles  # (height, width) 1/m; 0 where unknown
+    samples: Singles  # (2, height / STRIDE, width / STRIDE) its sigma and its support
+
+    @classmethod
+    def from_search(cls, found: Singles) -> RawDepths:
+        """A result of `search_depths`, without what no other map could confirm."""
+        usable = (found[2] >= _LEAST_SUPPORT[-1]) & (found[1] < _LARGEST_SIGMA * found[0])
+        return cls(found[0] * usable, np.ascontiguousarray(found[1:, ::STRIDE, ::STRIDE]))
+
+
+def check_depths(
+    view: PinholeView, raw: RawDepths, neighbours: Iterable[tuple[PinholeView, RawDepths]], max_range_m: float
+) -> CheckedDepths:
+    """Keeps the depths that more maps confirm than look through."""
+    inverse, (sigma, support) = raw.inverse[::STRIDE, ::STRIDE].copy(), raw.samples
+    variance = (sigma / np.maximum(inverse, 1e-9)) ** 2
+    camera, sums = view.pinhole, np.zeros((6, *inverse.shape), f32)
+    rows, columns = np.ogrid[: camera.height : STRIDE, : camera.width : STRIDE]
+    slant = (1.0 + ((columns - camera.cx) / camera.fx) ** 2 + ((rows - camera.cy) / camera.fx) ** 2).astype(f32)
+    for other, theirs in neighbours:
+        lens = f32(other.pinhole.cx), f32(other.pinhole.cy), f32(other.pinhole.fx), f32(camera.fx)
+        _compare(inverse, variance, slant, view.mapping_to(other), lens, theirs.inverse, theirs.samples[0], sums)
+    agree, weight = sums[_AGREE], sums[_WEIGHT] + 1.0 / variance
+    change = sums[_CHANGE] / weight
+    scatter = np.maximum(sums[_SQUARE] / weight - change**2, 0.0)
+    kept = (support >= _LEAST_SUPPORT.take(agree.astype(np.intp), mode="clip")) & (agree > sums[_THROUGH])
+    inverse = inverse * (1.0 + change)
+    kept &= inverse * max_range_m >= np.sqrt(slant)
+    kept = _without_speckles(inverse, kept)
+    # The maps come from the same photos, so their mean gains less than that of independent ones.
+    sigma = np.sqrt(np.sqrt(agree + 1.0) / weight + scatter)
+    return CheckedDepths(inverse * kept, sigma, agree.astype(np.uint8) + 1, kept & (sums[_BETTER] == 0))
+
+
+def _without_speckles(inverse: Singles, kept: Bools) -> Bools:
+    levels = ((np.log(np.maximum(inverse, 1e-6)) + 15.0) * 1000.0).astype(np.int16) * kept
+    return cv2.filterSpeckles(levels, 0, _SMALLEST_PATCH, 1000.0 * _PATCH_STEP)[0] > 0
+
+
+@compiled
+def _compare(
+    inverse: Singles,
+    variance: Singles,
+    slant: Singles,
+    mapping: PixelMapping,
+    lens: tuple[f32, ...],
+    theirs: Singles,
+    their_sigmas: Singles,
+    sums: Singles,
+) -> None:
+    """Adds the verdict of another map to `sums`; `slant` is the square of range over depth."""
+    n, (cx, cy, focal, own_focal) = inverse.shape[1], lens
+    height, width, stride = f32(theirs.shape[0]), f32(theirs.shape[1]), np.int32(theirs.shape[1])
+    their_inverse, their_sigma = theirs.ravel(), their_sigmas.ravel()
+    place, expected, better = np.empty(n, np.uint32), np.empty(n, f32), np.empty(n, f32)
+    sample, seen, sigma = np.empty(n, np.uint32), np.empty(n, f32), np.empty(n, f32)
+    agree, weight, change = np.empty(n, f32), np.empty(n, f32), np.empty(n, f32)
+    for y in range(len(inverse)):
+        for x in range(n):
+            u, v, scale = map_pixel(mapping, f32(np.int32(STRIDE * x)), f32(STRIDE * y), inverse[y, x], height / f32(2))
+            their_slant = f32(1) + ((u - cx) * (u - cx) + (v - cy) * (v - cy)) / (focal * focal)
+            zoom = scale * focal / own_focal
+            better[x] = f32(their_slant < slant[y, x] * zoom * zoom)
+            u, v = u + f32(0.5), v + f32(0.5)
+            inside = (scale > f32(0)) & (u >= f32(0)) & (v >= f32(0)) & (u < width) & (v < height)
+            i, j = np.int32(u if inside else f32(0)), np.int32(v if inside else f32(0))
+            place[x], sample[x] = j * stride + i, (j >> 1) * (stride >> 1) + (i >> 1)
+            expected[x] = inverse[y, x] * (scale if inside else f32(0))
+        for x in range(n):
+            seen[x], sigma[x] = their_inverse[place[x]], their_sigma[sample[x]]
+        for x in range(n):
+            both = (seen[x] > f32(0)) & (expected[x] > f32(0))
+            depth = f32(1) / max(expected[x], f32(1e-9))
+            nearer, spread = seen[x] * depth - f32(1), sigma[x] * depth * sigma[x] * depth
+            limit = f32(_SIGMAS**2) * (variance[y, x] + spread) + f32(_SHARE**2)
+            agrees = f32(both & (nearer * nearer < limit))
+            agree[x], weight[x], change[x] = agrees, agrees / spread, agrees * nearer
+            sums[_THROUGH, y, x] += f32(both & (nearer < f32(0)) & (nearer * nearer > f32(4) * limit))
+        for x in range(n):
+            sums[_AGREE, y, x] += agree[x]
+            sums[_BETTER, y, x] += agree[x] * better[x]
+        for x in range(n):
+            sums[_WEIGHT, y, x] += weight[x]
+            sums[_CHANGE, y, x] += weight[x] * change[x]
+            sums[_SQUARE, y, x] += weight[x] * change[x] * change[x]
+
+
+def resample_to_photo(view: PinholeView, raw: RawDepths, checked: CheckedDepths, shared: Singles) -> Singles:
+    """Depths and sigmas (2, height, width) of the resized photo, m; NaN where unknown.
+
+    `shared` is the sigma of each sample from poses and lenses, as a share of its depth.
+    """
+    u, v = view.pixels_in_view()
+    return _resample(u, v, raw.inverse, checked.inverse, np.sqrt(checked.sigma**2 + shared**2))
+
+
+@compiled
+def _resample(u: Singles, v: Singles, own: Singles, inverse: Singles, sigma: Singles) -> Singles:
+    """Interpolates between the samples on the surface that the pixel's own depth selects, so edges stay sharp."""
+    out = np.full((2, u.shape[0], u.shape[1]), np.nan, f32)
+    height, width = own.shape
+    for y in range(u.shape[0]):
+        for x in range(u.shape[1]):
+            if not (0 <= u[y, x] < width - STRIDE and 0 <= v[y, x] < height - STRIDE):
+                continue
+            wanted = own[np.uint32(v[y, x] + f32(0.5)), np.uint32(u[y, x] + f32(0.5))]
+            across, down = u[y, x] / f32(STRIDE), v[y, x] / f32(STRIDE)
+            left, top = np.uint32(across), np.uint32(down)
+            across, down = across - f32(left), down - f32(top)
+            weights = mean = spread = f32(0)
+            for j in range(2):
+                for i in range(2):
+                    value = inverse[top + j, left + i]
+                    if abs(value - wanted) < f32(_PATCH_STEP) * wanted:
+                        weight = (across if i else f32(1) - across) * (down if j else f32(1) - down)
+                        weights += weight
+                        mean += weight * value
+                        spread += weight * sigma[top + j, left + i]
+            if weights > f32(0.2):
+                out[0, y, x], out[1, y, x] = weights / mean, spread / mean
+    return out

@@ -1,0 +1,58 @@
+"""Reads and writes depth maps: TIFF files with the bands depth_m and sigma_depth_m."""
+
+from __future__ import annotations
+
+import warnings
+from pathlib import Path
+
+import numpy as np
+import rasterio
+from rasterio.errors import NotGeoreferencedWarning, RasterioError
+
+from pipeline.engine.errors import InputError
+from pipeline.geometry.arrays import AnyArray, Singles
+
+BANDS = ("depth_m", "sigma_depth_m")
+# Significant bits that are stored: the error is below 0.004 % of a depth and 2 % of a sigma. The rest is noise.
+DEPTH_BITS, SIGMA_BITS = 14, 5
+
+
+def depth_map_path(folder: Path, frame_id: str) -> Path:
+    """The file of a frame; a frame_id with slashes gives subfolders."""
+    return folder / f"{frame_id}.tif"
+
+
+def round_bits(values: AnyArray, bits: int) -> Singles:
+    """Rounds to so many bits of the mantissa, so that the values compress well."""
+    dropped = 23 - bits
+    words = np.ascontiguousarray(values, np.float32).view(np.uint32) + (1 << dropped - 1)
+    words &= 0xFFFFFFFF >> dropped << dropped
+    return words.view(np.float32)
+
+
+def write_depth_map(path: Path, depth_m: Singles, sigma_depth_m: Singles) -> None:
+    """Writes two arrays (height, width) with NaN where the depth is unknown."""
+    height, width = depth_m.shape
+    layout = {"compress": "deflate", "zlevel": 1, "interleave": "band", "blockysize": 64}
+    # GDAL does not always report a full disk, so Python writes the file.
+    with warnings.catch_warnings(action="ignore", category=NotGeoreferencedWarning), rasterio.MemoryFile() as memory:
+        with memory.open("GTiff", width, height, len(BANDS), dtype="float32", nodata=np.nan, **layout) as file:
+            file.descriptions, file.units = BANDS, ("m", "m")
+            file.write(round_bits(depth_m, DEPTH_BITS), 1)
+            file.write(round_bits(sigma_depth_m, SIGMA_BITS), 2)
+        path.write_bytes(memory.read())
+
+
+def read_depth_map(path: Path) -> tuple[Singles, Singles]:
+    """The depths (height, width) and their sigmas, m; NaN where unknown."""
+    try:
+        with warnings.catch_warnings(action="ignore", category=NotGeoreferencedWarning), rasterio.open(path) as file:
+            return file.read(1), file.read(2)
+    except (RasterioError, OSError, IndexError) as error:
+        raise InputError(
+            "E-DENSE-02",
+            "cannot read a depth map",
+            where=str(path),
+            found=str(error),
+            hint="write it again: epitransfer dense RUN",
+        ) from error

@@ -1,0 +1,188 @@
+"""The inner loops of the dense search. Each runs along a row in single precision, so that the compiler vectorises it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from numpy import float32 as f32
+
+from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.geometry.compiled import compiled
+from pipeline.stereo.views import PixelMapping
+
+WINDOW = 5
+MID_GREY = 128
+# Grey levels squared. Windows with less variance than this show noise, and correlate with nothing.
+NOISE_VARIANCE = 0.5
+# Stands for the pixels outside a photo: a window with one of them has a mean that no other window has.
+_OUTSIDE = 1e5
+# Distance between the three places whose correlations give the subpixel position.
+PROBE_PX = 0.6
+# A pair measures a depth if its correlation has a peak of this height within so many probes.
+_LOWEST_PEAK, _FARTHEST_PEAK = 0.5, 1.5
+# Independent pixels in a window, and the sigma of the best matches.
+_SAMPLES, _BEST_PX = 8.0, 0.05
+
+
+@compiled
+def map_pixel(mapping: PixelMapping, x: Any, y: Any, inverse: Any, middle_row: Any) -> tuple[Any, Any, Any]:
+    """The src column and row of a ref pixel with an inverse depth, and its depth in ref over that in src."""
+    a, b, c = mapping
+    u = a[0] * x + (a[1] * y + a[2]) + inverse * (a[3] + a[4] * y)
+    v = b[0] * x + (b[1] * y + b[2]) + inverse * (b[3] + b[4] * y)
+    w = c[0] * x + (c[1] * y + c[2]) + inverse * (c[3] + c[4] * y)
+    late = inverse * min(max(v / w - middle_row, -middle_row), middle_row)
+    scale = f32(1) / (w + c[5] * late)
+    return (u + a[5] * late) * scale, (v + b[5] * late) * scale, scale
+
+
+@compiled
+def pack_corners(grey: AnyArray) -> AnyArray:
+    """Each square of four pixels in one word, so that an interpolation needs one load; 0 outside the photo."""
+    packed = np.zeros(grey.shape, np.uint32)
+    for y in range(grey.shape[0] - 1):
+        for x in range(grey.shape[1] - 1):
+            a, b, c, d = grey[y, x], grey[y, x + 1], grey[y + 1, x], grey[y + 1, x + 1]
+            packed[y, x] = a | b << 8 | c << 16 | d << 24 if min(a, b, c, d) else 0
+    return packed
+
+
+@compiled
+def add_support(
+    ref: Singles, src: AnyArray, mapping: PixelMapping, box: tuple[int, ...], inverse: Singles, support: Singles
+) -> None:
+    """Warps src onto ref by inverse depths, and adds the squares of positive correlations to `support`.
+
+    `ref` (3, height, width) holds the grey values, and the mean and inverse norm of each window. `src` comes from
+    `pack_corners`. Only the box left, top, right, bottom is computed.
+    """
+    left, top, right, bottom = box
+    n, words = right - left, src.ravel()
+    height, width, last = f32(src.shape[0]), f32(src.shape[1]), np.int32(src.size - 1)
+    stride = np.int32(src.shape[1])
+    across, down, word = np.empty(n, f32), np.empty(n, f32), np.empty(n, np.uint32)
+    warped, product = np.empty((WINDOW, n), f32), np.empty((WINDOW, n), f32)
+    sums, squares, products = np.empty(n, f32), np.empty(n, f32), np.empty(n, f32)
+    for y in range(top, bottom):
+        row, grey, slot = inverse[y, left:right], ref[0, y, left:right], y % WINDOW
+        for x in range(n):
+            u, v, scale = map_pixel(mapping, f32(np.int32(x + left)), f32(y), row[x], f32(0.5) * height)
+            inside = (scale > f32(0)) & (u >= f32(0)) & (v >= f32(0)) & (u < width) & (v < height)
+            u, v = u if inside else f32(0), v if inside else f32(0)
+            i, j = np.int32(u), np.int32(v)
+            across[x], down[x] = u - f32(i), v - f32(j)
+            word[x] = np.int32(j * stride + i) if inside else last
+        for x in range(n):
+            word[x] = words[word[x]]
+        for x in range(n):
+            four = word[x]
+            a, b = f32(np.int32(four & 255)), f32(np.int32(four >> 8 & 255))
+            c, d = f32(np.int32(four >> 16 & 255)), f32(np.int32(four >> 24))
+            upper, lower = a + across[x] * (b - a), c + across[x] * (d - c)
+            value = upper + down[x] * (lower - upper) - f32(MID_GREY)
+            value = value if four else f32(_OUTSIDE)
+            warped[slot, x], product[slot, x] = value, value * grey[x]
+        if y - top < WINDOW - 1:
+            continue
+        for x in range(n):
+            a, b, c, d, e = warped[0, x], warped[1, x], warped[2, x], warped[3, x], warped[4, x]
+            sums[x], squares[x] = a + b + c + d + e, a * a + b * b + c * c + d * d + e * e
+        for x in range(n):
+            products[x] = product[0, x] + product[1, x] + product[2, x] + product[3, x] + product[4, x]
+        mean, norm, out = ref[1, y - 2, left + 2 :], ref[2, y - 2, left + 2 :], support[y - 2, left + 2 :]
+        for x in range(n - 4):
+            total = sums[x] + sums[x + 1] + sums[x + 2] + sums[x + 3] + sums[x + 4]
+            square = squares[x] + squares[x + 1] + squares[x + 2] + squares[x + 3] + squares[x + 4]
+            mixed = products[x] + products[x + 1] + products[x + 2] + products[x + 3] + products[x + 4]
+            common = max(mixed - mean[x] * total, f32(0)) * norm[x]
+            found = common * common / (square - total * total * f32(WINDOW**-2.0) + f32(WINDOW**2 * NOISE_VARIANCE))
+            out[x] += found if total < f32(_OUTSIDE / 2) else f32(0)
+
+
+@compiled
+def add_vertical_paths(
+    support: Singles, labels: Singles, jump: Singles, slope: float, reach: int, total: Singles
+) -> None:
+    """Adds the costs of the paths from above and below of semi-global matching (Hirschmueller 2008) to `total`.
+
+    Each pixel has its own candidates `labels` (k, height, width). A change costs `slope` per unit, and at most `jump`.
+    Candidates whose indices differ by more than `reach` always cost `jump`.
+    """
+    count, height, width = support.shape
+    paths, lowest, best = np.empty((2, count, width), f32), np.empty((2, width), f32), np.empty(width, f32)
+    for step in (1, -1):
+        paths.fill(0)
+        lowest.fill(0)
+        for i in range(height):
+            y = i if step > 0 else height - 1 - i
+            before, old, new = y - step if i else y, i & 1, 1 - (i & 1)
+            for x in range(width):
+                lowest[new, x] = f32(1e9)
+            for k in range(count):
+                for x in range(width):
+                    best[x] = lowest[old, x] + jump[y, x]
+                for j in range(max(k - reach, 0), min(k + reach + 1, count)):
+                    for x in range(width):
+                        change = f32(slope) * abs(labels[k, y, x] - labels[j, before, x])
+                        best[x] = min(best[x], paths[old, j, x] + change)
+                for x in range(width):
+                    cost = best[x] - lowest[old, x] - support[k, y, x]
+                    paths[new, k, x] = cost
+                    lowest[new, x] = min(lowest[new, x], cost)
+                    total[k, y, x] += cost
+
+
+@compiled
+def pick_cheapest(total: Singles, labels: Singles) -> Singles:
+    """The label (height, width) with the lowest cost."""
+    count, height, width = total.shape
+    out, lowest = np.zeros((height, width), f32), np.empty(width, f32)
+    for y in range(height):
+        lowest.fill(1e9)
+        for k in range(count):
+            for x in range(width):
+                new, old = labels[k, y, x], out[y, x]
+                out[y, x] = new if total[k, y, x] < lowest[x] else old
+                lowest[x] = min(lowest[x], total[k, y, x])
+    return out
+
+
+@compiled
+def place_probes(mapping: PixelMapping, box: tuple[int, ...], inverse: Singles, probes: Singles) -> None:
+    """Writes the inverse depths (2, height, width) that lie PROBE_PX to both sides on the epipolar line."""
+    a, b, c = mapping
+    left, top, right, bottom = box
+    for y in range(top, bottom):
+        row, far, near = inverse[y, left:], probes[0, y, left:], probes[1, y, left:]
+        for x in range(right - left):
+            u, v, scale = map_pixel(mapping, f32(np.int32(x + left)), f32(y), row[x], f32(0))
+            du, dv = a[3] - u * c[3], b[3] - v * c[3]
+            # In pixels of the coarser of both views.
+            step = f32(PROBE_PX) / max(min(scale, f32(1)) * np.sqrt(du * du + dv * dv), f32(1e-6))
+            far[x], near[x] = row[x] - step, row[x] + step
+
+
+@compiled
+def add_peaks(support: Singles, box: tuple[int, ...], probes: Singles, sums: Singles) -> None:
+    """Adds what one pair measures, from its support (3, height, width) at the far probe, between, and at the near one.
+
+    `sums` (3, height, width) holds the weight, the weighted change of the inverse depth, and the support.
+    """
+    left, top, right, bottom = box
+    for y in range(top, bottom):
+        behind, at, before = support[0, y, left:], support[1, y, left:], support[2, y, left:]
+        far, near = probes[0, y, left:], probes[1, y, left:]
+        weights, changes, supports = sums[0, y, left:], sums[1, y, left:], sums[2, y, left:]
+        for x in range(right - left):
+            a, b, c = np.sqrt(behind[x]), np.sqrt(at[x]), np.sqrt(before[x])
+            slope, bend = f32(0.5) * (c - a), max(b + b - a - c, f32(1e-5))
+            shift, step = slope / bend, f32(0.5) * (near[x] - far[x])
+            peak = min(b + f32(0.5) * slope * shift, f32(1))
+            variance = f32(2 / _SAMPLES) * (f32(1) - peak) / bend + f32((_BEST_PX / PROBE_PX) ** 2)
+            variance += f32(0.05) * shift * shift
+            good = (peak > f32(_LOWEST_PEAK)) & (abs(shift) < f32(_FARTHEST_PEAK)) & (min(a, c) > f32(0))
+            weight = f32(good) / (variance * step * step)
+            weights[x] += weight
+            changes[x] += weight * shift * step
+            supports[x] += f32(good) * peak * peak

@@ -1,0 +1,88 @@
+"""Chooses the views in which a view is searched, and those whose depth maps check its own."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.cluster.hierarchy import DisjointSet
+from scipy.spatial import cKDTree
+
+from pipeline.geometry.arrays import Floats
+from pipeline.stereo.views import PinholeView, grid_pixels
+
+_CANDIDATES, _NODES = 32, 14
+_MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
+# The sources together cover the view at most about so many times; the time of the search grows with it.
+_MOST_COVER = 3.0
+# More parallax is more accurate, but trees and walls then look different in both views.
+_BEST_PARALLAX_RAD = np.radians(10.0)
+# A view without sparse matches in common may have other light, or a pose that fits less well.
+_UNPROVEN = 0.6
+
+
+@dataclass(frozen=True, slots=True)
+class ViewPlan:
+    """How the depth map of a frame is made."""
+
+    frame_id: str
+    seeds: Floats  # (n, 3) sparse points that it sees, ENU
+    partners: tuple[str, ...]  # The frames with which it shares them
+    sources: tuple[str, ...]  # The frames to search in
+    neighbours: tuple[str, ...]  # The frames to compare the map with
+
+
+def plan_views(views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str], Floats]) -> Iterator[ViewPlan]:
+    """Plans each view from the sparse points (n, 3) of pairs; views that no chain of pairs connects never meet."""
+    names, parts = list(views), DisjointSet(views)
+    shared: dict[str, dict[str, Floats]] = {name: {} for name in names}
+    for (ref, src), points in seeds.items():
+        shared[ref][src] = shared[src][ref] = points
+        parts.merge(ref, src)
+    seen = [np.concatenate(list(shared[name].values())) for name in names]
+    # Similar views stand at the same place and look at the same place.
+    places = np.hstack([[view.pose.centre for view in views.values()], [np.median(one, axis=0) for one in seen]])
+    nearest = np.asarray(cKDTree(places).query(places, min(_CANDIDATES, len(names)))[1])
+    for name, points, near in zip(names, seen, nearest, strict=True):
+        others = {*shared[name], *(names[k] for k in near if parts.connected(name, names[k]))} - {name}
+        ahead = points[views[name].project(points)[1] > 0.0]
+        chosen = _choose(views[name], {other: views[other] for other in sorted(others)}, ahead, shared[name])
+        yield ViewPlan(name, ahead, tuple(shared[name]), *chosen)
+
+
+def _choose(
+    ref: PinholeView, others: Mapping[str, PinholeView], seeds: Floats, partners: Collection[str]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Sources and neighbours, such that each part of the view has some."""
+    pixels, depth_m = ref.project(seeds)
+    nodes = grid_pixels(ref.pinhole, _NODES)
+    depth_m = depth_m[cKDTree(pixels).query(nodes)[1]]
+    points, names = ref.points(nodes, depth_m), list(others)
+    visible = np.array([view.pinhole.contains(view.project(points)[0]) for view in others.values()])
+    rays = points - np.array([view.pose.centre for view in (ref, *others.values())])[:, None]
+    range_m = np.linalg.norm(rays, axis=2)
+    cosine = np.sum(rays[1:] * rays[0], axis=2) / (range_m[1:] * range_m[0])
+    parallax = np.arccos(np.clip(cosine, -1.0, 1.0)) / _BEST_PARALLAX_RAD
+    zoom = np.array([[view.pinhole.fx / ref.pinhole.fx] for view in others.values()]) * range_m[0] / range_m[1:]
+    worth = visible * np.minimum(zoom, 1.0 / zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
+    worth *= np.array([[1.0 if name in partners else _UNPROVEN] for name in names])
+    sources = _cover(worth, [], _MOST_SOURCES) or [names.index(min(partners))]
+    before = np.cumsum([0.0, *visible[sources].mean(axis=1)])[:-1]
+    sources = [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]
+    # The nearest cameras decide which view gives a point.
+    neighbours = _cover(visible / (1.0 + parallax), sources, _MOST_NEIGHBOURS)
+    return tuple(names[k] for k in sources), tuple(names[k] for k in neighbours)
+
+
+def _cover(worth: Floats, given: list[int], count: int) -> list[int]:
+    """Rows of `worth` (views, places), best first; a place that is well covered gains little from another view."""
+    chosen = list(given)
+    while len(chosen) < count:
+        covered = worth[chosen].sum(axis=0) + 0.1
+        gain = np.log1p(worth / covered).sum(axis=1)
+        gain[chosen] = 0.0
+        if gain.max() <= 0.0:
+            break
+        chosen.append(int(gain.argmax()))
+    return chosen

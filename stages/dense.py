@@ -1,0 +1,172 @@
+"""dense: computes a depth map for each photo, and fuses the maps into coloured points."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import numpy as np
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyproj import CRS
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.progress import count_item, pluralize
+from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
+from pipeline.engine.stage import Context, resolve_distance
+from pipeline.engine.tables import parquet_files
+from pipeline.flight import Flight, numpy_columns, split_by_pair
+from pipeline.geodesy.conversion_record import CONVERSION, check_same_conversion
+from pipeline.geodesy.crs import MetricTransform
+from pipeline.geodesy.map_datum import MAP_DATUM, map_facts, map_geoid
+from pipeline.geometry.arrays import Floats
+from pipeline.matching.images import shrunk_size
+from pipeline.points.dense_photos import DenseJob, PhotoYield
+from pipeline.points.dense_tiles import TileShare, write_tile
+from pipeline.points.reprojection import run_transform
+from pipeline.stereo.view_selection import ViewPlan, plan_views
+from pipeline.stereo.views import PinholeView, count_levels
+from stages.settings import DenseConfig
+
+Result = TypeVar("Result")
+_SHARD = 4
+# Sparse points that a pair must have, and that are taken from it.
+_FEWEST_SEEDS, _MOST_SEEDS = 10, 150
+# Points within so many spacings share the errors of their matches.
+_CORRELATED_SPACINGS = 5.0
+# With fewer pixels filled, unrefined poses are the likely cause.
+_POOR_FILL = 0.5
+
+
+def run(config: DenseConfig, context: Context) -> str:
+    """Writes `dense/depth` and `dense/points`."""
+    job, plans = _plan(config, context)
+    _for_each_photo(context, DenseJob.prepare, job, plans, "photos")
+    _for_each_photo(context, DenseJob.search, job, plans, "searches")
+    yields = _for_each_photo(context, DenseJob.finish, job, plans, "maps")
+    by_tile: dict[str, list[TileShare]] = {}
+    for share in (share for one in yields for share in one.shares):
+        by_tile.setdefault(share.tile, []).append(share)
+    if not by_tile:
+        raise _nothing_found(context)
+    times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
+    write = partial(_write_tile, context.output_path("dense") / DENSE_POINTS, job.scratch, job.transform.crs, times)
+    rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
+    shutil.rmtree(job.scratch)
+    return _summarize(context, plans, yields, rows)
+
+
+def _plan(config: DenseConfig, context: Context) -> tuple[DenseJob, list[ViewPlan]]:
+    flight = Flight.load(context, "refined_cameras", "poses", "pose_covariances", "pairs", "images")
+    transform = _transform_of_points(context)
+    seeds = _read_seeds(flight, context.input_path("depths"), context.setting("depth.methods")[0])
+    if not seeds:
+        raise _nothing_found(context)
+    mapped, lenses = {name for pair in seeds for name in pair}, flight.lenses()
+    cameras = {
+        name: camera.resize(*shrunk_size(camera.width, camera.height, config.max_image_px))
+        for name, camera in flight.cameras.items()
+        if name in mapped
+    }
+    levels = count_levels(max(max(camera.width, camera.height) for camera in cameras.values()))
+    views = {
+        name: PinholeView.from_camera(camera, flight.refined_poses[name], lenses[name].velocity_m_s, levels)
+        for name, camera in cameras.items()
+    }
+    range_m = resolve_distance(context.setting("depth.max_range_m"), context, "farthest_m")
+    folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
+    job = DenseJob(flight, lenses, views, levels, range_m, transform, context.setting("fuse.tile_m"), *folders)
+    return job, list(plan_views(views, seeds))
+
+
+def _transform_of_points(context: Context) -> MetricTransform:
+    """The conversion that the sparse points have; records the same facts about it."""
+    facts, of_fuse = map_facts(context.facts("ingest"), context.facts("refine")), context.facts("fuse")
+    geoid = map_geoid(context.setting("ingest.geoid"), facts)
+    check_same_conversion(of_fuse.get(CONVERSION), geoid)
+    for key in ("crs", "heights", CONVERSION, MAP_DATUM):
+        if key in of_fuse:
+            context.record_fact(key, of_fuse[key])
+    return MetricTransform(run_transform(context.setting("ingest.crs"), geoid, facts))
+
+
+def _read_seeds(flight: Flight, depths: Path, method: str) -> dict[tuple[str, str], Floats]:
+    """Some sparse points (n, 3) of each pair, ENU."""
+    seeds, numbers = {}, ("u", "v", "depth_m")
+    for path in parquet_files(depths):
+        with pq.ParquetFile(path, read_dictionary=["pair_id", "method"]) as file:
+            table = file.read(["pair_id", "method", "kept", *numbers], use_threads=False)
+        for pair_id, rows in split_by_pair(table.filter(pc.and_(table["kept"], pc.equal(table["method"], method)))):
+            if rows.num_rows >= _FEWEST_SEEDS:
+                pair, some = flight.pairs[pair_id], numpy_columns(rows, numbers)[:: 1 + rows.num_rows // _MOST_SEEDS]
+                pose, rays = flight.refined_poses[pair.ref], flight.cameras[pair.ref].rays(some[:, :2])
+                seeds[pair.ref, pair.src] = (rays * some[:, 2:]) @ pose.rotation.T + pose.centre
+    return seeds
+
+
+def _for_each_photo(
+    context: Context, step: Callable[[DenseJob, ViewPlan], Result], job: DenseJob, plans: list[ViewPlan], label: str
+) -> list[Result]:
+    shards = (plans[start : start + _SHARD] for start in range(0, len(plans), _SHARD))
+    items = (item for shard in shards for item in zip([job.part(shard)] * len(shard), shard, strict=True))
+    done = context.map(partial(_run_step, step), items, shard=_SHARD, label=label, total=len(plans))
+    return [result for results in done for result in results]
+
+
+def _run_step(step: Callable[[DenseJob, ViewPlan], Result], items: Sequence[tuple[DenseJob, ViewPlan]]) -> list[Result]:
+    results = []
+    for job, plan in items:
+        results.append(step(job, plan))
+        count_item()
+    return results
+
+
+def _write_tile(
+    folder: Path, scratch: Path, crs: CRS, time_ns: Mapping[str, int | None], tiles: Sequence[Sequence[TileShare]]
+) -> int:
+    (shares,) = tiles
+    with finished_file(folder / f"{shares[0].tile}.parquet", scratch) as path:
+        return write_tile(path, shares, crs, time_ns)
+
+
+def _summarize(context: Context, plans: Sequence[ViewPlan], yields: Sequence[PhotoYield], rows: int) -> str:
+    empty = [plan.frame_id for plan, one in zip(plans, yields, strict=True) if not one.filled]
+    maps, photos = len(plans) - len(empty), context.read("frames").num_rows
+    filled = sum(one.filled for one in yields) / maps
+    spacing_m = float(np.median(np.concatenate([one.spacings_m for one in yields])))
+    facts = {
+        "photos": photos,
+        "maps": maps,
+        "frames_without_map": empty,
+        "filled_share": filled,
+        "points": rows,
+        "spacing_m": spacing_m,
+        "correlation_m": _CORRELATED_SPACINGS * spacing_m,
+    }
+    for key, value in facts.items():
+        context.record_fact(key, value)
+    context.record_item_counts(len(plans), len(empty))
+    if filled < _POOR_FILL and (hint := _refine_hint(context)):
+        context.warn(f"only {100.0 * filled:.0f} % of the pixels have a depth; {hint}")
+    return (
+        f"depth maps for {maps} of {pluralize(photos, 'photo')}, {100.0 * filled:.0f} % filled; "
+        f"{rows} dense points, {spacing_m:.2g} m apart"
+    )
+
+
+def _refine_hint(context: Context) -> str:
+    if context.setting("refine.mode") == "flight":
+        return ""
+    return "depth maps need poses that fit within a pixel: epitransfer run --out RUN --dense --set refine.mode=flight"
+
+
+def _nothing_found(context: Context) -> EmptyResultError:
+    return EmptyResultError(
+        "E-DENSE-01",
+        "no two photos agree on a dense depth; the sparse points are unchanged",
+        expected="sharp photos of a still scene, taken from different places",
+        hint=_refine_hint(context),
+    )

@@ -11,13 +11,14 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 export WORKFLOW OUT CLONES
 
-.PHONY: help example run data test test-fast coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
+.PHONY: help example run data test test-fast test-data coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
 	@echo "make data                    download eight public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the tests"
 	@echo "make test-fast               run the quick tests only, without whole runs"
+	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make coverage                run the tests and list the share of lines that they reach"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files"
@@ -64,14 +65,17 @@ data: $(CORE)
 	$(BIN)/python benchmarks/flight_data.py $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 test: $(READY)
-	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile
+	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal
 
 test-fast: $(READY)
-	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile -m 'not slow and not real'
+	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'not slow and not real'
+
+test-data: $(CORE)
+	$(BIN)/python -m tests.support.real_data
 
 coverage: $(READY)
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -n $(JOBS) --dist loadfile
+	$(BIN)/coverage run -m pytest -n $(JOBS) --dist worksteal
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered
 

@@ -13,6 +13,7 @@ import stages.refine  # noqa: F401
 from pipeline.engine.executors import keep_freed_memory
 from pipeline.engine.progress import say
 from pipeline.matching import tracker
+from pipeline.orientation import quick_sift
 from pipeline.refinement import track_kernels
 
 
@@ -33,4 +34,5 @@ finally:
 # Compiled loops are read from disk at their first use. An error here appears again in the workers, which report it.
 with suppress(Exception):
     tracker.compile_kernels(say)
+    quick_sift.compile_kernels()
     track_kernels.compile_kernels(say)

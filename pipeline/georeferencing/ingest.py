@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import cv2
 import numpy as np
@@ -21,6 +22,7 @@ from pipeline.georeferencing.stream_extraction import extract_images as extract_
 from pipeline.georeferencing.stream_extraction import find_calibration as find_calibration
 from pipeline.georeferencing.stream_extraction import select_by_spacing as select_by_spacing
 from pipeline.georeferencing.stream_extraction import write_lidar_sweeps as write_lidar_sweeps
+from pipeline.matching.image_cache import store_copies
 from pipeline.readers import limits
 from pipeline.readers.camera_intrinsics import CameraCalibration
 from pipeline.readers.files import (
@@ -58,7 +60,7 @@ def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str
 
 def read_photos(context: Context, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
     """Reads the tags of photos; a calibration replaces those of the camera."""
-    work = partial(_read_photo_shard, calibration)
+    work = partial(_read_photo_shard, calibration, context.cache)
     files = copy_remote_files(context, photos)
     parts = context.map(work, files, shard=_SHARD, label="photos")
     read = zip((record for part in parts for record in part), photos, strict=True)
@@ -98,5 +100,5 @@ def _show_the_same(one: PhotoRecord, other: PhotoRecord) -> bool:
     )
 
 
-def _read_photo_shard(calibration: CameraCalibration | None, photos: Sequence[str]) -> list[PhotoRecord]:
-    return [read_photo(location, calibration) for location in photos]
+def _read_photo_shard(calibration: CameraCalibration | None, cache: Path, photos: Sequence[str]) -> list[PhotoRecord]:
+    return [read_photo(location, calibration, decode=partial(store_copies, cache)) for location in photos]

@@ -21,6 +21,7 @@ from pipeline.georeferencing.lidar_sweeps import shift_clock, write_sweeps
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.photo_poses import LogStamp
+from pipeline.matching.image_cache import store_copies
 from pipeline.readers.bag_sensor_data import read_images, read_sweeps
 from pipeline.readers.camera_intrinsics import CameraCalibration
 from pipeline.readers.files import (
@@ -54,7 +55,7 @@ def extract_images(
         chosen = _select_images(source, [other.streams for other in sources], spacing_m, clock_offset_s)
         parts = [chosen[begin : begin + _IMAGES] for begin in range(0, len(chosen), _IMAGES)]
         jobs += [(number, source, prefix.replace("/", "_"), part) for part in parts]
-    take = partial(_extract_shard, context.output_path("images"), calibration)
+    take = partial(_extract_shard, context.output_path("images"), context.cache, calibration)
     return [image for part in context.map(take, jobs, shard=1, label="bags") for image in part]
 
 
@@ -119,7 +120,7 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
 
 
 def _extract_shard(
-    folder: Path, calibration: CameraCalibration | None, jobs: Sequence[tuple[int, LogSource, str, Ints]]
+    folder: Path, cache: Path, calibration: CameraCalibration | None, jobs: Sequence[tuple[int, LogSource, str, Ints]]
 ) -> list[tuple[PhotoRecord, LogStamp]]:
     out = []
     for number, source, prefix, chosen in jobs:
@@ -139,7 +140,8 @@ def _extract_shard(
         for time_ns, data, suffix in images:
             file = files[time_ns].with_suffix(suffix)
             file.write_bytes(data)
-            records[time_ns] = replace(read_photo(str(file), camera), location=f"{RUN_IMAGES}{file.name}")
+            read = read_photo(str(file), camera, decode=partial(store_copies, cache))
+            records[time_ns] = replace(read, location=f"{RUN_IMAGES}{file.name}")
         undecoded = f"damaged {what}: this image cannot be decoded; copy the {what} again"
         for time_ns, file in sorted(files.items()):
             record = records.get(time_ns) or PhotoRecord(f"{RUN_IMAGES}{file.name}", file.stem, image_problem=undecoded)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import math
+import re
+from dataclasses import dataclass
 from enum import StrEnum
 
 from pydantic import BaseModel, ConfigDict, Field
+
+from pipeline.engine.errors import UsageError
 
 
 class Product(StrEnum):
@@ -16,6 +21,24 @@ class Product(StrEnum):
     TERRAIN = "terrain"
     ORTHOPHOTO = "orthophoto"
     CONTOURS = "contours"
+
+
+@dataclass(frozen=True, slots=True)
+class ContourInterval:
+    """The difference in height between contours."""
+
+    size: float
+    in_feet: bool = False
+
+    @classmethod
+    def parse(cls, given: float | str) -> ContourInterval:
+        """From metres, or from a text such as "0.5", "0.5m" or "2ft"."""
+        found = re.fullmatch(r"(\d*\.?\d+(?:e-?\d+)?) ?(m|ft)?", str(given).strip().lower()[:40])
+        if not found or not 0.0 < float(found[1]) < math.inf:
+            raise UsageError(
+                "E-EXPORT-11", "invalid --interval", found=str(given), expected="metres above 0, or feet such as 2ft"
+            )
+        return cls(float(found[1]), found[2] == "ft")
 
 
 class ExportFile(BaseModel):

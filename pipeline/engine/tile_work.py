@@ -25,6 +25,10 @@ class TileWork:
     reporter: ProgressReporter | None = None
     scratch: Path | None = None  # A temporary folder that all workers can use
 
+    def here(self) -> TileWork:
+        """The same in this process."""
+        return TileWork(SerialExecutor(), self.reporter, self.scratch)
+
     def map(self, function: Callable[[Item], Result], items: Iterable[Item], label: str) -> Iterator[Result]:
         """Applies a function to each item; the results keep their order. The function is pickled for each item."""
         shards = [[item] for item in items]

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from warnings import catch_warnings
 
 import numpy as np
 from pyproj import CRS
@@ -74,6 +75,17 @@ def write_cog(
             _check_written(path)
         except (CPLE_BaseError, rasterio.errors.RasterioError, SystemError) as error:
             raise OSError(f"{error}; is the disk full?") from error
+
+
+def own_band_names(path: Path) -> tuple[str, ...]:
+    """The names of the bands if `write_cog` wrote this file; none for any other file."""
+    import rasterio  # noqa: PLC0415 - slow to import
+
+    try:
+        with catch_warnings(action="ignore"), rasterio.open(path, driver="GTiff") as file:
+            return tuple(map(str, file.descriptions)) if "CRS_WITH_HEIGHTS" in file.tags() else ()
+    except OSError:
+        return ()
 
 
 def _write_tiles(

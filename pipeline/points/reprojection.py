@@ -56,20 +56,34 @@ def facts_from_points(points: PointDataset) -> dict[str, Any]:
     return {"origin": asdict(origin), **MapDatum(datum, datum).to_facts()}
 
 
+def points_transform(
+    points: PointDataset, geoid: GeoidSetting, facts_by_stage: Mapping[str, Mapping[str, Any]], crs: str | None = None
+) -> FrameTransform:
+    """From the local frame of a run to the CRS of its points, or to another one."""
+    if crs is None and isinstance(points, ReprojectedPoints):
+        return points.transform
+    fused = facts_by_stage["fuse"]
+    facts = map_facts(facts_by_stage["ingest"] or facts_from_points(points), fused)
+    geoid = map_geoid(geoid, facts, points.crs)
+    if CONVERSION in fused:
+        # Ingest may have run again with another datum.
+        facts = {**facts, "origin": fused[CONVERSION]["frame"]}
+    for record in (_control_conversion(facts_by_stage), fused.get(CONVERSION)):
+        check_same_conversion(record, geoid)
+    own = "local" if is_engineering(points.crs) else points.crs.to_wkt()
+    return run_transform(own if crs is None else crs, geoid, facts)
+
+
+def _control_conversion(facts_by_stage: Mapping[str, Mapping[str, Any]]) -> Any:
+    return facts_by_stage["refine"].get(CONVERSION) or facts_by_stage["ingest"].get(CONVERSION)
+
+
 def convert_points(
     points: PointDataset, crs: str, geoid: GeoidSetting, facts_by_stage: Mapping[str, Mapping[str, Any]]
 ) -> tuple[PointDataset, list[str]]:
     """The points of a run in another CRS, and notes and warnings on the conversion."""
-    ingested, refined, fused = (facts_by_stage[stage] for stage in ("ingest", "refine", "fuse"))
-    facts = map_facts(ingested or facts_from_points(points), fused)
-    geoid, control = map_geoid(geoid, facts, points.crs), refined.get(CONVERSION) or ingested.get(CONVERSION)
-    if CONVERSION in fused:
-        # Ingest may have run again with another datum.
-        facts = {**facts, "origin": fused[CONVERSION]["frame"]}
-    for record in (control, fused.get(CONVERSION)):
-        check_same_conversion(record, geoid)
-    own = "local" if is_engineering(points.crs) else points.crs.to_wkt()
-    source, target = (run_transform(text, geoid, facts) for text in (own, crs))
+    source, target = (points_transform(points, geoid, facts_by_stage, text) for text in (None, crs))
+    control = _control_conversion(facts_by_stage)
     messages = []
     if isinstance(target, CrsTransform):
         record = record_conversion(target)

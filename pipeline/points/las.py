@@ -1,0 +1,239 @@
+"""Writes points as LAS, LAZ and COPC."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from multiprocessing import get_context
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import laspy
+import numpy as np
+import pyarrow as pa
+from laspy.header import GpsTimeType
+from laspy.vlrs.known import WktCoordinateSystemVlr
+from pyproj import CRS
+
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
+from pipeline.points.geoparquet import PointDataset, coordinates
+
+GroundTest = Callable[[pa.Table], Bools]
+"""Which points of a table lie on the ground."""
+
+_UNCLASSIFIED, _GROUND = 1, 2
+SCALE_M = 0.001
+
+# Column of the table, name of the extra bytes, type, description (at most 31 bytes).
+_EXTRA_DIMENSIONS = (
+    ("sigma_x_m", "sigma_x", "f4", "one sigma along x, m"),
+    ("sigma_y_m", "sigma_y", "f4", "one sigma along y, m"),
+    ("sigma_z_m", "sigma_z", "f4", "one sigma along z, m"),
+    ("cov_xy", "cov_xy", "f4", "covariance of x and y, m2"),
+    ("cov_xz", "cov_xz", "f4", "covariance of x and z, m2"),
+    ("cov_yz", "cov_yz", "f4", "covariance of y and z, m2"),
+    ("sigma_local_m", "sigma_local", "f4", "sigma of z against neighbours"),
+    ("quality", "quality", "u1", "1 best to 4 worst"),
+    ("n_pairs", "n_pairs", "u2", "pairs that saw the point"),
+    ("n_frames", "n_frames", "u2", "frames with a part in it"),
+)
+_COLOURS = ("red", "green", "blue")
+_COLUMNS = (*(column for column, *_ in _EXTRA_DIMENSIONS), *_COLOURS, "time")
+_UNIX_DAY, _GPS_DAY = date(1970, 1, 1), date(1980, 1, 6)
+_ADJUSTED_GPS_S = 1_000_000_000
+# Days from which UTC was one second further behind GPS time (IERS Bulletin C).
+_LEAP_DAYS = tuple(
+    date(year, month, 1)
+    for year, month in (
+        *((1981, 7), (1982, 7), (1983, 7), (1985, 7), (1988, 1), (1990, 1), (1991, 1), (1992, 7), (1993, 7)),
+        *((1994, 7), (1996, 1), (1997, 7), (1999, 1), (2006, 1), (2009, 1), (2012, 7), (2015, 7), (2017, 1)),
+    )
+)
+# PROJ reads a vertical part of this datum type (2002) as the third axis of an ellipsoidal CRS.
+_ELLIPSOID_WKT1 = 'VERT_CS["Ellipsoid ({0})",VERT_DATUM["Ellipsoid",2002],UNIT["{0}",{1:.15g}],AXIS["Up",UP]]'
+# Bits in the options of extra bytes: the record states their minimum and maximum.
+_HAS_RANGE = 0b110
+
+
+def write_las(points: PointDataset, path: Path, *, compressed: bool, is_ground: GroundTest | None = None) -> None:
+    """Writes a dataset as LAS or LAZ, one row group at a time."""
+    header = _header(points)
+    with laspy.open(path, mode="w", header=header, do_compress=compressed) as writer:
+        for table in points.within(None, _COLUMNS):
+            writer.write_points(_las_points(table, header, is_ground))
+
+
+def gps_time(times_ns: Ints) -> Floats:
+    """Adjusted standard GPS time (n,) in s (LAS 1.4, type 1): GPS seconds minus 1e9, from ns since 1970 UTC."""
+    leap_ns = np.array([(day - _UNIX_DAY).days * 86_400 * 10**9 for day in _LEAP_DAYS])
+    leap_s = np.searchsorted(leap_ns, times_ns, side="right")
+    return (times_ns - (_GPS_DAY - _UNIX_DAY).days * 86_400 * 10**9 - _ADJUSTED_GPS_S * 10**9) / 1e9 + leap_s
+
+
+def to_wkt1(crs: CRS) -> str:
+    """The CRS as WKT 1 (OGC 01-009), which LAS requires.
+
+    WKT 1 has no three-dimensional projected CRS, so an ellipsoidal height becomes a vertical CRS.
+    """
+    if crs.is_compound:
+        return str(crs.to_wkt("WKT1_GDAL"))
+    horizontal, up = crs.to_2d(), crs.axis_info[-1]
+    vertical = _ELLIPSOID_WKT1.format(up.unit_name, up.unit_conversion_factor)
+    return f'COMPD_CS["{crs.name} + ellipsoidal height",{horizontal.to_wkt("WKT1_GDAL")},{vertical}]'
+
+
+def _header(points: PointDataset) -> laspy.LasHeader:
+    header = laspy.LasHeader(version="1.4", point_format=7)
+    header.scales = np.full(3, SCALE_M)
+    header.offsets = np.floor(points.bounds[:3])
+    header.generating_software = "EpiTransfer"
+    header.system_identifier = "EXTRACTION"
+    # The specification asks for today; the day of the last photo keeps the bytes reproducible.
+    last = points.last_time_ns
+    header.creation_date = _UNIX_DAY if last is None else datetime.fromtimestamp(last // 10**9, UTC).date()
+    header.global_encoding.gps_time_type = GpsTimeType.STANDARD
+    header.global_encoding.wkt = True
+    header.vlrs.append(WktCoordinateSystemVlr(to_wkt1(points.crs)))
+    header.add_extra_dims([laspy.ExtraBytesParams(name, kind, text) for _, name, kind, text in _EXTRA_DIMENSIONS])
+    # laspy would take their range from the first point of each chunk.
+    for described in header.vlrs.get("ExtraBytesVlr")[0].extra_bytes_structs:
+        described.options &= ~_HAS_RANGE
+    return header
+
+
+def _las_points(table: pa.Table, header: laspy.LasHeader, is_ground: GroundTest | None) -> laspy.ScaleAwarePointRecord:
+    record = laspy.ScaleAwarePointRecord.zeros(table.num_rows, header=header)
+    record.x, record.y, record.z = coordinates(table).T
+    record.return_number[:] = 1
+    record.number_of_returns[:] = 1
+    if is_ground is not None:
+        record.classification = np.where(is_ground(table), _GROUND, _UNCLASSIFIED)
+    for colour in _COLOURS:
+        # The specification asks for the full range of 16 bits.
+        record[colour] = table.column(colour).to_numpy().astype(np.uint16) * 257
+    for column, name, kind, _ in _EXTRA_DIMENSIONS:
+        values = table.column(column).to_numpy()
+        record[name] = np.minimum(values, np.iinfo(np.uint16).max).astype(kind) if kind == "u2" else values
+    times = table.column("time")
+    known = times.is_valid().to_numpy()
+    seconds = gps_time(times.cast(pa.int64()).fill_null(0).to_numpy())
+    # Zero means "no time" in this format.
+    record.gps_time = np.where(known, seconds, 0.0)
+    return record
+
+
+# Cells along an edge of a node of the octree; each holds one point, and the others go to the next level.
+_NODE_CELLS, _DEEPEST = 64, 14
+# The octree is built in branches of about so many points. None is smaller than a cell of the root.
+_BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
+
+
+def write_copc(points: PointDataset, path: Path, *, is_ground: GroundTest | None = None) -> None:
+    """Writes a dataset as cloud-optimised LAZ: an octree in which each level adds detail."""
+    # On a full disk the library ends its process.
+    with TemporaryDirectory(dir=path.parent) as scratch, ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        try:
+            pool.submit(_write_octree, points, path, is_ground, Path(scratch)).result()
+        except (BrokenProcessPool, RuntimeError) as error:
+            raise OSError(f"the COPC writer stopped ({error}); is the disk full?") from error
+
+
+def _write_octree(points: PointDataset, path: Path, is_ground: GroundTest | None, scratch: Path) -> None:
+    """Writes the file; see copc.io, "COPC Specification 1.0"."""
+    import copclib  # type: ignore[import-untyped]  # noqa: PLC0415 - rarely needed
+
+    header = _header(points)
+    # The library cannot describe extra dimensions by itself, but it can read their description.
+    described = scratch / "point.laz"
+    laspy.LasData(header, laspy.ScaleAwarePointRecord.zeros(1, header=header)).write(described)
+    extra = copclib.LazReader(str(described)).laz_config.extra_bytes_vlr
+    scale, offset = (copclib.Vector3(*values.tolist()) for values in (header.scales, header.offsets))
+    config = copclib.CopcConfigWriter(7, scale, offset, to_wkt1(points.crs), extra)
+    low, high = np.array(points.bounds[:3]), np.array(points.bounds[3:])
+    edge_m = float(np.max(high - low)) + SCALE_M
+    about = config.las_header
+    about.min, about.max = (copclib.Vector3(*corner.tolist()) for corner in (low, high))
+    about.generating_software, about.system_identifier = header.generating_software, header.system_identifier
+    written = header.creation_date
+    about.creation_year, about.creation_day = written.year, written.timetuple().tm_yday
+    about.SetGpsTimeBit()
+    middle = low + 0.5 * edge_m
+    info = config.copc_info
+    info.center_x, info.center_y, info.center_z = middle.tolist()
+    info.halfsize, info.spacing = 0.5 * edge_m, edge_m / _NODE_CELLS
+    octree = _Octree((low - header.offsets) / SCALE_M, edge_m / SCALE_M)
+    depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
+    times: list[float] = []
+    for table in points.within(None, _COLUMNS):
+        records = _las_points(table, header, is_ground).array
+        times += [records["gps_time"].min(), records["gps_time"].max()]
+        for key, some in octree.split(records, depth):
+            _append(scratch / f"{key}.branch", some)
+    writer, layout = copclib.FileWriter(str(path), config), header.point_format.dtype()
+    shared: dict[_NodeKey, Path] = {}
+    for branch in sorted(scratch.glob("*.branch")):
+        for key, some in octree.nodes(np.fromfile(branch, layout)):
+            if key[0] < depth:
+                _append(shared.setdefault(key, scratch / f"{key}.node"), some)
+            else:
+                writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(some.view(np.int8)))
+        branch.unlink()
+    for key, file in shared.items():
+        writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(np.fromfile(file, np.int8)))
+    writer.Close()
+    _complete_header(path, points.rows, times)
+
+
+def _append(path: Path, records: AnyArray) -> None:
+    with path.open("ab") as stream:
+        stream.write(records.tobytes())
+
+
+# Depth, x, y, z.
+_NodeKey = tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Octree:
+    """A cube, in the integer coordinates of LAS records."""
+
+    corner: Floats  # (3,)
+    edge: float
+
+    def nodes(self, records: AnyArray) -> Iterator[tuple[_NodeKey, AnyArray]]:
+        """Spreads records over the nodes of all levels."""
+        for depth in range(_DEEPEST + 1):
+            taken = np.full(len(records), depth == _DEEPEST)
+            taken[np.unique(self._cells(records, _NODE_CELLS << depth), return_index=True)[1]] = True
+            yield from self.split(records.compress(taken), depth)
+            if taken.all():
+                return
+            records = records.compress(~taken)
+
+    def split(self, records: AnyArray, depth: int) -> Iterator[tuple[_NodeKey, AnyArray]]:
+        """The records in each node of one level."""
+        cells = self._cells(records, 1 << depth)
+        order = np.argsort(cells, kind="stable")
+        for rows in np.split(order, np.flatnonzero(np.diff(cells[order])) + 1):
+            yield (depth, *map(int, np.unravel_index(cells[rows[0]], (1 << depth,) * 3))), records.take(rows)
+
+    def _cells(self, records: AnyArray, count: int) -> Ints:
+        shares = ((records[axis] - low) / self.edge for axis, low in zip("XYZ", self.corner, strict=True))
+        return np.ravel_multi_index([(share * count).astype(np.int64) for share in shares], (count,) * 3, mode="clip")
+
+
+def _complete_header(path: Path, count: int, times: list[float]) -> None:
+    """Writes what copclib leaves wrong, at the offsets of LAS 1.4 R15 and of COPC's info record."""
+    legacy_counts, first_returns, time_range = 107, 255, 375 + 54 + 56
+    with path.open("r+b") as file:
+        for offset, data in (
+            (legacy_counts, bytes(24)),
+            (first_returns, struct.pack("<Q", count)),
+            (time_range, struct.pack("<2d", min(times), max(times))),
+        ):
+            file.seek(offset)
+            file.write(data)

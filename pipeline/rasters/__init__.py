@@ -1,0 +1,1 @@
+"""Orthophoto, terrain and contours, tile by tile."""

@@ -1,0 +1,185 @@
+"""Finds the bare ground among the points of a tile.
+
+A cloth pressed against the map from below touches the ground, and spans houses and trees (Zhang et al., Remote Sensing
+8(6), 2016). It also spans steep banks and sags into wide roofs, so each smooth surface is judged as a whole.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import CSF
+import numpy as np
+from scipy import ndimage
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
+from scipy.spatial import KDTree
+from threadpoolctl import threadpool_limits
+
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.raster_grid import Grid
+from pipeline.points.surface import good_points
+
+GROUND_M = 0.3
+"""What is lower than this cannot be told from the ground."""
+
+# A roof that is wider than this in both directions counts as a hill.
+_WIDEST_ROOF_M = 80.0
+_CLOTH_CELL_M, _RIGID = 1.0, 3
+# Points that make a plane, or that must not all lie far above a point.
+_NEIGHBOURS = 9
+# Smooth ground: scatter about its plane, and the slope at which loose material stays.
+_SMOOTH_M, _STEEPEST = 0.08, 1.0
+# A smooth surface is ground if the cloth touches this share of it.
+_TOUCHED_SHARE = 0.3
+_LEAST_BUMP_M = 0.03
+
+
+@dataclass(frozen=True, slots=True)
+class GroundTile:
+    """The ground in the cells of a window."""
+
+    window: Grid
+    has_points: Bools  # (rows, columns)
+    # (3, rows, columns) height in the middle of the cell, its local sigma and that of the map, m; NaN without ground
+    layers: Floats
+
+
+def find_ground(points: PointDataset, window: Grid) -> GroundTile:
+    """The ground in a window, from the points in and around it."""
+    units = metres_per_unit(points.crs)
+    cell_m = window.cell * units[0]
+    grid = window.padded(int(np.ceil(0.6 * _WIDEST_ROOF_M / max(cell_m, 0.5))))
+    cells, xyz, sigmas = _lowest_points(points, grid)
+    has_points = np.zeros(grid.rows * grid.columns, bool)
+    has_points[cells] = True
+    layers = np.full((3, len(has_points)), np.nan, np.float32)
+    rows = _select_ground(xyz, cell_m)
+    if len(rows) >= _NEIGHBOURS:
+        planes = _Planes.fit(xyz[rows])
+        row, column = np.divmod(cells[rows], grid.columns)
+        to_middle = np.column_stack([column + 0.5, -row - 0.5]) * cell_m - xyz[rows, :2]
+        height = xyz[rows, 2] + np.sum(planes.slope.clip(-_STEEPEST, _STEEPEST) * to_middle, axis=1)
+        layers[:, cells[rows]] = height, np.maximum(sigmas[rows, 0], planes.scatter), sigmas[rows, 1]
+    inner = grid.slices(window)
+    return GroundTile(window, has_points.reshape(grid.shape)[inner], layers.reshape(3, *grid.shape)[:, *inner])
+
+
+def _lowest_points(points: PointDataset, grid: Grid) -> tuple[Ints, Floats, Floats]:
+    """The cells with points, and the mean of the lowest layer in each: m from the corner, local and common sigma."""
+    units = metres_per_unit(points.crs)
+    ceiling = np.full(grid.rows * grid.columns, np.inf)
+    # The very lowest point is low by chance.
+    for cell, xyz, own, _ in good_points(points, grid):
+        np.minimum.at(ceiling, cell, xyz[:, 2] * units[2] + np.maximum(GROUND_M, 4.0 * own))
+    sums = np.zeros((6, len(ceiling)))
+    for cell, xyz, own, whole in good_points(points, grid):
+        x, y, z = ((xyz - (grid.west, grid.north, 0.0)) * units).T
+        weight = (z <= ceiling[cell]) / own**2
+        for row, value in enumerate((1.0, x, y, z, own, np.sqrt(np.maximum(whole**2 - own**2, 0.0)))):
+            np.add.at(sums[row], cell, weight * value)
+    cells = np.flatnonzero(sums[0])
+    means = (sums[1:, cells] / sums[0, cells]).T
+    return cells, means[:, :3], means[:, 3:]
+
+
+def _select_ground(xyz: Floats, cell_m: float) -> Ints:
+    """The rows of the points (n, 3), m, that lie on the ground."""
+    rows = np.arange(len(xyz))
+    for passes in (_has_support, partial(_is_on_ground, cell_m), _is_no_bump, _is_no_bump):
+        if len(rows) >= _NEIGHBOURS:
+            rows = rows[passes(xyz[rows], _Planes.fit(xyz[rows]))]
+    return rows
+
+
+@dataclass(frozen=True, slots=True)
+class _Planes:
+    """The plane through each point's neighbours."""
+
+    neighbours: Ints  # (n, k) rows, the point itself first
+    distance: Floats  # (n, k) on the map, m
+    slope: Floats  # (n, 2)
+    scatter: Floats  # (n,) of the neighbours about the plane, m
+    above: Floats  # (n,) height of the point above it, m
+
+    @classmethod
+    def fit(cls, xyz: Floats) -> _Planes:
+        distance, neighbours = KDTree(xyz[:, :2], balanced_tree=False).query(xyz[:, :2], _NEIGHBOURS)
+        x, y, z = (near - near.mean(axis=1, keepdims=True) for near in xyz.T.astype(np.float32)[:, neighbours])
+        xx, xy, yy, xz, yz = (np.einsum("nk,nk->n", *two) for two in ((x, x), (x, y), (y, y), (x, z), (y, z)))
+        # Across points on one line, the plane stays level.
+        damping = 1e-3 * (xx + yy)
+        xx, yy = xx + damping, yy + damping
+        slope = np.column_stack([yy * xz - xy * yz, xx * yz - xy * xz]) / (xx * yy - xy * xy)[:, None]
+        off = z - slope[:, :1] * x - slope[:, 1:] * y
+        scatter = np.sqrt(np.sum(off**2, axis=1) / (_NEIGHBOURS - 3))
+        return cls(np.asarray(neighbours), np.asarray(distance), slope, scatter, off[:, 0])
+
+
+def _has_support(xyz: Floats, planes: _Planes) -> Bools:
+    """False for points far below all their neighbours but one: wrong matches, which would hold the cloth away."""
+    rise = xyz[planes.neighbours, 2] - xyz[:, 2:]
+    return np.sum(rise < GROUND_M + 0.3 * planes.distance, axis=1) >= 3
+
+
+def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
+    """Whether the cloth touches a point; on a smooth surface, whether it touches enough of this surface."""
+    touched = _touches_cloth(xyz, max(cell_m, _CLOTH_CELL_M))
+    # A plane can also join a roof to the ground across a gap.
+    close = planes.distance[:, -1] < 2.0 * np.median(planes.distance[:, -1])
+    smooth = np.flatnonzero(close & (planes.scatter < _SMOOTH_M) & (np.hypot(*planes.slope.T) < _STEEPEST))
+    ends = np.repeat(smooth, _NEIGHBOURS), planes.neighbours[smooth].ravel()
+    links = coo_array((np.ones(len(ends[0]), bool), ends), shape=(len(xyz), len(xyz)))
+    _, surface = connected_components(links, directed=False)
+    return (np.bincount(surface, touched) >= _TOUCHED_SHARE * np.bincount(surface))[surface]
+
+
+def _is_no_bump(_: Floats, planes: _Planes) -> Bools:
+    """False for low plants and the feet of walls, which would lift the terrain under a whole house."""
+    return planes.above < max(_LEAST_BUMP_M, 2.0 * float(np.median(planes.scatter)))
+
+
+def _touches_cloth(xyz: Floats, cell_m: float) -> Bools:
+    grid = Grid.covering((*xyz[:, :2].min(axis=0), *xyz[:, :2].max(axis=0)), cell_m).padded(1)
+    lowest = np.full(grid.shape, np.inf)
+    np.minimum.at(lowest.ravel(), grid.cell_numbers(xyz)[0], xyz[:, 2])
+    # The library fills gaps along rows only, and slowly.
+    lowest = lowest[*ndimage.distance_transform_edt(np.isinf(lowest), return_distances=False, return_indices=True)]
+    # A stiff cloth cannot climb a hill, so the wide forms of the land are taken out first.
+    width = round(_WIDEST_ROOF_M / grid.cell) | 1
+    land = ndimage.grey_opening(np.pad(lowest, width, "edge"), width)
+    land = ndimage.uniform_filter(land, width // 4 | 1)[width:-width, width:-width]
+    cloth = land + cell_m * _drop_cloth((lowest - land) / cell_m)
+    return xyz[:, 2] - ndimage.map_coordinates(cloth, np.array(grid.locate(xyz)) - 0.5, order=1) < GROUND_M
+
+
+def _drop_cloth(heights: Floats) -> Floats:
+    """The heights (rows, columns) at which the cloth comes to rest under a raster, in cells."""
+    row, column = np.indices(heights.shape).reshape(2, -1)
+    simulation = CSF.CSF()
+    simulation.params.cloth_resolution, simulation.params.rigidness = 1.0, _RIGID
+    simulation.params.bSloopSmooth = False
+    simulation.setPointCloud(np.column_stack([column, row, heights.ravel()]))
+    # Several threads would give another cloth each time.
+    with threadpool_limits(1, "openmp"), _without_stdout():
+        x, y, z = np.reshape(simulation.do_cloth_export(), (-1, 3)).T
+    return z[(x >= 0) & (x <= column[-1]) & (y >= 0) & (y <= row[-1])].reshape(heights.shape)
+
+
+@contextmanager
+def _without_stdout() -> Iterator[None]:
+    """Hides what compiled code prints: stdout is for results."""
+    kept, nowhere = os.dup(1), os.open(os.devnull, os.O_WRONLY)
+    try:
+        os.dup2(nowhere, 1)
+        yield
+    finally:
+        os.dup2(kept, 1)
+        os.close(kept)
+        os.close(nowhere)

@@ -1,0 +1,33 @@
+"""Whether a flight looks down on ground, as a map from above needs it."""
+
+from __future__ import annotations
+
+import numpy as np
+import pyarrow as pa
+from scipy.spatial import KDTree
+
+from pipeline.flight import Flight, numpy_column, numpy_columns
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.points.geoparquet import PointDataset, coordinates
+
+LEAST_DEPRESSION_DEG = 15.0
+_LEAST_SHARE, _STEEPEST_DEG = 0.05, 50.0
+_SAMPLE, _NEIGHBOURS = 3000, 10
+
+
+def shows_ground(flight: Flight, points: PointDataset) -> bool:
+    """Whether a fair share of the points is seen from above, and lies on no wall. Needs refined cameras and poses."""
+    step = 1 + points.rows // _SAMPLE
+    tables = points.within(None, ("frame_id", "u", "v"))
+    sample = pa.concat_tables(table.take(np.arange(0, table.num_rows, step)) for table in tables)
+    if sample.num_rows < _NEIGHBOURS:
+        return False
+    xyz = coordinates(sample) * metres_per_unit(points.crs)
+    near = xyz[KDTree(xyz).query(xyz, _NEIGHBOURS)[1]]
+    normals = np.linalg.svd(near - near.mean(axis=1, keepdims=True), full_matrices=False)[2][:, 2]
+    level = np.abs(normals[:, 2]) > np.cos(np.radians(_STEEPEST_DEG))
+    frames, pixels, down = numpy_column(sample, "frame_id"), numpy_columns(sample, ("u", "v")), np.zeros(len(xyz))
+    for frame in {*frames} & flight.refined_poses.keys() & flight.cameras.keys():
+        rays = flight.cameras[frame].rays(pixels[frames == frame])
+        down[frames == frame] = -rays @ flight.refined_poses[frame].rotation[2] / np.linalg.norm(rays, axis=1)
+    return bool(np.mean(level & (down > np.sin(np.radians(LEAST_DEPRESSION_DEG)))) >= _LEAST_SHARE)

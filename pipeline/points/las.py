@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import importlib
+import os
+import pickle
 import struct
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
-from multiprocessing import get_context
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -134,15 +137,34 @@ _BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
 
 def write_copc(points: PointDataset, path: Path, *, is_ground: GroundTest | None = None) -> None:
     """Writes a dataset as cloud-optimised LAZ: an octree in which each level adds detail."""
-    # On a full disk the library ends its process.
-    with TemporaryDirectory(dir=path.parent) as scratch, ProcessPoolExecutor(1, get_context("spawn")) as pool:
-        try:
-            pool.submit(_write_octree, points, path, is_ground, Path(scratch)).result()
-        except (BrokenProcessPool, RuntimeError) as error:
-            raise OSError(f"the COPC writer stopped ({error}); is the disk full?") from error
+    # Only an error of this process says how to install it.
+    importlib.import_module("copclib")
+    header, low = _header(points), np.array(points.bounds[:3])
+    depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
+    octree = _Octree((low - header.offsets) / SCALE_M, float(np.max(points.bounds[3:] - low)) / SCALE_M + 1.0, depth)
+    times: list[float] = []
+    with TemporaryDirectory(dir=path.parent) as scratch:
+        for table in points.within(None, _COLUMNS):
+            records = _las_points(table, header, is_ground).array
+            times += [records["gps_time"].min(), records["gps_time"].max()]
+            for key, some in octree.split(records, depth):
+                _append(Path(scratch, f"{key}.branch"), some)
+        _run_apart(partial(_write_octree, points, path, octree, Path(scratch)))
+    _complete_header(path, points.rows, times)
 
 
-def _write_octree(points: PointDataset, path: Path, is_ground: GroundTest | None, scratch: Path) -> None:
+def _run_apart(job: Callable[[], None]) -> None:
+    """Runs a job in its own process, which copclib ends on a full disk. A pool would run the user's script again."""
+    done = subprocess.run(
+        [sys.executable, "-P", "-c", "import pickle, sys; pickle.load(sys.stdin.buffer)()"], input=pickle.dumps(job),
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}, capture_output=True, check=False,
+    )  # fmt: skip
+    if done.returncode:
+        reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise OSError(f"the COPC writer stopped ({reason}); is the disk full?")
+
+
+def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Path) -> None:
     """Writes the file; see copc.io, "COPC Specification 1.0"."""
     import copclib  # type: ignore[import-untyped]  # noqa: PLC0415 - rarely needed
 
@@ -154,7 +176,7 @@ def _write_octree(points: PointDataset, path: Path, is_ground: GroundTest | None
     scale, offset = (copclib.Vector3(*values.tolist()) for values in (header.scales, header.offsets))
     config = copclib.CopcConfigWriter(7, scale, offset, to_wkt1(points.crs), extra)
     low, high = np.array(points.bounds[:3]), np.array(points.bounds[3:])
-    edge_m = float(np.max(high - low)) + SCALE_M
+    edge_m = octree.edge * SCALE_M
     about = config.las_header
     about.min, about.max = (copclib.Vector3(*corner.tolist()) for corner in (low, high))
     about.generating_software, about.system_identifier = header.generating_software, header.system_identifier
@@ -165,19 +187,11 @@ def _write_octree(points: PointDataset, path: Path, is_ground: GroundTest | None
     info = config.copc_info
     info.center_x, info.center_y, info.center_z = middle.tolist()
     info.halfsize, info.spacing = 0.5 * edge_m, edge_m / _NODE_CELLS
-    octree = _Octree((low - header.offsets) / SCALE_M, edge_m / SCALE_M)
-    depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
-    times: list[float] = []
-    for table in points.within(None, _COLUMNS):
-        records = _las_points(table, header, is_ground).array
-        times += [records["gps_time"].min(), records["gps_time"].max()]
-        for key, some in octree.split(records, depth):
-            _append(scratch / f"{key}.branch", some)
     writer, layout = copclib.FileWriter(str(path), config), header.point_format.dtype()
     shared: dict[_NodeKey, Path] = {}
     for branch in sorted(scratch.glob("*.branch")):
         for key, some in octree.nodes(np.fromfile(branch, layout)):
-            if key[0] < depth:
+            if key[0] < octree.branch_depth:
                 _append(shared.setdefault(key, scratch / f"{key}.node"), some)
             else:
                 writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(some.view(np.int8)))
@@ -185,7 +199,6 @@ def _write_octree(points: PointDataset, path: Path, is_ground: GroundTest | None
     for key, file in shared.items():
         writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(np.fromfile(file, np.int8)))
     writer.Close()
-    _complete_header(path, points.rows, times)
 
 
 def _append(path: Path, records: AnyArray) -> None:
@@ -203,6 +216,7 @@ class _Octree:
 
     corner: Floats  # (3,)
     edge: float
+    branch_depth: int
 
     def nodes(self, records: AnyArray) -> Iterator[tuple[_NodeKey, AnyArray]]:
         """Spreads records over the nodes of all levels."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
@@ -14,14 +14,23 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
-from pipeline.points.surface import WORST_QUALITY, SurfaceModel, cell_size, write_grid
+from pipeline.points.raster_grid import Grid, round_up
+from pipeline.points.robust_fit import fit_most, geman_mcclure
+from pipeline.points.surface import WORST_QUALITY, SurfaceModel, cell_size, check_good_points, covered_tiles, write_grid
 from schemas import CHANGES
 
 # Changes above this many sigmas are significant; a single cell may be an outlier.
 SIGNIFICANT, _FEWEST_SIGNIFICANT = 3.0, 2
 # Fewer common cells cannot be compared.
 _FEWEST_CELLS = 50
-_ROUNDS = 20
+# Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
+_MOST_CELLS = 4_000_000
+_ROUNDS, _MOST_FITTED = 20, 200_000
+# Between two flights without RTK.
+_LARGEST_SHIFT_M = 8.0
+# Half of all normal errors are smaller.
+_MEDIAN_SIGMAS = 0.6745
+_FEWEST_SQUARES = 8
 # A cell without points is filled if so many of its eight neighbours have some.
 _FEWEST_NEIGHBOURS = 5
 
@@ -50,6 +59,7 @@ class SurfaceChanges:
     sigma_m: Floats  # (rows, columns)
     shift_m: tuple[float, float, float]  # of the second map against the first: east, north, up
     ground_m2: float = 1.0  # area on the ground of one square unit of the CRS
+    offset: tuple[float, ...] = (0.0, 0.0)  # x and y of a cell in the second map minus those on this grid
 
     @property
     def cell_m2(self) -> float:
@@ -92,7 +102,23 @@ class SurfaceChanges:
         area_m2 = self.cell_m2
         # Neighbouring cells share points and errors: their sigmas add up along one axis of the changed area.
         sigma_m3 = float(np.sqrt(np.sum(self.sigma_m[cells] ** 2) * np.sqrt(self.sigma_m[cells].size))) * area_m2
-        return float(self.change_m[cells].sum()) * area_m2, sigma_m3
+        count = self.sigma_m[cells].size
+        shown_m3 = count * area_m2 * float(np.interp(np.sqrt(count), *self._errors_of_squares))
+        return float(self.change_m[cells].sum()) * area_m2, max(sigma_m3, shown_m3)
+
+    @cached_property
+    def _errors_of_squares(self) -> tuple[list[int], list[float]]:
+        """Edges of squares, in cells, and one sigma of their mean change (m) as the unchanged ground shows it."""
+        same = np.isfinite(self.change_m) & (self.labels == 0)
+        sums = np.array([same, np.where(same, self.change_m, 0.0)])
+        edges, sigmas_m, edge = [0], [0.0], 1
+        while (full := sums[0] > 0.5 * edge**2).sum() >= _FEWEST_SQUARES:
+            edges.append(edge)
+            sigmas_m.append(float(np.median(np.abs(sums[1][full] / sums[0][full]))) / _MEDIAN_SIGMAS)
+            for axis in (1, 2):
+                sums = np.add.reduceat(sums, np.arange(0, sums.shape[axis], 2), axis)
+            edge *= 2
+        return edges, sigmas_m
 
 
 def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChanges:
@@ -101,44 +127,73 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     Most of the ground must be unchanged: it shows the shift, tilt and bend between the maps, which are not changes, and
     how accurate the comparison is.
     """
-    cell_m = max(cell_size(before), cell_size(after))
-    first, second = (SurfaceModel.from_points(points, cell_m) for points in (before, after))
-    west, north = max(first.west, second.west), min(first.north, second.north)
-    east, south = (
-        pick(one.west + cell_m * one.height.shape[1] if axis else one.north - cell_m * one.height.shape[0]
-             for one in (first, second))
-        for axis, pick in ((1, min), (0, max))
-    )  # fmt: skip
-    shape = max(round((north - south) / cell_m), 0), max(round((east - west) / cell_m), 0)
-
-    def part(surface: SurfaceModel, layer: Floats) -> Floats:
-        row, column = round((surface.north - north) / cell_m), round((west - surface.west) / cell_m)
-        return layer[row : row + shape[0], column : column + shape[1]]
-
-    x_m, y_m, z_m = before.ground_scale().tolist()
-    heights = part(first, first.height) * z_m, part(second, second.height) * z_m
-    known = np.isfinite(heights[0]) & np.isfinite(heights[1])
+    check_good_points(before)
+    check_good_points(after)
+    x_m, y_m, _ = before.ground_scale().tolist()
+    low = np.maximum(before.box[:2], after.box[:2])
+    high = np.maximum(np.minimum(before.box[2:], after.box[2:]), low)
+    cell = max(cell_size(before), cell_size(after))
+    # In smaller cells, one wrong match would look like several significant changes.
+    least = max(max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
+    grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
+    offset = _align(before, after, grid) if before.is_dense or after.is_dense else np.zeros(2)
+    first_m, difference, sigma = _difference(before, after, grid, offset)
+    known = np.isfinite(difference)
     if known.sum() < _FEWEST_CELLS:
         raise EmptyResultError(
             "E-COMPARE-01", "the maps have too little common area",
-            found=f"{int(known.sum())} common cells of {cell_m * x_m:.3g} m",
+            found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m",
             expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
         )  # fmt: skip
-    difference = heights[1] - heights[0]
-    sigma = np.hypot(part(first, first.sigma_local_m), part(second, second.sigma_local_m))
-    # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
-    slopes = [np.nan_to_num(layer / cell_m) for layer in np.gradient(heights[0])]
-    # Small errors of lens and attitudes tilt and bend a map.
-    v, u = ((index - np.mean(index[known])) / max(shape) for index in np.indices(shape))
-    design = np.stack([np.ones(shape), -slopes[1], slopes[0], u, v, u * u, u * v, v * v], axis=-1)
-    found = _fit_most(design[known], difference[known], sigma[known])
-    between = design @ found
+    between, moved = _fit_between(first_m, difference, sigma, grid.cell)
     change = difference - between
     # The unchanged ground shows whether the sigmas are right.
-    usual = float(np.median(np.abs(change[known]) / sigma[known])) / 0.6745
-    shift = float(found[1]) * x_m, float(found[2]) * y_m, float(np.median(between[known]))
+    usual = float(np.median(np.abs(change[known]) / sigma[known])) / _MEDIAN_SIGMAS
+    east, north = (offset + moved).tolist()
+    shift = east * x_m, north * y_m, float(np.median(between[known]))
     change, sigma = _fill_gaps(change, sigma * max(usual, 1.0))
-    return SurfaceChanges(west, north, cell_m, heights[0] + between, change, sigma, shift, x_m * y_m)
+    return SurfaceChanges(
+        grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,)
+    )
+
+
+def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
+    """(3, rows, columns) the first surface, the second one at an offset (2,) minus the first, and its sigma, m."""
+    layers, z_m = np.full((3, *grid.shape), np.nan), metres_per_unit(before.crs)[2]
+    for tile in covered_tiles(before, grid):
+        first = SurfaceModel.of_window(before, tile)
+        second = SurfaceModel.of_window(after, replace(tile, west=tile.west + offset[0], north=tile.north + offset[1]))
+        sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
+        layers[:, *grid.slices(tile)] = first.height * z_m, (second.height - first.height) * z_m, sigma
+    return layers
+
+
+def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
+    """The shift (2,) of the second map, from coarse to fine: slopes show only shifts of about a cell."""
+    offset: Floats = np.zeros(2)
+    levels = int(np.log2(max(_LARGEST_SHIFT_M / (grid.cell * metres_per_unit(before.crs)[0]), 1.0)))
+    for level in range(levels, -1, -1):
+        coarse = Grid.covering(grid.box, grid.cell * 2**level)
+        first_m, difference, sigma = _difference(before, after, coarse, offset)
+        if np.isfinite(difference).sum() >= 4 * _FEWEST_CELLS:
+            moved = _fit_between(first_m, difference, sigma, coarse.cell)[1]
+            offset = offset + moved.clip(-coarse.cell, coarse.cell)
+    return offset
+
+
+def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, cell: float) -> tuple[Floats, Floats]:
+    """The part of a difference that is no change, and the shift (2,) of the second map in it."""
+    known = np.nonzero(np.isfinite(difference))
+    used = tuple(index[:: 1 + len(index) // _MOST_FITTED] for index in known)
+    # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
+    down, across = (np.nan_to_num(layer / cell) for layer in np.gradient(first_m))
+    # Small errors of lens and attitudes tilt and bend a map.
+    indices = zip(np.indices(sigma.shape, sparse=True), known, strict=True)
+    v, u = ((index - some.mean()) / max(sigma.shape) for index, some in indices)
+    terms = np.broadcast_arrays(1.0, -across, down, u, v, u * u, u * v, v * v)
+    design = np.column_stack([term[used] / sigma[used] for term in terms])
+    found = fit_most(design, difference[used] / sigma[used], geman_mcclure, _ROUNDS)
+    return np.asarray(sum(factor * term for factor, term in zip(found, terms, strict=True))), found[1:3]
 
 
 def _fill_gaps(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:
@@ -152,16 +207,6 @@ def _fill_gaps(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:
     change[gap] = first[gap] / count[gap]
     sigma[gap] = np.sqrt(second[gap] / count[gap] - change[gap] ** 2)
     return change, sigma
-
-
-def _fit_most(design: Floats, values: Floats, sigma: Floats) -> Floats:
-    """Coefficients that fit most of the values; changes have little weight."""
-    weight, found = 1.0 / sigma, np.zeros(design.shape[1])
-    for _ in range(_ROUNDS):
-        found = np.linalg.lstsq(design * weight[:, None], values * weight, rcond=None)[0].astype(np.float64)
-        off = np.abs(values - design @ found) / sigma
-        weight = 1.0 / (sigma * (1.0 + (off / max(2.0 * float(np.median(off)), 1e-9)) ** 2))
-    return found
 
 
 def write_changes(changes: SurfaceChanges, crs: CRS, path: Path) -> None:
@@ -182,9 +227,10 @@ def write_changed_points(changes: SurfaceChanges, after: PointDataset, path: Pat
     shape = np.array(changes.change_m.shape)
     slopes = np.nan_to_num(np.array(np.gradient(changes.expected_m)))
     with PointsWriter(path, after.crs, after.bounds, CHANGES) as writer:
-        for table in after.tables():
+        for table in after.within(None, ("sigma_local_m",)):
             xyz, own = coordinates(table), table.column("sigma_local_m").to_numpy()
-            at = np.stack([changes.north - xyz[:, 1], xyz[:, 0] - changes.west], axis=1) / changes.cell_m
+            x, y = (xyz[:, :2] - changes.offset).T
+            at = np.stack([changes.north - y, x - changes.west], axis=1) / changes.cell_m
             inside = np.all((at >= 0.0) & (at < shape), axis=1) & (table.column("quality").to_numpy() < WORST_QUALITY)
             xyz, own, at = xyz[inside], own[inside], at[inside]
             row, column = at.astype(np.int64).T

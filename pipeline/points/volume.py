@@ -13,13 +13,15 @@ from scipy.spatial import Delaunay, KDTree, QhullError
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import count_item
-from pipeline.geodesy.units import GroundScale
-from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geodesy.units import GroundScale, metres_per_unit
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import RelativePose
 from pipeline.points.areas import Area as Area
 from pipeline.points.areas import read_areas as read_areas
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.points.surface import WORST_QUALITY
+from pipeline.points.geoparquet import PointDataset, coordinates, hilbert_index
+from pipeline.points.raster_grid import Grid
+from pipeline.points.robust_fit import fit_most, huber
+from pipeline.points.surface import WORST_QUALITY, good_points
 from pipeline.readers.outlines import SkippedOutline
 
 # The surrounding ground: a ring around the area with this share of its size as width, and at least this width.
@@ -30,6 +32,8 @@ _CELLS_PER_POINT, _CELLS, _MOST_BOX_CELLS = 10, (1_000, 20_000), 2_000_000
 # The largest share of the cells without points around.
 _MOST_MISSING = 0.05
 _TILES_IN_MEMORY = 16
+# Dense points are averaged in cells: the fewest and the most in an area and its ring.
+_DENSE_CELLS = (2_000, 20_000)
 # Groups of points that are left out in turn; the changes show how far the volume depends on single points.
 _GROUPS, _SECTORS = 10, 8
 _PLANE_ROUNDS = 10
@@ -88,9 +92,45 @@ class _PointIndex:
         return np.concatenate(parts)
 
     def _read(self, number: int) -> tuple[Floats, KDTree]:
-        tables = self._points.file_tables(self._points.files[number])
+        tables = self._points.file_tables(self._points.files[number], ())
         xyz = np.concatenate([coordinates(one)[one.column("quality").to_numpy() < WORST_QUALITY] for one in tables])
         return xyz, KDTree(xyz[:, :2])
+
+
+@dataclass(frozen=True, slots=True)
+class _DenseCells:
+    """The dense points in and around an area, as one mean point per cell."""
+
+    xyz: Floats  # (n, 3) along a Hilbert curve
+    n_inside: int  # of the points
+    sigma_m: float  # mean local error of these
+    correlation_m: float
+
+    @classmethod
+    def around(cls, points: PointDataset, area: Area, width: float) -> _DenseCells:
+        box = np.add(area.polygon.bounds, (-width, -width, width, width))
+        coarsest, finest = np.sqrt(np.prod(box[2:] - box[:2]) / _DENSE_CELLS)
+        grid = Grid.covering(
+            box, np.clip(0.5 * points.correlation_m / metres_per_unit(points.crs)[0], finest, coarsest)
+        )
+        sums, count, sigmas_m = np.zeros((4, grid.rows * grid.columns)), 0, 0.0
+        for cell, xyz, own, _ in good_points(points, grid):
+            sums += [np.bincount(cell, value / own**2, sums.shape[1]) for value in (1.0, *xyz.T)]
+            inside = area.contains(xyz[:, :2])
+            count, sigmas_m = count + int(inside.sum()), sigmas_m + own[inside].sum()
+        cells = np.flatnonzero(sums[0])
+        cells = cells[np.argsort(hilbert_index(np.column_stack(np.divmod(cells, grid.columns))))]
+        return cls((sums[1:, cells] / sums[0, cells]).T, count, sigmas_m / max(count, 1), points.correlation_m)
+
+    def shared_error(self, area_m2: float, off_m: Floats, sector: Ints) -> float:
+        """One sigma of the mean height in the area, m, from errors that leaving out single points cannot show.
+
+        Neighbours share the error of their match. Whole patches share that of their photos: how large it is, the
+        sectors of the ground around show by their heights `off_m` above its plane.
+        """
+        of_matches = self.sigma_m * min(1.0, 2.0 * self.correlation_m / np.sqrt(area_m2))
+        patches = np.array([np.median(off_m[sector == number]) for number in np.unique(sector)])
+        return float(np.sqrt(of_matches**2 + np.sum(patches**2) / max(len(patches) - 3, 1)))
 
 
 def measure_volumes(points: PointDataset, areas: Sequence[Area], scale: ScaleErrors) -> list[Volume]:
@@ -113,14 +153,15 @@ def measure_each(
     for number in sorted(range(len(areas)), key=lambda number: index.tiles(*boxes[number])):
         area, (low, high) = areas[number], boxes[number]
         width = max(_RING_SHARE * float(np.sqrt(np.prod(high - low))), narrowest)
-        xyz = index.within(low - width, high + width)
+        dense = _DenseCells.around(points, area, width) if points.is_dense else None
+        xyz = dense.xyz if dense else index.within(low - width, high + width)
         inside = area.contains(xyz[:, :2])
         ring = _ground_around(area, xyz[:, :2], inside, width, others)
         volume = None
         if inside.sum() >= _FEWEST_INSIDE and ring.sum() >= _FEWEST_RING:
             metres, used = ground.at(xyz[inside].mean(axis=0)), inside | ring
             local = Area(area.name, tuple((corners - low) * metres[:2] for corners in area.rings))
-            volume = _measure((xyz[used] - (*low, 0.0)) * metres, inside[used], local, scale)
+            volume = _measure((xyz[used] - (*low, 0.0)) * metres, inside[used], local, scale, dense)
         counts = f"{inside.sum()} inside, {ring.sum()} on the ground around it that is in no other outline"
         found[number] = volume or SkippedOutline(area.name, f"too few points, or only on a part of it ({counts})")
         count_item()
@@ -152,7 +193,7 @@ def _cells(area: Area, n_points: int) -> tuple[Floats, float]:
     return cells[area.contains(cells)], float(np.prod(size / counts))
 
 
-def _measure(xyz: Floats, inside: Bools, area: Area, scale: ScaleErrors) -> Volume | None:
+def _measure(xyz: Floats, inside: Bools, area: Area, scale: ScaleErrors, dense: _DenseCells | None) -> Volume | None:
     """From the points in an area and on the ground around it, m; None if they do not cover it."""
     cells, cell_m2 = _cells(area, int(inside.sum()))
 
@@ -182,7 +223,11 @@ def _measure(xyz: Floats, inside: Bools, area: Area, scale: ScaleErrors) -> Volu
     variance += _jackknife_variance([volume(heights, other) for other in planes])
     variance += _steep_error(xyz, area) ** 2
     variance += found**2 * ((3.0 * scale.map) ** 2 + scale.heights**2)
-    return Volume(area.name, found, float(np.sqrt(variance)), float(area.polygon.area), int(inside.sum()))
+    area_m2 = float(area.polygon.area)
+    if dense:
+        off_m = (xyz[:, 2] - plane[0] - xyz[:, :2] @ plane[1:])[~inside]
+        variance += (area_m2 * dense.shared_error(area_m2, off_m, sector[~inside])) ** 2
+    return Volume(area.name, found, float(np.sqrt(variance)), area_m2, dense.n_inside if dense else int(inside.sum()))
 
 
 def _steep_error(xyz: Floats, area: Area) -> float:
@@ -197,13 +242,7 @@ def _steep_error(xyz: Floats, area: Area) -> float:
 
 def _fit_plane(xyz: Floats) -> Floats:
     """Height at the origin and slopes (3,) of the plane through most of the points."""
-    design, weight = np.column_stack([np.ones(len(xyz)), xyz[:, :2]]), np.ones(len(xyz))
-    plane: Floats = np.zeros(3)
-    for _ in range(_PLANE_ROUNDS):
-        plane = np.linalg.lstsq(design * weight[:, None], xyz[:, 2] * weight, rcond=None)[0].astype(np.float64)
-        off = np.abs(xyz[:, 2] - design @ plane)
-        weight = 1.0 / np.sqrt(np.maximum(1.0, off / max(1.5 * float(np.median(off)), 1e-6)))
-    return plane
+    return fit_most(np.column_stack([np.ones(len(xyz)), xyz[:, :2]]), xyz[:, 2], huber, _PLANE_ROUNDS)
 
 
 def _jackknife_variance(values: Sequence[float]) -> float:

@@ -87,7 +87,7 @@ def _choose_levels(terrain: TerrainModel, interval: ContourInterval | None) -> _
     if step < finest:
         say(
             f"warning: an interval of {step:g} {unit} is finer than the heights allow: the terrain is good to "
-            f"{sigma:.2g} {unit} (one sigma), so the lines show noise. Use --interval {round_up(finest):g}{unit} or more"
+            f"{sigma:.2g} {unit} (one sigma), so lines show noise. Use --interval {round_up(finest):g}{unit} or more"
         )
     return _Levels(step, unit, step * unit_m / z_m, range(math.ceil(low / step), math.floor(high / step) + 1))
 

@@ -280,6 +280,8 @@ PAIRS_PER_PHOTO = 8
 _SECTORS = 8
 # Longer baselines, as a share of the distance, no longer make a pair better: the photos look less alike.
 _BEST_BASELINE = 0.25
+# Towards the scene they make it worse: the overlap stays whole, but the scale changes.
+_BEST_FORWARD = 0.15
 
 
 def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> PairCandidates:
@@ -288,7 +290,9 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> P
     The two best pairs of a photo always stay.
     """
     rows = np.flatnonzero(found.reason == "")
-    score = found.overlap[rows] * np.minimum(found.baseline_m[rows] / scene_m, _BEST_BASELINE)
+    share = found.baseline_m[rows] / scene_m
+    limit = np.where(found.margin_px[rows] < 0.0, _BEST_FORWARD**2 / share, _BEST_BASELINE)
+    score = found.overlap[rows] * np.minimum(share, limit)
     step = centres[found.src[rows]] - centres[found.ref[rows]]
     sector = np.floor(np.arctan2(step[:, 1], step[:, 0]) / (2.0 * np.pi / _SECTORS)).astype(np.int64)
     # Each pair belongs to both of its photos, which see it in opposite directions.

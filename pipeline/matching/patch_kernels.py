@@ -28,9 +28,8 @@ def strongest_corners(strength: Singles, spacing: float, margin: int, least: flo
         if top >= bottom:
             continue
         # The best row of each column first: this loop runs along the rows, as the pixels lie in memory.
-        best[:] = strength[top]
-        row_of[:] = top
-        for row in range(top + 1, bottom):
+        best.fill(-np.inf)
+        for row in range(top, bottom):
             line = strength[row]
             for column in range(width):
                 more = line[column] > best[column]
@@ -115,27 +114,22 @@ def _shift_covariance(
     side, stride = 2 * half + 1, 2 * half + 3
     pulls = np.empty((2, len(residual)), np.float32)
     for axis in range(2):
-        pull = pulls[axis]
-        a, b, c, d, e, f = inverse[axis].astype(np.float32)
+        a, b, c = np.float32(inverse[axis, 0]), np.float32(inverse[axis, 1]), np.float32(inverse[axis, 2])
+        d, e, f = np.float32(inverse[axis, 3]), np.float32(inverse[axis, 4]), np.float32(inverse[axis, 5])
         for k in range(len(residual)):
             of_x, of_y = a + c * x[k] + e * y[k], b + d * x[k] + f * y[k]
-            pull[k] = residual[k] * (slope_x[k] * of_x + slope_y[k] * of_y)
+            pulls[axis, k] = residual[k] * (slope_x[k] * of_x + slope_y[k] * of_y)
     noise, square = np.float32(0.0), np.float32(0.0)
     for k in range(len(residual)):
         noise += weights[k] * residual[k] * residual[k]
         square += weights[k] * weights[k]
     uu, uv, vv = 0.0, 0.0, 0.0
-    columns = np.empty((2, stride), np.float32)
     for part_row in range(3):
-        columns[:] = 0.0
-        for row in range(part_row * side // 3, (part_row + 1) * side // 3):
-            for axis in range(2):
-                to, pull = columns[axis], pulls[axis, row * stride : (row + 1) * stride]
-                for k in range(stride):
-                    to[k] += pull[k]
         for part in range(3):
-            first, last = 1 + part * side // 3, 1 + (part + 1) * side // 3
-            u, v = columns[0, first:last].sum(), columns[1, first:last].sum()
+            u, v = np.float32(0.0), np.float32(0.0)
+            for row in range(part_row * side // 3, (part_row + 1) * side // 3):
+                for k in range(row * stride + 1 + part * side // 3, row * stride + 1 + (part + 1) * side // 3):
+                    u, v = u + pulls[0, np.uint64(k)], v + pulls[1, np.uint64(k)]
             uu += u * u
             uv += u * v
             vv += v * v
@@ -257,7 +251,8 @@ def fit_patches(  # noqa: C901, PLR0912, PLR0915 - calls with many arrays cost m
         if left < 0 or top < 0 or left + stride > ref.shape[1] or top + stride > ref.shape[0]:
             continue
         for row in range(stride):
-            grey[row * stride : (row + 1) * stride] = ref[top + row, left : left + stride]
+            for k in range(stride):
+                grey[np.uint64(row * stride + k)] = ref[top + row, np.uint64(left + k)]
         mean = np.float32(0.0)
         for k in range(p):
             mean += weights[k] * here[k]
@@ -316,7 +311,8 @@ def fit_patches(  # noqa: C901, PLR0912, PLR0915 - calls with many arrays cost m
                     break
                 _pack_neighbours(src, near_left, near_top, near_width, near_height, near)
             local_u, local_v = np.float32(u - near_left), np.float32(v - near_top)
-            a00, a01, a10, a11 = half * w00, half * w01, half * w10, half * w11
+            reach = np.float32(half)
+            a00, a01, a10, a11 = reach * w00, reach * w01, reach * w10, reach * w11
             row_length = np.int32(near_width)
             for k in range(p):
                 at_u = local_u + a00 * x[k] + a01 * y[k]
@@ -351,7 +347,7 @@ def fit_patches(  # noqa: C901, PLR0912, PLR0915 - calls with many arrays cost m
                 step[a] = 0.0
                 for b in range(size):
                     step[a] += normal[a, b] * right[b]
-            length = math.hypot(step[0], step[1])
+            length = math.sqrt(step[0] ** 2 + step[1] ** 2)
             shorten = min(1.0, _LONGEST_STEP_PX / max(length, 1e-9))
             if affine:
                 e00, e10 = 1.0 + _limit(step[2] / half), _limit(step[3] / half)
@@ -366,7 +362,7 @@ def fit_patches(  # noqa: C901, PLR0912, PLR0915 - calls with many arrays cost m
                 )
             u -= (w00 * step[0] + w01 * step[1]) * shorten
             v -= (w10 * step[0] + w11 * step[1]) * shorten
-            if not math.hypot(u - start_px[i, 0], v - start_px[i, 1]) <= reach_px:
+            if not (u - start_px[i, 0]) ** 2 + (v - start_px[i, 1]) ** 2 <= reach_px**2:
                 break
             if length < still_px or (count == steps - 1 and length < 5.0 * still_px):
                 done = True

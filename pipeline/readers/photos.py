@@ -71,6 +71,8 @@ class PhotoRecord:
     unsigned_deg: tuple[float, float] | None = None  # Latitude and longitude, if the hemisphere is unknown
     band: makers.Band = field(default_factory=makers.Band)
     capture_id: str = ""  # The same for all bands of an exposure; or empty
+    placed_by_log: bool = False  # Whether a log gave it its pose, by name or by time
+    constant_attitude: str = ""  # Why the attitude in its tags was dropped as not measured; or empty
 
     @property
     def trust(self) -> dji_tags.PositionTrust:

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.geodesy.units import unit_symbols
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.points.geoparquet import PointDataset
 
 # The colour map viridis from low to high; readable in print and with colour blindness.
@@ -86,15 +86,19 @@ def _class_edges(heights: Floats) -> list[float]:
 
 def surface_style(points: PointDataset) -> str:
     """A QGIS style that shows the first band of a surface, its heights; QGIS would mix all bands to one colour."""
-    heights = _sample_heights(points)
-    stops = np.unique(np.round(np.quantile(heights, np.linspace(0.02, 0.98, len(_HEIGHT_COLOURS))), 2))
+    return _QML.format(raster_renderer(_sample_heights(points), unit_symbols(points.crs)[1]))
+
+
+def raster_renderer(values: AnyArray, unit: str = "") -> str:
+    """The element of a QGIS style that colours the first band of a raster; `values` (n,) is a sample of it."""
+    stops = np.unique(np.round(np.quantile(values.astype(float), np.linspace(0.02, 0.98, len(_HEIGHT_COLOURS))), 3))
     items = "".join(
         '<item value="{0}" label="{0:g} {unit}" alpha="255" color="#{1:02x}{2:02x}{3:02x}"/>'.format(
-            stop, *map(int, colour.split(",")), unit=unit_symbols(points.crs)[1]
+            stop, *map(int, colour.split(",")), unit=unit
         )
         for stop, colour in zip(stops.tolist(), _HEIGHT_COLOURS, strict=False)
     )
-    return _QML.format(
+    return (
         '<pipe><rasterrenderer type="singlebandpseudocolor" band="1" opacity="1" alphaBand="-1"><rastershader>'
         f'<colorrampshader colorRampType="INTERPOLATED" classificationMode="1" clip="0" minimumValue="{stops[0]}" '
         f'maximumValue="{stops[-1]}">{items}</colorrampshader></rastershader></rasterrenderer></pipe>'
@@ -103,7 +107,7 @@ def surface_style(points: PointDataset) -> str:
 
 def _sample_heights(points: PointDataset) -> Floats:
     step = max(1, points.rows // _SAMPLE)
-    return np.concatenate([table.column("z").to_numpy()[::step] for table in points.tables()])
+    return np.concatenate([table.column("z").to_numpy()[::step] for table in points.within(None, ())])
 
 
 def quality_renderer() -> str:

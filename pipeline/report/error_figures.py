@@ -35,7 +35,7 @@ from pipeline.report.figures import (
     sort_methods,
     trace,
 )
-from pipeline.report.run_data import MapFrame, RunData, map_frame, rows_by_value, sample_rows
+from pipeline.report.run_data import MapFrame, RunData, rows_by_value, sample_rows
 
 # The mean error of fewer pixels is not reliable.
 LEAST_PIXELS = 30
@@ -263,7 +263,7 @@ def read_depth_errors(run: RunData, ground: MapFrame) -> list[DepthErrors]:
 
 def error_map_figures(run: RunData) -> list[Figure]:
     """Histogram, image map and ground map of the depth errors; none for a run without scores."""
-    ground = map_frame(run)
+    ground = run.map_frame
     errors = read_depth_errors(run, ground)
     return (
         [_error_histogram(errors), _image_heatmap(run, errors), _ground_heatmap(run, errors, ground)] if errors else []

@@ -227,6 +227,13 @@ def heatmap(
     }
 
 
+def colour_limits(values: AnyArray) -> tuple[float, float]:
+    """The ends of a colour range that outliers do not stretch."""
+    known = values[np.isfinite(values)]
+    low, high = np.percentile(known, (1.0, 99.0)).tolist() if known.size else (0.0, 1.0)
+    return low, max(high, low + 1e-3)
+
+
 def apply_colormap(values: Floats, low: float, high: float, scale: Bytes) -> Bytes:
     """The (n, 3) RGB colours of finite values; the first colour is for `low`, the last for `high`."""
     share = (values - low) / (high - low) if high > low else np.full(len(values), 0.5)

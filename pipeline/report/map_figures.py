@@ -1,7 +1,9 @@
-"""Figures of the flight: a map of frames, pairs and points, and a 3D view of the points."""
+"""Figures of the flight: its map with frames and pairs, and a 3D view of the points."""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,6 +22,8 @@ from pipeline.report.figures import (
     Figure,
     axis,
     button_menu,
+    colour_limits,
+    heatmap,
     map_layout,
     plotly_array,
     plotly_colorscale,
@@ -27,7 +31,9 @@ from pipeline.report.figures import (
     trace,
     vertical_colour_bar,
 )
-from pipeline.report.run_data import MapFrame, RunData, count_rejections, map_frame, open_points, sample_rows
+from pipeline.report.map_layers import MapLayer
+from pipeline.report.photo_figures import data_uri
+from pipeline.report.run_data import MapFrame, RunData, count_rejections, left_out_photos, thin_rows
 
 _XYZ, _SIGMAS, _RGB = ("x", "y", "z"), ("sigma_x_m", "sigma_y_m", "sigma_z_m"), ("red", "green", "blue")
 
@@ -43,24 +49,20 @@ class DisplayedPoints:
 
 def subsample_points(run: RunData, limit: int) -> DisplayedPoints:
     """At most `limit` points; they are stored along a curve through each tile, so every n-th one shows all parts."""
-    if open_points(run) is None:
+    if run.points is None:
         return DisplayedPoints(np.empty((0, 3)), np.empty(0), np.empty((0, 3), np.uint8))
-    table = sample_rows(run.paths["points"], "points", (*_XYZ, *_SIGMAS, *_RGB), limit)
+    table = thin_rows(run.point_sample, limit)
     sigma = np.linalg.norm(numpy_columns(table, _SIGMAS), axis=1)
     return DisplayedPoints(numpy_columns(table, _XYZ), sigma, numpy_columns(table, _RGB).astype(np.uint8))
 
 
-# Percentiles at the ends of the colour range, so that outliers do not stretch it.
-_EXTREMES = (1.0, 99.0)
-
-
 def _colours_by_value(values: Floats, title: str) -> dict[str, Any]:
     """`marker` entries that colour the points by a value."""
-    low, high = np.percentile(values, _EXTREMES)
+    low, high = colour_limits(values)
     return {
         "color": plotly_float32(values),
-        "cmin": float(low),
-        "cmax": float(max(high, low + 1e-6)),
+        "cmin": low,
+        "cmax": high,
         "colorscale": plotly_colorscale(SEQUENTIAL_COLORMAP),
         "showscale": True,
         "colorbar": vertical_colour_bar(title),
@@ -76,28 +78,80 @@ _FRAMES, _PAIRS, _REJECTED, _MARKS = "#e0822b", "#2f7fd1", "#8f9aa3", "#b562b8"
 _POSE_SIGMAS = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 # Length of the view direction lines, and of the usual error ellipse, as shares of the map size.
 _SIGHT_SHARE, _ELLIPSE_SHARE = 0.05, 0.015
+# Largest number of values of a layer.
+_MOST_VALUES = 60_000
 _CIRCLE = np.linspace(0.0, 2.0 * np.pi, 25)
 
 
-def map_figure(run: RunData) -> Figure:
-    """The map with frames, pairs, points and control points."""
-    ground, points = map_frame(run), open_points(run)
-    shown = subsample_points(run, MOST_MAP_POINTS)
-    traces = [*_pair_traces(run, ground), *_frame_traces(run, ground, shown), *_control_point_traces(run, ground)]
-    if len(shown.xyz):
+def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
+    """The map: raster layers to choose from, or else the points, under the frames, pairs and control points."""
+    ground, shown = run.map_frame, subsample_points(run, MOST_MAP_POINTS)
+    traces = [
+        *_pair_traces(run, ground), *_frame_traces(run, ground, shown), *_left_out_traces(run),
+        *_control_point_traces(run, ground),
+    ]  # fmt: skip
+    layout = map_layout(ground.axes) | {"legend": LEGEND_BELOW, "hovermode": "closest", "margin": {"t": 40, "b": 96}}
+    caption = "Drag to zoom, double-click to go back. Click on the legend to show or hide a layer."
+    if layers:
+        # Lines would cover the picture.
+        marks = [one | {"visible": "legendonly"} if one["mode"] == "lines" else one for one in traces]
+        rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
+        caption += " Full resolution: epitransfer export RUN --product orthophoto --to orthophoto.tif"
+        return Figure("map", "The site from above", caption, (*rasters, *marks), layout | _layer_layout(layers), 680)
+    if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
         hover = "%{x:.2f}, %{y:.2f}, height %{customdata[0]:.2f}<extra></extra>"
         marker = {"size": 3, **_colours_by_value(shown.xyz[:, 2], ground.axes[2])}
         traces.insert(0, _markers("points", shown.xyz, hover, marker, customdata=heights))
-    layout = map_layout(ground.axes) | {"legend": LEGEND_BELOW, "hovermode": "closest", "margin": {"t": 32, "b": 96}}
-    caption = (
-        "Short lines show the view direction of each frame, long lines connect the frames of a pair. Ellipses: one "
-        "sigma of the camera positions, enlarged."
-    )
-    if points is not None:
-        caption += f" {len(shown.xyz):,} of {points.rows:,} points are shown."
-    caption += " Click on the legend to hide or show a layer."
+        caption = f"{len(shown.xyz):,} of {run.points.rows:,} points. {caption}"
     return Figure("map", "Frames, pairs and points", caption, tuple(traces), layout, 620)
+
+
+def _layer_trace(layer: MapLayer) -> dict[str, Any]:
+    """The values of a layer. Under a picture they are transparent, and give only the colour bar and the hover text."""
+    grid = layer.grid
+    if layer.values is None:
+        # Pictures do not count for the range of the axes.
+        hidden: dict[str, Any] = {"mode": "markers", "opacity": 0.0, "hoverinfo": "skip", "showlegend": False}
+        return trace("scatter", layer.name, grid.box[::2], grid.box[1::2], **hidden)
+    step = math.ceil(math.sqrt(layer.values.size / _MOST_VALUES))
+    edge, shift = step * grid.cell, 0.5 * (step - 1) * grid.cell
+    return heatmap(
+        layer.values[::step, ::step].astype(np.float64), (grid.west - shift, grid.north + shift), (edge, -edge),
+        colour_limits(layer.values), SEQUENTIAL_COLORMAP, layer.quantity,
+        f"%{{x:,.1f}}, %{{y:,.1f}}<br>{layer.quantity}: %{{z:.3~f}}<extra></extra>",
+        name=layer.name, opacity=float(layer.picture is None),
+    )  # fmt: skip
+
+
+def _layer_layout(layers: Sequence[MapLayer]) -> dict[str, Any]:
+    """The pictures of the layers, and a button for each layer."""
+    images = [
+        {
+            "name": layer.name, "source": data_uri(layer.picture), "visible": layer is layers[0], "layer": "below",
+            "xref": "x", "yref": "y", "x": layer.grid.west, "y": layer.grid.north, "sizing": "stretch",
+            "sizex": layer.grid.columns * layer.grid.cell, "sizey": layer.grid.rows * layer.grid.cell,
+        }
+        for layer in layers
+        if layer.picture is not None
+    ]  # fmt: skip
+    buttons = []
+    for layer in layers:
+        pictures = {f"images[{k}].visible": image["name"] == layer.name for k, image in enumerate(images)}
+        changes = [{"visible": [other is layer for other in layers]}, pictures, list(range(len(layers)))]
+        buttons.append({"label": layer.name, "method": "update", "args": changes})
+    plain = {"layout": {name: {"showgrid": False} for name in ("xaxis", "yaxis")}}
+    return {"images": images, "updatemenus": [button_menu(buttons, listed=False)], "template": plain}
+
+
+def _left_out_traces(run: RunData) -> list[dict[str, Any]]:
+    photos = left_out_photos(run)
+    if not photos.num_rows:
+        return []
+    marker = {"size": 11, "symbol": "x", "color": BAD, "line": {"width": 1, "color": "#ffffff"}}
+    more = {"text": photos.column("frame_id").to_pylist(), "customdata": photos.column("problem").to_pylist()}
+    hover = "<b>%{text}</b><br>%{customdata}<extra></extra>"
+    return [_markers("photos left out", numpy_columns(photos, _XYZ), hover, marker, **more)]
 
 
 def _pair_traces(run: RunData, ground: MapFrame) -> list[dict[str, Any]]:
@@ -146,7 +200,7 @@ def _frame_traces(run: RunData, ground: MapFrame, shown: DisplayedPoints) -> lis
     sight = _line_segments(at, ground.from_enu(centres + max(_SIGHT_SHARE * span, 0.1) * axes))
     sigma = numpy_columns(run.poses, _POSE_SIGMAS)
     details = np.column_stack([at[:, 2], np.hypot(sigma[:, 0], sigma[:, 1]), sigma[:, 2]])
-    marker = {"size": 7, "color": _FRAMES, "line": {"width": 1, "color": "#ffffff"}}
+    marker = {"size": 5, "color": _FRAMES, "line": {"width": 1, "color": "#ffffff"}}
     hover = (
         "<b>%{text}</b><br>height %{customdata[0]:.2f}<br>"
         "sigma: %{customdata[1]:.3f} m horizontal, %{customdata[2]:.3f} m height<extra></extra>"
@@ -213,16 +267,16 @@ _PYRAMID_SHARE = 0.025
 
 def cloud_figures(run: RunData) -> list[Figure]:
     """The 3D view of points and cameras; none for a run without points."""
-    points = open_points(run)
+    points = run.points
     if points is None:
         return []
-    ground, shown = map_frame(run), subsample_points(run, MOST_CLOUD_POINTS)
+    ground, shown = run.map_frame, subsample_points(run, MOST_CLOUD_POINTS)
     corner, units = ground.offset_m, metres_per_unit(points.crs)
     # Heights get the unit of x and y, so that slopes look right.
     unit, stretch = unit_symbols(points.crs)[0], units / units[0]
-    packed = shown.rgb.astype(np.int64) @ np.array([1 << 16, 1 << 8, 1])
+    codes = ("#" + shown.rgb.tobytes().hex(" ", 3).replace(" ", " #")).split()
     colours = {
-        "photo colours": {"color": [f"#{value:06x}" for value in packed.tolist()], "showscale": False},
+        "photo colours": {"color": codes, "showscale": False},
         "height": _colours_by_value(shown.xyz[:, 2], ground.axes[2]),
         "sigma": _colours_by_value(shown.sigma_m, "sigma of the position (m)"),
     }

@@ -27,7 +27,8 @@ from pipeline.report.figures import (
     method_label,
     sort_methods,
 )
-from pipeline.report.run_data import RunData, delivered_checkpoints, open_points
+from pipeline.report.map_layers import MapLayer
+from pipeline.report.run_data import RunData, delivered_checkpoints
 from pipeline.report.summary import untrained_methods
 
 # Key in metrics.json, label, and whether a smaller value is better; in the order of the paper.
@@ -106,7 +107,7 @@ def _format_metric_interval(bounds: Sequence[float] | None, key: str) -> str:
 
 def coordinate_tables(run: RunData) -> list[ReportTable]:
     """Datum, PROJ operations, units and scale of the points; none if the run has no record of them."""
-    record, points = run.facts("fuse").get(CONVERSION), open_points(run)
+    record, points = run.facts("fuse").get(CONVERSION), run.points
     if record is None or points is None:
         return []
     level, up = unit_symbols(points.crs)
@@ -299,18 +300,15 @@ class Section:
     figures: tuple[Figure, ...] = ()
     rows: tuple[OverlayRow, ...] = ()  # photos with depths, one row per frame
     folded: tuple[ReportTable, ...] = ()  # tables that the reader has to open
+    opens_page: bool = False  # whether its figures stand at the top, before the summary
 
 
-def build_sections(run: RunData) -> list[Section]:
-    """The sections below the summary; empty ones are left out."""
+def build_sections(run: RunData, layers: Sequence[MapLayer] = ()) -> list[Section]:
+    """The sections beside the summary; empty ones are left out."""
     found = [
+        Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True),
         _accuracy_section(run),
-        Section(
-            "where",
-            "Map",
-            "The flight and its points.",
-            figures=(map_figures.map_figure(run), *map_figures.cloud_figures(run)),
-        ),
+        Section("points", "3D view", "", figures=tuple(map_figures.cloud_figures(run))),
         Section(
             "coordinates",
             "Coordinates",

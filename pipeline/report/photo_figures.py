@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import io
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,14 +14,15 @@ import cv2
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 from PIL import Image
 
 from pipeline.engine.errors import InputError
-from pipeline.engine.tables import open_dataset, table_errors
-from pipeline.evaluation.depth_samples import distinct_values
+from pipeline.engine.tables import table_errors
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.matching.images import read_colour, resize_image, shrunk_size
+from pipeline.matching.image_cache import read_preview
+from pipeline.matching.images import resize_quickly, shrunk_size
 from pipeline.report.figures import (
     DEPTH_COLORMAP,
     DIVERGING_COLORMAP,
@@ -31,7 +33,7 @@ from pipeline.report.figures import (
     plotly_colorscale,
     round_up,
 )
-from pipeline.report.run_data import RunData
+from pipeline.report.run_data import RunData, rows_by_value
 
 WIDEST_PX = 640
 _QUALITY = 78
@@ -46,7 +48,7 @@ _SMALLEST_PX, _LARGEST_PX = 1, 3
 def shrink_photo(photo: Bytes) -> Bytes:
     """A photo at the size used in the report."""
     height, width = photo.shape[:2]
-    return resize_image(photo, shrunk_size(width, height, WIDEST_PX))
+    return resize_quickly(photo, shrunk_size(width, height, WIDEST_PX))
 
 
 def darkened_photo(photo: Bytes | None, full: tuple[int, int]) -> Bytes:
@@ -55,34 +57,34 @@ def darkened_photo(photo: Bytes | None, full: tuple[int, int]) -> Bytes:
         width, height = shrunk_size(*full, WIDEST_PX)
         return np.full((height, width, 3), _PLAIN_GREY, np.uint8)
     grey = cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY)
-    return np.repeat((grey * _DARKEST_SHARE).astype(np.uint8)[:, :, None], 3, axis=2)
+    return np.asarray(cv2.merge([cv2.convertScaleAbs(grey, alpha=_DARKEST_SHARE)] * 3), np.uint8)
 
 
 def draw_dots(ground: Bytes, full: tuple[int, int], pixels: Floats, colours: Bytes) -> Bytes:
     """A copy of an image with dots at pixels (n, 2) of the photo, whose width and height are `full`."""
-    out = ground.copy()
     height, width = ground.shape[:2]
-    places = np.round((pixels + 0.5) * (np.array([width, height]) / np.array(full)) - 0.5).astype(np.int64)
-    dots = max(len(np.unique(places @ np.array([1, width]))), 1)
+    u, v = np.round((pixels + 0.5) * (np.array([width, height]) / np.array(full)) - 0.5).astype(np.int64).T
+    # With a border and four bytes per pixel, one number addresses a pixel and one holds its colour.
+    edge, stride = _LARGEST_PX, width + 2 * _LARGEST_PX
+    out = cv2.copyMakeBorder(cv2.cvtColor(ground, cv2.COLOR_RGB2RGBA), edge, edge, edge, edge, cv2.BORDER_CONSTANT)
+    inside = (u >= 0) & (u < width) & (v >= 0) & (v < height)
+    places = ((v + edge) * stride + u + edge)[inside]
+    packed = np.pad(colours[inside], ((0, 0), (0, 1))).ravel().view(np.uint32)
+    dots = max(len(set(places.tolist())), 1)
     radius = int(np.clip(np.sqrt(_COVER * height * width / (np.pi * dots)), _SMALLEST_PX, _LARGEST_PX))
-    reach = np.arange(-radius, radius + 1)
-    around = np.stack(np.meshgrid(reach, reach), axis=-1).reshape(-1, 2)
-    distance = np.hypot(*around.T)
+    reach = range(-radius, radius + 1)
     # From the edge of the dots to their centres.
-    for row in np.argsort(-distance, kind="stable"):
-        if distance[row] <= radius + 0.3:
-            u, v = (places + around[row]).T
-            inside = (u >= 0) & (u < width) & (v >= 0) & (v < height)
-            out[v[inside], u[inside]] = colours[inside]
-    return out
+    for distance, step in sorted(((math.hypot(x, y), y * stride + x) for x in reach for y in reach), reverse=True):
+        if distance <= radius + 0.3:
+            out.view(np.uint32).reshape(-1)[places + step] = packed
+    return np.asarray(cv2.cvtColor(out[edge:-edge, edge:-edge], cv2.COLOR_RGBA2RGB), np.uint8)
 
 
 def data_uri(picture: Bytes) -> str:
-    """An (height, width, 3) RGB image as a WebP data URI."""
-    encoded = io.BytesIO()
-    # The default method is slow, and makes hardly smaller files.
-    Image.fromarray(picture).save(encoded, "WEBP", quality=_QUALITY, method=1)
-    return "data:image/webp;base64," + base64.b64encode(encoded.getvalue()).decode("ascii")
+    """An image as a data URI: JPEG for red, green and blue, and WebP, which is much slower, for one with alpha."""
+    encoded, kind = io.BytesIO(), "webp" if picture.shape[2] == 4 else "jpeg"
+    Image.fromarray(picture).save(encoded, kind, quality=_QUALITY, method=0)
+    return f"data:image/{kind};base64," + base64.b64encode(encoded.getvalue()).decode("ascii")
 
 
 # Width of the page, and smallest and largest width of a panel, px.
@@ -169,9 +171,10 @@ def overlay_rows(run: RunData) -> list[OverlayRow]:
     chosen = select_frames(run)
     if not chosen:
         return []
-    depths, scored = _read_depths(run.paths["depths"], "depths", list(chosen), _ROWS), {}
+    files = [file for file, counts in run.depth_counts.items() if any(key[0] in chosen for key in counts)]
+    depths, scored = _read_depths(files, "depths", list(chosen), _ROWS), {}
     if "scores" in run.paths and (path := run.paths["scores"] / "pixels.parquet").exists():
-        scored = _read_depths(path, "pixels", list(chosen), (*_ROWS, "reference_m"))
+        scored = _read_depths([path], "pixels", list(chosen), (*_ROWS, "reference_m"))
     # Depths of the learned methods are only in the scores.
     shown = {frame_id: {**scored.get(frame_id, {}), **depths.get(frame_id, {})} for frame_id in chosen}
     published = _published(run)
@@ -195,7 +198,7 @@ def _panels(
     """The photo of a frame, the depths of each method (the published one first), and the errors of some methods."""
     full = (run.flight.cameras[frame_id].width, run.flight.cameras[frame_id].height)
     try:
-        photo, caption = shrink_photo(read_colour(run.images[frame_id])), "Original photo."
+        photo, caption = shrink_photo(read_preview(run.images[frame_id], run.cache)), "Original photo."
         ground = darkened_photo(photo, full)
     except InputError:
         photo = ground = darkened_photo(None, full)
@@ -224,10 +227,7 @@ def _panels(
 
 def select_frames(run: RunData) -> dict[str, str]:
     """Frames with the largest, median and smallest AbsRel, and others evenly spread, each with the reason."""
-    folder = run.paths.get("depths")
-    if folder is None:
-        return {}
-    with_depths = distinct_values(folder, "depths", "frame_id")
+    with_depths = {key[0] for counts in run.depth_counts.values() for key in counts}
     ordered = [name for name in run.poses.column("frame_id").to_pylist() if name in with_depths]
     reasons: dict[str, str] = {}
     per_frame = run.metrics["methods"].get(_published(run), {}).get("per_frame", []) if run.metrics else []
@@ -252,18 +252,24 @@ def _published(run: RunData) -> str:
 
 
 def _read_depths(
-    path: Path, name: str, frames: Sequence[str], wanted: Sequence[str]
+    files: Sequence[Path], name: str, frames: Sequence[str], wanted: Sequence[str]
 ) -> dict[str, dict[str, _FrameDepths]]:
     """Kept depths by frame and method."""
-    kept = pc.field("kept") & pc.field("depth_m").is_valid() & pc.field("frame_id").isin(list(frames))
-    with table_errors(path, name):
-        table = open_dataset(path).to_table(columns=list(wanted), filter=kept)
-    found: dict[str, dict[str, _FrameDepths]] = {}
-    frame, method = (np.asarray(numpy_column(table, key), object) for key in ("frame_id", "method"))
-    for frame_id in frames:
-        here = np.flatnonzero(frame == frame_id)
-        for key in sorted(set(method[here])):
-            found.setdefault(frame_id, {})[key] = _FrameDepths.from_table(table.take(here[method[here] == key]))
+    parts, names = [], pa.array(frames, pa.string())
+    for path in files:
+        with table_errors(path, name), pq.ParquetFile(path, page_checksum_verification=True) as file:
+            for group in range(file.num_row_groups):
+                rows = file.read_row_group(group, [*wanted, "kept"], use_threads=False)
+                kept = pc.and_(rows["kept"], pc.is_valid(rows["depth_m"]))
+                parts.append(rows.filter(pc.and_(kept, pc.is_in(rows["frame_id"], names))))
+    if not parts:
+        return {}
+    table = pa.concat_tables(parts).combine_chunks()
+    found = {}
+    for frame_id, of_frame in rows_by_value(table, "frame_id").items():
+        here = table.take(of_frame)
+        by_method = rows_by_value(here, "method")
+        found[frame_id] = {method: _FrameDepths.from_table(here.take(some)) for method, some in by_method.items()}
     return found
 
 

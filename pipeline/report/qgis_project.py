@@ -1,30 +1,38 @@
-"""A QGIS project of a run: points by height and by quality, photos, and the covered area."""
+"""A QGIS project of a run: the layers of the report's map, points by height and by quality, and the covered area."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import cv2
 import numpy as np
 import pyarrow as pa
+from PIL import Image
 from pyarrow import csv
 
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
-from pipeline.points.map_styles import height_renderer, quality_renderer
-from pipeline.points.surface import cell_size
+from pipeline.points.map_styles import height_renderer, quality_renderer, raster_renderer
+from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
-from pipeline.report.run_data import RunData, map_frame, open_points, sample_rows
+from pipeline.report.run_data import RunData, left_out_photos, thin_rows
 
 PROJECT = "map.qgs"
 _DATA = "map"
-_MOST_POINTS = 300_000
+_MOST_POINTS = 50_000
 _COLUMNS = ("x", "y", "z", "sigma_z_m", "sigma_local_m", "quality", "n_pairs", "frame_id")
 # Smaller gaps between points belong to the covered area.
 _GAP_CELLS = 5
-_MOST_CELLS = 4_000
+_MOST_CELLS = 1_000
+# Tags of GeoTIFF, and of GDAL.
+_PIXEL_SCALE, _TIE_POINT, _NO_DATA = 33550, 33922, 42113
+_PICTURE_RENDERER = (
+    '<pipe><rasterrenderer type="multibandcolor" redBand="1" greenBand="2" blueBand="3" alphaBand="4" opacity="1"/>'
+    '<rasterresampler maxOversampling="2" zoomedInResampler="bilinear" zoomedOutResampler="bilinear"/></pipe>'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,36 +41,46 @@ class _Layer:
 
     name: str
     source: str  # file and the columns with the geometry
-    geometry: str
+    geometry: str  # empty for a raster
     renderer: str  # XML element
     shown: bool = True
 
 
-def write_qgis_project(run: RunData, folder: Path, title: str) -> None:
+def write_qgis_project(run: RunData, folder: Path, title: str, rasters: Sequence[MapLayer] = ()) -> None:
     """Writes `map.qgs` and its tables, as CSV: unlike a GeoPackage, QGIS never changes them."""
-    points = open_points(run)
+    points = run.points
     if points is None:
         return
     (folder / _DATA).mkdir(exist_ok=True)
-    shown = sample_rows(run.paths["points"], "points", _COLUMNS, _MOST_POINTS)
+    shown = thin_rows(run.point_sample.select(_COLUMNS), _MOST_POINTS)
     _write_csv(shown, folder / _DATA / "points.csv")
     placed = run.flight.refined_poses
-    at = map_frame(run).from_enu(np.array([pose.centre for pose in placed.values()]).reshape(-1, 3))
+    at = run.map_frame.from_enu(np.array([pose.centre for pose in placed.values()]).reshape(-1, 3))
     sigma = numpy_columns(run.poses, ("sigma_east_m", "sigma_north_m", "sigma_up_m"))
     names = ("x", "y", "z", "sigma_east_m", "sigma_north_m", "sigma_up_m")
     columns = dict(zip(names, np.round([*at.T, *sigma.T], 4), strict=True))
     _write_csv(pa.table({"frame_id": list(placed), **columns}), folder / _DATA / "photos.csv")
     xyz = numpy_columns(shown, ("x", "y", "z"))
-    area = outline_wkt(xyz[:, :2], cell_size(points))
+    places = numpy_columns(run.point_sample, ("x", "y"))
+    # The points are stored along a curve, so each follows a neighbour.
+    area = outline_wkt(
+        places, max(2.0 * float(np.median(np.hypot(*np.diff(places, axis=0, append=places[-1:]).T))), 0.05)
+    )
+    left_out = left_out_photos(run)
+    _write_csv(left_out, folder / _DATA / "left_out.csv")
     _write_csv(pa.table({"wkt": [area]}), folder / _DATA / "area.csv")
     part = "" if shown.num_rows == points.rows else f" ({shown.num_rows:,} of {points.rows:,})"
     xy = "xField=x&yField=y&zField=z"
     by_height = height_renderer(xyz[:, 2], unit_symbols(points.crs)[1])
+    crosses = _Layer("photos left out", f"left_out.csv?type=csv&{xy}", "Point", _LEFT_OUT_SYMBOL)
     layers = (
+        *([crosses] if left_out.num_rows else []),
         _Layer("photos", f"photos.csv?type=csv&{xy}", "Point", _PHOTO_SYMBOL),
-        _Layer(f"points by height{part}", f"points.csv?type=csv&{xy}", "Point", by_height),
+        _Layer(f"points by height{part}", f"points.csv?type=csv&{xy}", "Point", by_height, shown=not rasters),
         _Layer(f"points by quality{part}", f"points.csv?type=csv&{xy}", "Point", quality_renderer(), shown=False),
-        _Layer("covered area", "area.csv?type=csv&wktField=wkt", "Polygon", _AREA_SYMBOL),
+        _Layer("covered area", "area.csv?type=csv&wktField=wkt", "Polygon", _AREA_SYMBOL, shown=not rasters),
+        # The first raster lies lowest, so that any other one covers it.
+        *(one for raster in rasters[::-1] for one in _write_raster(raster, folder / _DATA, shown=raster is rasters[0])),
     )
     crs = points.crs.sub_crs_list[0] if points.crs.is_compound else points.crs.to_2d()
     corners = np.concatenate([xyz, at])[:, :2]
@@ -77,6 +95,21 @@ def write_qgis_project(run: RunData, folder: Path, title: str) -> None:
         ),
         encoding="utf-8",
     )
+
+
+def _write_raster(layer: MapLayer, folder: Path, *, shown: bool) -> Iterator[_Layer]:
+    """Writes the values and the picture of a layer as TIFFs with their place; the project names the CRS.
+
+    Importing GDAL would take longer than all of this.
+    """
+    grid, stem = layer.grid, layer.name.replace(" ", "_")
+    tags = {_PIXEL_SCALE: (grid.cell, grid.cell, 0.0), _TIE_POINT: (0.0, 0.0, 0.0, grid.west, grid.north, 0.0)}
+    if layer.values is not None and (known := layer.values[np.isfinite(layer.values)]).size:
+        Image.fromarray(layer.values).save(folder / f"{stem}_values.tif", tiffinfo={**tags, _NO_DATA: "nan"})
+        yield _Layer(layer.quantity, f"{stem}_values.tif", "", raster_renderer(known), shown=False)
+    if layer.picture is not None:
+        Image.fromarray(layer.picture).save(folder / f"{stem}.tif", tiffinfo=tags)
+        yield _Layer(layer.name, f"{stem}.tif", "", _PICTURE_RENDERER, shown)
 
 
 def _write_csv(table: pa.Table, path: Path) -> None:
@@ -117,6 +150,9 @@ def _single_symbol(kind: str, layer: str, options: dict[str, str]) -> str:
 
 _PHOTO_SYMBOL = _single_symbol(
     "marker", "SimpleMarker", {"name": "triangle", "size": "2.6", "color": "60,60,60,255", "outline_color": "white"}
+)
+_LEFT_OUT_SYMBOL = _single_symbol(
+    "marker", "SimpleMarker", {"name": "cross2", "size": "3", "outline_color": "215,25,28,255", "outline_width": "0.8"}
 )
 _AREA_SYMBOL = _single_symbol(
     "fill", "SimpleFill", {"style": "no", "outline_color": "47,127,209,255", "outline_width": "0.5"}

@@ -13,17 +13,18 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tables import count_rows, open_dataset, read_table, table_errors
-from pipeline.flight import Flight, ImageFile, image_files, numpy_column, numpy_columns
+from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
+from pipeline.flight import Flight, ImageFile, image_files, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.ortho_views import mapped_frames, sample_points
+from schemas import POINTS
 
 
 @dataclass(frozen=True)
@@ -77,8 +78,41 @@ class RunData:
     def images(self) -> dict[str, ImageFile]:
         """The image of every usable frame, by frame_id."""
         root = str(self.facts("ingest").get("photo_root", ""))
-        images = self.paths.get("images", Path("images"))
-        return image_files(self.frames, root, images, RunFolder(images.parent).cache)
+        return image_files(self.frames, root, self.paths.get("images", Path("images")), self.cache)
+
+    @property
+    def cache(self) -> Path:
+        """The cache of the run, with the previews of its photos."""
+        return RunFolder(self.paths.get("images", self.paths["frames"]).parent).cache
+
+    @cached_property
+    def points(self) -> PointDataset | None:
+        """The sparse points; None if there are none."""
+        return open_points(self)
+
+    @cached_property
+    def point_sample(self) -> pa.Table:
+        """An even sample of the points, for all figures."""
+        return sample_points(self.points, _POINT_COLUMNS, _MOST_SAMPLED) if self.points else POINTS.empty_table()
+
+    @cached_property
+    def map_frame(self) -> MapFrame:
+        """The coordinate frame of the maps."""
+        return map_frame(self)
+
+    @cached_property
+    def depth_counts(self) -> dict[Path, Counter[tuple[Any, ...]]]:
+        """The numbers of depths in each file, by frame_id, pair_id, method and reason."""
+        files = parquet_files(self.paths["depths"]) if "depths" in self.paths else []
+        return {file: count_rows(file, ("frame_id", "pair_id", "method", "reason")) for file in files}
+
+    @cached_property
+    def mapped(self) -> list[str]:
+        """The frames that gave depths."""
+        kept: Counter[tuple[Any, ...]] = Counter()
+        for counts in self.depth_counts.values():
+            kept.update({(pair, method, True): n for (_, pair, method, reason), n in counts.items() if not reason})
+        return mapped_frames(kept, {pair.pair_id: pair for pair in selected_pairs(self.pairs)})
 
     @property
     def is_local(self) -> bool:
@@ -114,6 +148,11 @@ def sample_rows(path: Path, name: str, columns: Sequence[str], most: int, rows: 
         return pa.concat_tables(found)
 
 
+def thin_rows(table: pa.Table, most: int) -> pa.Table:
+    """At most `most` rows, evenly spaced."""
+    return table if len(table) <= most else table.take(np.arange(most) * len(table) // most)
+
+
 def rows_by_value(table: pa.Table, name: str) -> dict[str, Ints]:
     """The rows of each value of a text column."""
     column = table.column(name).combine_chunks().dictionary_encode()
@@ -124,9 +163,13 @@ def rows_by_value(table: pa.Table, name: str) -> dict[str, Ints]:
 # Cells with a point count as covered area. Cell size on earth, and in a local frame.
 CELL_M, ROOM_CELL_M = 2.0, 0.25
 _REASON = re.compile(r"(?P<what>\D+?) \S+ (?:(?P<unit>\w+), )?(?P<side>above|below) (?P<limit>\S+)")
-_POINT_COLUMNS = ("sigma_x_m", "sigma_y_m", "sigma_z_m", "depth_m", "u", "v", "frame_id")
-# Enough for quantiles that are good to 0.1 %.
-_MOST_SAMPLED = 1_000_000
+_POINT_COLUMNS = (
+    "sigma_x_m", "sigma_y_m", "sigma_z_m", "sigma_local_m", "depth_m", "u", "v", "frame_id", "n_pairs",
+    "red", "green", "blue",
+)  # fmt: skip
+_MOST_SAMPLED = 200_000
+# Enough for quantiles that are good to 0.5 %.
+_MOST_RANKED = 20_000
 
 
 def count_rejections(run: RunData) -> dict[str, int]:
@@ -144,8 +187,9 @@ def rejection_rule(reason: str) -> str:
 def count_depths_by_reason(run: RunData) -> dict[str, dict[str, int]]:
     """The number of depths by method and rejection reason; "" for kept depths."""
     found: dict[str, Counter[str]] = {}
-    for (method, reason), number in count_rows(run.paths["depths"], ("method", "reason")).items():
-        found.setdefault(method, Counter())[reason] = number
+    for counts in run.depth_counts.values():
+        for (_, _, method, reason), number in counts.items():
+            found.setdefault(method, Counter())[reason] += number
     return {method: dict(sorted(reasons.items())) for method, reasons in sorted(found.items())}
 
 
@@ -163,23 +207,23 @@ def track_statistics(run: RunData) -> dict[str, float | None]:
 
 def covered_area_m2(run: RunData) -> float:
     """The area of all ground cells with a point."""
-    points = open_points(run)
+    points = run.points
     if points is None:
         return 0.0
     cell = (ROOM_CELL_M if run.is_local else CELL_M) / metres_per_unit(points.crs)[0]
-    cells: set[tuple[int, int]] = set()
-    for file in points.files:
-        at = np.floor(numpy_columns(pq.read_table(file, columns=["x", "y"]), ("x", "y")) / cell)
-        cells.update(map(tuple, np.unique(at.astype(np.int64), axis=0).tolist()))
+    cells: set[int] = set()
+    for table in [run.point_sample] if run.point_sample.num_rows == points.rows else points.within(None, ()):
+        column, row = (np.floor(numpy_column(table, axis) / cell).astype(np.int64) for axis in "xy")
+        cells.update(((column << 32) + row).tolist())
     return float(len(cells) * cell**2 * points.ground_scale()[:2].prod())
 
 
 def point_quantiles(run: RunData) -> dict[str, dict[str, float | None]]:
     """Quantiles of the sigmas of the points, and of depth, camera height and GSD in their best view, m."""
     names = ("sigma_h_m", "sigma_z_m", "range_m", "above_ground_m", "gsd_m")
-    if open_points(run) is None:
+    if run.points is None:
         return {name: {"p05": None, "median": None, "p95": None} for name in names}
-    table = sample_rows(run.paths["points"], "points", _POINT_COLUMNS, _MOST_SAMPLED)
+    table = thin_rows(run.point_sample, _MOST_RANKED)
     sigma, pixels = numpy_columns(table, ("sigma_x_m", "sigma_y_m", "sigma_z_m")), numpy_columns(table, ("u", "v"))
     depth = np.asarray(numpy_column(table, "depth_m"), np.float64)
     above, gsd = np.empty(len(depth)), np.empty(len(depth))
@@ -200,6 +244,20 @@ def delivered_checkpoints(run: RunData) -> Mapping[str, Any] | None:
     metrics = run.metrics or {}
     found: Mapping[str, Any] | None = (metrics.get("without_control") or metrics).get("checkpoints")
     return found or run.facts("refine").get("checkpoints")
+
+
+def left_out_photos(run: RunData) -> pa.Table:
+    """The photos that have a position and are not mapped: frame_id, problem, and x, y, z in the frame of the maps."""
+    logged = numpy_columns(run.frames, ("east_m", "north_m", "up_m"))
+    names, problems = (run.frames.column(name).to_pylist() for name in ("frame_id", "problem"))
+    later = dict(zip(*(run.poses.column(name).to_pylist() for name in ("frame_id", "problem")), strict=True))
+    rows = np.flatnonzero(np.isfinite(logged).all(axis=1) & ~np.isin(names, run.mapped))
+    poses = run.flight.refined_poses
+    centres = np.array([poses[names[row]].centre if names[row] in poses else logged[row] for row in rows])
+    at = run.map_frame.from_enu(centres) if len(rows) else np.empty((0, 3))
+    why = [problems[row] or later.get(names[row]) or "none of its pairs gave depths" for row in rows]
+    texts = {"frame_id": pa.array([names[row] for row in rows], pa.string()), "problem": pa.array(why, pa.string())}
+    return pa.table(texts | dict(zip("xyz", np.round(at.T, 3), strict=True)))
 
 
 def count_values(table: pa.Table, name: str) -> list[dict[str, Any]]:
@@ -238,7 +296,7 @@ def open_points(run: RunData) -> PointDataset | None:
 
 def map_frame(run: RunData) -> MapFrame:
     """The CRS of the points as map frame; the local frame for a local run or without points."""
-    points = None if run.is_local else open_points(run)
+    points = None if run.is_local else run.points
     if points is None:
         return MapFrame(None, _LOCAL_AXES)
     facts, crs = map_facts(run.facts("ingest"), run.facts("fuse")), points.crs

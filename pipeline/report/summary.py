@@ -20,7 +20,6 @@ from pipeline.report.run_data import (
     count_values,
     covered_area_m2,
     delivered_checkpoints,
-    open_points,
     point_quantiles,
     track_statistics,
 )
@@ -226,7 +225,7 @@ def untrained_methods(run: RunData) -> frozenset[str]:
 def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     """What the summary shows; without a title, the report is named after the date of the flight."""
     flown, came_out = _flight_numbers(run), _output_numbers(run)
-    points, area_m2, quantiles = open_points(run), covered_area_m2(run), point_quantiles(run)
+    points, area_m2, quantiles = run.points, covered_area_m2(run), point_quantiles(run)
     n = points.rows if points else 0
     sigmas = {name: quantiles.pop(name) for name in ("sigma_h_m", "sigma_z_m")}
     came_out["points"] = {"n": n, "area_m2": area_m2, "per_m2": n / area_m2 if area_m2 else None, **sigmas}

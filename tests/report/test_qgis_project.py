@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import numpy as np
 import pyarrow.parquet as pq
+import rasterio
 import shapely
 from defusedxml import ElementTree
 from hypothesis import given, settings
@@ -23,7 +24,7 @@ def test_every_layer_has_its_file_and_columns(small_run: Path) -> None:
     layers = project.findall("projectlayers/maplayer")
     assert {layer.findtext("id") for layer in layers} == {node.get("id") for node in project.iter("layer-tree-layer")}
     rows = {}
-    for layer in layers:
+    for layer in project.findall("projectlayers/maplayer[@type='vector']"):
         source = urlsplit(layer.findtext("datasource"))
         table = csv.read_csv(small_run / "report" / source.path)
         fields = {values[0] for name, values in parse_qs(source.query).items() if name.endswith("Field")}
@@ -35,6 +36,18 @@ def test_every_layer_has_its_file_and_columns(small_run: Path) -> None:
     assert rows == {
         "photos": frames, "points by height": points, "points by quality": points, "covered area": 1
     }  # fmt: skip
+
+
+def test_gdal_finds_the_heights_of_the_points_in_the_rasters(small_run: Path) -> None:
+    layers = ElementTree.parse(small_run / "report/map.qgs").findall("projectlayers/maplayer[@type='raster']")
+    x, y, z = (column.to_numpy()[::20] for column in pq.read_table(small_run / "points", columns=list("xyz")))
+    found = {}
+    for layer in layers:
+        with rasterio.open(small_run / "report" / layer.findtext("datasource")) as file:
+            found[layer.findtext("layername")] = np.array(list(file.sample(zip(x, y, strict=True))))
+    assert np.nanmedian(np.abs(found["height (m)"][:, 0] - z)) < 0.2
+    assert np.median(found["orthophoto"][:, 3]) == np.median(found["shaded surface"][:, 3]) == 255
+    assert np.nanmedian(found["overlap (photos)"]) >= 2
 
 
 @settings(max_examples=200, deadline=None)

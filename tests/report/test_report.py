@@ -254,7 +254,17 @@ def test_every_axis_has_a_name_and_a_unit(whole: RunData) -> None:
         figure for part in parts for figure in (*part.figures, *(panel for row in part.rows for panel in row.panels))
     ]
     by_key = {part.key: part for part in parts}
-    assert {"accuracy", "where", "coordinates", "pictures", "uncertainty", "pairs", "sensitivity", "run"} == set(by_key)
+    assert {
+        "accuracy",
+        "where",
+        "points",
+        "coordinates",
+        "pictures",
+        "uncertainty",
+        "pairs",
+        "sensitivity",
+        "run",
+    } == set(by_key)
     assert ("PROJ operation of the points", "UTM zone 17N (exact)") in by_key["coordinates"].tables[0].rows
     assert len({figure.key for figure in shown}) == len(shown)
     for figure in shown:

@@ -40,6 +40,7 @@ from pipeline.report.figures import (
     plotly_float32,
 )
 from pipeline.report.map_figures import subsample_points
+from pipeline.report.map_layers import build_map_layers
 from pipeline.report.photo_figures import WIDEST_PX, darkened_photo, data_uri, draw_dots, image_panel, shrink_photo
 from pipeline.report.run_data import RunData, map_frame
 from stages.registry import STAGES
@@ -57,7 +58,7 @@ def decoded(spec: Mapping[str, str]) -> AnyArray:
 def picture_of(figure: Figure) -> Bytes:
     """The picture of a panel, red, green, blue."""
     kind, _, text = figure.layout["images"][0]["source"].partition(",")
-    assert kind == "data:image/webp;base64"
+    assert kind == "data:image/jpeg;base64"
     found = cv2.imdecode(np.frombuffer(base64.b64decode(text), np.uint8), cv2.IMREAD_COLOR)
     assert found is not None
     return np.asarray(found[:, :, ::-1], np.uint8)
@@ -256,6 +257,47 @@ def test_frames_are_on_the_map_where_their_photos_say(run: RunData) -> None:
     assert (np.linalg.norm(ends[:, 1] - middle, axis=1) < np.linalg.norm(ends[:, 0] - middle, axis=1)).mean() > 0.8
 
 
+def test_the_orthophoto_and_the_surface_have_the_colours_and_heights_of_the_points(run: RunData) -> None:
+    photo, surface, *_, overlap = build_map_layers(run)
+    assert photo.picture is not None
+    assert surface.values is not None
+    assert overlap.values is not None
+    points = subsample_points(run, 5_000)
+    cells, inside = photo.grid.cell_numbers(points.xyz)
+    found = photo.picture.reshape(-1, 4)[cells]
+    shown = found[:, 3] > 0
+    assert shown.mean() > 0.7
+    assert np.corrcoef(found[shown, 0], points.rgb[inside][shown, 0])[0, 1] > 0.6
+    cells, inside = surface.grid.cell_numbers(points.xyz)
+    assert np.nanmedian(np.abs(surface.values.ravel()[cells] - points.xyz[inside, 2])) < 0.2
+    assert 3 <= np.nanmax(overlap.values) <= run.poses.num_rows
+
+
+def test_each_button_of_the_map_shows_one_layer(run: RunData) -> None:
+    figure = map_figures.map_figure(run, build_map_layers(run))
+    buttons = figure.layout["updatemenus"][0]["buttons"]
+    assert len(buttons) == 5
+    assert [image["name"] for image in figure.layout["images"] if image["visible"]] == ["orthophoto"]
+    for button in buttons:
+        traces, images, numbers = button["args"]
+        assert figure.traces[numbers[traces["visible"].index(True)]]["name"] == button["label"]
+        assert list(images.values()) == [image["name"] == button["label"] for image in figure.layout["images"]]
+
+
+def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Path) -> None:
+    ingest = {**run.records["ingest"], "facts": {**run.facts("ingest"), "photo_root": str(tmp_path)}}
+    lost = RunData({**run.paths, "images": tmp_path / "images"}, {**run.records, "ingest": ingest})
+    assert build_map_layers(lost)[0].name == "shaded surface"
+
+
+def test_a_photo_without_depths_is_marked_as_left_out(run: RunData, tmp_path: Path) -> None:
+    assert "photos left out" not in [trace["name"] for trace in map_figures.map_figure(run).traces]
+    name, depths = run.poses.column("frame_id")[0].as_py(), pq.read_table(run.paths["depths"])
+    pq.write_table(depths.filter(~pc.match_substring(pc.field("pair_id"), name)), tmp_path / "part.parquet")
+    figure = map_figures.map_figure(RunData({**run.paths, "depths": tmp_path}, run.records))
+    assert next(trace["text"] for trace in figure.traces if trace["name"] == "photos left out") == [name]
+
+
 def test_pairs_are_drawn_selected_and_rejected(run: RunData) -> None:
     figure = map_figures.map_figure(run)
     selected = int(pc.sum(run.pairs.column("selected")).as_py())
@@ -354,7 +396,7 @@ def test_depths_are_painted_at_their_pixels_and_nowhere_else(run: RunData) -> No
     assert picture.shape == picture_of(photo).shape
     assert picture.shape == (360, 480, 3)
     at = np.round(numpy_columns(mine, ("u", "v"))).astype(int)
-    # WebP keeps colour in blocks of two pixels; a dot is wider than that.
+    # JPEG keeps colour in blocks of two pixels; a dot is wider than that.
     assert (np.ptp(picture[at[:, 1], at[:, 0]], axis=1) > 40).mean() > 0.97
     marked = np.zeros(picture.shape[:2], np.uint8)
     marked[at[:, 1], at[:, 0]] = 1
@@ -407,7 +449,7 @@ def test_a_learned_method_is_shown_from_its_scored_pixels(run: RunData, tmp_path
     assert "100.0 % outside" in zoe["name"]
 
 
-def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_grey(run: RunData) -> None:
+def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_grey(run: RunData, tmp_path: Path) -> None:
     bare = without(run, "scores", "points")
     assert error_figures.error_map_figures(bare) == []
     assert map_figures.cloud_figures(bare) == []
@@ -415,7 +457,8 @@ def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_gre
     assert axis_titles(figure) == {"xaxis": "east of the origin (m)", "yaxis": "north of the origin (m)"}
     assert "points" not in [trace["name"] for trace in figure.traces]
     ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": "/nowhere"}}
-    lost = replace(bare, records={**run.records, "ingest": ingest})
+    # In another folder there are no previews either.
+    lost = replace(bare, paths={**bare.paths, "images": tmp_path / "images"}, records={**run.records, "ingest": ingest})
     for row in photo_figures.overlay_rows(lost):
         assert not any(figure.key.endswith("error") for figure in row.panels)
         assert "missing" in row.panels[0].caption

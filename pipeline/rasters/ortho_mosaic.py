@@ -1,0 +1,150 @@
+"""One tile of an orthophoto: chooses the best photo that sees each cell of the surface, and blends the photos."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+
+from pipeline.geometry.arrays import AnyArray, Bools, Ints, Singles
+from pipeline.points.raster_grid import Grid
+from pipeline.rasters.ortho_surface import Drape, crop, disc, enclose, resample
+from pipeline.rasters.ortho_views import CoarseSite, GroundView
+
+_NO_PHOTO = -1
+# Distances are in cells of the surface. A seam reaches so far to each side.
+_SEAM_CELLS = 2
+# Wider seams would show edges twice.
+_SEAM_PX = 12.0
+# Places that no photo sees stay empty from this radius on. Smaller ones, mostly in trees, take the best photo.
+_HOLE_CELLS = 6
+_MARGIN_CELLS = 2 * _HOLE_CELLS + _SEAM_CELLS + 2
+_HIDDEN_MERIT = 1e-4
+# Photos are warped in blocks, most of which need only one or two of them.
+_BLOCK_PX = 384
+
+
+@dataclass(frozen=True, slots=True)
+class Mosaic:
+    """A tile of an orthophoto."""
+
+    values: Singles  # (rows, columns, bands) per pixel
+    valid: Bools  # per pixel
+    chosen: Ints  # per cell of the surface, the number of its view
+
+
+def render_mosaic(
+    site: CoarseSite, drape: Drape, tile: Grid, zoom: int, bands: int, read: Callable[[GroundView], AnyArray]
+) -> Mosaic:
+    """Renders a window of the surface with `zoom` pixels along each cell.
+
+    `read` gives the values (height, width, bands) of a photo at any size.
+    """
+    grid = crop(drape.grid, tile.padded(_MARGIN_CELLS).box) or tile
+    chosen, own = _choose_photos(site, drape, grid), grid.slices(tile)
+    sums = np.zeros((tile.rows * zoom, tile.columns * zoom, bands), np.float32)
+    weights = np.zeros(sums.shape[:2], np.float32)
+    for number in np.flatnonzero(np.bincount(chosen.ravel() + 1)[1:]):
+        mask, view = chosen == number, site.views[number]
+        window = crop(grid, enclose(grid, mask).padded(_SEAM_CELLS + 2).box) or grid
+        if (shown := crop(tile, window.box)) is None:
+            continue
+        picture = read(view)
+        warp = _plan_warp(view, drape, window, mask[grid.slices(window)], picture.shape, zoom)
+        for block in shown.tiles(max(_BLOCK_PX // zoom, 1)):
+            around = crop(window, block.padded(1).box) or block
+            layers = [layer[window.slices(around)] for layer in warp]
+            if layers[0].any():
+                values, weight = _warp(picture, layers, zoom)
+                source, target = (_zoomed(one.slices(block), zoom) for one in (around, tile))
+                sums[target] += values[source]
+                weights[target] += weight[source]
+    valid = cv2.resize((chosen != _NO_PHOTO).astype(np.uint8) * 255, None, fx=zoom, fy=zoom)[_zoomed(own, zoom)] > 127
+    valid &= weights > 0.0
+    weights[~valid] = np.inf
+    for band in range(bands):
+        sums[..., band] /= weights
+    return Mosaic(sums, valid, chosen[own])
+
+
+def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> Ints:
+    """The number of the best view that sees each cell."""
+    windows = {k: window for k, view in enumerate(site.views) if (window := crop(grid, view.window.box))}
+    best_case = np.zeros(grid.shape, np.float32)
+    for number, window in windows.items():
+        view, at = site.views[number], grid.slices(window)
+        np.maximum(best_case[at], resample(view.merit, view.window, window), out=best_case[at])
+    best = np.where(site.covers(grid), 0.0, np.inf).astype(np.float32)
+    chosen, unseen = np.full(grid.shape, _NO_PHOTO, np.int32), np.zeros(grid.shape, np.uint8)
+    # Most cells are seen by their best photo. Only the others need a test of further photos.
+    for is_first in (True, False):
+        for number, window in windows.items():
+            view, at = site.views[number], grid.slices(window)
+            merit = resample(view.merit, view.window, window)
+            cells = np.nonzero((merit > best[at]) & ((merit == best_case[at]) == is_first))
+            if not len(cells[0]):
+                continue
+            inside, hidden = _test_sight(view, drape, window, cells)
+            score = merit[cells] * inside * np.where(hidden, _HIDDEN_MERIT, 1.0)
+            better = score > best[at][cells]
+            won = cells[0][better], cells[1][better]
+            best[at][won], chosen[at][won], unseen[at][won] = score[better], number, hidden[better]
+    return np.where(cv2.morphologyEx(unseen, cv2.MORPH_OPEN, disc(_HOLE_CELLS)), _NO_PHOTO, chosen)
+
+
+def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints]) -> tuple[Bools, Bools]:
+    """Whether some cells of a window lie within a photo, and whether they are hidden."""
+    rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
+    photo, places = view.photo.simplify(), drape.places(rows, columns)
+    inside = (photo.inset(photo.project(places)) > 0.0) & (places[:, 2] < photo.centre[2])
+    hidden = np.zeros_like(inside)
+    if inside.any():
+        hidden[inside] = drape.hides(rows[inside], columns[inside], photo.centre)
+    return inside, hidden
+
+
+def _plan_warp(
+    view: GroundView, drape: Drape, window: Grid, mask: Bools, shape: tuple[int, ...], zoom: int
+) -> list[AnyArray]:
+    """For each cell: the weight of a photo, the column and row in its picture, and the weight of each band."""
+    size, camera = 2 * _SEAM_CELLS + 1, view.photo.camera
+    weight = cv2.GaussianBlur(mask.astype(np.float32), (size, size), 0.0) ** min(max(size * zoom / _SEAM_PX, 1.0), 4.0)
+    cells = np.nonzero(cv2.dilate(weight, np.ones((3, 3), np.uint8)))
+    rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
+    pixels = view.photo.project(drape.places(rows, columns))
+    # Beyond the border, the outermost pixels repeat: any other photo is better.
+    weight[cells] *= np.where(view.photo.inset(pixels) > 0.0, 1.0, _HIDDEN_MERIT)
+    u, v = np.zeros((2, *window.shape), np.float32)
+    u[cells], v[cells] = np.nan_to_num((pixels + 0.5) * (shape[1] / camera.width, shape[0] / camera.height) - 0.5).T
+    factors = cv2.merge([weight] * shape[2])
+    return [weight, u, v, factors if view.gain is None else factors * resample(view.gain, view.window, window)]
+
+
+def _warp(picture: AnyArray, layers: Sequence[AnyArray], zoom: int) -> tuple[AnyArray, AnyArray]:
+    """The weighted values (rows, columns, bands) of the pixels of a block, and their weights."""
+    weight, u, v, factors = (cv2.resize(layer, None, fx=zoom, fy=zoom) for layer in layers)
+    values = np.atleast_3d(cv2.remap(picture, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE))
+    if picture.dtype.kind == "f":
+        missing = ~np.isfinite(values).all(axis=2)
+        values[missing], weight[missing] = 0.0, 0.0
+    return values * np.atleast_3d(factors), weight
+
+
+def _zoomed(cells: Sequence[slice], zoom: int) -> tuple[slice, ...]:
+    return tuple(slice(part.start * zoom, part.stop * zoom) for part in cells)
+
+
+def position_sigmas(site: CoarseSite, drape: Drape, tile: Grid, chosen: Ints, pixel: float) -> Singles:
+    """Horizontal sigmas (2, rows, columns) in m, with and without that of the points there; NaN without a photo.
+
+    The rest is the error of the surface, as the photo looks across it, and half a pixel.
+    """
+    at, (x, y) = drape.grid.slices(tile), tile.centres()
+    # The last row is that of _NO_PHOTO.
+    table = np.array([*((*view.photo.centre, view.resolution) for view in site.views), (np.nan,) * 4])
+    east, north, up, resolution = table.T[:, chosen]
+    slant = np.hypot(east - x, north - y[:, None]) / (up - drape.height[at])
+    own_m = np.hypot(slant * drape.sigma[at], 0.5 * np.maximum(resolution, pixel)) * site.units_m[0]
+    return np.array([np.hypot(resample(site.sigma_m, site.grid, tile), own_m), own_m], np.float32)

@@ -1,0 +1,125 @@
+"""The raster layers of the report's map and of the QGIS project: a small orthophoto, the surface, sigmas, overlap."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+import cv2
+import numpy as np
+
+from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.flight import ImageFile, numpy_column, numpy_columns
+from pipeline.geodesy.crs import local_output_transform
+from pipeline.geodesy.units import unit_symbols
+from pipeline.geometry.arrays import AnyArray, Bytes, Singles
+from pipeline.matching.image_cache import read_preview
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.raster_grid import Grid
+from pipeline.rasters.ortho_exposure import balance_exposure, sample_colours
+from pipeline.rasters.ortho_mosaic import render_mosaic
+from pipeline.rasters.ortho_surface import Drape, enclose, resample
+from pipeline.rasters.ortho_views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
+from pipeline.readers.image_decoding import halve_to
+from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
+from pipeline.report.run_data import RunData
+
+# Pixels of the orthophoto; a dense run can afford more.
+_SPARSE_PIXELS, _DENSE_PIXELS = 700_000, 2_500_000
+# Pixels along a cell of the surface.
+_LEAST_ZOOM = 3
+_MOST_DENSE_POINTS = 1_500_000
+# WebP has at most 16,383 pixels per side.
+_LONGEST_PX = 8_000
+# A photo is left out unless it shows some cells so many times better than the photos before it.
+_BETTER = 1.3
+# East, north, up: from the north-west, as in printed maps.
+_SUN = (-0.5, 0.5, math.sqrt(0.5))
+
+
+@dataclass(frozen=True, slots=True)
+class MapLayer:
+    """A picture, values, or values with the picture that shows them."""
+
+    name: str
+    grid: Grid
+    picture: Bytes | None = None  # (rows, columns, 4) red, green, blue, alpha
+    values: Singles | None = None  # (rows, columns); NaN for none
+    quantity: str = ""  # what the values are, with their unit
+
+
+def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[MapLayer, ...]:
+    """The layers, the first of which is shown; none if the flight shows no ground."""
+    if run.points is None:
+        return ()
+    flight = replace(run.flight, images=run.images).part(run.mapped)
+    points = dense or run.points
+    sample = sample_points(dense, (*SITE_COLUMNS, "sigma_z_m"), _MOST_DENSE_POINTS) if dense else run.point_sample
+    try:
+        site = survey_site(flight, run.map_frame.transform or local_output_transform("local"), sample, sample.num_rows)
+    except EmptyResultError:
+        return ()
+    extent, pixels = enclose(site.grid, site.overlap > 0.0), _DENSE_PIXELS if dense else _SPARSE_PIXELS
+    pixel = extent.cell * max(math.sqrt(extent.rows * extent.columns / pixels), max(extent.shape) / _LONGEST_PX)
+    pixel = max(pixel, site.resolution)
+    zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
+    grid = Grid.covering(extent.box, pixel * zoom)
+    drape = Drape.from_points([sample], site.units_m, grid, resample(site.height, site.grid, grid))
+    cells, inside = extent.cell_numbers(numpy_columns(sample, ("x", "y")))
+    count, total = (
+        np.bincount(cells, weights, extent.rows * extent.columns).reshape(extent.shape)
+        for weights in (None, numpy_column(sample, "sigma_z_m")[inside])
+    )
+    at = site.grid.slices(extent)
+
+    def coarse(name: str, values: AnyArray, quantity: str) -> MapLayer:
+        return MapLayer(name, extent, None, np.where(site.overlap[at], values, np.nan).astype(np.float32), quantity)
+
+    return (
+        *_orthophoto(run, site, drape, zoom),
+        _shaded_surface(site, drape, unit_symbols(points.crs)[1]),
+        coarse("height sigma", total / np.where(count, count, np.nan), "sigma of the heights (m)"),
+        coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
+        coarse("overlap", site.overlap[at], "overlap (photos)"),
+    )
+
+
+def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> list[MapLayer]:
+    """The orthophoto from the previews of as few photos as it needs; none if all are gone."""
+    grid, best = drape.grid, np.zeros(site.grid.shape, np.float32)
+    pixels = Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
+    pictures: dict[ImageFile, Bytes] = {}
+    views: list[GroundView] = []
+    for view in site.views:
+        at, merit = site.grid.slices(view.window), view.merit * (view.inset > 0.0)
+        if not (merit > _BETTER * best[at]).any():
+            continue
+        with suppress(InputError):
+            pictures[view.photo.image] = halve_to(read_preview(view.photo.image, run.cache), view.least_px(pixels.cell))
+            views.append(replace(view, photo=view.photo.simplify()))
+            np.maximum(best[at], merit, out=best[at])
+    if not views:
+        return []
+    colours = [sample_colours(view, pictures[view.photo.image]) for view in views]
+    balanced = balance_exposure(replace(site, views=tuple(views)), colours)
+    mosaic = render_mosaic(balanced, drape, grid, zoom, 3, lambda view: pictures[view.photo.image])
+    return [MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))]
+
+
+def _shaded_surface(site: CoarseSite, drape: Drape, unit: str) -> MapLayer:
+    """Heights as colours, lit by a sun."""
+    shown = site.covers(drape.grid)
+    height = drape.measured * np.float32(site.units_m[0] / site.units_m[2])
+    values = np.where(shown, height, np.nan)
+    east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
+    light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
+    colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
+    picture = _with_alpha(colours * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None], shown)
+    return MapLayer("shaded surface", drape.grid, picture, values, f"height ({unit})")
+
+
+def _with_alpha(colours: AnyArray, shown: AnyArray) -> Bytes:
+    picture = np.asarray(cv2.cvtColor(cv2.convertScaleAbs(colours), cv2.COLOR_RGB2RGBA), np.uint8)
+    picture[..., 3] *= shown
+    return picture

@@ -1,0 +1,142 @@
+"""Orthophotos of a town whose exact view from above is known."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+import pytest
+import rasterio
+
+from pipeline.engine.errors import EmptyResultError, InputError, UsageError
+from pipeline.geodesy.crs import FrameTransform, output_transform
+from pipeline.geodesy.enu import EnuFrame, IdentityTransform
+from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.geometry.poses import CameraPose
+from pipeline.rasters import orthophoto
+from tests.support.town_photos import (
+    ROTATION,
+    Town,
+    build_town,
+    colours_from_above,
+    render_photo,
+    store_photo,
+    tower_distance,
+)
+
+LOCAL = IdentityTransform()
+
+
+@cache
+def photo() -> Floats:
+    return render_photo(ROTATION)
+
+
+def town_of(
+    folder: Path,
+    values: Callable[[int], AnyArray] = lambda _: photo().round().astype(np.uint8),
+    transform: FrameTransform = LOCAL,
+) -> Town:
+    return build_town(folder, transform, lambda number: store_photo(folder / f"{number}.tif", values(number)))
+
+
+def read(path: Path, transform: FrameTransform = LOCAL) -> tuple[Floats, Floats]:
+    """Places (n, 2) of the cells well inside the town, and their values (n, bands); NaN where masked."""
+    with rasterio.open(path) as file:
+        values = file.read(masked=True).astype(float).filled(np.nan).reshape(file.count, -1).T
+        x, y = rasterio.transform.xy(file.transform, *np.indices(file.shape).reshape(2, -1))
+    xy = transform.enu_from_crs(np.column_stack([x, y, np.zeros_like(x)]))[:, :2]
+    inside = ((xy > 1.0) & (xy < (39.0, 19.0))).all(axis=1)
+    return xy[inside], values[inside]
+
+
+@pytest.mark.parametrize("crs", ["local", "EPSG:2284+5703", "EPSG:3857+5703"])
+def test_roofs_and_the_ground_behind_them_lie_at_their_places(tmp_path: Path, crs: str) -> None:
+    transform = LOCAL if crs == "local" else output_transform(crs, EnuFrame(37.2, -80.4, 0.0), "navd88", None)
+    xy, found = read(town_of(tmp_path, transform=transform).write(), transform)
+    # A pixel of the photos is 0.18 m.
+    assert len(xy) == pytest.approx(38 * 18 / 0.18**2, rel=0.15)
+    error, distance = found - colours_from_above(xy), tower_distance(xy)
+    assert np.isfinite(found).all()
+    assert np.abs(error[distance < -0.5]).mean() < 12.0
+    # In the nearest photo, a roof covers 3 m of the ground behind it.
+    assert found[distance > 1.0, 0].max() < 120.0
+    slope = (20.0 * np.pi * np.cos(xy * np.pi / 2.0))[distance > 1.0]
+    shift_m = (error[distance > 1.0, 1:] * slope).sum(axis=0) / (slope**2).sum(axis=0)
+    assert np.abs(shift_m).max() < 0.02
+    assert np.abs(error[distance > 1.0]).mean() < 6.0
+
+
+def test_the_file_is_cloud_optimised_with_overviews_and_a_mask(tmp_path: Path) -> None:
+    with rasterio.open(town_of(tmp_path).write(0.05)) as file:
+        assert file.tags(ns="IMAGE_STRUCTURE")["LAYOUT"] == "COG"
+        assert file.res == (0.05, 0.05)
+        assert file.overviews(1)
+        assert [band.name for band in file.colorinterp] == ["red", "green", "blue"]
+        assert 0.5 < (file.dataset_mask() > 0).mean() < 1.0
+
+
+def test_ground_that_no_photo_sees_stays_empty(tmp_path: Path) -> None:
+    town = town_of(tmp_path)
+    xy, found = read(replace(town, flight=town.flight.part(["1_0"])).write())
+    assert np.isnan(found[np.hypot(*(xy - (28.9, 8.9)).T) < 0.5]).all()
+    assert np.isfinite(found[np.hypot(*(xy - (18.0, 12.0)).T) < 3.0]).all()
+
+
+def test_exposures_are_balanced(tmp_path: Path) -> None:
+    gains = (0.7, 1.2, 1.1, 0.8, 0.9, 1.25)
+    xy, found = read(town_of(tmp_path, lambda k: (photo() * gains[k]).astype(np.uint8)).write())
+    ratio = (found.sum(axis=1) / colours_from_above(xy).sum(axis=1))[tower_distance(xy) > 1.0]
+    assert ratio.std() < 0.04
+    assert 0.9 < ratio.mean() < 1.1
+
+
+@pytest.mark.parametrize(
+    ("dtype", "bands", "scale"), [("uint16", [1], 300.0), ("uint16", [0, 1, 2], 300.0), ("float32", [1], -0.1)]
+)
+def test_measured_values_are_kept(tmp_path: Path, dtype: str, bands: list[int], scale: float) -> None:
+    path = town_of(tmp_path, lambda k: ((photo()[..., bands] + 10.0 * (k == 0)) * scale).astype(dtype)).write()
+    with rasterio.open(path) as file:
+        assert file.dtypes == (dtype,) * len(bands)
+    xy, found = read(path)
+    error = found / scale - colours_from_above(xy)[:, bands]
+    assert np.abs(error[(tower_distance(xy) > 1.5) & (xy[:, 0] > 20.0)]).max() < 1.5
+    assert np.median(error[xy.max(axis=1) < 7.0]) == pytest.approx(10.0, abs=0.01)
+
+
+def test_tiles_leave_no_seams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    town = town_of(tmp_path, lambda k: (photo()[..., 1] + 10.0 * k).astype(np.float32))
+    _, whole = read(town.write(0.1))
+    monkeypatch.setattr(orthophoto, "_TILE_PX", {2: 160})
+    np.testing.assert_allclose(read(town.write(0.1, name="tiled"))[1], whole, atol=0.5)
+
+
+def test_sigma_is_that_of_the_points_and_pixels_and_grows_at_walls(tmp_path: Path) -> None:
+    xy, sigma = read(town_of(tmp_path).write(0.05).with_suffix(".sigma.tif"))
+    assert np.median(sigma[tower_distance(xy) > 3.0], axis=0) == pytest.approx([np.hypot(0.05, 0.09), 0.09], rel=0.1)
+    assert np.median(sigma[np.abs(tower_distance(xy)) < 0.5]) > 0.3
+
+
+def test_photos_of_another_kind_are_left_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    town = town_of(tmp_path)
+    images = {**town.flight.images, "0_0": store_photo(tmp_path / "warm.png", photo()[..., 0].astype(np.uint16))}
+    assert read(replace(town, flight=replace(town.flight, images=images)).write())[1].shape[1] == 3
+    assert "leaves out 1 photo" in capsys.readouterr().err
+
+
+def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
+    town = town_of(tmp_path)
+    with pytest.raises(UsageError, match="too large"):
+        town.write(1e-5)
+    with pytest.raises(EmptyResultError, match="would be empty"):
+        town.write(500.0)
+    upwards = {name: CameraPose(np.eye(3), pose.centre) for name, pose in town.flight.refined_poses.items()}
+    with pytest.raises(EmptyResultError, match="no ground"):
+        replace(town, flight=replace(town.flight, refined_poses=upwards)).write()
+    (tmp_path / "2.tif").write_bytes(b"another file")
+    with pytest.raises(InputError, match="has changed"):
+        town.write()
+    assert not list(tmp_path.glob("ortho*"))

@@ -21,7 +21,8 @@ _SEAM_PX = 12.0
 # Places that no photo sees stay empty from this radius on. Smaller ones, mostly in trees, take the best photo.
 _HOLE_CELLS = 6
 _MARGIN_CELLS = 2 * _HOLE_CELLS + _SEAM_CELLS + 2
-_HIDDEN_MERIT = 1e-4
+# Factor for the merit or the weight of a photo that does not show a cell.
+_LAST_RESORT = 1e-8
 # Photos are warped in blocks, most of which need only one or two of them.
 _BLOCK_PX = 384
 
@@ -87,7 +88,7 @@ def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> Ints:
             if not len(cells[0]):
                 continue
             inside, hidden = _test_sight(view, drape, window, cells)
-            score = merit[cells] * inside * np.where(hidden, _HIDDEN_MERIT, 1.0)
+            score = merit[cells] * inside * np.where(hidden, _LAST_RESORT, 1.0)
             better = score > best[at][cells]
             won = cells[0][better], cells[1][better]
             best[at][won], chosen[at][won], unseen[at][won] = score[better], number, hidden[better]
@@ -115,7 +116,9 @@ def _plan_warp(
     rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
     pixels = view.photo.project(drape.places(rows, columns))
     # Beyond the border, the outermost pixels repeat: any other photo is better.
-    weight[cells] *= np.where(view.photo.inset(pixels) > 0.0, 1.0, _HIDDEN_MERIT)
+    outside = np.zeros(window.shape, np.uint8)
+    outside[cells] = view.photo.inset(pixels) == 0.0
+    weight[cv2.dilate(outside, np.ones((3, 3), np.uint8)) > 0] *= _LAST_RESORT
     u, v = np.zeros((2, *window.shape), np.float32)
     u[cells], v[cells] = np.nan_to_num((pixels + 0.5) * (shape[1] / camera.width, shape[0] / camera.height) - 0.5).T
     factors = cv2.merge([weight] * shape[2])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gc
+import io
 import os
 import re
 import sys
@@ -105,6 +106,9 @@ def _root(
 def main() -> None:
     """The console command `epitransfer`."""
     limit_threads()
+    # On Windows, files and pipes have a code page that lacks most letters.
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")
     code = run(sys.argv[1:])
     # Else Python searches all objects for garbage several times before it ends.
     gc.freeze()
@@ -144,7 +148,8 @@ _OS_ERRORS = {
     errno.EIO: ("E-RES-06", "a disk or network error", "check the disk or network, then run the same command again"),
     errno.ENOTDIR: ("E-RES-04", "not a folder", "give a folder"),
 }
-
+# Access denied, sharing violation, lock violation, mapped file.
+_WINDOWS_IN_USE = frozenset({5, 32, 33, 1224})
 
 # Arrow, numpy, SQLite and the dynamic loader report these errors only as text.
 _MESSAGE_PATTERNS = (
@@ -170,6 +175,12 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
         return source_error(str(error.filename or error), error)
     if isinstance(error, ModuleNotFoundError) and (missing := missing_package_error(error)):
         return missing
+    if isinstance(error, OSError) and getattr(error, "winerror", None) in _WINDOWS_IN_USE:
+        return ResourceError(
+            "E-RES-07", "a file is open in another program, or may not be changed", found=str(error.strerror),
+            where=" or ".join(str(name) for name in (error.filename, error.filename2) if name),
+            hint="close it there (in QGIS, remove its layer), then run the same command again; no result is lost",
+        )  # fmt: skip
     if isinstance(error, MemoryError):
         code = errno.ENOMEM
     if code not in _OS_ERRORS:

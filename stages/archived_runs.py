@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from pipeline.engine.config import Configuration, is_path_field
-from pipeline.engine.errors import InputError, UsageError
+from pipeline.engine.errors import InputError, UsageError, quote
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
@@ -64,7 +63,7 @@ def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -
                 raise InputError(
                     "E-FILE-01", "an input file or folder does not exist, or is empty; the run was not changed",
                     where=name, expected=f"the files of {stage}.{key}; status, export, volume and report need none",
-                    hint=f"if they were moved, add: --set {stage}.{key}={shlex.quote(str(moved or 'PATH'))}",
+                    hint=f"if they were moved, add: --set {stage}.{key}={quote(moved or 'PATH')}",
                 )  # fmt: skip
 
 
@@ -73,10 +72,10 @@ def check_photos(folder: RunFolder) -> None:
     record = folder.stage_record("ingest") or {}
     root = record.get("facts", {}).get("photo_root")
     if root and record["config"]["photos"]["value"] and not is_url(root) and not Path(root).is_dir():
-        moved = shlex.quote(str(_find_moved(folder, root) or "PATH"))
+        moved = quote(_find_moved(folder, root) or "PATH")
         raise InputError(
             "E-IMAGE-01", "the photos are gone; the run was not changed", where=root,
-            hint=f"if you moved the photos: epitransfer ingest {shlex.quote(str(folder.root))} --photos {moved}",
+            hint=f"if you moved the photos: epitransfer ingest {quote(folder.root)} --photos {moved}",
         )  # fmt: skip
 
 
@@ -105,5 +104,5 @@ def check_pairs_can_be_matched(folder: RunFolder) -> None:
     if (folder.stage_record("pair") or {}).get("version") == 1:
         raise UsageError(
             "E-RUN-17", "match cannot use the pairs of this earlier version; the run was not changed",
-            where=str(folder.root), hint=f"epitransfer run --out {shlex.quote(str(folder.root))}",
+            where=str(folder.root), hint=f"epitransfer run --out {quote(folder.root)}",
         )  # fmt: skip

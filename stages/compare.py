@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.errors import MissingInformationError, UsageError
-from stages.results import open_points
+from pipeline.engine.errors import MissingInformationError, UsageError, quote
+from pipeline.engine.progress import say
+from stages.results import has_dense_points, open_points
 
 
 def command(
@@ -23,6 +24,12 @@ def command(
 
     Most of the ground must be unchanged: it shows the shift between both maps.
     """
+    found = compare_runs(before, after, out)
+    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}")
+
+
+def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
+    """Writes the changes into a new folder, and returns the content of its `changes.json`."""
     # Slow to import, and `--help` does not need them.
     from pipeline.engine.run_folder import write_json  # noqa: PLC0415
     from pipeline.points.surface_changes import (  # noqa: PLC0415
@@ -39,8 +46,13 @@ def command(
             hint="choose another --out",
         )  # fmt: skip
     _check_heights(before, after)
-    first = open_points(before)
-    second = open_points(after, first.crs)
+    # Dense points also cover trees and plain roofs. Against sparse ones, these would count as changes.
+    has_dense = [has_dense_points(run) for run in (before, after)]
+    dense = all(has_dense)
+    if any(has_dense):
+        say("note: using the dense points" if dense else "note: using the sparse points; only one run has dense ones")
+    first = open_points(before, dense=dense)
+    second = open_points(after, first.crs, dense=dense)
     changes = compare_surfaces(first, second)
     out.mkdir(parents=True, exist_ok=True)
     changed = changes.labels > 0
@@ -59,6 +71,7 @@ def command(
         "summary": summary,
         "before": str(before.absolute()),
         "after": str(after.absolute()),
+        "points": "dense" if dense else "sparse",
         "compared_m2": compared_m2,
         "changed_m2": changed_m2,
         "significant_sigmas": SIGNIFICANT,
@@ -73,7 +86,7 @@ def command(
     write_changed_points(changes, second, out / "points.parquet")
     (out / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
     write_json(out / "changes.json", found)
-    typer.echo(json.dumps(found) if as_json else f"{out}: {summary}")
+    return found
 
 
 def _check_heights(*runs: Path) -> None:
@@ -90,5 +103,5 @@ def _check_heights(*runs: Path) -> None:
                 "E-HEIGHT-06", "the heights of the two maps cannot be compared", where=str(run),
                 found="; ".join(f"{one} has {describe_heights(its)}" for one, its in datums.items()),
                 expected="the same height datum, or two datums that a geoid connects",
-                hint=f"{height_datum_hint(datum)}. Add settings to: epitransfer run --out {run}",
+                hint=f"{height_datum_hint(datum)}. Add settings to: epitransfer run --out {quote(run)}",
             )  # fmt: skip

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from pipeline.engine.errors import quote
 from pipeline.engine.machine import default_jobs
 from pipeline.simulation.example import write_example
 
@@ -28,7 +29,7 @@ def command(
 
         room = write_indoor(directory, seed, frames)
         typer.echo(f"{directory}: {room.frames} images, {room.sweeps} LiDAR scans, {room.returns} returns")
-        typer.echo(f"next: epitransfer run {directory / 'workflow.toml'} --out RUN", err=True)
+        typer.echo(f"next: epitransfer run {quote(directory / 'workflow.toml')} --out RUN", err=True)
         return
     workers = jobs or default_jobs()
     typer.echo(f"rendering {frames} photos with {workers} processes; each photo takes about three seconds", err=True)
@@ -37,4 +38,4 @@ def command(
         f"{made.directory}: {made.frames} photos, {made.lidar_points} LiDAR returns, "
         f"{made.control_observations} control point observations"
     )
-    typer.echo(f"next: epitransfer run {directory / 'workflow.toml'} --out RUN", err=True)
+    typer.echo(f"next: epitransfer run {quote(directory / 'workflow.toml')} --out RUN", err=True)

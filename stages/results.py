@@ -6,7 +6,7 @@ from pathlib import Path
 
 from pyproj import CRS
 
-from pipeline.engine.errors import InputError, MissingInformationError, UsageError
+from pipeline.engine.errors import InputError, MissingInformationError, UsageError, quote
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.points.geoparquet import PointDataset
@@ -31,13 +31,15 @@ def open_points(run: Path, crs: CRS | str | None = None, *, dense: bool | None =
         if dense:
             say(f"note: using the dense points of {run}")
         elif RunFolder(run).stage_record("dense"):
-            say(f"warning: using the sparse points, because the dense ones are out of date: epitransfer dense {run}")
+            say(f"warning: the dense points are out of date and not used. Run: epitransfer dense {quote(run)}")
     if not dense:
         points = PointDataset(run / "points")
     elif (record := RunFolder(run).stage_record("dense")) and (run / "dense" / "points").is_dir():
         points = PointDataset(run / "dense" / "points", record["facts"]["correlation_m"])
     else:
-        raise InputError("E-POINTS-01", "the run has no dense points", where=str(run), hint=f"epitransfer dense {run}")
+        raise InputError(
+            "E-POINTS-01", "the run has no dense points", where=str(run), hint=f"epitransfer dense {quote(run)}"
+        )
     folder = open_result(run, "dense", "dense points") if dense else open_result(run, "fuse", "points")
     return points if crs is None or crs == points.crs else _convert(folder, points, crs)
 
@@ -61,7 +63,7 @@ def _convert(folder: RunFolder, points: PointDataset, crs: CRS | str) -> PointDa
     except MissingInformationError as error:
         # Only `run` takes the settings that the hint names.
         if error.code != "E-CRS-10":
-            error.hint += f". Add settings to: epitransfer run --out {folder.root}"
+            error.hint += f". Add settings to: epitransfer run --out {quote(folder.root)}"
         raise
     except UsageError as error:
         error.where = "--crs" if isinstance(crs, str) else str(folder.root)

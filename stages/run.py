@@ -11,11 +11,12 @@ from typing import Annotated, Any
 import typer
 
 from pipeline.engine.config import Sections, absolute_paths, load_workflow, parse_overrides
-from pipeline.engine.errors import UsageError
+from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.earlier_settings import translate_settings
+from stages.export import Export, check_exports, run_exports
 from stages.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 from stages.workflow import resolve_settings, run_stages, select_stages, store_configuration, stored_sections
 
@@ -69,23 +70,10 @@ def run(
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
     folder = RunFolder(out)
-    layers = [
-        _base_layer(workflow, _named_inputs(photos, logs, bags, videos, camera), lidar, folder),
-        *_command_line(set_, device),
-        ("command line", {"dense": {}} if dense else {}),
-    ]
-    configuration = resolve_settings(layers)
-    if "ingest" not in configuration.sections:
-        raise UsageError(
-            "E-RUN-07",
-            "the workflow has no [ingest] section",
-            where=str(workflow),
-            hint='add [ingest] with photos = "FOLDER"',
-        )
-    if workflow is None:
-        _note_dropped_settings(folder, configuration.overrides)
-    names = select_stages(configuration, first, last)
-    records = run_stages(folder, configuration, names, jobs=jobs or default_jobs(), scheduler=scheduler, forced=first)
+    records, exports = run_workflow(
+        folder, workflow, named_inputs(photos, logs, bags, videos, camera), _command_line(set_, device),
+        lidar=lidar, dense=dense, first=first, last=last, jobs=jobs or default_jobs(), scheduler=scheduler,
+    )  # fmt: skip
     # With --from, the earlier stages did not run now, but their findings still apply.
     stored = folder.manifest["stages"]
     earlier = {name: stored[name] for name in takewhile(lambda name: name not in records, STAGES) if name in stored}
@@ -97,6 +85,7 @@ def run(
                     "run": str(folder.root),
                     "accuracy": answer,
                     "stages": {name: record["summary"] for name, record in records.items()},
+                    **({"exports": {str(one.path): one.summary for one in exports}} if exports else {}),
                 }
             )
         )
@@ -104,8 +93,43 @@ def run(
         lines = [records[name]["summary"] for name in _SUMMARY_STAGES if name in records]
         lines = lines or [record["summary"] for record in records.values()][-1:]
         typer.echo(f"{folder.root}: {'; '.join(lines)}")
+        for export in exports:
+            typer.echo(f"{export.path}: {export.summary}")
         if answer:
             typer.echo(answer)
+
+
+def run_workflow(
+    folder: RunFolder,
+    workflow: Path | None,
+    sources: Mapping[str, Any],
+    overrides: list[tuple[str, Sections]],
+    *,
+    lidar: str | None,
+    dense: bool,
+    first: str | None,
+    last: str | None,
+    jobs: int,
+    scheduler: str | None,
+) -> tuple[dict[str, Any], list[Export]]:
+    """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports."""
+    added: Sections = {"dense": {}} if dense else {}
+    configuration = resolve_settings([_base_layer(workflow, sources, lidar, folder), *overrides, ("default", added)])
+    if "ingest" not in configuration.sections:
+        raise UsageError(
+            "E-RUN-07",
+            "the workflow has no [ingest] section",
+            where=str(workflow),
+            hint='add [ingest] with photos = "FOLDER"',
+        )
+    if workflow is None:
+        _note_dropped_settings(folder, configuration.overrides)
+    names = select_stages(configuration, first, last)
+    has_exports = last is None and "export" in configuration.sections
+    if has_exports:
+        check_exports(folder, configuration)
+    records = run_stages(folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first)
+    return records, run_exports(folder, configuration, jobs=jobs, scheduler=scheduler) if has_exports else []
 
 
 def configure(
@@ -118,7 +142,9 @@ def configure(
     folder = RunFolder(run)
     with folder.lock():
         store_configuration(folder, configuration)
-    typer.echo(f"note: the settings are in manifest.json; to run all stages: epitransfer run --out {run}", err=True)
+    typer.echo(
+        f"note: the settings are in manifest.json; to run all stages: epitransfer run --out {quote(run)}", err=True
+    )
 
 
 def _note_dropped_settings(folder: RunFolder, kept: Mapping[str, Mapping[str, Any]]) -> None:
@@ -138,7 +164,7 @@ def _note_dropped_settings(folder: RunFolder, kept: Mapping[str, Mapping[str, An
         )
 
 
-def _named_inputs(photos: Photos, logs: Logs, bags: Bags, videos: Videos, camera: CameraFile) -> dict[str, Any]:
+def named_inputs(photos: Photos, logs: Logs, bags: Bags, videos: Videos, camera: CameraFile) -> dict[str, Any]:
     """The settings of ingest that the options name."""
     folders = photos[0] if photos and len(photos) == 1 else photos
     options = {"photos": folders, "logs": logs, "bags": bags, "videos": videos, "camera": camera}
@@ -206,7 +232,7 @@ def ingest(
 ) -> None:
     """Runs ingest with a workflow file, the options, or the configuration stored in the run folder."""
     folder = RunFolder(run)
-    given = _named_inputs(photos, logs, bags, videos, camera)
+    given = named_inputs(photos, logs, bags, videos, camera)
     if workflow is not None:
         base = workflow.name, load_workflow(workflow, CONFIG_MODELS)
     elif folder.workflow or not given:

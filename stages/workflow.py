@@ -9,7 +9,7 @@ from typing import Any
 
 from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import InputError, TooManyFailuresError, UsageError, run_checks
+from pipeline.engine.errors import InputError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.executors import DaskExecutor, local_executor
 from pipeline.engine.progress import ProgressReporter, say
 from pipeline.engine.run_folder import RunFolder
@@ -82,15 +82,25 @@ def warn_if_stale(folder: RunFolder, stage: str, table: str) -> None:
     if not folder.workflow:
         return
     records = folder.manifest["stages"]
-    configuration = stored_configuration(folder)
-    state = stage_states(folder, configuration).get(stage)
     if stage in records and records[stage]["version"] < STAGES[stage].version:
         say(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are")
-    elif state is not None and state.status != "fresh" and not _only_sources_are_gone(folder, configuration, stage):
-        say(f"warning: the {table} are out of date ({state.reason}); update them: epitransfer run --out {folder.root}")
+    elif stale := describe_staleness(folder, stage, table):
+        say(f"warning: {stale}")
     if stage == "fuse":
         for text in describe_earlier_points(records):
             say(f"warning: {text}")
+
+
+def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
+    """Why a result no longer fits its inputs and settings. Empty if it fits, or this version did not make it."""
+    record = folder.stage_record(stage)
+    if record is None or record["version"] < STAGES[stage].version:
+        return ""
+    configuration = stored_configuration(folder)
+    state = stage_states(folder, configuration).get(stage)
+    if state is None or state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
+        return ""
+    return f"the {table} are out of date ({state.reason}); update them: epitransfer run --out {quote(folder.root)}"
 
 
 def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import errno
+import re
+import shlex
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import ClassVar
@@ -98,6 +101,13 @@ class TooManyFailuresError(EpiTransferError):
     """The run is complete, but more items failed than max_failed_share allows."""
 
     exit_code = 8
+
+
+def quote(word: object) -> str:
+    """A path or another word of a command in a hint, as the shells of this system need it."""
+    if sys.platform == "win32":
+        return str(word) if re.fullmatch(r"[\w.:/\\-]+", str(word)) else f'"{word}"'
+    return shlex.quote(str(word))
 
 
 def run_checks(*checks: Callable[[], object]) -> None:

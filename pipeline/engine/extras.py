@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import importlib.util
-import os
-import shlex
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
+from importlib import metadata
 
-from pipeline.engine.errors import MissingDependencyError
+from pipeline.engine.errors import MissingDependencyError, quote
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +39,14 @@ EXTRAS: Mapping[str, Extra] = {
 
 
 def install_command(extra: str) -> str:
-    """The command that installs the packages of an extra."""
-    pip = "pip" if os.environ.get("VIRTUAL_ENV") == sys.prefix else f"{shlex.quote(sys.executable)} -m pip"
-    return f"{pip} install 'epitransfer[{extra}]'"
+    """The command that installs the packages of an extra. It names them, because EpiTransfer is not on PyPI."""
+    listed = (line.partition(";") for line in metadata.requires("epitransfer") or ())
+    packages = " ".join(quote(name.strip()) for name, _, marker in listed if f"'{extra}'" in marker.replace('"', "'"))
+    python = quote(sys.executable)
+    # The environments that uv makes have no pip.
+    if importlib.util.find_spec("pip") is None:
+        return f"uv pip install --python {python} {packages}"
+    return f"{python} -m pip install {packages}"
 
 
 def missing_package_error(error: ModuleNotFoundError) -> MissingDependencyError | None:
@@ -54,6 +58,7 @@ def missing_package_error(error: ModuleNotFoundError) -> MissingDependencyError 
                 "E-INSTALL-01",
                 f"{extra.purpose} need more packages",
                 found=f"{package} is not installed",
+                expected=f"the packages of epitransfer[{name}]",
                 hint=install_command(name),
             )
     return None

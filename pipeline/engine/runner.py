@@ -15,7 +15,14 @@ import pyarrow.parquet as pq
 
 from pipeline.engine.config import Configuration, is_path_field
 from pipeline.engine.digests import FileDigests, digest_json
-from pipeline.engine.errors import EpiTransferError, InputError, MissingDependencyError, ResourceError, UsageError
+from pipeline.engine.errors import (
+    EpiTransferError,
+    InputError,
+    MissingDependencyError,
+    ResourceError,
+    UsageError,
+    quote,
+)
 from pipeline.engine.executors import Executor
 from pipeline.engine.machine import MemoryWatch
 from pipeline.engine.manifests import digest_facts
@@ -137,7 +144,7 @@ def _check_input(folder: RunFolder, name: str) -> None:
                 "E-RUN-14",
                 f"the table {name} is damaged or was changed",
                 where=str(changed),
-                hint=f"write it again: epitransfer {stage} {folder.root}",
+                hint=f"write it again: epitransfer {stage} {quote(folder.root)}",
             )
         foreign = [file for file in parquet_files(path) if file.name not in entry.get("files", [file.name])]
         if foreign:
@@ -170,7 +177,7 @@ def run_stage(
                 f"{stage.name} cannot run: the table {name} is missing",
                 where=str(folder.output_path(name)),
                 expected="the table of an earlier stage",
-                hint=f"run the earlier stages first: epitransfer run --out {folder.root} --to {stage.name}",
+                hint=f"run the earlier stages first: epitransfer run --out {quote(folder.root)} --to {stage.name}",
             )
         _check_input(folder, name.rstrip("/"))
     work = folder.create_work_folder(stage.name, state.key)

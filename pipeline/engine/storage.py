@@ -1,8 +1,11 @@
-"""Connects to object storage and web servers."""
+"""Opens files on disk, in object storage and on web servers, and moves local ones."""
 
 from __future__ import annotations
 
 import importlib
+import sys
+import time
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -34,6 +37,16 @@ def open_file(location: str) -> BinaryIO:
         return Path(location).open("rb")
     system, path = find_filesystem(location)
     return system.open(path, "rb")
+
+
+def move(source: Path, target: Path) -> None:
+    """Renames a folder, or a file over another. Windows refuses that while a virus scanner reads it, so this waits."""
+    for pause_s in (0.05, 0.1, 0.2, 0.5, 1.0, 2.0) if sys.platform == "win32" else ():
+        with suppress(PermissionError):
+            source.replace(target)
+            return
+        time.sleep(pause_s)
+    source.replace(target)
 
 
 @cache

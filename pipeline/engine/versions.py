@@ -21,7 +21,9 @@ def source_digest() -> str:
     root, state = Path(__file__).parents[2], hashlib.sha256()
     for package in ("schemas", "pipeline", "stages"):
         for file in sorted((root / package).rglob("[!.]*.py"), key=Path.as_posix):
-            state.update(file.read_bytes().replace(b"\r\n", b"\n"))
+            # A wheel has this folder in another place.
+            if file.parent.name != "epitransfer":
+                state.update(file.read_bytes().replace(b"\r\n", b"\n"))
     return state.hexdigest()[:12]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -52,7 +53,6 @@ def test_photos_become_the_same_points_without_any_optional_package(
     [
         ("bags", ("inspect", "flight.mcap")),
         ("baselines", ("models", "fetch", "zoedepth")),
-        ("gis", ("export", "RUN", "--to", "surface.tif")),
         ("gis", ("export", "RUN", "--to", "points.copc.laz")),
         ("mavlink", ("inspect", "flight.tlog")),
         ("networks", ("models", "fetch", "xfeat")),
@@ -68,7 +68,8 @@ def test_the_command_that_needs_a_package_names_the_one_that_installs_it(
     given = [small_run if one == "RUN" else one for one in arguments]
     done = without(EXTRAS[extra].modules, tmp_path, *given)
     assert done.returncode == 7, done.stderr
-    assert f"pip install 'epitransfer[{extra}]'" in done.stderr
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    assert {*shlex.split(done.stderr.partition("pip install")[2])} == {*project["optional-dependencies"][extra]}
 
 
 def test_a_video_beside_the_photos_does_not_hide_them(small_flight: Path, tmp_path: Path) -> None:
@@ -76,7 +77,7 @@ def test_a_video_beside_the_photos_does_not_hide_them(small_flight: Path, tmp_pa
     (photos / "DJI_0099.MP4").write_bytes(b"\0\0\0\x18ftypmp42" + bytes(64))
     done = without(["av"], tmp_path, "inspect", photos)
     assert done.returncode == 0, done.stderr
-    assert "pip install 'epitransfer[video]'" in done.stdout
+    assert "pip install 'av>=" in done.stdout
     assert done.stdout.endswith(f"ready: epitransfer run --photos {photos} --out RUN\n")
 
 

@@ -264,7 +264,7 @@ def test_what_is_asked_for_wrongly(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(baseline_models.importlib.util, "find_spec", lambda _: None)
     error = refused(MissingDependencyError, ["zoedepth"])
     assert (error.code, error.exit_code) == ("E-BASELINE-05", 7)
-    assert error.hint.endswith("pip install 'epitransfer[baselines]'")
+    assert "'transformers>=" in error.hint.partition("pip install")[2]
 
 
 # --- folders that hold no such model ---

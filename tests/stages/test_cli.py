@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import subprocess
 import sys
 from functools import partial
@@ -121,21 +122,8 @@ def test_config_shows_the_settings_that_the_manual_lists(capsys: pytest.CaptureF
         assert entry["meaning"]
         if suffix := re.search(r"(?<!_per)_(m|px|deg|s)$", key):
             assert entry["unit"] == suffix[1], key
-    manual = (Path(__file__).parents[2] / "docs" / "usage.md").read_text(encoding="utf-8")
-    listed, stage = set(), ""
-    for line in manual[manual.index("## All settings") :].splitlines():
-        if heading := re.match(r"### `\[(\w+)\]`", line):
-            stage = heading[1]
-        cells = [cell.strip() for cell in line.split(" | ")]
-        keys = re.findall(r"`([\w.]+)`", cells[0]) if line.startswith("| `") else []
-        for key in keys:
-            stage, name = key.split(".") if "." in key else (stage, key)
-            listed.add(f"{stage}.{name}")
-        if len(keys) == 1 and re.fullmatch(r"`.*`|[\d.]+|true|false", cells[1]):
-            stated = cells[1].strip("`")
-            if stated not in settings:
-                assert json.loads(stated) == settings[f"{stage}.{name}"]["default"], name
-    assert listed == {key for key in settings if not key.endswith(".max_failed_share")}
+    page = "\n".join(runpy.run_path(str(Path(__file__).parents[2] / "docs" / "reference.py"))["settings"]())
+    assert re.findall(r"^\| `(\w+)`", page, re.MULTILINE) == [key.partition(".")[2] for key in settings]
     assert "max_range_m" in spoken(capsys, "config", "depth")[1]
     assert spoken(capsys, "config", "nosuch")[0] == 2
 
@@ -377,7 +365,7 @@ def test_a_missing_part_names_the_command_that_installs_it(
         f"tcp://127.0.0.1:{closed_port}",
     )
     assert (code, out) == (7, "")
-    assert "pip install 'epitransfer[dask]'" in err
+    assert "pip install 'distributed>=" in err
 
 
 def _impatient(client: Any, address: str, **_: object) -> Any:

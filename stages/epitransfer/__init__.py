@@ -1,0 +1,54 @@
+"""Metric depth from drone photos and their logged poses, as georeferenced points with uncertainties.
+
+Begin with `run`, `open_run` or `depth_from_pair`.
+"""
+
+# This folder is installed as the package `epitransfer`. Names are imported at their first use, so that the command
+# starts quickly, and also where the user's own modules hide ours.
+
+from __future__ import annotations
+
+import importlib
+from typing import TYPE_CHECKING
+
+from ._search_path import check_names_are_free
+
+__all__ = [
+    "Camera", "CameraPose", "EmptyResultError", "EpiTransferError", "InputError", "MissingDependencyError",
+    "MissingInformationError", "PairDepths", "ResourceError", "Run", "StaleResultWarning", "TooManyFailuresError",
+    "UsageError", "depth_from_pair", "open_run", "run",
+]  # fmt: skip
+_HOMES = {
+    **dict.fromkeys(("Run", "StaleResultWarning", "open_run", "run"), "stages.api"),
+    **dict.fromkeys(("Camera", "CameraPose", "PairDepths", "depth_from_pair"), "pipeline.pair_depth"),
+}
+
+if TYPE_CHECKING:
+    from pipeline.engine.errors import (
+        EmptyResultError,
+        EpiTransferError,
+        InputError,
+        MissingDependencyError,
+        MissingInformationError,
+        ResourceError,
+        TooManyFailuresError,
+        UsageError,
+    )
+    from pipeline.geometry.cameras import Camera
+    from pipeline.geometry.poses import CameraPose
+    from pipeline.pair_depth import PairDepths, depth_from_pair
+    from stages.api import Run, StaleResultWarning, open_run, run
+
+    __version__: str
+else:
+
+    def __getattr__(name: str) -> object:
+        if name == "__version__":
+            return importlib.import_module("importlib.metadata").version("epitransfer")
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        check_names_are_free()
+        return getattr(importlib.import_module(_HOMES.get(name, "pipeline.engine.errors")), name)
+
+    def __dir__() -> list[str]:
+        return __all__

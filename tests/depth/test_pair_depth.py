@@ -1,0 +1,78 @@
+"""Depths from two arrays, against the distance of a level ground."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.geometry.poses import CameraPose
+from pipeline.pair_depth import depth_from_pair
+from tests.support.plane_photos import PLANE_CAMERA, plane_photos
+
+CAMERA = PLANE_CAMERA.resize(480, 360)
+
+
+@pytest.fixture(scope="module")
+def given() -> dict:
+    photos = plane_photos(np.random.default_rng(3), (CAMERA, CAMERA))
+    ref, src = (CameraPose(pose.rotation, pose.centre) for pose in photos.poses)
+    ref_image, src_image = photos.images
+    return {"ref_image": ref_image, "src_image": src_image, "camera": CAMERA, "ref_pose": ref, "src_pose": src}
+
+
+def true_depths(pose: CameraPose, pixels: np.ndarray) -> np.ndarray:
+    rays = np.column_stack([pixels, np.ones(len(pixels))]) @ np.linalg.inv(CAMERA.calibration_matrix).T
+    return -pose.centre[2] / (rays @ pose.rotation[2])
+
+
+@pytest.mark.parametrize("scale", [0.01, 1.0, 100.0])
+def test_exact_poses_as_matrices_at_any_scale(given: dict, scale: float) -> None:
+    poses = [np.column_stack([given[name].rotation, scale * given[name].centre]) for name in ("ref_pose", "src_pose")]
+    images = np.dstack([given["ref_image"]] * 3) / 255.0, given["src_image"].astype(np.uint16) * 40
+    pixels, depth_m, _ = depth_from_pair(*images, CAMERA.calibration_matrix, *poses, sigma_m=0.0, sigma_deg=0.0)
+    assert len(pixels) > 500
+    assert np.quantile(abs(depth_m / true_depths(given["ref_pose"], pixels) / scale - 1.0), 0.95) < 0.005
+
+
+def test_sigmas_fit_the_errors_of_wrong_poses(given: dict) -> None:
+    rng, errors = np.random.default_rng(0), []
+    for _ in range(10):
+        wrong = {
+            name: given[name].perturb(rng.normal(0.0, np.repeat([np.radians(1.0), 0.05], 3)))
+            for name in ("ref_pose", "src_pose")
+        }
+        found = depth_from_pair(**given | wrong)
+        assert np.median(found.sigma_m / found.depth_m) < 0.025
+        errors.append((found.depth_m - true_depths(given["ref_pose"], found.pixels)) / found.sigma_m)
+    # The 99 % range of ten draws of the baseline's length.
+    assert 0.46 < np.sqrt(np.mean(np.concatenate(errors) ** 2)) < 1.59
+
+
+def test_pairs_without_depth_are_errors(given: dict) -> None:
+    for change in (
+        {"src_pose": given["ref_pose"]},
+        {"src_pose": given["ref_pose"], "ref_pose": given["src_pose"]},
+        {name: replace(given[name], rotation=given[name].rotation * (1, -1, -1)) for name in ("ref_pose", "src_pose")},
+        {"src_image": given["src_image"][::-1]},
+        {"ref_image": np.zeros((360, 480))},
+    ):
+        with pytest.raises(EmptyResultError):
+            depth_from_pair(**given | change)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "named"),
+    [
+        ("ref_image", None, "ref_image"),
+        ("src_image", np.zeros((3, 360, 480)), "src_image"),
+        ("camera", PLANE_CAMERA, "image size"),
+        ("camera", CAMERA.calibration_matrix.T, "camera"),
+        ("ref_pose", np.diag([1.0, 1.0, -1.0, 1.0]), "ref_pose"),
+        ("src_pose", np.full((4, 4), np.nan), "src_pose"),
+        ("sigma_m", -1.0, "sigma"),
+    ],
+)
+def test_an_invalid_argument_is_named(given: dict, name: str, value: object, named: str) -> None:
+    with pytest.raises(UsageError, match=f"invalid {named}"):
+        depth_from_pair(**given | {name: value})

@@ -1,8 +1,8 @@
 # Every target installs what it needs into .venv first.
 PYTHON ?= python3
-JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VENV := .venv
 BIN := $(VENV)/bin
+JOBS ?= $(shell $(BIN)/python -c 'from pipeline.engine.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
 CORE := $(VENV)/.core
 READY := $(VENV)/.ready
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
@@ -11,7 +11,7 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 export WORKFLOW OUT CLONES
 
-.PHONY: help example run data test test-fast test-data coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
+.PHONY: help example run data test test-fast test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -19,6 +19,7 @@ help:
 	@echo "make test                    run the tests"
 	@echo "make test-fast               run the quick tests only, without whole runs"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
+	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
 	@echo "make coverage                run the tests and list the share of lines that they reach"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files"
@@ -36,13 +37,12 @@ help:
 	@echo "make pictures                write the picture of the README only"
 	@echo "make clean                   delete the examples, their runs and .venv; your own runs stay"
 
-# Installs dependencies again only when these two files change. The sources are used in place.
+# Installs dependencies again only when these files change. The other sources are used in place.
 # The core is enough to process photos; everything else needs all packages.
-$(CORE): pyproject.toml constraints.txt
+$(CORE): pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
-	$(BIN)/python -c 'from pipeline.matching.tracker import compile_kernels; compile_kernels()'
-	$(BIN)/python -c 'from pipeline.refinement.track_kernels import compile_kernels; compile_kernels()'
+	$(BIN)/python -c 'import stages.workers'
 	touch $@
 
 $(READY): $(CORE)
@@ -54,7 +54,7 @@ example/workflow.toml: | $(CORE)
 
 example: example/workflow.toml
 	$(BIN)/epitransfer run example/workflow.toml --out runs/example --jobs $(JOBS)
-	$(BIN)/python benchmarks/example_truth.py example runs/example
+	$(BIN)/python benchmarks/example_truth.py example runs/example --verdict
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
@@ -72,6 +72,9 @@ test-fast: $(READY)
 
 test-data: $(CORE)
 	$(BIN)/python -m tests.support.real_data
+
+test-windows: $(CORE)
+	tests/windows/wine.sh $(BIN)/python "$${OUT:-runs/windows}"
 
 coverage: $(READY)
 	$(BIN)/coverage erase
@@ -149,4 +152,4 @@ results: $(READY) example room/workflow.toml
 	! command -v chromium >/dev/null || $(BIN)/python benchmarks/report_browser.py runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room planted real logs careless flights damaged results) $(VENV)
+	rm -rf example room $(addprefix runs/,example room planted real logs careless flights damaged results windows coverage) $(VENV)

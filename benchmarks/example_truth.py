@@ -1,13 +1,14 @@
 """The depths of a run of the example beside the ray-cast truth, per leg and method, on the same pixels.
 
-usage: python benchmarks/example_truth.py EXAMPLE RUN
+usage: python benchmarks/example_truth.py EXAMPLE RUN [--verdict]
 
 EXAMPLE is a folder that `epitransfer example` made, RUN a run of its workflow with all four methods.
+--verdict prints a few sentences instead of the table.
 """
 
 from __future__ import annotations
 
-import sys
+import argparse
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -68,7 +69,23 @@ def main(example: Path, run: Path) -> None:
     print(f"Unmasked depths, and those on the same pixels, are clipped to {MAX_RANGE_M:g} m.")
 
 
+def print_verdict(example: Path, run: Path) -> None:
+    """Prints how good the kept depths are, and which file to open."""
+    found = scored(run, FlightTruth.of(example), selected_pairs(read_table(run / "pairs.parquet", "pairs")))
+    kept = found.kept["epitransfer"]
+    ratio = found.depth["epitransfer"][kept] / found.truth[kept]
+    scale = np.median(ratio)
+    own = np.abs(ratio / scale - 1.0)
+    print(f"\nAgainst the exact truth, {kept.sum():,} depths have a median error of {np.median(abs(ratio - 1.0)):.2%}.")
+    print(f"They share a scale error of {scale - 1.0:+.2%}. Without it, the median error is {np.median(own):.2%},")
+    print(f"and {np.mean(own > 0.02):.1%} are wrong by more than 2%.")
+    print(f"Open {run / 'report' / 'index.html'}")
+
+
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
-        sys.exit("usage: python benchmarks/example_truth.py EXAMPLE RUN")
-    main(Path(sys.argv[1]), Path(sys.argv[2]))
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("example", type=Path)
+    parser.add_argument("run", type=Path)
+    parser.add_argument("--verdict", action="store_true")
+    given = parser.parse_args()
+    (print_verdict if given.verdict else main)(given.example, given.run)

@@ -96,11 +96,17 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
     record = folder.stage_record(stage)
     if record is None or record["version"] < STAGES[stage].version:
         return ""
-    configuration = stored_configuration(folder)
-    state = stage_states(folder, configuration).get(stage)
-    if state is None or state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
+    configuration, update = stored_configuration(folder), f"epitransfer run --out {quote(folder.root)}"
+    if stage not in configuration.sections:
+        # A later workflow left the stage out, but its results are still there.
+        used = {key: entry["value"] for key, entry in record["config"].items()}
+        sections = {name: dict(section) for name, section in configuration.overrides.items()} | {stage: used}
+        configuration = resolve_configuration([("run folder", sections)], CONFIG_MODELS)
+        update = f"epitransfer {stage} {quote(folder.root)}"
+    state = stage_states(folder, configuration)[stage]
+    if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
         return ""
-    return f"the {table} are out of date ({state.reason}); update them: epitransfer run --out {quote(folder.root)}"
+    return f"the {table} are out of date ({state.reason}); update them: {update}"
 
 
 def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:

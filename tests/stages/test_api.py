@@ -64,6 +64,9 @@ def test_only_results_that_are_out_of_date_warn(small_run: Path, tmp_path: Path,
     with pytest.warns(epitransfer.StaleResultWarning, match="depth must run first") as caught:
         run.points()
     assert caught[0].filename == __file__
+    flights.change_manifest(out, lambda manifest: manifest["workflow"].pop("fuse"))
+    with pytest.warns(epitransfer.StaleResultWarning, match="epitransfer fuse"):
+        run.points()
 
 
 def test_errors_are_ours(small_run: Path, tmp_path: Path) -> None:

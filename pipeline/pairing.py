@@ -207,6 +207,25 @@ def select_pairs(frames: PairingFrames, rules: PairRules) -> PairCandidates:
     return PairCandidates(*columns)
 
 
+def select_for_any_motion(
+    frames: PairingFrames, rules: PairRules, least_margin_px: float
+) -> tuple[PairCandidates, bool]:
+    """The pairs, and whether the camera moves towards the scene, so that they only keep `least_margin_px`.
+
+    The sigma of each depth then masks the surroundings of the epipole.
+    """
+    found = select_pairs(frames, rules)
+    if least_margin_px < rules.epipole_margin_px and _count_paired(found) < 0.5 * len(frames.centre):
+        forward = select_pairs(frames, replace(rules, epipole_margin_px=least_margin_px))
+        if _count_paired(forward) > 2 * _count_paired(found):
+            return forward, True
+    return found, False
+
+
+def _count_paired(found: PairCandidates) -> int:
+    return len(np.union1d(found.ref[found.reason == ""], found.src[found.reason == ""]))
+
+
 def _evaluate_pairs(frames: PairingFrames, pairs: Ints, rules: PairRules) -> PairCandidates:
     i, j = pairs[:, 0], pairs[:, 1]
     ref, src = frames.poses(i), frames.poses(j)
@@ -369,6 +388,17 @@ def _rank_in_group(group: Ints, *keys: AnyArray) -> Ints:
     return rank
 
 
+def broken_limits(found: PairCandidates, rules: PairRules) -> dict[str, Bools]:
+    """The pairs (m,) that break each limit, by its setting in [pair], in the order in which they are checked."""
+    low, high = rules.baseline_m
+    return {
+        "baseline_m": (found.baseline_m < low) | (found.baseline_m > high),
+        "max_view_angle_deg": found.view_angle_rad > rules.max_view_angle_rad,
+        "epipole_margin_px": found.margin_px < rules.epipole_margin_px,
+        "min_overlap": found.overlap < rules.min_overlap,
+    }
+
+
 def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> dict[str, object]:
     """The fewest settings of [pair], with values, that give a flight without pairs some; empty if none does."""
     # Beyond these limits a pair gives no depth.
@@ -378,13 +408,7 @@ def suggest_limits(frames: PairingFrames, rules: PairRules, scene_m: float) -> d
         epipole_margin_px=-_INFINITE_PX, report_factor=1.0,
     )  # fmt: skip
     found = select_pairs(frames, open_rules)
-    low, high = rules.baseline_m
-    broken = {
-        "baseline_m": (found.baseline_m < low) | (found.baseline_m > high),
-        "max_view_angle_deg": found.view_angle_rad > rules.max_view_angle_rad,
-        "epipole_margin_px": found.margin_px < rules.epipole_margin_px,
-        "min_overlap": found.overlap < rules.min_overlap,
-    }
+    broken = broken_limits(found, rules)
     changes = np.stack(list(broken.values()), axis=1)[found.reason == ""]
     if not len(changes):
         return {}

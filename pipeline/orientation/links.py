@@ -36,7 +36,7 @@ FEWEST_MATCHES = 15
 _MOST_MATCHES = 150
 _RATIO = 0.82
 # The strongest features are compared first, which is quick. If they give so many matches, the others are not needed.
-_STRONGEST, _PLENTY = 600, 70
+_STRONGEST, _PLENTY = 600, 55
 # Longer side of the small image, to which limits refer.
 _SMALL_PX = 640
 # Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.

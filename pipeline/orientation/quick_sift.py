@@ -108,10 +108,22 @@ def _gradients(image: Singles, blobs: Singles, turn: Singles, side: int, spacing
     grid = np.stack([*np.meshgrid(offsets, offsets), np.ones((side + 1, side + 1))], dtype=np.float32).reshape(3, -1)
     cosine, sine = blobs[:, 2] * np.cos(turn), blobs[:, 2] * np.sin(turn)
     u, v = np.column_stack([cosine, -sine, blobs[:, 0]]) @ grid, np.column_stack([sine, cosine, blobs[:, 1]]) @ grid
-    patch = cv2.remap(image, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE).reshape(-1, side + 1, side + 1)
-    falling, rising = patch[:, 1:, 1:] - patch[:, :-1, :-1], patch[:, :-1, 1:] - patch[:, 1:, :-1]
-    length, angle = cv2.cartToPolar((falling + rising).reshape(len(u), -1), (falling - rising).reshape(len(u), -1))
+    patch = cv2.remap(image, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
+    length, angle = cv2.cartToPolar(*_differences(np.asarray(patch, np.float32), side))
     return np.asarray(length, np.float32), np.asarray(angle, np.float32)
+
+
+@compiled
+def _differences(patches: Singles, side: int) -> tuple[Singles, Singles]:
+    """Gradients along x and y (n, side^2) in the middle of each four samples (n, (side + 1)^2)."""
+    by_x, by_y = np.empty((len(patches), side * side), np.float32), np.empty((len(patches), side * side), np.float32)
+    for i in range(len(patches)):
+        for row in range(side):
+            for k in range(row * side, (row + 1) * side):
+                falling = patches[i, np.uint64(k + row + side + 2)] - patches[i, np.uint64(k + row)]
+                rising = patches[i, np.uint64(k + row + 1)] - patches[i, np.uint64(k + row + side + 1)]
+                by_x[i, np.uint64(k)], by_y[i, np.uint64(k)] = falling + rising, falling - rising
+    return by_x, by_y
 
 
 def _window(side: int, sigma: float) -> Singles:

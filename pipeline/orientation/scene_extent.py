@@ -1,0 +1,104 @@
+"""Where the scene of a flight is: its height above ground and its ranges, as the choice of pairs needs them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.flight import Flight, numpy_column, select
+from pipeline.geometry.arrays import Floats
+from pipeline.pairing import PairingFrames, scene_inverse_depths, two_digits
+
+# Typical height of a mapping flight, used if neither log nor photos tell it.
+ASSUMED_ABOVE_GROUND_M = 50.0
+# The photos replace a logged height that differs by more than this factor, if their own error is below this share.
+_CONTRADICTION, _CERTAIN = 1.5, 0.15
+
+
+def cover_tie_points(distances: dict[str, Any], start: Flight) -> dict[str, Any]:
+    """Widens the ranges for frames that are much nearer to the scene than most, or much further from it."""
+    depths_m = [float(np.median(points[:, 2])) for points in start.tie_points.values()]
+    return distances | {
+        "nearest_m": min(distances["nearest_m"], two_digits(0.5 * min(depths_m))),
+        "farthest_m": max(distances["farthest_m"], two_digits(1.5 * max(depths_m))),
+    }
+
+
+@dataclass(frozen=True, slots=True)
+class SceneExtent:
+    """Where the scene is."""
+
+    above_ground_m: Floats  # (n,) height of each frame; infinite without level ground
+    distance_m: float  # Typical height above ground; without level ground, the distance of the scene
+    source: str  # Where they come from
+    warning: str = ""
+    is_assumed: bool = False  # Whether neither log nor photos tell it
+
+    def __str__(self) -> str:
+        what = "ground" if np.isfinite(self.above_ground_m).any() else "scene"
+        return f"{what} {two_digits(self.distance_m):g} m away ({self.source})"
+
+
+def find_scene(usable: pa.Table, start: Flight, measured: Mapping[str, Any], given_m: float | None) -> SceneExtent:
+    """The height above ground from the configuration, the first poses, the log or the photos, in this order."""
+    logged, up = (numpy_column(usable, name).astype(np.float64) for name in ("above_takeoff_m", "up_m"))
+    warning, is_assumed = "", False
+    distance_m, ground_m = measured.get("distance_m"), measured.get("above_ground_m")
+    known = logged > 0.0
+    median_m = float(np.median(logged[known])) if known.any() else 0.0
+    if given_m is not None:
+        above, source = np.full(len(up), given_m), "pair.above_ground_m"
+    elif start.first_poses and distance_m and not ground_m:
+        return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
+    elif ground_m and (start.first_poses or _contradicts(median_m, ground_m, measured["relative_error"])):
+        # A frame near the ground, for example before take-off, still needs a height.
+        above, source = np.maximum(up - np.median(up) + ground_m, 0.1 * ground_m), "measured from the photos"
+        if median_m and not start.first_poses:
+            warning = (
+                f"height above ground: {ground_m:g} m from the photos is used, not {two_digits(median_m):g} m above "
+                "the take-off point. To change it: --set pair.above_ground_m=HEIGHT"
+            )
+    elif median_m:
+        above, source = np.where(known, logged, median_m), "height above take-off"
+    elif distance_m:
+        return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
+    else:
+        is_assumed = True
+        if len(up):
+            warning = (
+                f"the height above ground is unknown, and {ASSUMED_ABOVE_GROUND_M:g} m is assumed. To change it: "
+                "--set pair.above_ground_m=HEIGHT"
+            )
+        above, source = np.full(len(up), ASSUMED_ABOVE_GROUND_M), "assumed"
+    typical_m = float(np.median(above)) if len(above) else ASSUMED_ABOVE_GROUND_M
+    # Before a facade, the scene is nearer than the ground.
+    return SceneExtent(
+        above, typical_m if ground_m or not distance_m else min(typical_m, distance_m), source, warning, is_assumed
+    )
+
+
+def _contradicts(logged_m: float, measured_m: float, relative_error: float) -> bool:
+    """Whether a measured height replaces the logged one; always if nothing is logged."""
+    if not logged_m:
+        return True
+    return relative_error < _CERTAIN and not 1.0 / _CONTRADICTION < logged_m / measured_m < _CONTRADICTION
+
+
+def pairing_frames(start: Flight, scene: SceneExtent) -> PairingFrames:
+    """The frames of a flight at its start."""
+    cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.cameras.items()}
+    different, poses = tuple(dict.fromkeys(cameras.values())), start.logged_poses.values()
+    # Where the photos confirm the log, they also confirm level ground.
+    points = select(start.tie_points, start.first_poses)
+    return PairingFrames(
+        np.array([pose.rotation for pose in poses]).reshape(-1, 3, 3),
+        np.array([pose.centre for pose in poses]).reshape(-1, 3),
+        scene.above_ground_m,
+        np.array([different.index(camera) for camera in cameras.values()], np.int64),
+        different,
+        np.array([scene_inverse_depths(points.get(name), camera) for name, camera in cameras.items()]),
+    )

@@ -46,6 +46,8 @@ from stages.export_requests import LAS_SUFFIXES, Export, ExportRequest
 from stages.results import has_dense_points, open_points, open_result
 from stages.workflow import stored_configuration
 
+_LITTLE_GROUND = 0.15
+
 
 @contextmanager
 def open_exporter(run: Path, jobs: int, scheduler: str | None) -> Iterator[Exporter]:
@@ -75,6 +77,10 @@ class Exporter:
             Product.ORTHOPHOTO: self._orthophoto,
             Product.CONTOURS: self._contours,
         }.get(request.product, self._points)
+        if request.product is Product.ORTHOPHOTO:
+            self._executor.prepare("pipeline.rasters.orthophoto")
+        elif points.is_dense:
+            self._executor.prepare("pipeline.rasters.terrain")
         # The workers of a cluster see only the run folder.
         shared = self._folder.cache if isinstance(self._executor, DaskExecutor) else request.to.absolute()
         with temporary_folder_beside(shared) as scratch:
@@ -166,6 +172,12 @@ class Exporter:
         if key not in self._terrains:
             self._check_ground()
             self._terrains[key] = build_terrain(job.points, job.work)
+        share = self._terrains[key].measured_share
+        if share < _LITTLE_GROUND and job.request.product in (Product.TERRAIN, Product.CONTOURS):
+            say(
+                f"warning: ground was found in only {share:.0%} of the map. Under closed trees, "
+                "the terrain may follow the lowest leaves, and lie higher than its sigma says"
+            )
         return self._terrains[key]
 
     def _check_ground(self) -> None:

@@ -39,6 +39,8 @@ _GROUPS, _SECTORS = 10, 8
 _PLANE_ROUNDS = 10
 # Slope above which no loose material stays: 50 degrees.
 _STEEPEST_PILE = 1.2
+# A triangle so many times as long as the usual one spans a place that no photo saw.
+_GAP_EDGES = 4.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,7 +223,7 @@ def _measure(xyz: Floats, inside: Bools, area: Area, scale: ScaleErrors, dense: 
         return None
     planes = [_fit_plane(xyz[~inside & (sector != number)]) for number in range(_SECTORS)]
     variance += _jackknife_variance([volume(heights, other) for other in planes])
-    variance += _steep_error(xyz, area) ** 2
+    variance += (_unseen_error(xyz, cells) * cell_m2) ** 2
     variance += found**2 * ((3.0 * scale.map) ** 2 + scale.heights**2)
     area_m2 = float(area.polygon.area)
     if dense:
@@ -230,14 +232,17 @@ def _measure(xyz: Floats, inside: Bools, area: Area, scale: ScaleErrors, dense: 
     return Volume(area.name, found, float(np.sqrt(variance)), area_m2, dense.n_inside if dense else int(inside.sum()))
 
 
-def _steep_error(xyz: Floats, area: Area) -> float:
-    """One sigma of the volume below steep triangles, m3: a wall may stand anywhere between its points."""
-    corners = xyz[Delaunay(xyz[:, :2]).simplices]
-    first, second = corners[:, 1] - corners[:, 0], corners[:, 2] - corners[:, 0]
-    normal = np.cross(first, second)
-    level = np.abs(normal[:, 2])
-    steep = (np.hypot(normal[:, 0], normal[:, 1]) > _STEEPEST_PILE * level) & area.contains(corners.mean(axis=1)[:, :2])
-    return float(np.sum(0.5 * level[steep] * np.ptp(corners[steep, :, 2], axis=1))) / np.sqrt(12.0)
+def _unseen_error(xyz: Floats, cells: Floats) -> float:
+    """Sum of the sigmas of the cells under steep or wide triangles, m: a wall may stand anywhere between its points."""
+    triangles = Delaunay(xyz[:, :2])
+    corners = xyz[triangles.simplices]
+    edges = corners - np.roll(corners, 1, axis=1)
+    normal, longest = np.cross(edges[:, 0], edges[:, 1]), np.linalg.norm(edges[..., :2], axis=2).max(axis=1)
+    steep = np.hypot(normal[:, 0], normal[:, 1]) > _STEEPEST_PILE * np.abs(normal[:, 2])
+    # Across a gap, the surface may keep the height of either side.
+    share = np.where(longest > _GAP_EDGES * np.median(longest), 0.5, steep / np.sqrt(12.0))
+    under = triangles.find_simplex(cells)
+    return float(np.sum((share * np.ptp(corners[..., 2], axis=1))[under[under >= 0]]))
 
 
 def _fit_plane(xyz: Floats) -> Floats:

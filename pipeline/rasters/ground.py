@@ -34,11 +34,15 @@ _WIDEST_ROOF_M = 80.0
 _CLOTH_CELL_M, _RIGID = 1.0, 3
 # Points that make a plane, or that must not all lie far above a point.
 _NEIGHBOURS = 9
-# Smooth ground: scatter about its plane, and the slope at which loose material stays.
-_SMOOTH_M, _STEEPEST = 0.08, 1.0
+# Smooth ground: scatter about its plane per width of a cell, and the slope at which loose material stays.
+_SMOOTH, _STEEPEST = 0.15, 1.0
 # A smooth surface is ground if the cloth touches this share of it.
 _TOUCHED_SHARE = 0.3
-_LEAST_BUMP_M = 0.03
+# A part of it above the cloth must be smooth in this share, and on this area.
+_SMOOTH_SHARE, _LEAST_BANK_M2 = 0.6, 30.0
+# So far from a wall, matching blends it with the ground.
+_FOOT_M = 1.0
+_LEAST_SPIKE_M = 0.03
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,28 +60,32 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
     units = metres_per_unit(points.crs)
     cell_m = window.cell * units[0]
     grid = window.padded(int(np.ceil(0.6 * _WIDEST_ROOF_M / max(cell_m, 0.5))))
-    cells, xyz, sigmas = _lowest_points(points, grid)
-    has_points = np.zeros(grid.rows * grid.columns, bool)
-    has_points[cells] = True
-    layers = np.full((3, len(has_points)), np.nan, np.float32)
+    cells, xyz, sigmas, top_m = _lowest_points(points, grid)
+    layers = np.full((3, *grid.shape), np.nan, np.float32)
     rows = _select_ground(xyz, cell_m)
     if len(rows) >= _NEIGHBOURS:
         planes = _Planes.fit(xyz[rows])
         row, column = np.divmod(cells[rows], grid.columns)
         to_middle = np.column_stack([column + 0.5, -row - 0.5]) * cell_m - xyz[rows, :2]
         height = xyz[rows, 2] + np.sum(planes.slope.clip(-_STEEPEST, _STEEPEST) * to_middle, axis=1)
-        layers[:, cells[rows]] = height, np.maximum(sigmas[rows, 0], planes.scatter), sigmas[rows, 1]
+        layers[:, row, column] = height, np.maximum(sigmas[rows, 0], planes.scatter), sigmas[rows, 1]
+        layers[:, ~_without_feet(layers[0], top_m, cell_m)] = np.nan
     inner = grid.slices(window)
-    return GroundTile(window, has_points.reshape(grid.shape)[inner], layers.reshape(3, *grid.shape)[:, *inner])
+    return GroundTile(window, np.isfinite(top_m[inner]), layers[:, *inner])
 
 
-def _lowest_points(points: PointDataset, grid: Grid) -> tuple[Ints, Floats, Floats]:
-    """The cells with points, and the mean of the lowest layer in each: m from the corner, local and common sigma."""
+def _lowest_points(points: PointDataset, grid: Grid) -> tuple[Ints, Floats, Floats, Floats]:
+    """The cells with points, and the mean of the lowest layer in each: m from the corner, local and common sigma.
+
+    Also the highest point (rows, columns) of all cells, m.
+    """
     units = metres_per_unit(points.crs)
     ceiling = np.full(grid.rows * grid.columns, np.inf)
+    top_m = -ceiling
     # The very lowest point is low by chance.
     for cell, xyz, own, _ in good_points(points, grid):
         np.minimum.at(ceiling, cell, xyz[:, 2] * units[2] + np.maximum(GROUND_M, 4.0 * own))
+        np.maximum.at(top_m, cell, xyz[:, 2] * units[2])
     sums = np.zeros((6, len(ceiling)))
     for cell, xyz, own, whole in good_points(points, grid):
         x, y, z = ((xyz - (grid.west, grid.north, 0.0)) * units).T
@@ -86,13 +94,13 @@ def _lowest_points(points: PointDataset, grid: Grid) -> tuple[Ints, Floats, Floa
             np.add.at(sums[row], cell, weight * value)
     cells = np.flatnonzero(sums[0])
     means = (sums[1:, cells] / sums[0, cells]).T
-    return cells, means[:, :3], means[:, 3:]
+    return cells, means[:, :3], means[:, 3:], top_m.reshape(grid.shape)
 
 
 def _select_ground(xyz: Floats, cell_m: float) -> Ints:
     """The rows of the points (n, 3), m, that lie on the ground."""
     rows = np.arange(len(xyz))
-    for passes in (_has_support, partial(_is_on_ground, cell_m), _is_no_bump, _is_no_bump):
+    for passes in (_has_support, _is_no_spike, partial(_is_on_ground, cell_m), _is_no_spike):
         if len(rows) >= _NEIGHBOURS:
             rows = rows[passes(xyz[rows], _Planes.fit(xyz[rows]))]
     return rows
@@ -133,16 +141,38 @@ def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
     touched = _touches_cloth(xyz, max(cell_m, _CLOTH_CELL_M))
     # A plane can also join a roof to the ground across a gap.
     close = planes.distance[:, -1] < 2.0 * np.median(planes.distance[:, -1])
-    smooth = np.flatnonzero(close & (planes.scatter < _SMOOTH_M) & (np.hypot(*planes.slope.T) < _STEEPEST))
-    ends = np.repeat(smooth, _NEIGHBOURS), planes.neighbours[smooth].ravel()
-    links = coo_array((np.ones(len(ends[0]), bool), ends), shape=(len(xyz), len(xyz)))
-    _, surface = connected_components(links, directed=False)
-    return (np.bincount(surface, touched) >= _TOUCHED_SHARE * np.bincount(surface))[surface]
+    smooth = close & (planes.scatter < min(_SMOOTH * cell_m, GROUND_M)) & (np.hypot(*planes.slope.T) < _STEEPEST)
+    surface = _connect(planes.neighbours, smooth[:, None])
+    ground = (np.bincount(surface, touched) >= _TOUCHED_SHARE * np.bincount(surface))[surface]
+    # Matching rounds cars and shrubs off, which joins them to the ground. They are small, or rough.
+    raised = ground & ~touched
+    patch = _connect(planes.neighbours, raised[:, None] & raised[planes.neighbours])
+    is_land = np.bincount(patch, smooth) >= np.maximum(_SMOOTH_SHARE * np.bincount(patch), _LEAST_BANK_M2 / cell_m**2)
+    return ground & (touched | is_land[patch])
 
 
-def _is_no_bump(_: Floats, planes: _Planes) -> Bools:
-    """False for low plants and the feet of walls, which would lift the terrain under a whole house."""
-    return planes.above < max(_LEAST_BUMP_M, 2.0 * float(np.median(planes.scatter)))
+def _connect(neighbours: Ints, linked: Bools) -> Ints:
+    """The number of each point's group, given which of its neighbours (n, k) it is linked to."""
+    point, nth = np.nonzero(np.broadcast_to(linked, neighbours.shape))
+    links = coo_array((np.ones(len(point), bool), (point, neighbours[point, nth])), shape=(len(neighbours),) * 2)
+    return connected_components(links, directed=False)[1].astype(np.int64)
+
+
+def _without_feet(height_m: Floats, top_m: Floats, cell_m: float) -> Bools:
+    """The ground cells without the feet of walls and trees, which would lift the terrain under them.
+
+    Where no open ground is near, as in a clearing, they are all there is.
+    """
+    ground, reach = np.isfinite(height_m), 2 * int(_FOOT_M / cell_m) + 1
+    rise_m = _FOOT_M + 0.5 * _STEEPEST * reach * cell_m
+    foot = ndimage.maximum_filter(top_m, reach) > height_m + rise_m
+    return ground & ~(foot & ndimage.maximum_filter(ground & ~foot, 3 * reach))
+
+
+def _is_no_spike(_: Floats, planes: _Planes) -> Bools:
+    """False for low plants and wrong matches. On a crest or in a ditch, the neighbours leave the plane too."""
+    noise_m = max(_LEAST_SPIKE_M, 2.0 * float(np.median(planes.scatter)))
+    return np.abs(planes.above) < np.maximum(noise_m, 1.6 * planes.scatter)
 
 
 def _touches_cloth(xyz: Floats, cell_m: float) -> Bools:

@@ -41,6 +41,8 @@ _BAY_CELLS = 8
 _HIDDEN_CELLS = (8, 32)
 # Error of filling per distance: the least, and the one to assume if there is too little ground to measure it.
 _LEAST_GROWTH, _UNKNOWN_GROWTH = 0.005, 0.1
+# Ground with a local sigma up to this is bare.
+_FIRM_M = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,9 @@ def build_terrain(points: PointDataset, work: TileWork) -> TerrainModel:
     height_m, distance = _fill_heights(layers[0])
     cell_m = float(grid.cell * units[0])
     local_m = np.hypot(fill_gaps(layers[1])[0], _error_growth(layers[0], cell_m) * cell_m * distance)
+    # Rough "ground" may be a thicket. The true ground may then lie as low as the smooth ground around suggests.
+    firm = layers[1] <= max(_FIRM_M, np.quantile(layers[1][measured], 0.25))
+    local_m = np.hypot(local_m, 0.5 * np.maximum(height_m - _fill_heights(np.where(firm, height_m, np.nan))[0], 0.0))
     sigma_m = np.hypot(local_m, fill_gaps(layers[2])[0])
     return TerrainModel(grid, points.crs, height_m / float(units[2]), local_m, sigma_m, measured, _outline(has_points))
 

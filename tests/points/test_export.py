@@ -317,7 +317,7 @@ class TestEveryFormat:
         write_points(tmp_path / "points", synthetic_columns(500))
         broken = max((tmp_path / "points").iterdir())
         data = bytearray(broken.read_bytes())
-        data[4:3000] = bytes(2996)
+        data[4:9000] = bytes(8996)
         broken.write_bytes(data)
         out = tmp_path / "out"
         out.mkdir()

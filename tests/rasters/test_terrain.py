@@ -1,0 +1,123 @@
+"""Terrain, ground classes and contours of a hillside whose ground is known."""
+
+from pathlib import Path
+
+import geopandas
+import laspy
+import numpy as np
+import pytest
+import rasterio
+import shapely
+from pyproj import CRS
+
+from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.engine.export_settings import ContourInterval
+from pipeline.engine.tile_work import TileWork
+from pipeline.points import las
+from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters import terrain as terrain_module
+from pipeline.rasters.contours import trace_contours, write_contours
+from pipeline.rasters.terrain import TerrainModel, build_terrain
+from stages.export import export_product
+from tests.support.point_files import synthetic_columns, write_points
+from tests.support.terrain_scenes import CORNER, PILE, ground, hillside, houses, trees, write_heights
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("hillside")
+    hillside(folder / "points")
+    return folder
+
+
+@pytest.fixture(scope="module")
+def terrain(run: Path) -> TerrainModel:
+    return build_terrain(PointDataset(run / "points"), TileWork())
+
+
+def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    export_product(run, tmp_path / "t.tif", product="terrain", cell=0.8)
+    assert capfd.readouterr().out == ""
+    with rasterio.open(tmp_path / "t.tif") as file:
+        assert (file.descriptions, file.res) == (("height", "sigma_height", "filled"), (0.8, 0.8))
+        known = np.nonzero(file.read_masks(1))
+        height, sigma, filled = file.read()[:, *known]
+        xy = np.column_stack(file.xy(*known)) - CORNER
+    error, covered = np.abs(height - ground(xy)), houses(xy) + trees(xy) > 0.0
+    assert len(xy) * 0.8**2 == pytest.approx(150.0**2, rel=0.03)
+    assert np.median(error[~covered]) < 0.025
+    assert np.median(error[np.linalg.norm(xy - PILE, axis=1) < 8.0]) < 0.1
+    assert error[covered].max() < 0.8
+    assert filled[covered].mean() > 0.95
+    assert filled[~covered].mean() < 0.25
+    assert np.mean(error[covered] < 2.0 * sigma[covered]) > 0.9
+    middle, edge = (sigma[np.linalg.norm(xy - place, axis=1).argmin()] for place in ((40, 110), (40, 94)))
+    assert 3.0 * edge < middle < 1.0
+
+
+def test_tiles_leave_no_seams(run: Path, terrain: TerrainModel, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(terrain_module, "_GROUND_TILE_CELLS", 80)
+    tiled = build_terrain(PointDataset(run / "points"), TileWork())
+    assert np.quantile(np.abs(tiled.height - terrain.height), 0.999) < 0.1
+
+
+@pytest.mark.parametrize("name", ["p.las", "p.copc.laz"])
+def test_ground_has_class_2(run: Path, tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(las, "_BRANCH_POINTS", 3000)
+    export_product(run, tmp_path / name, max_quality=1)
+    read = laspy.read(tmp_path / name)
+    xy, classes = read.xyz[:, :2] - CORNER, np.asarray(read.classification)
+    assert (len(xy), {*read.quality}) == (PointDataset(run / "points").rows // 2, {1})
+    on_ground = np.abs(read.xyz[:, 2] - ground(xy)) < 0.5
+    assert np.mean(classes[on_ground] == 2) > 0.96
+    assert np.mean(classes[~on_ground] == 1) > 0.995
+    if "copc" in name:
+        with laspy.CopcReader.open(tmp_path / name) as reader:
+            found = reader.query(laspy.copc.Bounds(mins=CORNER, maxs=CORNER + 50.0))
+        assert len(found) == np.all(xy <= 50.0, axis=1).sum()
+
+
+def test_a_few_points_are_exported_but_give_no_terrain(tmp_path: Path) -> None:
+    write_heights(tmp_path / "points", np.arange(8.0).reshape(4, 2), np.zeros(4))
+    export_product(tmp_path, tmp_path / "p.las")
+    assert list(laspy.read(tmp_path / "p.las").classification) == [0] * 4
+    with pytest.raises(EmptyResultError, match="E-EXPORT-10"):
+        export_product(tmp_path, tmp_path / "t.tif", product="terrain")
+
+
+@pytest.mark.parametrize(("name", "interval", "step_m"), [("c.gpkg", 1, 1.0), ("c.dxf", "2ft", 0.6096)])
+def test_contours_lie_on_the_ground(terrain: TerrainModel, tmp_path: Path, name: str, interval, step_m: float) -> None:
+    write_contours(trace_contours(terrain, ContourInterval.parse(interval), None, TileWork()), tmp_path / name)
+    lines = geopandas.read_file(tmp_path / name)
+    xyz = shapely.get_coordinates(lines.geometry, include_z=True)
+    assert np.median(np.abs(xyz[:, 2] - ground(xyz[:, :2] - CORNER))) < 0.03
+    levels = np.unique(xyz[:, 2]) / step_m
+    np.testing.assert_allclose(levels, round(levels[0]) + np.arange(len(levels)), atol=1e-6)
+    assert np.ptp(xyz[:, 2]) > 17.0
+    if name == "c.dxf":
+        assert {*lines.Layer} == {"CONTOUR", "CONTOUR_INDEX"}
+    else:
+        assert lines.crs == terrain.crs
+        assert {*lines.label[lines.is_index]} >= {"105 m", "110 m"}
+
+
+def test_intervals_that_do_not_suit(terrain: TerrainModel, capsys: pytest.CaptureFixture[str]) -> None:
+    for interval, warns in ((None, False), (ContourInterval(0.1), True)):
+        trace_contours(terrain, interval, None, TileWork())
+        assert ("finer than the heights allow" in capsys.readouterr().err) == warns
+    for size, error in ((0.001, UsageError), (500.0, EmptyResultError)):
+        with pytest.raises(error, match="--interval"):
+            trace_contours(terrain, ContourInterval(size), None, TileWork())
+
+
+def test_options_are_metres_in_a_crs_in_feet(tmp_path: Path) -> None:
+    x, y = np.random.default_rng(0).uniform(0.0, 200.0, (2, 4000))
+    columns = synthetic_columns(4000) | {"x": x + 1.1e7, "y": y + 3.7e6, "z": 300.0 + 0.1 * x}
+    write_points(tmp_path / "points", columns, CRS("EPSG:2284+6360"))
+    export_product(tmp_path, tmp_path / "t.tif", product="terrain", cell=1.0)
+    with rasterio.open(tmp_path / "t.tif") as file:
+        assert file.res[0] == pytest.approx(3937 / 1200)
+    export_product(tmp_path, tmp_path / "c.dxf", interval="5ft")
+    xyz = shapely.get_coordinates(geopandas.read_file(tmp_path / "c.dxf").geometry, include_z=True)
+    assert {*xyz[:, 2]} == {305.0, 310.0, 315.0}
+    np.testing.assert_allclose(xyz[:, 0] - 1.1e7, 10.0 * (xyz[:, 2] - 300.0), atol=0.5)

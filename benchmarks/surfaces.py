@@ -45,9 +45,8 @@ CONES = ((-6.0, 12.0, 5.0), (18.0, 6.0, 7.0), (12.0, 32.0, 9.0))
 def show(name: str, error: Floats, sigma: Floats, unit: str) -> None:
     """Prints one row of the table."""
     within = " | ".join(f"{100 * np.mean(np.abs(error) <= factor * sigma):.0f} %" for factor in (1, 2))
-    print(
-        f"| {name} | {len(error):,} | {np.median(np.abs(error)):.2f} {unit} | {np.median(sigma):.2f} {unit} | {within} |"
-    )
+    sizes = " | ".join(f"{np.median(np.abs(values)):.2f} {unit}" for values in (error, sigma))
+    print(f"| {name} | {len(error):,} | {sizes} | {within} |")
 
 
 def middles(grid: Grid) -> Floats:

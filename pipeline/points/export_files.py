@@ -41,6 +41,9 @@ def temporary_folder_beside(target: Path, *failures: type[Exception]) -> Iterato
         with TemporaryDirectory(prefix=".epitransfer-", dir=target.parent, ignore_cleanup_errors=True) as folder:
             yield Path(folder)
     except faults as error:
+        # On Windows: the file is open in another program, which the command says.
+        if getattr(error, "winerror", None) in (5, 32):
+            raise
         raise ResourceError(
             "E-EXPORT-02",
             "cannot write the file",

@@ -6,17 +6,26 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
+import cv2
 import numpy as np
 from pyproj import CRS
 from scipy.ndimage import convolve, find_objects, label
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
 from pipeline.points.raster_grid import Grid, round_up
 from pipeline.points.robust_fit import fit_most, geman_mcclure
-from pipeline.points.surface import WORST_QUALITY, SurfaceModel, cell_size, check_good_points, covered_tiles, write_grid
+from pipeline.points.surface import (
+    WORST_QUALITY,
+    SurfaceModel,
+    cell_size,
+    check_good_points,
+    covered_tiles,
+    fill_gaps,
+    write_grid,
+)
 from schemas import CHANGES
 
 # Changes above this many sigmas are significant; a single cell may be an outlier.
@@ -28,6 +37,8 @@ _MOST_CELLS = 4_000_000
 _ROUNDS, _MOST_FITTED = 20, 200_000
 # Between two flights without RTK.
 _LARGEST_SHIFT_M = 8.0
+# Below this correlation, the ground is too plain to show a shift.
+_LEAST_AGREEMENT = 0.3
 # Half of all normal errors are smaller.
 _MEDIAN_SIGMAS = 0.6745
 _FEWEST_SQUARES = 8
@@ -162,23 +173,43 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
     layers, z_m = np.full((3, *grid.shape), np.nan), metres_per_unit(before.crs)[2]
     for tile in covered_tiles(before, grid):
         first = SurfaceModel.of_window(before, tile)
-        second = SurfaceModel.of_window(after, replace(tile, west=tile.west + offset[0], north=tile.north + offset[1]))
+        second = SurfaceModel.of_window(after, _moved(tile, offset))
         sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
         layers[:, *grid.slices(tile)] = first.height * z_m, (second.height - first.height) * z_m, sigma
     return layers
 
 
 def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
-    """The shift (2,) of the second map, from coarse to fine: slopes show only shifts of about a cell."""
-    offset: Floats = np.zeros(2)
-    levels = int(np.log2(max(_LARGEST_SHIFT_M / (grid.cell * metres_per_unit(before.crs)[0]), 1.0)))
-    for level in range(levels, -1, -1):
-        coarse = Grid.covering(grid.box, grid.cell * 2**level)
-        first_m, difference, sigma = _difference(before, after, coarse, offset)
-        if np.isfinite(difference).sum() >= 4 * _FEWEST_CELLS:
-            moved = _fit_between(first_m, difference, sigma, coarse.cell)[1]
-            offset = offset + moved.clip(-coarse.cell, coarse.cell)
+    """The shift (2,) at which the small forms of both maps agree best; slopes show only shifts below a cell."""
+    reach = int(np.ceil(_LARGEST_SHIFT_M / (grid.cell * metres_per_unit(before.crs)[0])))
+    reach = min(reach, min(grid.shape) // 4) + 1
+    first, offset = _small_forms(before, grid), np.zeros(2)
+    # The place of a peak between cells is drawn to the nearest one, so it is found twice.
+    for cells in (reach, 2):
+        second = _small_forms(after, _moved(grid, offset).padded(cells))
+        agreement = cv2.matchTemplate(second, first, cv2.TM_CCORR_NORMED)
+        row, column = np.add(np.unravel_index(agreement[1:-1, 1:-1].argmax(), (2 * cells - 1,) * 2), 1)
+        if not agreement[row, column] > _LEAST_AGREEMENT:
+            break
+        left, peak, right = np.array([agreement[row, column - 1 : column + 2], agreement[row - 1 : row + 2, column]]).T
+        between = np.clip(0.5 * (right - left) / np.maximum(2.0 * peak - left - right, 1e-9), -0.5, 0.5)
+        offset += (between + np.array([column, row]) - cells) * (grid.cell, -grid.cell)
     return offset
+
+
+def _small_forms(points: PointDataset, grid: Grid) -> AnyArray:
+    """Heights above their surroundings; limited, so that one pile that was moved does not decide."""
+    height = np.full(grid.shape, np.nan, np.float32)
+    for tile in covered_tiles(points, grid):
+        height[grid.slices(tile)] = SurfaceModel.of_window(points, tile).height
+    forms = height - cv2.GaussianBlur(fill_gaps(height)[0], (0, 0), 2.0)
+    known = np.isfinite(forms)
+    limit = float(np.quantile(np.abs(forms[known]), 0.9)) if known.any() else 0.0
+    return np.nan_to_num(forms).clip(-limit, limit)
+
+
+def _moved(grid: Grid, offset: Floats) -> Grid:
+    return replace(grid, west=grid.west + offset[0], north=grid.north + offset[1])
 
 
 def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, cell: float) -> tuple[Floats, Floats]:

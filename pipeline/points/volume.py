@@ -132,7 +132,7 @@ class _DenseCells:
         """
         of_matches = self.sigma_m * min(1.0, 2.0 * self.correlation_m / np.sqrt(area_m2))
         patches = np.array([np.median(off_m[sector == number]) for number in np.unique(sector)])
-        return float(np.sqrt(of_matches**2 + np.sum(patches**2) / max(len(patches) - 3, 1)))
+        return float(max(of_matches, np.sqrt(np.sum(patches**2) / max(len(patches) - 3, 1))))
 
 
 def measure_volumes(points: PointDataset, areas: Sequence[Area], scale: ScaleErrors) -> list[Volume]:

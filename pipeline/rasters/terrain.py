@@ -125,7 +125,7 @@ def _error_growth(height_m: Floats, cell_m: float) -> float:
             # Near the edge of a gap, noise dominates.
             hidden &= distance >= edge / 4
             if hidden.any():
-                found.append(np.quantile(np.abs(filled - height_m)[hidden] / distance[hidden], 0.95) / (2.0 * cell_m))
+                found.append(np.quantile(np.abs(filled - height_m)[hidden] / distance[hidden], 0.9) / (1.645 * cell_m))
     return max(float(max(found, default=_UNKNOWN_GROWTH)), _LEAST_GROWTH)
 
 

@@ -3,6 +3,7 @@
 OUT gets the run folder NAME, its output NAME.log, its cost NAME.cost.json and its map from above NAME.png. COLMAP runs
 once per flight and is cached in flights/NAME/colmap. The residual is the median epipolar residual after refine, at
 1600 px for larger photos. Memory is that of all processes together. Checkpoints: RMSE across / up (number).
+The last two columns give the CPU time over that of COLMAP, and over that of decoding each photo once in full.
 """
 
 from __future__ import annotations
@@ -13,11 +14,14 @@ import re
 import shlex
 import shutil
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 
+import cv2
 import numpy as np
+import pyarrow.parquet as pq
 from colmap_flight import LONG_SIDE_PX
 from flight_data import CACHE, FLIGHTS, PROJECT, flight_name
 from map_scores import MapScore, read_views, score_colmap, score_run, stage_facts
@@ -26,8 +30,10 @@ from measured import Cost, measured
 # Heading and width.
 _COLUMNS = {
     "flight": 9, "exit": 14, "mapped": 10, "parts": 10, "points": 9, "coverage": 0, "residual px": 0, "converged": 0,
+    "by SIFT": 0,
     "CPU s": 0, "MiB": 5, "checkpoints m": 16,
     "COLMAP parts": 0, "COLMAP points": 0, "COLMAP coverage": 0, "COLMAP CPU s": 0,
+    "of COLMAP": 0, "decodings": 0,
 }  # fmt: skip
 
 
@@ -59,7 +65,7 @@ def cost_cells(run: Path) -> dict[str, str]:
     errors = re.findall(r"error\[(.+?)\]", run.with_suffix(".log").read_text(encoding="utf-8", errors="replace"))
     return {
         "exit": " ".join([str(cost.exit_code), *errors[-1:]]),
-        "CPU s": f"{cost.cpu_s:.0f}",
+        "CPU s": f"{cost.cpu_s:.1f}",
         "MiB": f"{cost.memory_mib:.0f}",
     }
 
@@ -97,6 +103,8 @@ def run_cells(run: Path, photos: int) -> dict[str, str]:
     if (residual_px := facts.get("median_epipolar_residual_after_px")) is not None:
         long_side_px = np.median([max(view.size_px) for view in read_views(run).values()])
         cells["residual px"] = f"{residual_px * min(1.0, LONG_SIDE_PX / long_side_px):.3f}"
+    if (by_sift := stage_facts(run, "match").get("pairs_by_sift")) is not None:
+        cells["by SIFT"] = f"{by_sift} of {sum(pq.read_table(run / 'pairs.parquet')['selected'].to_pylist())}"
     if "settled" in facts:
         cells["converged"] = "yes" if facts["settled"] else "no"
     if checks := facts.get("checkpoints"):
@@ -122,6 +130,15 @@ def _colmap_cells(flight: Path, *, cached_only: bool) -> dict[str, str]:
     return _map_cells(score_colmap(work / "models")) | {"CPU s": f"{json.loads(cost_file.read_bytes())['cpu_s']:.0f}"}
 
 
+def _decoding_s(flight: Path) -> float:
+    """CPU time to decode all photos in colour, from every fifth."""
+    files = sorted((flight / "photos").iterdir())
+    start = time.process_time()
+    for file in files[::5]:
+        cv2.imread(str(file))
+    return (time.process_time() - start) * len(files) / len(files[::5])
+
+
 def main() -> None:
     """Prints each row as soon as it is known."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -139,6 +156,10 @@ def main() -> None:
             run_afresh([*options.program, "run", PROJECT / "workflows" / f"{name}.toml"], run, options.jobs)
         cells = {"flight": name} | run_cells(run, FLIGHTS[name].photos)
         colmap = _colmap_cells(CACHE / name, cached_only=options.cached_colmap or options.score_only)
+        if "CPU s" in cells:
+            cells["decodings"] = f"{float(cells['CPU s']) / _decoding_s(CACHE / name):.1f}"
+            if "CPU s" in colmap:
+                cells["of COLMAP"] = f"{float(cells['CPU s']) / float(colmap['CPU s']):.3f}"
         print_row(_COLUMNS, cells | {f"COLMAP {column}": cell for column, cell in colmap.items()})
 
 

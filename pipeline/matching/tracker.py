@@ -64,7 +64,8 @@ _COARSE = 4, 0.8
 _COARSE_FIT = FitOptions(affine=False, steps=6, reach_px=6.0, still_px=0.2, prior=0.0)
 # A kerb or a painted line correlates well anywhere along itself; only its details show the place. Against a laser, half
 # of the matches below this limit were wrong. Drone flights lose up to 2 % of their matches.
-_FINE_FIT = CORNER_FIT._replace(least_detail=0.5)
+_FINE_FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
+_NO_MATCHES = Matches.isotropic(np.empty((0, 2)), np.empty((0, 2)), np.empty(0), np.empty(0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,11 +126,16 @@ class Tracker:
     def match(self, ref: TrackedPhoto, src: TrackedPhoto) -> Matches:
         """Matches ref's corners to src; the score is the correlation of the patches."""
         pair = _Pair(ref, src, relative_pose(ref.pose, src.pose), self.band_sigmas)
-        found = pair.judge(PatchFits.start(np.empty((0, 2)), np.empty((0, 2)), np.empty((0, 2, 2))))
+        if len(pair.rows) < _FEWEST_MATCHES:
+            return _NO_MATCHES
+        tries = []
         for seeds in self._find_seeds(pair):
-            found = max(found, seeds, key=len)
-            if len(found) >= _ENOUGH_SEEDS:
+            tries.append(seeds)
+            if len(seeds) >= _ENOUGH_SEEDS:
                 break
+        if not tries:
+            return _NO_MATCHES
+        found = max(tries, key=len)
         for _ in range(1 + _REPEATS):
             guide = found
             if len(guide) < _FEWEST_MATCHES:
@@ -147,8 +153,6 @@ class Tracker:
     def _find_seeds(self, pair: _Pair) -> Iterator[_Consensus]:
         """Sets of seeds, the cheapest first: along the lines of a first pose, then by optical flow."""
         ref, src = pair.ref, pair.src
-        if len(pair.rows) < _FEWEST_MATCHES:
-            return
         few = pair.rows[:: np.clip(len(pair.rows) // _SEEDS, 1, _SEED_EVERY)]
         planes = [np.array([0.0, 0.0, 1.0 / (factor * self.scene_m)]) for factor in _WALLS]
         if ref.tie_points is not None:

@@ -18,9 +18,10 @@ from pipeline.geometry.poses import RelativePose
 
 _NEIGHBOURS = 8
 # Pixels in one cell of a grid share their known points; cells along the longer side.
-_CELLS = 24
+_CELLS = 16
 # A surface may leave the depths of the known points with this slope, by at most this share.
-_STEEPEST, _MOST_SLACK = 2.0, 0.4
+_STEEPEST, _MOST_SLACK = 1.4, 0.4
+# See `_fit_slopes`.
 _DOUBT = 8.0
 # Side of a patch, most places along a line, and places beyond both ends of the interval.
 _SIDE, _LONGEST, _MARGIN = 9, 160, 3

@@ -20,6 +20,7 @@ from pipeline.readers.photos import PhotoRecord
 
 # Time tags that are UTC. The others are local times without a zone.
 UTC_TIME_SOURCES = frozenset({"utc_at_exposure", "gps", "exif+offset", "exif+gps zone", "file name", "mrk"})
+LOCAL_TIME_SOURCES = frozenset({"exif (zone unknown)", "file name (zone unknown)"})
 _BY_SATELLITE = frozenset({"utc_at_exposure", "gps", "mrk"})
 _TICKS_NS = (1_000_000_000, 100_000_000, 10_000_000, 1_000_000)
 _FINEST_TICK_S = 1e-6

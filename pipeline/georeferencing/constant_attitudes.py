@@ -19,6 +19,7 @@ _LEAST_TURN_DEG = 20.0
 _LEAST_STEP_M = 3.0
 _M_PER_DEG = 111_000.0
 _CONSTANT = "the gimbal attitude is the same in all photos"
+_HINT = "Add the flight log: --set ingest.logs=FILE"
 
 
 def drop_unmeasured_attitudes(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
@@ -44,31 +45,30 @@ def drop_unmeasured_attitudes(records: Sequence[PhotoRecord]) -> list[PhotoRecor
         fewest = _FEWEST_WITH_HEADING if known or zero else _FEWEST_WITHOUT_HEADING
         if len(rows) < fewest or off_deg < _LEAST_TURN_DEG:
             continue
-        problem = (
+        reason = (
             f"{_CONSTANT} (yaw {yaw:.2f}, pitch {pitch:.2f}, roll {roll:.2f} deg), but the drone's direction differs "
-            f"by up to {off_deg:.0f} deg: the attitude was not measured. Add the flight log: --set ingest.logs=FILE"
+            f"by up to {off_deg:.0f} deg: the attitude was not measured"
         )
         for row in rows:
-            out[row] = replace(records[row], attitude=None, pose_problem=problem)
+            out[row] = replace(records[row], attitude=None, constant_attitude=reason, pose_problem=f"{reason}. {_HINT}")
     return out
 
 
 def check_attitudes_known(records: Sequence[PhotoRecord]) -> None:
     """Raises an error if no photo is usable because the attitudes were not measured."""
-    dropped = [record for record in records if record.pose_problem.startswith(_CONSTANT)]
+    dropped = [record for record in records if record.constant_attitude]
     if dropped and all(record.problem for record in records):
         raise _unknown_attitudes_error(dropped[0])
 
 
 def _unknown_attitudes_error(record: PhotoRecord) -> MissingInformationError:
-    reason, _, hint = record.pose_problem.partition(". ")
     return MissingInformationError(
         "E-ATTITUDE-01",
         "the attitudes of the photos are unknown",
         where=record.location,
-        found=reason,
+        found=record.constant_attitude,
         expected="gimbal angles in the photos, a flight log, or overlapping photos of several flight lines",
-        hint=hint or "add the flight log: --set ingest.logs=FILE",
+        hint=_HINT,
     )
 
 

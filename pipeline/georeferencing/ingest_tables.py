@@ -32,6 +32,7 @@ from pipeline.geometry.rotations import (
     quaternion_from_rotation,
     rotation_from_quaternion,
 )
+from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
 from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile, apply_mark, assign_marks
 from pipeline.georeferencing.log_streams import ClockFit, LogStreams, clock_problem
 from pipeline.georeferencing.photo_heights import AUTO as AUTO
@@ -204,7 +205,7 @@ def enu_from_local_enu(origin: EnuFrame | None, record: PhotoRecord) -> Floats:
 
 def _identity_columns(record: PhotoRecord, root: str, clock_offset_s: float) -> dict[str, Any]:
     # The user's offset applies to the camera's clock only, not to those of marks and logs.
-    own_clock = record.time is not None and record.time_source != "mrk" and not record.time_source.startswith("log ")
+    own_clock = record.time is not None and record.time_source != "mrk" and not record.placed_by_log
     sources = [part.source for part in (record.position, record.attitude) if part is not None]
     return {
         "frame_id": record.frame_id,
@@ -283,11 +284,11 @@ def _clocks_table(
     log_clocks: Sequence[Mapping[str, Any]],
 ) -> pa.Table:
     """One row for the photos' own clock, one per mark file, and those of the logs."""
-    own = [record for record in records if not record.time_source.startswith("log ")]
+    own = [record for record in records if not record.placed_by_log]
     kinds = Counter(record.time_source for record in own if record.time is not None)
     source = min(kinds, key=lambda kind: (-kinds[kind], kind)) if kinds else "no times"
-    unknown_zone = sum(count for kind, count in kinds.items() if kind.endswith("(zone unknown)"))
-    method = f"{source}, read as UTC" if source.endswith("(zone unknown)") else source
+    unknown_zone = sum(count for kind, count in kinds.items() if kind in LOCAL_TIME_SOURCES)
+    method = f"{source}, read as UTC" if source in LOCAL_TIME_SOURCES else source
     rows: list[dict[str, object]] = [dict(row) for row in log_clocks]
     exact = {"offset_s": 0.0, "drift_ppm": 0.0, "anchors": 0, "problem": ""}
     if own or not log_clocks:

@@ -70,6 +70,7 @@ class GeoreferencedPhotos:
     unmatched_exposures: dict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
     used: set[str] = field(default_factory=set)  # logs that gave an image a pose
     marks: Mapping[str, ExposureMark] = field(default_factory=dict)  # by location of the photo
+    unplaced: set[str] = field(default_factory=set)  # photos whose problem says why no log placed them
 
     @property
     def records(self) -> list[PhotoRecord]:
@@ -101,7 +102,9 @@ class GeoreferencedPhotos:
                 record = self._with_geodetic(record, streams, source, streams.positions, row)
             time_source = f"log name, {record.time_source}" if record.time else "log name"
             problem = "" if record.attitude else _missing_attitude(streams.log.location)
-            self.by_location[location] = replace(record, time_source=time_source, pose_problem=problem)
+            self.by_location[location] = replace(
+                record, time_source=time_source, pose_problem=problem, placed_by_log=True, constant_attitude=""
+            )
             self.used.add(streams.log.location)
         self._check_against_tags(tagged, streams.log.location)
 
@@ -143,7 +146,7 @@ class GeoreferencedPhotos:
         out: dict[tuple[str, int], list[PhotoRecord]] = {}
         for record in self.by_location.values():
             stamp = self.stamps.get(record.location)
-            settled = record.time_source.startswith("log ") or (
+            settled = record.placed_by_log or (
                 stamp is not None and self._source(record).track and not record.pose_problem
             )
             if settled or record.image_problem:
@@ -198,7 +201,7 @@ class GeoreferencedPhotos:
             if timeless and not named and any(streams.track for streams in self.logs):
                 reason = "the photo has no time: use the original file, or add the time (UTC) to its name"
                 self._mark_unplaced(record, f"{reason}, as in 20240601_081203Z.jpg")
-            if named and not record.time_source.startswith("log ") and not record.pose_problem.startswith(_UNPLACED):
+            if named and not record.placed_by_log and record.location not in self.unplaced:
                 self._mark_unplaced(record, f"{named[0]} has no entry for this photo, or several")
 
     def _times(self, records: Sequence[PhotoRecord]) -> PhotoTimes:
@@ -242,6 +245,7 @@ class GeoreferencedPhotos:
                 or tuple(poses.velocity_m_s[k].tolist()),
                 turn_deg_s=tuple(np.degrees(poses.turn_rad_s[k]).tolist()),
                 pose_problem="",
+                constant_attitude="",
             )
             if poses.positions is None:
                 placed = replace(placed, local_m=tuple(poses.centre_m[k].tolist()), position=None)
@@ -289,7 +293,10 @@ class GeoreferencedPhotos:
     def _mark_unplaced(self, record: PhotoRecord, reason: str) -> None:
         """Notes why no log has a pose for this photo, if the photo has none of its own."""
         if record.pose_problem and reason:
-            self.by_location[record.location] = replace(record, pose_problem=f"{_UNPLACED}: {reason}")
+            self.by_location[record.location] = replace(
+                record, pose_problem=f"{_UNPLACED}: {reason}", constant_attitude=""
+            )
+            self.unplaced.add(record.location)
 
 
 def georeference(
@@ -325,7 +332,7 @@ def _timing_sigmas(poses: CameraPoses, sigma_s: Floats, own_s: float) -> list[Lo
 
 def _with_time(record: PhotoRecord, streams: LogStreams, log_ns: int, source: str) -> PhotoRecord:
     """Sets the time to the log's UTC; without UTC in the log, the photo's own time stays."""
-    time = streams.utc_datetime(log_ns)
+    record, time = replace(record, placed_by_log=True), streams.utc_datetime(log_ns)
     if time is None:
         return replace(record, time_source=f"{source}, {record.time_source} as time" if record.time else source)
     return replace(record, time=time, time_source=source)

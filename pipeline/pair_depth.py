@@ -40,8 +40,10 @@ _MATCHING_PX, _BAND_SIGMAS, _SIGMA_PX, _CONSENSUS_PX, _MAX_RELATIVE_SIGMA = 1600
 # Image size and number of features for the tie points, and for a pair that the tracker loses.
 _FEW_FEATURES, _MANY_FEATURES = SiftExtractor(640, 1500), SiftExtractor(_MATCHING_PX, 8192)
 _FEWEST_DEPTHS, _SMALLEST_SIDE_PX = 15, 64
-# Smallest range of a point, in baselines.
-_NEAREST = 0.25
+# Smallest range of a point, and the first guess for the scene, in baselines.
+_NEAREST, _USUAL = 0.25, 6.0
+# With depths for a larger share of the corners, the guess was good enough.
+_ENOUGH_SHARE = 0.25
 # Exact poses get this sigma, m or rad, so that covariances can be inverted.
 _LEAST_SIGMA = 1e-5
 
@@ -87,11 +89,7 @@ def depth_from_pair(
     images = _grey(ref_image, "ref_image"), _grey(src_image, "src_image")
     poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
     pair = _ImagePair(images, _camera(camera, images), poses)
-    found = _NO_DEPTHS
-    if pair.baseline_m > 0.0:
-        found = pair.track(pair.depths(pair.match_features(_FEW_FEATURES)), spacing_px)
-        if not len(found.pixels):
-            found = pair.depths(pair.match_features(_MANY_FEATURES))
+    found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else _NO_DEPTHS
     if not len(found.pixels):
         raise EmptyResultError(
             "E-DEPTH-01", "the two images give no depths",
@@ -124,14 +122,20 @@ class _ImagePair:
         matcher = MatcherOptions("sift", extractor.max_image_px).build([])
         return match_pair(matcher, ref, src, relative_pose(*self.poses), limits)
 
-    def track(self, ties: PairDepths, spacing_px: float) -> PairDepths:
-        """Depths by the default matcher, which starts from a few known ones."""
-        if not len(ties.pixels):
-            return _NO_DEPTHS
-        tracker = Tracker(_MATCHING_PX, spacing_px, True, _BAND_SIGMAS, float(np.median(ties.depth_m)), None)
-        ref = replace(tracker.prepare(self.images[0], self.camera, self.poses[0]), tie_points=np.column_stack(ties[:2]))
-        matches = tracker.match(ref, tracker.prepare(self.images[1], self.camera, self.poses[1], is_ref=False))
-        return _NO_DEPTHS if tracker.is_lost(ref, matches) else self.depths(matches)
+    def find_depths(self, spacing_px: float) -> PairDepths:
+        """Tries the cheapest way first: the tracker alone, then with tie points from SIFT, then SIFT alone."""
+        tracker = Tracker(_MATCHING_PX, spacing_px, True, _BAND_SIGMAS, _USUAL * self.baseline_m, None)
+        ref = tracker.prepare(self.images[0], self.camera, self.poses[0])
+        src = tracker.prepare(self.images[1], self.camera, self.poses[1], is_ref=False)
+        found = self.depths(tracker.match(ref, src))
+        if len(found.pixels) > _ENOUGH_SHARE * len(ref.corners):
+            return found
+        ties = self.depths(self.match_features(_FEW_FEATURES))
+        if len(ties.pixels):
+            matches = tracker.match(replace(ref, tie_points=np.column_stack([ties.pixels, ties.depth_m])), src)
+            if not tracker.is_lost(ref, matches):
+                return self.depths(matches)
+        return self.depths(self.match_features(_MANY_FEATURES))
 
     def depths(self, matches: Matches) -> PairDepths:
         """Refines the relative pose with the matches, and transfers them. A few depths may be chance, and give none."""

@@ -14,14 +14,12 @@ from types import CodeType
 
 import pytest
 
-from pipeline.engine import executors
+from pipeline.engine import executors, machine
 
 # Before numpy and torch are imported: processes of tests that each take all cores wait for one another.
 executors.limit_threads()
 # Commands without --jobs stay in this process, for the same reason.
-executors.usable_cores = lambda: 1
-# All commands with --jobs share one fork server. A new one would import the program again.
-executors._stop_fork_server = lambda: None
+machine.usable_cores = lambda: 1
 multiprocessing.set_forkserver_preload(["stages.workers"])
 pytest.register_assert_rewrite("tests.support")
 

@@ -266,7 +266,7 @@ class BundleProblem:
         trial = replace(state)
         system = self._linearise(trial, [ROBUST_SCALE], 0, state)
         _delete_files(trial.tracks, state.tracks)
-        return system.solve(), system.covariances(self._shared_inflation)
+        return system.solve_with_covariances(self._shared_inflation)
 
     def wrong_pairs(self, state: AdjustmentState) -> frozenset[tuple[int, int]]:
         """Indices of ref and src, both ways, of the pairs whose matches contradict the rest of the flight."""

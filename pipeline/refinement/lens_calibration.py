@@ -17,12 +17,11 @@ from pipeline.geometry.cameras import (
     LensSigmas,
     adjust_camera,
     ray_derivatives,
-    ray_turns,
-    rotate_slightly,
 )
+from pipeline.geometry.lens_kernels import fill_turned
 from pipeline.geometry.lens_residual import RESIDUAL_TERMS, residual_terms
 from pipeline.refinement.feature_tracks import FeatureTracks
-from pipeline.refinement.track_kernels import TrackRays
+from pipeline.refinement.track_kernels import TrackRays, multiply
 
 _SIZE = len(LENS_PARAMETERS)
 # Dimensions of the summary of the lens errors, which depths and points use.
@@ -107,13 +106,23 @@ class LensCalibration:
         `change` (10 c,) is that of the lens parameters, `turned` (n, 3) the rotation of every frame's camera while it
         was read, beside the logged one.
         """
-        which, now = self.of_frame[frames], self.adjusted_cameras(change)
-        parts = [
-            self._rays_of_camera(k, now[k], frames[which == k], pixels[which == k], change, turned)
-            for k in np.unique(which).tolist() or [0]
-        ]
-        if len(parts) == 1:
-            return parts[0]
+        seen = self._rays(self.adjusted_cameras(change), frames, pixels, change, turned)
+        return replace(seen, shift_by_lens=seen.shift_by_lens @ np.eye(len(self.unknown))[self._readouts()])
+
+    def _readouts(self) -> Ints:
+        """Places of the readout times among the unknown parameters."""
+        unknown = self.unknown
+        return np.flatnonzero((unknown % _SIZE == READOUT) & (unknown < self.n_usual))
+
+    def _rays(
+        self, now: Sequence[Camera], frames: Ints, pixels: Floats, change: Floats, turned: Floats | None
+    ) -> LensRays:
+        """As `rays`, but `shift_by_lens` has only the columns of `_readouts`."""
+        which = self.of_frame[frames]
+        used = np.flatnonzero(np.bincount(which)).tolist() or [0]
+        if len(used) == 1:
+            return self._rays_of_camera(used[0], now[used[0]], frames, pixels, change, turned)
+        parts = [self._rays_of_camera(k, now[k], frames[which == k], pixels[which == k], change, turned) for k in used]
         back = np.argsort(np.argsort(which, kind="stable"))
         return LensRays(
             *(np.concatenate([getattr(part, one.name) for part in parts])[back] for one in fields(LensRays))
@@ -122,27 +131,25 @@ class LensCalibration:
     def _rays_of_camera(
         self, k: int, camera: Camera, frames: Ints, pixels: Floats, change: Floats, turned: Floats | None
     ) -> LensRays:
-        rays, velocity, turn = camera.rays(pixels), self.velocity_m_s[frames], self.turn_rad_s[frames]
-        shares, places = camera.row_shares(pixels)[:, None], _SIZE * k + np.arange(_SIZE)
-        moved = rotate_slightly(rays, shares * (camera.readout_s * turn + (0.0 if turned is None else turned[frames])))
-        by_own = [ray_derivatives(camera, rays), (ray_turns(rays, turn) * shares)[:, :, None]]
-        # The changes are shares of the given focal lengths, not of the current ones.
-        by_own[0][:, :, :2] /= 1.0 + change[places[:2]]
-        if len(change) > self.n_usual:
-            # Shifting a pixel is the opposite of shifting the principal point.
-            by_own.append(-by_own[0][:, :, 2:4] @ residual_terms(pixels, camera.width, camera.height))
-            places = np.append(places, self.residual_places(k))
+        rays, rate, shares = camera.rays(pixels), self.turn_rad_s.take(frames, 0), camera.row_shares(pixels)
+        turn = camera.readout_s * rate + (0.0 if turned is None else turned.take(frames, 0))
+        xy, by_readout = np.empty((2, len(rays), 2))
+        fill_turned(rays, shares, turn, rate, xy, by_readout)
+        by_own, unknown, places = ray_derivatives(camera, rays), self.unknown, _SIZE * k + np.arange(_SIZE)
         # A product with ones and zeros is faster than indexing.
-        chosen = (places[:, None] == self.unknown).astype(np.float64)
-        by_lens = np.concatenate(by_own, axis=2).reshape(-1, len(places)) @ chosen
-        return LensRays(
-            moved[:, :2] / moved[:, 2:],
-            velocity * camera.readout_s * shares,
-            camera.pixel_jacobian(rays),
-            by_lens.reshape(len(pixels), 2, len(self.unknown)),
-            (velocity * shares)[:, :, None] * chosen[READOUT],
-            shares[:, 0],
-        )
+        chosen = (places[:, None] == unknown).astype(np.float64)
+        # The changes are shares of the given focal lengths, not of the current ones.
+        chosen[:2] /= 1.0 + change[places[:2], None]
+        by_lens = (by_own.reshape(-1, READOUT) @ chosen[:READOUT]).reshape(len(rays), 2, len(unknown))
+        for place in np.flatnonzero(chosen[READOUT]):
+            by_lens[:, :, place] = by_readout
+        for place in np.flatnonzero(unknown == self.residual_places(k)[0]):
+            # Shifting a pixel is the opposite of shifting the principal point.
+            terms = residual_terms(pixels, camera.width, camera.height)
+            by_lens[:, :, place : place + RESIDUAL_TERMS] = multiply(-by_own[:, :, 2:4], terms)
+        moved = self.velocity_m_s.take(frames, 0) * shares[:, None]
+        by_readouts = moved[:, :, None] * chosen[READOUT, self._readouts()]
+        return LensRays(xy, moved * camera.readout_s, camera.pixel_jacobian(rays), by_lens, by_readouts, shares)
 
     def linearise(
         self,
@@ -157,28 +164,30 @@ class LensCalibration:
         determines. So they are those at the positions that the latest whitened `residuals` (m, 2) predict. This
         matters most for large errors: at the matched position, a longer focal length seems to reduce them.
         """
-        sizes = np.array([(camera.width, camera.height) for camera in self.cameras])[self.of_frame]
-        away = [_predicted_offsets(one, off, sizes[one.src_frames]) for one, off in zip(tracks, residuals, strict=True)]
-        frames = [some for one in tracks for some in (np.repeat(one.frames[:1], len(one.ref_px)), one.src_frames)]
-        pixels = [some for one, off in zip(tracks, away, strict=True) for some in (one.ref_px, one.src_px + off)]
-        # One call for all frames: each has few tracks.
-        seen = self.rays(np.concatenate(frames), np.concatenate(pixels), change, turned)
-        parts = seen.split([len(some) for some in pixels])
-        for one, off, ref, src in zip(tracks, away, parts[::2], parts[1::2], strict=True):
+        sizes = np.array([(camera.width, camera.height) for camera in self.cameras], np.float64)
+        now, readouts = self.adjusted_cameras(change), self._readouts()
+        # Frame by frame, the derivatives stay in the processor's cache.
+        for one, left in zip(tracks, residuals, strict=True):
+            n, srcs = len(one.ref_px), one.src_frames
+            off = _predicted_offsets(one, left, sizes.take(self.of_frame[srcs], 0))
+            frames = np.concatenate([np.full(n, one.frames[0]), srcs])
+            seen = self._rays(now, frames, np.concatenate([one.ref_px, one.src_px + off]), change, turned)
+            ref, src = seen.split([n, len(srcs)])
             yield TrackRays(
                 one.track,
                 one.frame_index,
                 ref.xy,
                 src.xy,
-                one.sqrt_information @ src.pixel_by_xy,
-                np.einsum("mij,mj->mi", one.sqrt_information, off),
-                ref.shift_m[one.track] - src.shift_m,
+                multiply(one.sqrt_information, src.pixel_by_xy),
+                multiply(one.sqrt_information, off[:, :, None]).reshape(-1, 2),
+                ref.shift_m.take(one.track, 0) - src.shift_m,
                 ref.by_lens,
                 src.by_lens,
-                ref.shift_by_lens[one.track] - src.shift_by_lens,
+                ref.shift_by_lens.take(one.track, 0) - src.shift_by_lens,
                 ref.row_share,
                 src.row_share,
                 turned is not None,
+                readouts,
             )
 
     def image_cells(self, frames: Ints, pixels: Floats) -> Ints:
@@ -264,7 +273,7 @@ def _uncalibrated_sigmas(camera: Camera) -> Floats:
     return LensSigmas(0.04, 0.01, 0.015 * size_px, 0.03 * size_px, 0.02).of_parameters(camera)
 
 
-def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles, sizes: Ints) -> Floats:
+def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles, sizes: Floats) -> Floats:
     """(m, 2) px from the matched src positions to those that the whitened residuals (m, 2) predict."""
     root = tracks.sqrt_information
     across = residuals[:, 0] / root[:, 0, 0]

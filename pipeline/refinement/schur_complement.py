@@ -11,16 +11,16 @@ import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache, partial
 from itertools import pairwise, product
 from tempfile import TemporaryFile
 
 import numpy as np
-from scipy.linalg import solve_triangular
-from scipy.sparse import coo_array, csr_array
+from scipy.linalg.blas import dtrsm
+from scipy.sparse import coo_array, csr_array, diags_array
 from scipy.sparse.csgraph import breadth_first_order, connected_components, dijkstra
 
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.refinement.track_kernels import add_block
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,12 @@ _UNCUT = 24
 # Numbers that wait to be added to the matrix (8 MiB), and columns of the inverse that are computed together.
 _WAITING, _COLUMNS = 1_000_000, 300
 
-# Not finite values are checked once, not at every call.
-_solve_lower = partial(solve_triangular, lower=True, check_finite=False)
+
+def _solve_lower(root: Floats, right: Floats, trans: int = 0) -> Floats:
+    """Solves with a lower triangular matrix, or with its transpose. Values are checked once, not at every call."""
+    if not right.size:
+        return right
+    return dtrsm(1.0, root.T, right.reshape(len(root), -1).T, side=1, trans_a=trans).T.reshape(right.shape)
 
 
 def elimination_order(keys: Ints, costs: Iterable[Ints], first_shared: int) -> list[Ints]:
@@ -131,7 +135,7 @@ class LinearSystem:
         size = len(self._unknowns.scale)
         self._gradient = np.zeros(size)
         self._information = csr_array((size, size))
-        self._waiting: list[tuple[tuple[Ints, Ints], Floats]] = []
+        self._waiting: list[tuple[Ints, Floats]] = []
         self._n_waiting = 0
 
     def add_rows(self, keys: Ints | Sequence[Sequence[int]], blocks: Floats, right: Floats) -> None:
@@ -167,31 +171,33 @@ class LinearSystem:
         at = np.concatenate([self._unknowns.components(column) for column in rows.T], axis=1, dtype=np.int32)
         scale = self._unknowns.scale[at]
         np.add.at(self._gradient, at, gradient * scale)
-        # The matrix is symmetric, so its upper half is enough.
-        one, other = _upper_half(at.shape[1])
-        ends = np.minimum(at[:, one], at[:, other]), np.maximum(at[:, one], at[:, other])
-        values = information[:, one, other] * scale[:, one] * scale[:, other]
-        if np.any(np.diff(np.sort(rows, axis=1), axis=1) == 0):
-            # An unknown is there twice, so two entries of the given matrix belong to one of the diagonal.
-            values = np.where((ends[0] == ends[1]) & (one != other), 2.0 * values, values)
-        self._waiting.append((ends, values))
-        self._n_waiting += ends[0].size
+        self._waiting.append((at, information))
+        self._n_waiting += information.size
         if self._n_waiting > _WAITING:
             self._add_waiting()
 
     def _add_waiting(self) -> None:
-        if self._waiting:
-            values = np.concatenate([values.ravel() for _, values in self._waiting])
-            rows, columns = (np.concatenate([ends[i].ravel() for ends, _ in self._waiting]) for i in (0, 1))
-            added = csr_array(coo_array((values, (rows, columns)), shape=self._information.shape))
-            self._information = csr_array(self._information + added)
-            self._waiting.clear()
-            self._n_waiting = 0
+        if not self._waiting:
+            return
+        # The rows of all costs, one below the other. A sparse product adds those of the same unknown without sorting.
+        scale, places = self._unknowns.scale, [at for at, _ in self._waiting]
+        row = np.concatenate([at.ravel() for at in places])
+        columns = np.concatenate([np.repeat(at, at.shape[1], axis=0).ravel() for at in places])
+        ends = np.cumsum(np.concatenate([[0], *(np.full(at.size, at.shape[1]) for at in places)]), dtype=np.int32)
+        values = np.concatenate([values.ravel() for _, values in self._waiting])
+        of_row = csr_array((scale[row], (row, np.arange(len(row), dtype=np.int32))), shape=(len(scale), len(row)))
+        added = of_row @ csr_array((values, columns, ends), shape=(len(row), len(scale)))
+        # The matrix is symmetric, so its upper half is enough.
+        added.data *= scale[added.indices] * (added.indices >= np.repeat(np.arange(len(scale)), np.diff(added.indptr)))
+        self._information = csr_array(self._information + added)
+        self._waiting.clear()
+        self._n_waiting = 0
 
     def damp(self, share: float) -> None:
         """Increases the diagonal by a share of itself (Marquardt), which shortens the step."""
         self._add_waiting()
-        self._information.setdiag(self._information.diagonal() * (1.0 + share))
+        if share:
+            self._information = csr_array(self._information + diags_array(share * self._information.diagonal()))
 
     def predicted_gain(self, step: Mapping[int, Floats]) -> float:
         """By how much the step of `solve` lowers the cost, if the problem is linear."""
@@ -200,7 +206,16 @@ class LinearSystem:
 
     def solve(self) -> dict[int, Floats]:
         """The values of all unknowns at the minimum."""
+        return self._solve(self._factorize())
+
+    def solve_with_covariances(self, surplus: float) -> tuple[dict[int, Floats], Covariances]:
+        """The results of `solve` and `covariances` from one factorisation."""
         factors = self._factorize()
+        values = self._solve(factors)
+        factors.weaken_last(surplus)
+        return values, Covariances(self._unknowns, factors)
+
+    def _solve(self, factors: Factors) -> dict[int, Floats]:
         values = -factors.solve(self._gradient)
         # One more step removes the rounding errors of the first.
         upper = self._information
@@ -223,11 +238,6 @@ class LinearSystem:
     def _factorize(self) -> Factors:
         self._add_waiting()
         return Factors(self._information, self._unknowns.groups)
-
-
-@lru_cache(maxsize=64)
-def _upper_half(size: int) -> tuple[Ints, Ints]:
-    return np.triu_indices(size)
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,19 +267,20 @@ class Factors:
         self._file, self._starts = TemporaryFile(), [0]  # noqa: SIM115 - closed with the object
         weakref.finalize(self, self._file.close)
         self._recent: dict[int, tuple[Floats, Floats]] = {}
-        whole = information.diagonal()
+        whole, place = information.diagonal(), np.zeros(ends[-1], np.int64)
         # What earlier groups leave for each group: unknowns and information.
         left: list[list[tuple[Ints, Floats]]] = [[] for _ in ends]
         for k, (start, end) in enumerate(pairwise(ends)):
-            rows = coo_array(information[start:end])
-            row, column = rows.coords
-            unknowns = np.unique(np.concatenate([np.arange(start, end), column, *(at for at, _ in left[k])]))
-            size = end - start
+            limits, size = information.indptr[start : end + 1], end - start
+            column, values = (some[limits[0] : limits[-1]] for some in (information.indices, information.data))
+            linked = np.zeros(len(whole), np.bool_)
+            linked[np.concatenate([np.arange(start, end), column, *(at for at, _ in left[k])])] = True
+            unknowns = np.flatnonzero(linked)
+            place[unknowns] = np.arange(len(unknowns))
             front = np.zeros((len(unknowns), len(unknowns)))
-            front[row, np.searchsorted(unknowns, column)] = rows.data
-            for at, values in left[k]:
-                inside = np.searchsorted(unknowns, at)
-                front[np.ix_(inside, inside)] += values
+            front[np.repeat(np.arange(size), np.diff(limits)), place[column]] = values
+            for at, block in left[k]:
+                add_block(front, place[at], block)
             left[k].clear()
             # Only the upper half of the group's own information is filled.
             root = _cholesky(front[:size, :size].T, whole[start:end])

@@ -5,12 +5,13 @@ from __future__ import annotations
 import pickle
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.geometry.arrays import Floats, Ints, Singles, plain
+from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.refinement.feature_tracks import FeatureTracks, TrackShard, load_stored
 from pipeline.refinement.lens_calibration import N_CELLS, LensCalibration
@@ -18,9 +19,9 @@ from pipeline.refinement.relative_pose import N_REF_CELLS, ref_cells, variance_i
 from pipeline.refinement.schur_complement import ReducedCameraSystem
 from pipeline.refinement.track_kernels import (
     FramePoses,
+    SightLines,
     TrackRays,
     eliminate_depths,
-    improve_inverse_depths,
     offset_gradients,
     triangulate_inverse_depths,
 )
@@ -76,49 +77,48 @@ class TrackEliminator:
 
     def reduce(self, job: tuple[TrackShard, TrackState | Path]) -> ReducedTracks:
         """Improves the depths of a shard and eliminates them."""
-        shard, tracks, state = job[0], job[0].load(), load_stored(job[1])
-        state = state if state.depths else TrackState((), [np.zeros_like(one.src_px) for one in tracks])
-        found, after = self._reduce(tracks, state)
-        if (
-            np.mean(np.abs(np.concatenate(after.residuals) - np.concatenate(state.residuals)) > _OUTDATED_SIGMAS)
-            > _OUTDATED_SHARE
-        ):
-            # The derivatives were taken at positions that the step has outdated.
-            found, after = self._reduce(tracks, after)
-        return replace(found, state=after.beside(shard))
-
-    def _reduce(self, tracks: Sequence[FeatureTracks], state: TrackState) -> tuple[ReducedTracks, TrackState]:
         depths, systems, scatters, left = [], [], [], []
-        scales, costs, by_pair = (
-            np.array(self.cost_scales),
-            np.zeros(len(self.cost_scales)),
-            dict[tuple[int, int], float](),
-        )
-        for i, rays in enumerate(self._linearise(tracks, state.residuals)):
-            at = self._poses(tracks[i].frames)
-            if state.depths:
-                # A step of the poses outdates the depths, so that right matches would look wrong: keep their weights.
-                root = 1.0 / np.hypot(1.0, np.linalg.norm(state.residuals[i], axis=1, keepdims=True) / self.scale)
-                weighted = rays._replace(whitening=rays.whitening * root[:, :, None], offset=rays.offset * root)
-                depth = improve_inverse_depths(weighted, at, state.depths[i], np.inf, _DEPTH_STEPS)
-                depth = improve_inverse_depths(rays, at, depth, self.scale, _DEPTH_STEPS)
-            else:
-                start = triangulate_inverse_depths(rays, at)
-                depth = improve_inverse_depths(rays, at, start, self.scale, _FIRST_DEPTH_STEPS)
-            cells = ref_cells(tracks[i].ref_px)
-            information, by_cell, residual, _, _ = eliminate_depths(rays, at, depth, self.scale, cells, N_REF_CELLS)
+        scales, by_pair = np.array(self.cost_scales), dict[tuple[int, int], float]()
+        costs = np.zeros(len(scales))
+        for one, rays, at, depth in self._follow(job[0].load(), load_stored(job[1])):
+            cell, cells = (ref_cells(one.ref_px), N_REF_CELLS) if self.last else (np.zeros(len(depth), np.int64), 1)
+            information, by_cell, residual, _, _ = eliminate_depths(rays, at, depth, self.scale, cell, cells)
             depths.append(depth)
             left.append(residual.astype(np.float32))
             systems.append(ReducedCameraSystem(information, by_cell.sum(axis=0)))
-            length = np.linalg.norm(residual, axis=1)
+            length = np.sqrt(residual[:, 0] ** 2 + residual[:, 1] ** 2)
             length[length == 0.0] = np.inf
-            costs += 0.5 * scales**2 * np.log1p(np.minimum(length[:, None] / scales, _LOST_SCALES) ** 2).sum(axis=0)
+            costs += 0.5 * scales**2 * np.log(1.0 + np.minimum(length / scales[:, None], _LOST_SCALES) ** 2).sum(axis=1)
             if self.last and 0.0 < np.trace(information) < np.inf:
                 scatters.append(variance_inflation(by_cell, information))
-                ref, srcs = int(tracks[i].frames[0]), tracks[i].src_frames
-                by_pair |= {(ref, src): float(np.median(length[srcs == src])) for src in np.unique(srcs).tolist()}
-        after = TrackState(depths, left)
-        return ReducedTracks(systems, scatters, after, costs, by_pair), after
+                for src, rows in rows_by_group(one.src_frames).items():
+                    by_pair[int(one.frames[0]), src] = float(np.sort(length[rows])[len(rows) // 2])
+        return ReducedTracks(systems, scatters, TrackState(depths, left).beside(job[0]), costs, by_pair)
+
+    def _improve(self, rays: TrackRays, at: FramePoses, depth: Floats | None, before: Floats) -> tuple[Floats, Floats]:
+        """The inverse depths and residuals of a ref frame's tracks with the new poses."""
+        lines = SightLines.of(rays, at)
+        if depth is None:
+            depth = lines.improve(triangulate_inverse_depths(rays, at), self.scale, _FIRST_DEPTH_STEPS)
+        else:
+            # A step of the poses outdates the depths, so that right matches would look wrong: keep their weights.
+            depth = lines.improve(lines.improve(depth, self.scale, _DEPTH_STEPS, before), self.scale, _DEPTH_STEPS)
+        return depth, lines.residuals(depth)
+
+    def _follow(
+        self, tracks: Sequence[FeatureTracks], state: TrackState
+    ) -> Iterator[tuple[FeatureTracks, TrackRays, FramePoses, Floats]]:
+        """The tracks of each ref frame with their rays, poses and improved inverse depths."""
+        before = [plain(some) for some in state.residuals] or [np.zeros_like(one.src_px) for one in tracks]
+        for i, (one, first) in enumerate(zip(tracks, self._linearise(tracks, before), strict=True)):
+            at, rays = self._poses(one.frames), first
+            depth, left = self._improve(rays, at, state.depths[i] if state.depths else None, before[i])
+            changed = (np.abs(left - before[i]) > _OUTDATED_SIGMAS) & (left != 0.0)
+            if np.count_nonzero(changed) > _OUTDATED_SHARE * left.size:
+                # The derivatives were taken at positions that the step has outdated.
+                (rays,) = self._linearise([one], [left])
+                depth, _ = self._improve(rays, at, depth, left)
+            yield one, rays, at, depth
 
     def _linearise(self, tracks: Sequence[FeatureTracks], residuals: Sequence[Floats | Singles]) -> Iterator[TrackRays]:
         for one, rays in zip(tracks, self.lenses.linearise(tracks, self.lens, residuals, self.turned), strict=True):
@@ -137,8 +137,8 @@ class TrackEliminator:
         out = np.zeros((N_CELLS, 2, len(self.lenses.unknown)))
         linearised = self._linearise(tracks, state.residuals)
         for one, rays, depth, gain in zip(tracks, linearised, state.depths, gains, strict=True):
-            at, cells = self._poses(one.frames), ref_cells(one.ref_px)
-            _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, self.scale, cells, N_REF_CELLS)
+            at, cells = self._poses(one.frames), np.zeros(len(depth), np.int64)
+            _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, self.scale, cells, 1)
             cells = self.lenses.image_cells(one.src_frames, one.src_px)
             root = one.sqrt_information
             out += offset_gradients(rays, at, depth, self.scale, cross, of_depth, root, cells, N_CELLS) @ gain.T

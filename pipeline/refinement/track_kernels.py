@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from functools import lru_cache
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats, Ints
-from pipeline.matching.patch_kernels import compiled
+from pipeline.geometry.arrays import Floats, Ints, plain
+from pipeline.geometry.compiled import compiled, inlined
+from pipeline.geometry.groups import argmin_by_group
 
 # Largest inverse depth, 1/m.
 _NEAREST = 10.0
@@ -31,10 +35,11 @@ class TrackRays(NamedTuple):
     shift_m: Floats  # (m, 3) shift of the ref camera minus that of the src camera while their rows were read, ENU
     ref_by_lens: Floats  # (n, 2, u) of ref_xy
     src_by_lens: Floats  # (m, 2, u) of src_xy
-    shift_by_lens: Floats  # (m, 3, u) of shift_m
+    shift_by_lens: Floats  # (m, 3, r) of shift_m
     ref_row: Floats  # (n,) row of ref from -0.5 (top) to 0.5 (bottom)
     src_row: Floats  # (m,) row of src
     turning: bool  # Whether the rotations of the cameras while rows are read are unknown
+    readouts: Ints | None = None  # (r,) places among the u parameters of those that change shift_m; None for all
 
 
 class FramePoses(NamedTuple):
@@ -44,200 +49,224 @@ class FramePoses(NamedTuple):
     centre: Floats
 
 
+class SightLines(NamedTuple):
+    """Where the src cameras see the ref rays: the point with inverse depth d lies in the direction ray + d baseline."""
+
+    track: Ints  # (m,)
+    ray: Floats  # (m, 3) on the axes of src
+    baseline: Floats  # (m, 3) m from src to ref, on the axes of src
+    src_xy: Floats  # As in `TrackRays`
+    whitening: Floats
+    offset: Floats
+    least: float  # Smallest inverse depth, 1/m
+
+    @classmethod
+    def of(cls, rays: TrackRays, at: FramePoses) -> SightLines:
+        """The lines with these poses."""
+        apart = at.centre[0] - at.centre
+        ray, baseline = np.zeros((2, len(rays.track), 3))
+        _fill_lines(rays.track, rays.frame, rays.ref_xy, rays.shift_m, plain(at.rotation), apart, ray, baseline)
+        least = -_BEYOND_RAD / math.sqrt(max((apart * apart).sum(axis=1).max(), 1e-6))
+        return cls(rays.track, ray, baseline, rays.src_xy, rays.whitening, rays.offset, least)
+
+    def improve(self, start: Floats, scale: float, steps: int, held: Floats | None = None) -> Floats:
+        """As `improve_inverse_depths`; with `held` (m, 2), the robust weights are those of these residuals."""
+        out, residuals = start.copy(), np.zeros((0, 2)) if held is None else plain(held)
+        for _ in range(steps):
+            _step_depths(self, float(scale), residuals, np.zeros((len(out), 2)), out)
+        return out
+
+    def residuals(self, inverse_depth: Floats) -> Floats:
+        """(m, 2) whitened residuals; 0 behind src."""
+        out = np.zeros((len(self.track), 2))
+        _fill_residuals(self, inverse_depth, out)
+        return out
+
+
 @compiled
+def _fill_lines(
+    track: Ints, frame: Ints, ref_xy: Floats, shift_m: Floats, rotation: Floats, apart: Floats, ray: Floats,
+    baseline: Floats,
+) -> None:  # fmt: skip
+    for i in range(len(track)):
+        t, k = track[i], frame[i]
+        for j in range(3):
+            in_enu = rotation[0, j, 0] * ref_xy[t, 0] + rotation[0, j, 1] * ref_xy[t, 1] + rotation[0, j, 2]
+            for c in range(3):
+                ray[i, c] += rotation[k, j, c] * in_enu
+                baseline[i, c] += rotation[k, j, c] * (apart[k, j] + shift_m[i, j])
+
+
+@inlined
+def _observe(lines: SightLines, i: int, axis: int, inverse_depth: float) -> tuple[float, float, float, float, float]:
+    """A whitened residual, NaN behind src, and its derivatives by the inverse depth and by the direction (3)."""
+    bx, by, bz = lines.baseline[i, 0], lines.baseline[i, 1], lines.baseline[i, 2]
+    z = lines.ray[i, 2] + inverse_depth * bz
+    scale = 1.0 / z if z > _LEAST_AHEAD else math.nan
+    x, y = (lines.ray[i, 0] + inverse_depth * bx) * scale, (lines.ray[i, 1] + inverse_depth * by) * scale
+    wx, wy = lines.whitening[i, axis, 0], lines.whitening[i, axis, 1]
+    residual = lines.offset[i, axis] + wx * (x - lines.src_xy[i, 0]) + wy * (y - lines.src_xy[i, 1])
+    p, q, r = wx * scale, wy * scale, -(wx * x + wy * y) * scale
+    return residual, p * bx + q * by + r * bz, p, q, r
+
+
+@compiled
+def _fill_residuals(lines: SightLines, inverse_depth: Floats, out: Floats) -> None:
+    for i in range(len(out)):
+        for axis in range(2):
+            residual = _observe(lines, i, axis, inverse_depth[lines.track[i]])[0]
+            # A pixel beyond the fold of the distortion has no ray. Reordered sums would remove a call of isfinite.
+            out[i, axis] = residual if abs(residual) < math.inf else 0.0
+
+
+@compiled
+def _step_depths(lines: SightLines, scale: float, held: Floats, sums: Floats, out: Floats) -> None:
+    for i in range(len(lines.track)):
+        t, square, gradient, information = lines.track[i], 0.0, 0.0, 0.0
+        for axis in range(2):
+            residual, slope, _, _, _ = _observe(lines, i, axis, out[t])
+            square += held[i, axis] * held[i, axis] if len(held) else residual * residual
+            gradient += slope * residual
+            information += slope * slope
+        if abs(gradient) < math.inf:
+            weight = 1.0 / (1.0 + square / (scale * scale))
+            sums[t, 0] += weight * gradient
+            sums[t, 1] += weight * information
+    for t in range(len(out)):
+        # At most about halve or double it: the first estimate may be far off.
+        reach = abs(out[t]) - lines.least
+        step = min(max(-sums[t, 0] / (sums[t, 1] + _LEAST_INFORMATION), -0.5 * reach), reach)
+        out[t] = min(max(out[t] + step, lines.least), _NEAREST)
+
+
 def triangulate_inverse_depths(rays: TrackRays, at: FramePoses) -> Floats:
     """(n,) inverse depths from the observation with the largest parallax of each track."""
-    out, most, longest = np.zeros(len(rays.ref_xy)), np.full(len(rays.ref_xy), -1.0), 0.0
-    for i in range(len(rays.track)):
-        t, k = rays.track[i], rays.frame[i]
-        rr = ss = rs = ra = sa = aa = 0.0
-        for j in range(3):
-            ref = at.rotation[0, j, 0] * rays.ref_xy[t, 0] + at.rotation[0, j, 1] * rays.ref_xy[t, 1]
-            src = at.rotation[k, j, 0] * rays.src_xy[i, 0] + at.rotation[k, j, 1] * rays.src_xy[i, 1]
-            ref, src = ref + at.rotation[0, j, 2], src + at.rotation[k, j, 2]
-            apart = at.centre[k, j] - at.centre[0, j] - rays.shift_m[i, j]
-            rr, ss, rs = rr + ref * ref, ss + src * src, rs + ref * src
-            ra, sa, aa = ra + ref * apart, sa + src * apart, aa + apart * apart
-        longest = max(longest, aa)
-        # s ref - t src = apart in least squares; the inverse depth is 1 / s.
-        sine, length = rr * ss - rs * rs, ss * ra - rs * sa
-        if sine > most[t]:
-            most[t], out[t] = sine, sine / length if length > 0.0 else 0.0
-    longest = max(np.sqrt(longest), 1e-3)
-    for t in range(len(out)):
-        out[t] = min(max(out[t], 1.0 / (1000.0 * longest)), 1.0 / (0.1 * longest))
-    return out
+    lines, src = SightLines.of(rays, at), np.column_stack([rays.src_xy, np.ones(len(rays.track))])
+    # Least squares solution of (ray / d + baseline) x src = 0.
+    of_ray, of_baseline = np.cross(lines.ray, src), np.cross(src, lines.baseline)
+    sine, length = np.einsum("mi,mi->m", of_ray, of_ray), np.einsum("mi,mi->m", of_ray, of_baseline)
+    out, best = np.zeros(len(rays.ref_xy)), argmin_by_group(-sine, rays.track)
+    best = best[length[best] > 0.0]
+    out[rays.track[best]] = sine[best] / length[best]
+    longest = -_BEYOND_RAD / lines.least
+    return np.clip(out, 1.0 / (1000.0 * longest), 1.0 / (0.1 * longest))
 
 
-@compiled
-def _observe(
-    i: int, rays: TrackRays, at: FramePoses, inverse_depth: float, scale: float, residual: Floats, by_world: Floats,
-    ray: Floats, point: Floats, baseline: Floats,
-) -> float:  # fmt: skip
-    """Robust weight of an observation, 0 behind src.
-
-    Fills its whitened residual (2,), the derivatives (2, 3) by the vector from src to the point, the ref ray, that
-    vector times the inverse depth, and the baseline (3,), all in ENU.
-    """
-    t, k = rays.track[i], rays.frame[i]
-    x = y = z = 0.0
-    for j in range(3):
-        ray[j] = (
-            at.rotation[0, j, 0] * rays.ref_xy[t, 0] + at.rotation[0, j, 1] * rays.ref_xy[t, 1] + at.rotation[0, j, 2]
-        )
-        baseline[j] = at.centre[0, j] - at.centre[k, j] + rays.shift_m[i, j]
-        point[j] = ray[j] + inverse_depth * baseline[j]
-        x += at.rotation[k, j, 0] * point[j]
-        y += at.rotation[k, j, 1] * point[j]
-        z += at.rotation[k, j, 2] * point[j]
-    if z <= _LEAST_AHEAD:
-        return 0.0
-    x, y = x / z, y / z
-    square = 0.0
-    for a in range(2):
-        wx, wy = rays.whitening[i, a, 0], rays.whitening[i, a, 1]
-        residual[a] = rays.offset[i, a] + wx * (x - rays.src_xy[i, 0]) + wy * (y - rays.src_xy[i, 1])
-        square += residual[a] ** 2
-        for j in range(3):
-            turned = wx * at.rotation[k, j, 0] + wy * at.rotation[k, j, 1] - (wx * x + wy * y) * at.rotation[k, j, 2]
-            by_world[a, j] = turned / z
-    # A pixel beyond the fold of the distortion has no ray. Reordered sums would remove a call of isfinite.
-    return 1.0 / (1.0 + square / scale**2) if square < np.inf else 0.0
-
-
-@compiled
-def _least_inverse_depth(at: FramePoses) -> float:
-    longest = 1e-6
-    for k in range(len(at.centre)):
-        square = 0.0
-        for j in range(3):
-            square += (at.centre[k, j] - at.centre[0, j]) ** 2
-        longest = max(longest, square)
-    return -_BEYOND_RAD / np.sqrt(longest)
-
-
-@compiled
 def improve_inverse_depths(rays: TrackRays, at: FramePoses, start: Floats, scale: float, steps: int) -> Floats:
     """(n,) inverse depths after some Gauss-Newton steps with fixed poses and a robust scale in sigmas."""
-    out, n, least = start.copy(), len(start), _least_inverse_depth(at)
-    residual, by_world, ray, point, baseline = np.zeros(2), np.zeros((2, 3)), np.zeros(3), np.zeros(3), np.zeros(3)
-    for _ in range(steps):
-        gradient, information = np.zeros(n), np.full(n, _LEAST_INFORMATION)
-        for i in range(len(rays.track)):
-            t = rays.track[i]
-            weight = _observe(i, rays, at, out[t], scale, residual, by_world, ray, point, baseline)
-            if weight > 0.0:
-                for a in range(2):
-                    slope = by_world[a, 0] * baseline[0] + by_world[a, 1] * baseline[1] + by_world[a, 2] * baseline[2]
-                    gradient[t] += weight * slope * residual[a]
-                    information[t] += weight * slope * slope
-        for t in range(n):
-            # At most about halve or double it: the first estimate may be far off.
-            reach = abs(out[t]) - least
-            step = min(max(-gradient[t] / information[t], -0.5 * reach), reach)
-            out[t] = min(max(out[t] + step, least), _NEAREST)
+    return SightLines.of(rays, at).improve(start, scale, steps)
+
+
+Vector = tuple[float, float, float]
+
+
+@inlined
+def _rotate(rotation: Floats, k: int, v: Vector) -> Vector:
+    return (
+        rotation[k, 0, 0] * v[0] + rotation[k, 0, 1] * v[1] + rotation[k, 0, 2] * v[2],
+        rotation[k, 1, 0] * v[0] + rotation[k, 1, 1] * v[1] + rotation[k, 1, 2] * v[2],
+        rotation[k, 2, 0] * v[0] + rotation[k, 2, 1] * v[1] + rotation[k, 2, 2] * v[2],
+    )
+
+
+@inlined
+def _cross(a: Vector, b: Vector) -> Vector:
+    return a[1] * b[2] - a[2] * b[1], a[2] * b[0] - a[0] * b[2], a[0] * b[1] - a[1] * b[0]
+
+
+@compiled
+def _fill_rows(
+    rays: TrackRays, readouts: Ints, lines: SightLines, rotation: Floats, ref_from_src: Floats, inverse_depth: Floats,
+    root: Floats, rows: Floats, by_depth: Floats,
+) -> None:  # fmt: skip
+    """The derivatives of `_linearise`."""
+    first_lens = 18 if rays.turning else 12
+    for i in range(len(rows)):
+        t, k = rays.track[i], rays.frame[i]
+        d, ray, baseline = inverse_depth[t], lines.ray, lines.baseline
+        point = ray[i, 0] + d * baseline[i, 0], ray[i, 1] + d * baseline[i, 1], ray[i, 2] + d * baseline[i, 2]
+        for a in range(2):
+            residual, slope, p, q, r = _observe(lines, i, a, d)
+            if not abs(residual) < math.inf:
+                continue
+            by_depth[i, a], in_src = root[i] * slope, (root[i] * p, root[i] * q, root[i] * r)
+            in_enu, in_ref = _rotate(rotation, k, in_src), _rotate(ref_from_src, k, in_src)
+            ref_turn, src_turn = _cross((rays.ref_xy[t, 0], rays.ref_xy[t, 1], 1.0), in_ref), _cross(in_src, point)
+            of_ref, of_src = _rotate(rotation, 0, ref_turn), _rotate(rotation, k, src_turn)
+            wx, wy = root[i] * rays.whitening[i, a, 0], root[i] * rays.whitening[i, a, 1]
+            for c in range(rays.ref_by_lens.shape[2]):
+                moved = in_ref[0] * rays.ref_by_lens[t, 0, c] + in_ref[1] * rays.ref_by_lens[t, 1, c]
+                rows[i, a, first_lens + c] = moved - wx * rays.src_by_lens[i, 0, c] - wy * rays.src_by_lens[i, 1, c]
+            for j in range(3):
+                rows[i, a, j], rows[i, a, 3 + j] = of_ref[j], d * in_enu[j]
+                rows[i, a, 6 + j], rows[i, a, 9 + j] = of_src[j], -d * in_enu[j]
+                if rays.turning:
+                    # A row of the image sees its share of the turn as a rotation.
+                    rows[i, a, 12 + j], rows[i, a, 15 + j] = (
+                        rays.ref_row[t] * ref_turn[j],
+                        rays.src_row[i] * src_turn[j],
+                    )
+                for c in range(len(readouts)):
+                    rows[i, a, first_lens + readouts[c]] += d * in_enu[j] * rays.shift_by_lens[i, j, c]
+
+
+class _Rows(NamedTuple):
+    """The linearised observations; the derivatives are multiplied by `root`."""
+
+    residuals: Floats  # (m, 2) whitened
+    root: Floats  # (m,) square root of the robust weight
+    # (m, 2, w) by rotation and shift of ref, by those of src, by how both turn while rows are read, and by the lenses
+    by_rest: Floats
+    by_depth: Floats  # (m, 2) by the inverse depth
+    places: Ints  # (k, w) of these w unknowns among all p, by src frame
+
+
+def _linearise(rays: TrackRays, at: FramePoses, inverse_depth: Floats, scale: float) -> _Rows:
+    lines, lens, rotation = SightLines.of(rays, at), rays.ref_by_lens.shape[2], plain(at.rotation)
+    residuals, places = lines.residuals(inverse_depth), _places(len(rotation), rays.turning, lens)
+    root = 1.0 / np.sqrt(1.0 + (residuals[:, 0] ** 2 + residuals[:, 1] ** 2) / scale**2)
+    by_rest, by_depth = np.zeros((len(root), 2, places.shape[1])), np.zeros((len(root), 2))
+    readouts = np.arange(lens) if rays.readouts is None else rays.readouts
+    _fill_rows(rays, readouts, lines, rotation, rotation[0].T @ rotation, inverse_depth, root, by_rest, by_depth)
+    return _Rows(residuals, root, by_rest, by_depth, places)
+
+
+@lru_cache(maxsize=256)
+def _places(frames: int, turning: bool, lens: int) -> Ints:
+    pose, turn = np.arange(6), 6 * frames + np.arange(3 * turning)
+    of_lens = (6 + len(turn)) * frames + np.arange(lens)
+    return np.array([np.concatenate([pose, pose + 6 * k, turn, turn + 3 * k, of_lens]) for k in range(frames)])
+
+
+@compiled
+def _add_rows(rows: Floats, places: Ints, frame: Ints, factors: Floats, group: Ints, out: Floats) -> None:
+    """Adds the derivatives (m, 2, w) times factors (m, 2) to the sums (g, p) of their groups (m,)."""
+    for i in range(len(rows)):
+        g, k, one, other = group[i], frame[i], factors[i, 0], factors[i, 1]
+        for x in range(rows.shape[2]):
+            out[g, places[k, x]] += one * rows[i, 0, x] + other * rows[i, 1, x]
+
+
+@compiled
+def add_block(matrix: Floats, places: Ints, block: Floats) -> None:
+    """Adds a block (w, w) to the rows and columns `places` (w,) of a matrix."""
+    for x in range(len(places)):
+        row = places[x]
+        for y in range(len(places)):
+            matrix[row, places[y]] += block[x, y]
+
+
+def _gradients(
+    rays: TrackRays, rows: _Rows, residuals: Floats, cross: Floats, of_depth: Floats, cell: Ints, cells: int
+) -> Floats:
+    """(cells, p) gradients of residuals (m, 2) without what the depths explain, by cell (m,)."""
+    weighted, n = residuals * rows.root[:, None], len(of_depth)
+    along = weighted[:, 0] * rows.by_depth[:, 0] + weighted[:, 1] * rows.by_depth[:, 1]
+    out = (np.bincount(cell * n + rays.track, along, cells * n).reshape(cells, n) / -of_depth) @ cross
+    _add_rows(rows.by_rest, rows.places, rays.frame, plain(weighted), cell, out)
     return out
 
 
-@compiled
-def _linearise(
-    i: int, rays: TrackRays, at: FramePoses, inverse_depth: float, scale: float, residual: Floats, rows: Floats,
-    by_depth: Floats, by_world: Floats, vectors: Floats,
-) -> float:  # fmt: skip
-    """Robust weight of an observation.
-
-    Fills its whitened residual (2,) and the derivatives (2, w) by rotation and shift of ref, by those of src, by how
-    both cameras turn while rows are read, by the lens parameters, and by the inverse depth (2,).
-    """
-    ray, point, baseline = vectors[0], vectors[1], vectors[2]
-    weight = _observe(i, rays, at, inverse_depth, scale, residual, by_world, ray, point, baseline)
-    if weight == 0.0:
-        return 0.0
-    t, first_lens = rays.track[i], 18 if rays.turning else 12
-    for a in range(2):
-        b = by_world[a]
-        by_depth[a] = b[0] * baseline[0] + b[1] * baseline[1] + b[2] * baseline[2]
-        for j in range(3):
-            one, two = (j + 1) % 3, (j + 2) % 3
-            rows[a, j] = ray[one] * b[two] - ray[two] * b[one]
-            rows[a, 6 + j] = point[two] * b[one] - point[one] * b[two]
-            rows[a, 3 + j] = inverse_depth * b[j]
-            rows[a, 9 + j] = -inverse_depth * b[j]
-        x = y = 0.0
-        for j in range(3):
-            x += b[j] * at.rotation[0, j, 0]
-            y += b[j] * at.rotation[0, j, 1]
-        for c in range(rays.ref_by_lens.shape[2]):
-            value = x * rays.ref_by_lens[t, 0, c] + y * rays.ref_by_lens[t, 1, c]
-            for j in range(3):
-                value += inverse_depth * b[j] * rays.shift_by_lens[i, j, c]
-            for j in range(2):
-                value -= rays.whitening[i, a, j] * rays.src_by_lens[i, j, c]
-            rows[a, first_lens + c] = value
-    if rays.turning:
-        _linearise_turns(i, rays, at, rows)
-    return weight
-
-
-@compiled
-def _linearise_turns(i: int, rays: TrackRays, at: FramePoses, rows: Floats) -> None:
-    """Fills the derivatives by the turns of both cameras; a row sees its share of them as a rotation."""
-    k, ref_row, src_row = rays.frame[i], rays.ref_row[rays.track[i]], rays.src_row[i]
-    for a in range(2):
-        for c in range(3):
-            of_ref = of_src = 0.0
-            for j in range(3):
-                of_ref += rows[a, j] * at.rotation[0, j, c]
-                of_src += rows[a, 6 + j] * at.rotation[k, j, c]
-            rows[a, 12 + c], rows[a, 15 + c] = ref_row * of_ref, src_row * of_src
-
-
-@compiled
-def _unknowns(rays: TrackRays, frames: int) -> tuple[int, Ints]:
-    """Number of all unknowns but depths, and the places of those that one observation depends on.
-
-    The places of its src frame are set by `_place_frame`.
-    """
-    lens = rays.ref_by_lens.shape[2]
-    p, width = (9 * frames + lens, 18 + lens) if rays.turning else (6 * frames + lens, 12 + lens)
-    place = np.arange(width)
-    for x in range(width - lens, width):
-        place[x] += p - width
-    return p, place
-
-
-@compiled
-def _place_frame(place: Ints, rays: TrackRays, i: int, frames: int) -> None:
-    """Sets which unknowns an observation depends on, but for the lens parameters at the end."""
-    for x in range(6):
-        place[6 + x] = 6 * rays.frame[i] + x
-    if rays.turning:
-        for x in range(3):
-            place[12 + x] = 6 * frames + x
-            place[15 + x] = 6 * frames + 3 * rays.frame[i] + x
-
-
-@compiled
-def _subtract_depths(
-    information: Floats, gradients: Floats, cross: Floats, of_depth: Floats, depth_gradient: Floats
-) -> None:
-    """Subtracts what the depths explain from the information and the gradients (n, p), and fills the lower half."""
-    n, p = cross.shape
-    for t in range(n):
-        for x in range(p):
-            if cross[t, x] != 0.0:
-                share = cross[t, x] / of_depth[t]
-                gradients[t, x] -= share * depth_gradient[t]
-                # Slices let the compiler use vector instructions.
-                row, later = information[x, x:], cross[t, x:]
-                for y in range(len(row)):
-                    row[y] -= share * later[y]
-    for x in range(p):
-        for y in range(x):
-            information[x, y] = information[y, x]
-
-
-@compiled
 def eliminate_depths(
     rays: TrackRays, at: FramePoses, inverse_depth: Floats, scale: float, cell: Ints, cells: int
 ) -> tuple[Floats, Floats, Floats, Floats, Floats]:
@@ -247,44 +276,21 @@ def eliminate_depths(
     Returns information (p, p); gradients summed by cell of the tracks (cells, p); whitened residuals (m, 2), 0 behind
     src; information between depths and the rest (n, p), and of the depths (n,).
     """
-    n, frames = len(inverse_depth), len(at.centre)
-    p, place = _unknowns(rays, frames)
-    width = len(place)
-    information, gradients, by_cell = np.zeros((p, p)), np.zeros((n, p)), np.zeros((cells, p))
-    cross, of_depth, depth_gradient = np.zeros((n, p)), np.full(n, _LEAST_INFORMATION), np.zeros(n)
-    residuals, residual, by_depth, by_world = np.zeros((len(rays.track), 2)), np.zeros(2), np.zeros(2), np.zeros((2, 3))
-    rows, vectors = np.zeros((2, width)), np.zeros((3, 3))
-    # Information from each src frame, and its last observation.
-    by_frame, last = np.zeros((frames, width, width)), np.full(frames, -1)
-    for i in range(len(rays.track)):
-        t = rays.track[i]
-        weight = _linearise(i, rays, at, inverse_depth[t], scale, residual, rows, by_depth, by_world, vectors)
-        if weight == 0.0:
-            continue
-        _place_frame(place, rays, i, frames)
-        of_frame, last[rays.frame[i]] = by_frame[rays.frame[i]], i
-        residuals[i, 0], residuals[i, 1] = residual[0], residual[1]
-        of_depth[t] += weight * (by_depth[0] ** 2 + by_depth[1] ** 2)
-        depth_gradient[t] += weight * (by_depth[0] * residual[0] + by_depth[1] * residual[1])
-        for x in range(width):
-            one, other = weight * rows[0, x], weight * rows[1, x]
-            cross[t, place[x]] += one * by_depth[0] + other * by_depth[1]
-            gradients[t, place[x]] += one * residual[0] + other * residual[1]
-            for y in range(width):
-                of_frame[x, y] += one * rows[0, y] + other * rows[1, y]
-    for k in np.flatnonzero(last >= 0):
-        _place_frame(place, rays, last[k], frames)
-        for x in range(width):
-            for y in range(x, width):
-                information[place[x], place[y]] += by_frame[k, x, y]
-    _subtract_depths(information, gradients, cross, of_depth, depth_gradient)
-    for t in range(n):
-        for x in range(p):
-            by_cell[cell[t], x] += gradients[t, x]
-    return information, by_cell, residuals, cross, of_depth
+    rows, n = _linearise(rays, at, inverse_depth, scale), len(inverse_depth)
+    cross = np.zeros((n, rows.places[-1, -1] + 1))
+    _add_rows(rows.by_rest, rows.places, rays.frame, rows.by_depth, rays.track, cross)
+    of_depth = np.bincount(rays.track, rows.by_depth[:, 0] ** 2 + rows.by_depth[:, 1] ** 2, n) + _LEAST_INFORMATION
+    explained = cross * of_depth[:, None] ** -0.5
+    information = -(explained.T @ explained)
+    # The observations of a src frame follow each other, and depend on the same unknowns.
+    for start, end in pairwise([0, *(np.flatnonzero(rays.frame[1:] != rays.frame[:-1]) + 1).tolist(), len(rays.frame)]):
+        if end > start:
+            some = rows.by_rest[start:end].reshape(2 * (end - start), -1)
+            add_block(information, rows.places[rays.frame[start]], some.T @ some)
+    by_cell = _gradients(rays, rows, rows.residuals, cross, of_depth, cell[rays.track], cells)
+    return information, by_cell, rows.residuals, cross, of_depth
 
 
-@compiled
 def offset_gradients(
     rays: TrackRays, at: FramePoses, inverse_depth: Floats, scale: float, cross: Floats, of_depth: Floats,
     by_pixel: Floats, cell: Ints, cells: int,
@@ -293,37 +299,33 @@ def offset_gradients(
 
     `by_pixel` (m, 2, 2) leads from pixels to sigmas; `cross` and `of_depth` come from `eliminate_depths`.
     """
-    frames = len(at.centre)
-    p, place = _unknowns(rays, frames)
-    out, width = np.zeros((cells, 2, p)), len(place)
-    residual, by_depth, by_world = np.zeros(2), np.zeros(2), np.zeros((2, 3))
-    rows, vectors = np.zeros((2, width)), np.zeros((3, 3))
-    for i in range(len(rays.track)):
-        t = rays.track[i]
-        weight = _linearise(i, rays, at, inverse_depth[t], scale, residual, rows, by_depth, by_world, vectors)
-        if weight == 0.0:
-            continue
-        _place_frame(place, rays, i, frames)
-        for a in range(2):
-            one, other = weight * by_pixel[i, 0, a], weight * by_pixel[i, 1, a]
-            for x in range(width):
-                out[cell[i], a, place[x]] += one * rows[0, x] + other * rows[1, x]
-            share = (one * by_depth[0] + other * by_depth[1]) / of_depth[t]
-            for x in range(p):
-                out[cell[i], a, x] -= share * cross[t, x]
+    rows = _linearise(rays, at, inverse_depth, scale)
+    return np.stack([_gradients(rays, rows, by_pixel[:, :, a], cross, of_depth, cell, cells) for a in (0, 1)], axis=1)
+
+
+def multiply(left: Floats, right: Floats) -> Floats:
+    """Products of matrices (m, 2, 2) and (m, 2, c); several times faster than numpy's."""
+    out = np.empty(right.shape)
+    _fill_products(plain(left), plain(right), out)
     return out
+
+
+@compiled
+def _fill_products(left: Floats, right: Floats, out: Floats) -> None:
+    for i in range(len(out)):
+        for c in range(out.shape[2]):
+            for a in range(2):
+                out[i, a, c] = left[i, a, 0] * right[i, 0, c] + left[i, a, 1] * right[i, 1, c]
 
 
 def compile_kernels(announce: Callable[[str], None] = print) -> None:
     """Compiles the loops for this machine, unless that is done; `announce` gets a message if it takes time."""
     one, two, three = np.zeros((1, 2)), np.zeros((1, 2, 1)), np.zeros((1, 3, 1))
     index, flat, unit = np.zeros(1, np.int64), np.zeros(1), np.eye(2)[None]
-    rays = TrackRays(index, index + 1, one, one, unit, one, np.zeros((1, 3)), two, two, three, flat, flat, True)
+    rays = TrackRays(index, index + 1, one, one, unit, one, np.zeros((1, 3)), two, two, three, flat, flat, True, index)
     at = FramePoses(np.tile(np.eye(3), (2, 1, 1)), np.eye(3)[:2])
-    probe: Any = _unknowns
-    probe(rays, 2)
+    multiply(unit, unit)
+    probe: Any = _fill_products
     if probe.stats.cache_misses:
         announce("compiling the refinement for this machine; this takes some seconds, and only once")
-    depth = improve_inverse_depths(rays, at, triangulate_inverse_depths(rays, at), 3.0, 1)
-    _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, 3.0, index, 1)
-    offset_gradients(rays, at, depth, 3.0, cross, of_depth, unit, index, 1)
+    eliminate_depths(rays, at, improve_inverse_depths(rays, at, flat, 3.0, 1), 3.0, index, 1)

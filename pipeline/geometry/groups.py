@@ -1,0 +1,69 @@
+"""Sums, minima and numbers of rows that belong to groups."""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
+
+# Keys up to so many times their number index a table; larger ones are sorted.
+_TABLE = 8
+
+
+def number_groups(keys: Ints) -> Ints:
+    """(n,) numbers 0 .. m - 1 for keys (n,) that are not negative, in their order."""
+    size = int(keys.max(initial=-1)) + 1
+    if size > _TABLE * len(keys):
+        return np.unique(keys, return_inverse=True)[1]
+    used = np.zeros(size, np.bool_)
+    used[keys] = True
+    return (np.cumsum(used) - 1)[keys]
+
+
+def sort_by_group(group: Ints) -> tuple[Ints, Ints]:
+    """The rows (n,) of the groups 0 .. m - 1, one group after the other, and the limits (m + 1,) of these."""
+    # Sorting plain numbers is several times faster than finding their order.
+    order = np.sort(group.astype(np.int64) << 32 | np.arange(len(group))) & 0xFFFFFFFF
+    return order, np.concatenate([[0], np.cumsum(np.bincount(group))])
+
+
+def rows_by_group(group: Ints) -> dict[int, Ints]:
+    """The rows of each group (n,) that has some."""
+    order, ends = sort_by_group(group)
+    return {k: order[ends[k] : ends[k + 1]] for k in np.flatnonzero(np.diff(ends)).tolist()}
+
+
+def sum_by_group(values: Floats, group: Ints) -> Floats:
+    """Sums (m, ...) of the rows (n, ...) of each group (n,) 0 .. m - 1."""
+    flat = values.reshape(len(values), math.prod(values.shape[1:]))
+    columns = [np.bincount(group, flat[:, i]).astype(np.float64) for i in range(flat.shape[1])]
+    return np.stack(columns, axis=1).reshape(-1, *values.shape[1:])
+
+
+def argmin_by_group(value: Floats, group: Ints) -> Ints:
+    """Row with the smallest value of each group, (m,); the first if equal."""
+    group, value = number_groups(group), np.fmin(value, np.inf, dtype=np.float64)
+    least = np.full(group.max(initial=-1) + 1, np.inf)
+    np.minimum.at(least, group, value)
+    rows, first = np.flatnonzero(value == least[group]), np.full(len(least), len(group))
+    np.minimum.at(first, group[rows], rows)
+    return first
+
+
+def starts_group(keys: AnyArray) -> Bools:
+    """Which rows (n, k) differ from the row before them; also the first row."""
+    return np.concatenate([[True], np.any(keys[1:] != keys[:-1], axis=1)])[: len(keys)]
+
+
+def label_components(ends: Ints, n_nodes: int) -> Ints:
+    """(n,) the same number for nodes that links (m, 2) connect: 0, 1, ... in the order of their first nodes."""
+    root, (one, other) = np.arange(n_nodes), ends.reshape(-1, 2).T
+    while len(one):
+        np.minimum.at(root, np.maximum(one, other), np.minimum(one, other))
+        while np.any((higher := root[root]) != root):
+            root = higher
+        apart = root[one] != root[other]
+        one, other = root[one[apart]], root[other[apart]]
+    return number_groups(root)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
 from pipeline.geometry.epipolar import epipolar_residuals
+from pipeline.geometry.groups import label_components
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import (
@@ -19,7 +18,7 @@ from pipeline.geometry.transfer import (
     dlt_depth,
     parallax,
     transfer_angle,
-    transfer_depths_with_sigma,
+    transfer_by_views,
 )
 
 NO_DEPTH = "the rays do not meet in front of the cameras"
@@ -27,8 +26,8 @@ TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"
 TOO_FAR = "beyond depth.max_range_m"
 RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
 PAIR_SET_ASIDE = "refine set the matches of this pair aside"
-# Sigma of a Gaussian over its median absolute deviation.
-_SIGMA_PER_MAD = 1.4826
+# Arrays of fixed-width text are slow, so the rows share a few strings.
+_REASONS = np.array(["", TOO_FAR, TOO_UNCERTAIN, RAYS_MISS, NO_DEPTH, PAIR_SET_ASIDE], object)
 # A pair with this many kept depths puts both of its photos on the map.
 FEWEST_DEPTHS = 30
 
@@ -61,51 +60,48 @@ def estimate_depths(
     method: str, view: VirtualView, virtual_baseline_m: float, rays: MatchRays, pose: RelativePose, limits: DepthLimits
 ) -> MethodDepths:
     """The depths of a pair's matches by one `Method` of stage depth; "epitransfer" uses `view`."""
+    return estimate_by_methods([method], view, virtual_baseline_m, rays, pose, limits)[0]
+
+
+def estimate_by_methods(
+    methods: Sequence[str],
+    view: VirtualView,
+    virtual_baseline_m: float,
+    rays: MatchRays,
+    pose: RelativePose,
+    limits: DepthLimits,
+) -> list[MethodDepths]:
+    """As `estimate_depths`, for several methods."""
     ref, src = (np.ascontiguousarray(xyz.T[:2]) for xyz in (rays.ref, rays.src))
     # The depth is that of the ref pixel as given, so all noise is in src.
-    noise = np.ascontiguousarray(rays.noise.T)
+    xx, xy, yy = noise = np.ascontiguousarray(rays.noise.T)
     fixed = {"epitransfer-lateral": VirtualView.LATERAL, "epitransfer-vertical": VirtualView.VERTICAL}
-    found = transfer_depths_with_sigma(
-        ref,
-        src,
-        pose,
-        fixed.get(method, view),
-        noise,
-        virtual_baseline_m=virtual_baseline_m,
-        lens=rays.lens,
-        depth_m=dlt_depth(ref, src, pose, rays.lens) if method == "dlt" else None,
-    )
-    kept, reason = _apply_limits(found, rays, pose, limits)
-    with np.errstate(invalid="ignore"):
-        # Without a virtual plane the normal is infinite and the angle NaN.
-        angle = transfer_angle(src, pose, found.normal)
-        pixels = _pixel_sigma(found, rays, pose)
-    return MethodDepths(found, pixels, parallax(ref, src, pose), angle, kept, reason)
-
-
-def _pixel_sigma(found: Depths, rays: MatchRays, pose: RelativePose) -> Floats:
-    """The part of the depth's sigma that comes from the noise of the src pixel."""
-    point = found.depth_m * np.ascontiguousarray(rays.ref.T) - pose.centre[:, None]
-    depth_in_src = pose.rotation[2] @ point
-    along_x, along_y = (found.normal @ pose.rotation[:2].T).T
-    xx, xy, yy = rays.noise.T
-    return np.abs(depth_in_src) * np.sqrt(along_x * (along_x * xx + 2.0 * along_y * xy) + along_y * along_y * yy)
-
-
-def _apply_limits(found: Depths, rays: MatchRays, pose: RelativePose, limits: DepthLimits) -> tuple[Bools, AnyArray]:
-    depth = found.depth_m
-    ray = np.ascontiguousarray(rays.ref.T)
+    views = [dlt_depth(ref, src, pose, rays.lens) if name == "dlt" else fixed.get(name, view) for name in methods]
+    out = []
+    # Without a virtual plane the normal is infinite and the angle NaN.
     with np.errstate(invalid="ignore", over="ignore"):
-        behind_src = ((depth * ray - pose.centre[:, None]).T @ pose.rotation.T)[:, 2] <= 0.0
-        none = ~(np.isfinite(depth) & (depth > 0.0)) | behind_src
-        sigma = np.sqrt(found.variance_m2)
-        uncertain = ~(sigma <= limits.max_relative_sigma * depth)
-        misses = _exceeds_epipolar_error(rays, pose, limits)
-        far = depth * np.linalg.norm(ray, axis=0) > limits.max_range_m
-    wrong = np.full(len(depth), np.isnan(limits.median_epipolar_error_rad))
-    # Arrays of fixed-width text are slow, so the rows share a few strings.
-    rule = np.select([wrong, none, misses, uncertain, far], [1, 2, 3, 4, 5])
-    return rule == 0, np.array(["", PAIR_SET_ASIDE, NO_DEPTH, RAYS_MISS, TOO_UNCERTAIN, TOO_FAR], object)[rule]
+        misses, parallax_rad = _exceeds_epipolar_error(rays, pose, limits), parallax(ref, src, pose)
+        length, ahead = np.sqrt(1.0 + ref[0] ** 2 + ref[1] ** 2), rays.ref @ pose.rotation[2]
+        for found in transfer_by_views(
+            ref, src, pose, views, noise, virtual_baseline_m=virtual_baseline_m, lens=rays.lens
+        ):
+            depth, (x, y) = found.depth_m, pose.rotation[:2] @ found.normal.T
+            in_src = depth * ahead + pose.translation[2]
+            pixel_sigma_m = np.abs(in_src) * np.sqrt(x * (x * xx + 2.0 * y * xy) + y * y * yy)
+            # In the order of `_REASONS`; the last one that applies is given.
+            failures = (
+                depth * length > limits.max_range_m,
+                ~(np.sqrt(found.variance_m2) <= limits.max_relative_sigma * depth),
+                misses,
+                ~(np.isfinite(depth) & (depth > 0.0)) | (in_src <= 0.0),
+                np.isnan(limits.median_epipolar_error_rad),
+            )
+            rule = np.zeros(len(depth), np.int64)
+            for number, failed in enumerate(failures, 1):
+                rule[failed] = number
+            angle = transfer_angle(src, pose, found.normal)
+            out.append(MethodDepths(found, pixel_sigma_m, parallax_rad, angle, rule == 0, _REASONS[rule]))
+    return out
 
 
 def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLimits) -> Bools:
@@ -114,7 +110,7 @@ def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLi
         return np.zeros(len(rays.ref), np.bool_)
     shift_m = None if rays.lens is None else rays.lens.shift_m
     found = epipolar_residuals(rays.ref, rays.src @ pose.rotation, pose, rays.noise.T, shift_m)
-    allowed = np.maximum(found.sigma_rad, _SIGMA_PER_MAD * limits.median_epipolar_error_rad)
+    allowed = np.maximum(found.sigma_rad, SIGMA_PER_MAD * limits.median_epipolar_error_rad)
     return np.abs(found.angle_rad) > limits.max_miss_sigmas * allowed
 
 
@@ -124,6 +120,4 @@ def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
     if not pairs:
         return []
     names, indices = np.unique(pairs, return_inverse=True)
-    ref, src = indices.reshape(-1, 2).T
-    graph = coo_array((np.ones(len(pairs)), (ref, src)), shape=(len(names), len(names)))
-    return sorted(np.bincount(connected_components(graph, directed=False)[1]).tolist(), reverse=True)
+    return sorted(np.bincount(label_components(indices, len(names))).tolist(), reverse=True)

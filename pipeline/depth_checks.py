@@ -10,7 +10,8 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from pipeline.depth import MethodDepths
-from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats
+from pipeline.geometry.tracks import distinct_pixels
 
 CONTRADICTED = "a third photo gives another depth"
 NO_PARALLAX = "less than a pixel of parallax; it may move with the camera"
@@ -18,7 +19,6 @@ _LEAST_PARALLAX_PX = 1.0
 # Two depths of a pixel contradict each other beyond so many sigmas of their matches. Errors of the poses widen this
 # limit, by up to the second factor.
 _CONTRADICTION_SIGMAS, _WIDEST = 6.0, 5.0
-_SIGMA_PER_MAD = 1.4826
 # Fewer common pixels do not show how well two pairs usually agree.
 _FEWEST_COMMON = 10
 _NEIGHBOURS = 6
@@ -30,21 +30,25 @@ def find_gross_errors(pixels: Sequence[Floats], found: Sequence[MethodDepths], f
     A depth stays if most depths of its pixel agree with it. Something that moves along the baseline at a steady speed
     looks like a fixed point in any number of photos, and stays too.
     """
-    votes, rows = [np.ones(len(some), np.int64) for some in pixels], [np.flatnonzero(one.kept) for one in found]
-    keys = [some[kept] @ (1.0, 1.0j) for some, kept in zip(pixels, rows, strict=True)]
+    first, number = distinct_pixels(np.concatenate(pixels))
+    features = np.split(number, np.cumsum([len(some) for some in pixels])[:-1])
+    # By pair and feature; NaN where the pair has no depth.
+    inverse, variance = np.full((2, len(found), len(first)), np.nan)
+    for k, (one, feature) in enumerate(zip(found, features, strict=True)):
+        depth = one.depths.depth_m[one.kept]
+        inverse[k, feature[one.kept]] = 1.0 / depth
+        variance[k, feature[one.kept]] = (one.pixel_sigma_m[one.kept] / depth**2) ** 2
+    votes = np.ones(inverse.shape, np.int64)
     for a, b in combinations(range(len(found)), 2):
-        _, in_a, in_b = np.intersect1d(keys[a], keys[b], return_indices=True)
-        both = (a, rows[a][in_a]), (b, rows[b][in_b])
-        inverse = np.array([1.0 / found[k].depths.depth_m[at] for k, at in both])
-        sigma = np.array([found[k].pixel_sigma_m[at] for k, at in both]) * inverse**2
-        apart = np.abs(inverse[0] - inverse[1]) / np.hypot(*sigma)
-        usual = _SIGMA_PER_MAD * np.median(apart) if len(apart) >= _FEWEST_COMMON else _WIDEST
-        for k, at in both:
-            votes[k][at] += np.where(apart > _CONTRADICTION_SIGMAS * np.clip(usual, 1.0, _WIDEST), -1, 1)
+        apart = np.abs(inverse[a] - inverse[b]) / np.sqrt(variance[a] + variance[b])
+        common = np.sort(apart[apart >= 0.0])
+        usual = SIGMA_PER_MAD * common[len(common) // 2] if len(common) >= _FEWEST_COMMON else _WIDEST
+        limit = _CONTRADICTION_SIGMAS * min(max(usual, 1.0), _WIDEST)
+        votes[[a, b]] += 1 * (apart <= limit) - (apart > limit)
     reasons = np.array(["", NO_PARALLAX, CONTRADICTED], object)
     return [
-        reasons[np.select([one.parallax_rad * focal_px < _LEAST_PARALLAX_PX, vote <= 0], [1, 2])]
-        for one, vote in zip(found, votes, strict=True)
+        reasons[np.where(one.parallax_rad * focal_px < _LEAST_PARALLAX_PX, 1, 2 * (vote[feature] <= 0))]
+        for one, vote, feature in zip(found, votes, features, strict=True)
     ]
 
 
@@ -58,16 +62,15 @@ def surface_distances(pixels: Floats, depth_m: Floats) -> Floats:
 
     It is large at depth edges too, where the neighbours form no plane. Pixels may repeat.
     """
-    _, first, which = np.unique(pixels @ (1.0, 1.0j), return_index=True, return_inverse=True)
+    first, which = distinct_pixels(pixels)
     if len(first) <= _NEIGHBOURS:
         return np.full(len(pixels), np.inf)
     distinct = pixels[first]
-    near = np.asarray(cKDTree(distinct).query(distinct, _NEIGHBOURS + 1)[1])
+    near = np.asarray(cKDTree(distinct, balanced_tree=False).query(distinct, _NEIGHBOURS + 1)[1]).T.copy()
     # The inverse depth of a plane is linear in the pixels.
-    offset, inverse = (
-        values - values.mean(axis=1, keepdims=True)
-        for values in (distinct[near], 1.0 / depth_m[first][near][..., None])
-    )
-    turned = offset.swapaxes(1, 2)
-    left = inverse - offset @ np.linalg.solve(turned @ offset + np.eye(2), turned @ inverse)
-    return np.abs(left).max(axis=(1, 2))[which] * depth_m
+    u, v, w = (some - some.mean(axis=0) for some in np.array([*distinct.T, 1.0 / depth_m[first]]).take(near, 1))
+    uu, uv, vv, uw, vw = ((a * b).sum(axis=0) for a, b in ((u, u), (u, v), (v, v), (u, w), (v, w)))
+    # Neighbours on a line leave the slope across it open.
+    uu, vv = uu + 1.0, vv + 1.0
+    left = w - (u * (vv * uw - uv * vw) + v * (uu * vw - uv * uw)) / (uu * vv - uv * uv)
+    return np.abs(left).max(axis=0)[which] * depth_m

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict
 from functools import partial
-from operator import attrgetter
-from pathlib import Path
 from typing import Any
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.engine.tables import count_rows, parquet_files, read_table, write_table
-from pipeline.flight import Flight, frames_of_pairs, pair_poses_from_table
+from pipeline.engine.stage import Context, apply_to_one
+from pipeline.engine.tables import parquet_files
+from pipeline.flight import Flight, pair_poses_from_table
 from pipeline.geodesy.conversion_record import (
     CONVERSION,
     check_same_conversion,
@@ -25,13 +23,13 @@ from pipeline.geodesy.conversion_record import (
 from pipeline.geodesy.crs import CrsTransform, FrameTransform, MetricTransform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD
 from pipeline.geodesy.map_datum import MAP_DATUM, map_facts, map_geoid
-from pipeline.geometry.arrays import Ints
 from pipeline.georeferencing.control_points import expected_map_facts
-from pipeline.points.fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
-from pipeline.points.geoparquet import TileFile, build_stac_item, in_crs_units, write_dataset
-from pipeline.points.map_accuracy import spread_places, summarize_accuracy
-from pipeline.points.observations import DepthObservations, FusionInputs, make_observations, pair_number, write_by_tile
+from pipeline.points.flight_fusion import FusionFolders, fuse_flight
+from pipeline.points.fusion import FusionLimits
+from pipeline.points.map_accuracy import summarize_accuracy
+from pipeline.points.observations import FusionInputs
 from pipeline.points.reprojection import run_transform
+from pipeline.points.stac import build_stac_item
 from stages.settings import FuseConfig
 
 _STAC_ITEM = "points.stac.json"
@@ -50,19 +48,15 @@ def run(config: FuseConfig, context: Context) -> str:
         pair_poses_from_table(context.read("relative_poses")),
         MetricTransform(_output_transform(context, facts)),
         context.setting("depth.methods")[0],
+        context.cache,
     )
-    spilled = context.scratch
-    spread, frames_of = _spill_flight(scene, context, spilled, config.tile_m)
-    # The largest first, so that no process has to wait for it at the end.
-    size = {tile: sum(file.stat().st_size for file in (spilled / tile).iterdir()) for tile in frames_of}
-    tiles = sorted(size, key=lambda tile: (-size[tile], tile))
-    names = list(flight.pose_covariances.index)
-    items = ((spilled / tile, scene.part(names[frame] for frame in sorted(frames_of[tile]))) for tile in tiles)
+
+    def each(function: Callable[[Any], Any], items: Iterable[Any], label: str, total: int) -> Iterable[Any]:
+        return context.map(partial(apply_to_one, function), items, shard=1, label=label, total=total)
+
+    folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, config.tile_m)
-    fuse = partial(_fuse_tiles, limits, context.output_path("points"), context.output_path("observations"))
-    fused = list(context.map(fuse, items, shard=1, label="tiles", total=len(tiles)))
-    written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
-    counts = FusionCounts.sum(part for _, part in fused)
+    written, counts, spread = fuse_flight(scene, parquet_files(context.input_path("depths")), limits, folders, each)
     for name, number in asdict(counts).items():
         context.record_fact(name, number)
     rows = sum(tile.rows for tile in written)
@@ -107,43 +101,3 @@ def preflight(config: FuseConfig, setting: Callable[[str], Any], facts: Mapping[
     # A flight on earth without usable frames has no origin and no points.
     if facts["origin"] is not None or facts.get("world", EARTH) == LOCAL_WORLD:
         run_transform(setting("ingest.crs"), setting("ingest.geoid"), expected_map_facts(setting, facts))
-
-
-def _spill_flight(
-    scene: FusionInputs, context: Context, folder: Path, tile_m: int
-) -> tuple[list[DepthObservations], dict[str, set[int]]]:
-    """Writes all observations by tile; returns a few from all over the flight, and the frames of each tile."""
-    files, flight = parquet_files(context.input_path("depths")), scene.flight
-
-    def part(file: Path) -> tuple[Path, FusionInputs]:
-        pairs = [flight.pairs[pair_id] for (pair_id,) in count_rows(file, ["pair_id"])]
-        return file, scene.part(frames_of_pairs(pairs), pairs)
-
-    spread_pairs = frozenset(pair_number(flight.pose_covariances, pair) for pair in flight.spread_pairs())
-    spill = partial(_spill_observations, spread_pairs, folder, tile_m)
-    spread: list[DepthObservations] = []
-    frames: dict[str, set[int]] = {}
-    for some, by_tile in context.map(spill, map(part, files), shard=1, label="parts", total=len(files)):
-        spread += some
-        for tile, seen in by_tile.items():
-            frames.setdefault(tile, set()).update(seen.tolist())
-    return spread, frames
-
-
-def _spill_observations(
-    spread_pairs: Collection[int], folder: Path, tile_m: int, parts: Sequence[tuple[Path, FusionInputs]]
-) -> tuple[list[DepthObservations], dict[str, Ints]]:
-    ((file, scene),) = parts
-    observed = make_observations(scene, read_table(file, "depths"))
-    return spread_places(observed, spread_pairs), write_by_tile(observed, folder, f"{file.stem}.npz", tile_m)
-
-
-def _fuse_tiles(
-    limits: FusionLimits, output: Path, tracks: Path, tiles: Sequence[tuple[Path, FusionInputs]]
-) -> tuple[list[TileFile], FusionCounts]:
-    ((folder, scene),) = tiles
-    table, observations, counts = fuse_tile_with_tracks(scene, folder, limits)
-    if table.num_rows:
-        write_table(tracks / f"{folder.name}.parquet", observations)
-    crs = scene.transform.crs
-    return write_dataset(output, [in_crs_units(table, crs)] if table.num_rows else [], crs), counts

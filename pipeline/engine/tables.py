@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from pipeline.engine.earlier_tables import upgrade_table
@@ -31,7 +32,7 @@ def write_batches(path: Path, schema: pa.Schema, pieces: Iterable[pa.Table]) -> 
         path,
         schema,
         compression="zstd",
-        compression_level=3,
+        compression_level=1,
         use_dictionary=texts,
         use_byte_stream_split=floats,
         write_page_checksum=True,
@@ -56,16 +57,34 @@ def read_table(path: Path, name: str) -> pa.Table:
         )
     tables = []
     for file in files:
-        with table_errors(file, name):
-            tables.append(upgrade_table(pq.read_table(file, partitioning=None, page_checksum_verification=True), name))
+        with table_errors(file, name), pq.ParquetFile(file, page_checksum_verification=True) as stored:
+            tables.append(upgrade_table(stored.read(use_threads=False), name))
     return pa.concat_tables(tables) if tables else schema.empty_table()
+
+
+def read_columns(file: Path, columns: Sequence[str]) -> pa.Table:
+    """Some columns of a file, unchecked; texts stay numbers with a dictionary, which is several times faster."""
+    with pq.ParquetFile(file, read_dictionary=columns) as stored:
+        return stored.read(columns, use_threads=False).unify_dictionaries()
+
+
+def distinct_texts(file: Path, column: str) -> list[str]:
+    """The different values of a text column, in the order of the file."""
+    return list(read_columns(file, [column]).column(0).unique().to_pylist())
+
+
+def row_runs(table: pa.Table, column: str) -> Iterator[tuple[Any, slice]]:
+    """Each value of a column with the consecutive rows that have it."""
+    runs = pc.run_end_encode(table.column(column).combine_chunks())
+    ends = runs.run_ends.to_pylist()
+    return zip(runs.values.to_pylist(), map(slice, [0, *ends], ends), strict=True)
 
 
 def count_rows(path: Path, columns: Sequence[str]) -> Counter[tuple[Any, ...]]:
     """Number of rows by the values of some columns; reads one file at a time."""
     found: Counter[tuple[Any, ...]] = Counter()
     for file in parquet_files(path):
-        grouped = pq.read_table(file, columns=list(columns), partitioning=None).group_by(list(columns))
+        grouped = read_columns(file, columns).group_by(list(columns), use_threads=False)
         for row in grouped.aggregate([([], "count_all")]).to_pylist():
             found[tuple(row[name] for name in columns)] += row["count_all"]
     return found

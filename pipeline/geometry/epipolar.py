@@ -150,18 +150,31 @@ def epipolar_residuals(
     All rays (n, 3) are on the ref camera's axes. `noise` is the covariance (3, n) of the matched positions, all of it
     on src's image plane; `shift_m` (n, 3) moves the src centre for each match, because of a rolling shutter.
     """
-    centre = pose.centre if shift_m is None else pose.centre + shift_m
-    plane = cross(centre, ref_rays)
-    plane /= np.linalg.norm(plane, axis=1, keepdims=True)
-    unit = src_rays / np.linalg.norm(src_rays, axis=1, keepdims=True)
-    angle = np.arcsin(np.clip(np.sum(plane * unit, axis=1), -1.0, 1.0))
-    range_m = _midpoint_ranges(ref_rays, unit, centre)
-    jacobian = np.concatenate([cross(unit, plane), plane / range_m[:, None]], axis=1)
-    variance = np.einsum("ni,ij,nj->n", jacobian, pose.covariance, jacobian)
-    ray, normal = unit @ pose.rotation.T, plane @ pose.rotation.T
+    centre = split_components(pose.centre[None] if shift_m is None else pose.centre + shift_m)
+    ref, unit = _unit(split_components(ref_rays)), _unit(split_components(src_rays))
+    plane = _unit(np.array(cross_components(centre, ref)))
+    sine = _dot(plane, unit)
+    range_m = _midpoint_ranges(ref, unit, centre, float(np.linalg.norm(pose.centre)))
+    jacobian = np.array([*cross_components(unit, plane), *(plane / range_m)])
+    ray, normal = pose.rotation @ unit, pose.rotation[:2] @ plane
     # The ray (x, y, 1) / length turns by (I - r r^T) / length per unit of x and y.
-    across = ray[:, 2, None] * (normal[:, :2] - np.sum(normal * ray, axis=1, keepdims=True) * ray[:, :2])
-    return AngularResiduals(angle, np.sqrt(variance + _variance_along(across.T, noise)))
+    variance = _dot(jacobian, pose.covariance @ jacobian) + _variance_along(ray[2] * (normal - sine * ray[:2]), noise)
+    return AngularResiduals(np.arcsin(np.clip(sine, -1.0, 1.0)), np.sqrt(variance))
+
+
+def epipolar_sines(ref_rays: Floats, src_rays: Floats, centre: Floats) -> Floats:
+    """(n,) sines of the angles of `epipolar_residuals`; `centre` (3,) or (n, 3) is src's in ref."""
+    plane, src = np.array(cross_components(centre.T, ref_rays.T)), split_components(src_rays)
+    return _dot(plane, src) / np.sqrt(np.maximum(_dot(plane, plane), 1e-24) * _dot(src, src))
+
+
+def _dot(a: Floats, b: Floats) -> Floats:
+    """Scalar products of vectors (k, n)."""
+    return (a * b).sum(axis=0)
+
+
+def _unit(vectors: Floats) -> Floats:
+    return vectors / np.sqrt(_dot(vectors, vectors))
 
 
 def _variance_along(across: Sequence[Floats] | Floats, noise: Sequence[Floats] | Floats) -> Floats:
@@ -170,14 +183,12 @@ def _variance_along(across: Sequence[Floats] | Floats, noise: Sequence[Floats] |
     return x * (x * xx + 2.0 * y * xy) + y * y * yy
 
 
-def _midpoint_ranges(ref_rays: Floats, src_unit: Floats, centre: Floats) -> Floats:
-    """Distance from src to the point nearest to both rays, limited to between 0.1 and 1000 baselines."""
-    ref_unit = ref_rays / np.linalg.norm(ref_rays, axis=1, keepdims=True)
-    cosine = np.sum(ref_unit * src_unit, axis=1)
+def _midpoint_ranges(ref: Floats, src: Floats, centre: Floats, baseline_m: float) -> Floats:
+    """Distance from src to the point nearest to both unit rays (3, n), limited to between 0.1 and 1000 baselines."""
+    cosine = _dot(ref, src)
     with np.errstate(divide="ignore", invalid="ignore"):
-        found = (cosine * np.sum(ref_unit * centre, axis=1) - np.sum(src_unit * centre, axis=1)) / (1.0 - cosine**2)
-    length = float(np.linalg.norm(np.atleast_2d(centre)[0]))
-    return np.clip(np.where(found > 0.0, found, np.inf), 0.1 * length, 1000.0 * length)
+        found = (cosine * _dot(ref, centre) - _dot(src, centre)) / (1.0 - cosine**2)
+    return np.clip(np.where(found > 0.0, found, np.inf), 0.1 * baseline_m, 1000.0 * baseline_m)
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,16 +60,27 @@ class SeenLens:
 
     def effects(self, pixels: Floats) -> tuple[Floats, Floats, Floats]:
         """For n pixels: (n, 3) shift of the camera, (n, 2, 6) change of the rays, (n, 3, 6) change of the shift."""
-        rays = self.camera.rays(pixels)
         by_row = self.camera.row_shares(pixels)[:, None] * self.velocity_m_s
-        change = ray_derivatives(self.camera, rays) @ self.errors[:READOUT]
+        change = self.ray_changes(self.camera.rays(pixels))
         return self.camera.readout_s * by_row, change, by_row[:, :, None] * self.errors[READOUT]
+
+    def ray_changes(self, rays: Floats) -> Floats:
+        """(n, 2, 6) change of rays (n, 3) by each main lens error."""
+        change = ray_derivatives(self.camera, rays).reshape(-1, READOUT) @ self.errors[:READOUT]
+        return change.reshape(len(rays), 2, self.errors.shape[1])
 
 
 def lens_effects(ref: SeenLens, src: SeenLens, ref_px: Floats, src_px: Floats, cam_from_enu: Floats) -> LensEffects:
     """The effects of the lenses on matches at pixels (n, 2); `cam_from_enu` (3, 3) is that of ref."""
-    (ref_shift, of_ref, ref_by), (src_shift, of_src, src_by) = ref.effects(ref_px), src.effects(src_px)
-    return LensEffects((src_shift - ref_shift) @ cam_from_enu.T, of_ref, of_src, cam_from_enu @ (src_by - ref_by))
+    rows = np.array([-ref.camera.row_shares(ref_px), src.camera.row_shares(src_px)]).T
+    velocity = np.array([ref.velocity_m_s, src.velocity_m_s]) @ cam_from_enu.T
+    by_errors = velocity[:, :, None] * np.array([ref.errors[READOUT], src.errors[READOUT]])[:, None]
+    return LensEffects(
+        rows @ (velocity * [[ref.camera.readout_s], [src.camera.readout_s]]),
+        ref.ray_changes(ref.camera.rays(ref_px)),
+        src.ray_changes(src.camera.rays(src_px)),
+        (rows @ by_errors.reshape(2, -1)).reshape(len(rows), *by_errors.shape[1:]),
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,14 +5,17 @@ Matches are ideal image-plane coordinates (2, n) in ref and src; poses are src_f
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, plain
 from pipeline.geometry.matches import LensEffects
 from pipeline.geometry.poses import RelativePose
+from pipeline.geometry.rotations import cross_components, skew
+from pipeline.geometry.transfer_kernels import add_lens_terms, fill_dlt_depths
 
 # Points per block; its temporary arrays fit into the second-level cache.
 BLOCK = 8192
@@ -71,10 +74,23 @@ def transfer_depths_with_sigma(
     is the distance of a lateral or vertical view from ref; the adaptive view uses the covariance of each point. Depths
     by a method with equal weights in all directions (DLT, midpoint) are kept if given.
     """
-    if depth_m is not None:
-        view = VirtualView.ADAPTIVE
+    views = [view if depth_m is None else depth_m]
+    return transfer_by_views(ref_xy, src_xy, pose, views, noise, virtual_baseline_m=virtual_baseline_m, lens=lens)[0]
+
+
+def transfer_by_views(
+    ref_xy: Floats,
+    src_xy: Floats,
+    pose: RelativePose,
+    views: Sequence[VirtualView | Floats],
+    noise: Floats,
+    *,
+    virtual_baseline_m: float = 1.0,
+    lens: LensEffects | None = None,
+) -> list[Depths]:
+    """As `transfer_depths_with_sigma`, for several views or given depths (n,), which share most of the work."""
     n = ref_xy.shape[1]
-    depth, variance, normal = np.empty(n), np.empty(n), np.empty((n, 3))
+    out = [Depths(np.empty(n), np.empty(n), np.empty((3, n)).T) for _ in views]
     own = pose.covariance
     if lens is not None and pose.by_lens is not None:
         # `_Equations` adds the part that comes from lens errors.
@@ -86,18 +102,22 @@ def transfer_depths_with_sigma(
             of_part = None if lens is None else lens.take(part)
             equations = _Equations.from_matches(ref_xy[:, part], src_xy[:, part], pose, of_part)
             terms = equations.covariance_terms(polynomials, noise[:, part], of_part)
-            c1, c2 = equations.weights(view, virtual_baseline_m)
-            found = equations.depth(c1, c2) if depth_m is None else depth_m[part]
-            spread = equations.covariance(terms, found)
-            if depth_m is None and view is VirtualView.ADAPTIVE:
-                # The weights depend on the depth: compute them with the midpoint's, then with the better one.
-                spread = equations.covariance(terms, equations.depth(*equations.optimal_weights(spread)))
-                c1, c2 = equations.optimal_weights(spread)
-                found = equations.depth(c1, c2)
-            depth[part] = found
-            variance[part] = equations.variance(c1, c2, spread)
-            normal[part, 0], normal[part, 1], normal[part, 2] = equations.normal(c1, c2)
-    return Depths(depth, variance, normal)
+            for view, depths in zip(views, out, strict=True):
+                if isinstance(view, VirtualView):
+                    c1, c2 = equations.weights(view, virtual_baseline_m)
+                    found = equations.depth(c1, c2)
+                else:
+                    (c1, c2), found = equations.weights(VirtualView.ADAPTIVE, virtual_baseline_m), view[part]
+                spread = equations.covariance(terms, found)
+                if view is VirtualView.ADAPTIVE:
+                    # The weights depend on the depth: compute them with the midpoint's, then with the better one.
+                    spread = equations.covariance(terms, equations.depth(*equations.optimal_weights(spread)))
+                    c1, c2 = equations.optimal_weights(spread)
+                    found = equations.depth(c1, c2)
+                depths.depth_m[part] = found
+                depths.variance_m2[part] = equations.variance(c1, c2, spread)
+                depths.normal.T[:, part] = equations.normal(c1, c2)
+    return out
 
 
 def transfer_angle(src_xy: Floats, pose: RelativePose, normal: Floats) -> Floats:
@@ -105,19 +125,24 @@ def transfer_angle(src_xy: Floats, pose: RelativePose, normal: Floats) -> Floats
 
     Image noise grows with the inverse of its sine: 90 deg is the best plane, 0 the trifocal plane.
     """
-    rays = np.concatenate([src_xy, np.ones((1, src_xy.shape[1]))]).T @ pose.rotation
-    epipolar = np.cross(pose.centre, rays)
-    across = np.linalg.norm(np.cross(normal, epipolar), axis=1)
-    return np.arctan2(across, np.abs(np.sum(normal * epipolar, axis=1)))
+    across, along = _sine_and_cosine(normal.T, _apply(skew(pose.centre) @ pose.rotation.T, src_xy))
+    return np.arctan2(across, np.abs(along))
 
 
 def parallax(ref_xy: Floats, src_xy: Floats, pose: RelativePose) -> Floats:
     """Angle (n,) in rad between the two rays of each match."""
-    one = np.ones((1, ref_xy.shape[1]))
-    ref = np.concatenate([ref_xy, one]).T
-    src = np.concatenate([src_xy, one]).T @ pose.rotation
-    across = np.linalg.norm(np.cross(ref, src), axis=1)
-    return np.arctan2(across, np.sum(ref * src, axis=1))
+    return np.arctan2(*_sine_and_cosine(_apply(np.eye(3), ref_xy), _apply(pose.rotation.T, src_xy)))
+
+
+def _apply(matrix: Floats, xy: Floats) -> Floats:
+    """(3, n) a matrix times the rays (x, y, 1)."""
+    return matrix[:, :2] @ xy + matrix[:, 2:]
+
+
+def _sine_and_cosine(a: Floats, b: Floats) -> tuple[Floats, Floats]:
+    """Of the angles between vectors (3, n), times their lengths."""
+    x, y, z = cross_components(a, b)
+    return np.sqrt(x * x + y * y + z * z), a[0] * b[0] + a[1] * b[1] + a[2] * b[2]
 
 
 # Monomials p^i q^j of degree up to 2 and 4: the covariance of the two equations is a polynomial in p and q.
@@ -134,6 +159,9 @@ _ROTATION_TERMS[1, 0, [0, 5]], _ROTATION_TERMS[1, 1, 4], _ROTATION_TERMS[1, 2, 1
 _TRANSLATION_TERMS = np.zeros((2, 3, 6))
 _TRANSLATION_TERMS[0, 0, 0], _TRANSLATION_TERMS[0, 2, 1] = 1.0, -1.0
 _TRANSLATION_TERMS[1, 1, 0], _TRANSLATION_TERMS[1, 2, 2] = 1.0, -1.0
+_POSE_TERMS = np.hstack(
+    [*np.block([[_ROTATION_TERMS, np.zeros((2, 3, 6))], [np.zeros((2, 3, 6)), _TRANSLATION_TERMS]])]
+).T
 
 
 def _pose_polynomials(covariance: Floats) -> Floats:
@@ -141,20 +169,12 @@ def _pose_polynomials(covariance: Floats) -> Floats:
 
     Returns (9, 15): for each of S11, S12, S22 the factors of tau^2, tau and 1, over the monomials of degree up to 4.
     """
-    turn, cross, shift = covariance[:3, :3], covariance[:3, 3:], covariance[3:, 3:]
-    rows = []
-    for i, j in ((0, 0), (0, 1), (1, 1)):
-        mixed = (
-            _ROTATION_TERMS[i].T @ cross @ _TRANSLATION_TERMS[j]
-            + _TRANSLATION_TERMS[i].T @ cross.T @ _ROTATION_TERMS[j]
-        )
-        forms = (
-            _ROTATION_TERMS[i].T @ turn @ _ROTATION_TERMS[j],
-            mixed,
-            _TRANSLATION_TERMS[i].T @ shift @ _TRANSLATION_TERMS[j],
-        )
-        rows += [np.einsum("ab,abm->m", form, _MONOMIAL_PRODUCTS) for form in forms]
-    return np.stack(rows)
+    # By equation, rotation or shift, and monomial; twice.
+    forms = (_POSE_TERMS @ covariance @ _POSE_TERMS.T).reshape(2, 2, 6, 2, 2, 6).transpose(0, 3, 1, 4, 2, 5)
+    turn, mixed, mirrored, shift = (forms.reshape(4, 4, 36)[[0, 1, 3]] @ _MONOMIAL_PRODUCTS.reshape(36, 15)).swapaxes(
+        0, 1
+    )
+    return np.stack([turn, mixed + mirrored, shift], axis=1).reshape(9, 15)
 
 
 def _quartic_monomials(p: Floats, q: Floats) -> Floats:
@@ -230,7 +250,11 @@ class _Equations:
         """The polynomials of S in tau, (9, n): S11, S12, S22 with their factors of tau^2, tau and 1."""
         terms = polynomials @ _quartic_monomials(self.p, self.q)
         if lens is not None:
-            terms += self._lens_terms(lens)
+            (by_p, by_q), gain = self._src_jacobian(), self.pose.by_lens
+            gain, ref, src, shift = map(
+                plain, (np.zeros((6, 6)) if gain is None else gain, lens.ref, lens.src, lens.shift)
+            )
+            add_lens_terms(np.array([self.p, self.q, *by_p, *by_q]), self.pose.centre[2], gain, ref, src, shift, terms)
         terms[::3] += self._src_noise(noise)
         return terms
 
@@ -251,30 +275,6 @@ class _Equations:
         out += terms[2::3]
         return out[0], out[1], out[2]
 
-    def _lens_terms(self, lens: LensEffects) -> Floats:
-        """The part of the terms that comes from lens errors.
-
-        Each error moves the src ray, at tau, by fixed + tau * growing relative to the ref ray. It also changes the
-        pose, since both were estimated together.
-        """
-        p, q, gain = self.p, self.q, self.pose.by_lens
-        (j11, j12), (j21, j22) = self._src_jacobian()
-        u, v = lens.src[:, 0].T, lens.src[:, 1].T
-        ref, shift = lens.ref.transpose(1, 2, 0), lens.shift.transpose(1, 2, 0)
-        fixed = [shift[i] - r * shift[2] - self.pose.centre[2] * ref[i] for i, r in enumerate((p, q))]
-        growing = [j11 * u + j12 * v - ref[0], j21 * u + j22 * v - ref[1]]
-        if gain is not None:
-            turn, move = gain[:3, :, None], gain[3:, :, None]
-            across = (turn[1] - turn[2] * q, turn[2] * p - turn[0], turn[0] * q - turn[1] * p)
-            fixed = [one + move[i] - r * move[2] for i, (one, r) in enumerate(zip(fixed, (p, q), strict=True))]
-            growing = [one + across[i] - r * across[2] for i, (one, r) in enumerate(zip(growing, (p, q), strict=True))]
-        out = []
-        for i, j in ((0, 0), (0, 1), (1, 1)):
-            out.append(np.sum(growing[i] * growing[j], axis=0))
-            out.append(np.sum(growing[i] * fixed[j] + fixed[i] * growing[j], axis=0))
-            out.append(np.sum(fixed[i] * fixed[j], axis=0))
-        return np.stack(out)
-
     def _src_jacobian(self) -> tuple[tuple[Floats, Floats], tuple[Floats, Floats]]:
         """Derivatives of (p, q) by the src ray's coordinates."""
         a = self.pose.rotation.T
@@ -294,20 +294,11 @@ class _Equations:
 
 def dlt_depth(ref_xy: Floats, src_xy: Floats, pose: RelativePose, lens: LensEffects | None = None) -> Floats:
     """Depth (n,) by DLT (Hartley and Zisserman, 12.2); negative or not finite if the rays do not meet."""
-    ref = np.eye(3, 4)[None]
-    src = np.tile(np.concatenate([pose.rotation, pose.translation[:, None]], axis=1), (ref_xy.shape[1], 1, 1))
+    src = np.empty((3, 4, ref_xy.shape[1]))
+    src[:, :3], src[:, 3] = pose.rotation[:, :, None], pose.translation[:, None]
     if lens is not None:
-        src[:, :, 3] -= lens.shift_m @ pose.rotation.T
+        src[:, 3] -= pose.rotation @ lens.shift_m.T
+    depth = np.empty(ref_xy.shape[1])
     with np.errstate(invalid="ignore"):
-        rows = [
-            xy[axis][:, None] * matrix[:, 2] - matrix[:, axis]
-            for xy, matrix in ((ref_xy, ref), (src_xy, src))
-            for axis in (0, 1)
-        ]
-    system = np.stack(rows, axis=1)
-    usable = np.all(np.isfinite(system), axis=(1, 2))
-    depth = np.full(ref_xy.shape[1], np.nan)
-    point = np.linalg.svd(system[usable])[2][:, 3, :]
-    with np.errstate(divide="ignore", invalid="ignore"):
-        depth[usable] = point[:, 2] / point[:, 3]
+        fill_dlt_depths(plain(ref_xy), plain(src_xy[:, None] * src[2] - src[:2]), depth)
     return depth

@@ -12,24 +12,35 @@ from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.groups import (
+    argmin_by_group,
+    number_groups,
+    rows_by_group,
+    starts_group,
+    sum_by_group,
+)
 from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.geometry.rotations import skew
-from pipeline.points.geoparquet import hilbert_order, parse_tile_name, tile_corners, tile_table
-from pipeline.points.observations import (
-    DepthObservations,
-    FusionInputs,
-    are_consistent,
-    argmin_by_group,
-    assign_tracks,
+from pipeline.geometry.tracks import nearest_pixels
+from pipeline.points.depth_observations import DepthObservations, compact_rows
+from pipeline.points.geoparquet import tile_table
+from pipeline.points.observations import FusionInputs
+from pipeline.points.point_covariances import (
     error_factors,
     error_sources,
     group_covariances,
     mean_covariances,
-    observation_covariances,
-    starts_group,
-    sum_by_group,
 )
+from pipeline.points.point_tracks import (
+    assign_tracks,
+    best_of_each_pair,
+    check_tracks,
+)
+from pipeline.points.tiling import hilbert_order, parse_tile_name, tile_corners
 from schemas.observations import OBSERVATIONS
+
+# Earlier releases had these names here.
+__all__ = ["best_of_each_pair", "check_tracks"]
 
 # No lens is exactly as its model, and no surface as flat as a patch: neighbouring points differ by this share of the
 # ground that a pixel covers. Measured on the example flight.
@@ -48,41 +59,7 @@ class FusedPoints:
     best: Ints  # (m,) row of the observation with the smallest sigma
 
 
-def best_of_each_pair(observed: DepthObservations, track: Ints) -> Bools:
-    """Selects the observation with the smallest sigma of each pair and track.
-
-    Others of the same pair share its pose error, so that a mean would gain nothing, or show another point.
-    """
-    order = np.lexsort((observed.sigma_m, observed.pair, track))
-    key = np.stack([track, observed.pair], axis=1)[order]
-    out = np.empty(len(order), bool)
-    out[order] = starts_group(key)
-    return out
-
-
-def check_tracks(observed: DepthObservations, track: Ints, own: Floats, errors: PoseCovariances) -> tuple[Bools, Bools]:
-    """Which observations (n,) agree with the best one of their track, and which tracks (m,) have an agreeing majority.
-
-    If most observations contradict the best one, the best of these replaces it once. A track without a majority is
-    dropped, since nothing shows which observations are wrong.
-    """
-    count = np.bincount(track)
-    best = argmin_by_group(observed.sigma_m, track)
-    agree = np.ones(len(track), bool)
-
-    def compare(rows: Ints) -> Bools:
-        agree[rows] = are_consistent(observed, rows, best[track[rows]], own, errors)
-        return 2 * np.bincount(track, agree) > count
-
-    sound = compare(np.flatnonzero(count[track] > 1))
-    against = np.flatnonzero(~sound[track] & ~agree)
-    if len(against):
-        best[np.unique(track[against])] = against[argmin_by_group(observed.sigma_m[against], track[against])]
-        sound = compare(np.flatnonzero(~sound[track]))
-    return agree, sound
-
-
-def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats, errors: PoseCovariances) -> FusedPoints:
+def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, errors: PoseCovariances) -> FusedPoints:
     """Computes the weighted mean of each track.
 
     Weights are scalars: with inverse covariance matrices, the mean of two long, nearly parallel ellipsoids may lie
@@ -127,15 +104,17 @@ def _weights(observed: DepthObservations, track: Ints) -> Floats:
     """
     plain = observed.sigma_m**-2.0
     middle = sum_by_group(observed.xyz * plain[:, None], track) / np.bincount(track, plain)[:, None]
-    farther = np.sum((middle[track] - observed.xyz) * observed.sight, axis=1) / np.sum(observed.sight**2, axis=1)
+    away, sight = middle.take(track, 0) - observed.xyz, observed.sight
+    farther = np.einsum("ni,ni->n", away, sight) / np.einsum("ni,ni->n", sight, sight)
     weight = np.clip(observed.depth_m / np.maximum(observed.depth_m + farther, 1e-9), 0.25, 4.0) ** 3 * plain
     return weight / np.bincount(track, weight)[track]
 
 
 def _distinct(group: Ints, values: Ints) -> Ints:
     """Number of different values in each group."""
-    keys = np.unique(group * (np.max(values, initial=0) + 1) + values)
-    return np.bincount(keys // (np.max(values, initial=0) + 1))
+    size = np.max(values, initial=0) + 1
+    keys = np.sort(group * size + values)
+    return np.bincount(keys[np.diff(keys, prepend=-1) != 0] // size)
 
 
 # Largest distance to the other point's pixel.
@@ -162,50 +141,44 @@ class _Occlusions:
 
 def free_space_violations(observed: DepthObservations, track: Ints, merged: FusedPoints, scene: FusionInputs) -> Bools:
     """Finds points (m,) that more frames look through than observe."""
-    p_in_enu = scene.transform.enu_from_crs(merged.xyz)
+    p_in_enu = scene.transform.enu_from_crs(merged.xyz).T.copy()
     # Each observation shows its track in ref and in src.
-    frame = observed.frames.T.reshape(-1)
-    pixel = np.concatenate([observed.ref_px, observed.src_px])
-    of_track = np.tile(track, 2)
-    against = np.zeros(len(merged.xyz), np.int64)
-    names = list(scene.flight.pose_covariances.index)
-    for number in np.unique(frame):
-        sights = np.flatnonzero(frame == number)
-        name = names[number]
-        claims = _find_occlusions(
-            p_in_enu, scene.flight.refined_poses[name], scene.flight.cameras[name], pixel[sights], of_track[sights]
-        )
-        if len(claims.point):
-            sure = _significant_occlusions(claims, observed, merged, scene, name)
-            against[np.unique(claims.point[sure])] += 1
-    return (against >= _LEAST_FRAMES) & (against > merged.n_frames)
+    pixel, of_track = np.concatenate([observed.ref_px, observed.src_px]), np.tile(track, 2)
+    names, claims = list(scene.flight.pose_covariances.index), {}
+    for number, sights in rows_by_group(observed.frames.T.reshape(-1)).items():
+        placed, camera = scene.flight.refined_poses[names[number]], scene.flight.cameras[names[number]]
+        claims[names[number]] = _find_occlusions(p_in_enu, placed, camera, pixel.take(sights, 0), of_track[sights])
+    needed, (possible, against) = (
+        np.maximum(merged.n_frames + 1, _LEAST_FRAMES),
+        np.zeros((2, len(merged.xyz)), np.int64),
+    )
+    for some in claims.values():
+        possible[some.point] += 1
+    for name, some in claims.items():
+        if np.any(possible[some.point] >= needed[some.point]):
+            against[some.point[_significant_occlusions(some, observed, merged, scene, name)]] += 1
+    return against >= needed
 
 
 def _find_occlusions(p_in_enu: Floats, placed: CameraPose, camera: Camera, pixel: Floats, seen: Ints) -> _Occlusions:
-    """Finds points that project next to a pixel where the frame saw a point farther away."""
-    in_cam = (p_in_enu - placed.centre) @ placed.rotation
-    own = np.zeros(len(p_in_enu), bool)
-    own[seen] = True
-    rows = np.flatnonzero(~own & _in_view(in_cam, camera) & (in_cam[:, 2] < np.max(in_cam[seen, 2])))
-    at = camera.project(in_cam[rows])
-    inside = np.isfinite(at).all(axis=1)
-    rows, at = rows[inside], at[inside]
-    found = cKDTree(pixel).query(at, distance_upper_bound=_REACH_PX)
-    distance, nearest = np.asarray(found[0]), np.asarray(found[1])
-    hit = np.isfinite(distance)
-    point, other = rows[hit], seen[nearest[hit]]
-    nearer = in_cam[point, 2] < (1.0 - _SHARE) * in_cam[other, 2]
-    point, other = point[nearer], other[nearer]
-    return _Occlusions(point, other, p_in_enu[point] - placed.centre, p_in_enu[other] - placed.centre)
+    """Finds points (3, m) that project next to a pixel where the frame saw a point farther away."""
+    in_cam = placed.rotation.T @ p_in_enu - (placed.centre @ placed.rotation)[:, None]
+    depth = in_cam[2]
+    maybe = (depth > 0.0) & (depth < (1.0 - _SHARE) * np.max(depth[seen])) & _in_view(in_cam, camera)
+    maybe[seen] = False
+    rows = np.flatnonzero(maybe)
+    nearest, _ = nearest_pixels(pixel, camera.project(in_cam.take(rows, 1).T), _REACH_PX)
+    nearer = (nearest >= 0) & (depth[rows] < (1.0 - _SHARE) * depth[seen[nearest]])
+    point, other = rows[nearer], seen[nearest[nearer]]
+    return _Occlusions(point, other, p_in_enu.T[point] - placed.centre, p_in_enu.T[other] - placed.centre)
 
 
 def _in_view(in_cam: Floats, camera: Camera) -> Bools:
-    """Whether points are within the cone around the image corners' rays; a fast test before the projection."""
-    corners = np.array([[u, v] for u in (0.0, camera.width - 1.0) for v in (0.0, camera.height - 1.0)])
-    rays = camera.rays(corners)
-    widest = np.max(np.linalg.norm(rays[:, :2], axis=1), initial=0.0) if np.isfinite(rays).all() else np.inf
-    z = in_cam[:, 2]
-    return (z > 0.0) & (np.linalg.norm(in_cam[:, :2], axis=1) <= widest * z)
+    """Whether points (3, m) may be in the image, by the rays of its corners and sides; faster than a projection."""
+    border = [(u, v) for u in (-0.5, camera.cx, camera.width) for v in (-0.5, camera.cy, camera.height)]
+    (across, down, _), (x, y, z) = np.abs(camera.rays(np.array(border))).max(axis=0), in_cam
+    # Where the border has no ray, the limits are NaN and exclude nothing.
+    return ~((np.abs(x) > across * z) | (np.abs(y) > down * z))
 
 
 def _significant_occlusions(
@@ -243,8 +216,8 @@ def _relative_covariances(
     """
     of_best = error_factors(observed.jacobian[best])
     by_frame = to_crs @ np.concatenate([-skew(offset), np.broadcast_to(np.eye(3), (len(best), 3, 3))], axis=2)
-    factors = np.concatenate([of_best, -by_frame[:, None]], axis=1)
-    frames = np.concatenate([error_sources(observed, errors)[best], np.full((len(best), 1), frame)], axis=1)
+    factors = np.concatenate([of_best, -by_frame[:, None]], axis=1, dtype=of_best.dtype)
+    frames = np.concatenate([error_sources(observed.take(best), errors), np.full((len(best), 1), frame)], axis=1)
     found, known = group_covariances(factors, frames, errors)
     return found + observed.independent[best], known
 
@@ -262,10 +235,30 @@ def find_isolated_points(xyz: Floats, sigma_m: Floats, n_frames: Ints) -> Bools:
     """Finds points (n,) far from all others; `sigma_m` is along the longest axis of the error ellipsoid."""
     if len(xyz) <= NEIGHBOURS:
         return np.zeros(len(xyz), bool)
-    distance, near = (np.asarray(found)[:, 1:] for found in cKDTree(xyz).query(xyz, k=NEIGHBOURS + 1))
-    mean = np.mean(distance, axis=1)
-    usual = np.median(mean[near], axis=1)
-    return (mean > _RATIO * usual) & (mean > _SIGMAS * sigma_m) & (n_frames < _FRAMES)
+    tree, mean = cKDTree(xyz, balanced_tree=False), np.full(len(xyz), np.nan)
+
+    def measure(rows: Ints) -> Ints:
+        distance, near = (np.asarray(found)[:, 1:] for found in tree.query(xyz[rows], k=NEIGHBOURS + 1))
+        mean[rows] = distance.mean(axis=1)
+        return near
+
+    rows = np.flatnonzero(n_frames < _FRAMES)
+    near = measure(rows)
+    far = mean[rows] > _SIGMAS * sigma_m[rows]
+    rows, near, out = rows[far], near[far], np.zeros(len(xyz), bool)
+    measure(np.unique(near[np.isnan(mean[near])]))
+    out[rows] = mean[rows] > _RATIO * np.median(mean[near], axis=1)
+    return out
+
+
+def _longest_sigmas(covariance: Floats) -> Floats:
+    """(n,) square roots of the largest eigenvalues of covariances (n, 3, 3), by the trigonometric formula."""
+    xx, xy, xz, _, yy, yz, _, _, zz = covariance.reshape(-1, 9).T
+    mean = (xx + yy + zz) / 3.0
+    xx, yy, zz = xx - mean, yy - mean, zz - mean
+    size = np.sqrt((xx * xx + yy * yy + zz * zz) / 6.0 + (xy * xy + xz * xz + yz * yz) / 3.0) + 1e-30
+    determinant = xx * (yy * zz - yz * yz) - xy * (xy * zz - yz * xz) + xz * (xy * yz - yy * xz)
+    return np.sqrt(mean + 2.0 * size * np.cos(np.arccos(np.clip(0.5 * determinant / size**3, -1.0, 1.0)) / 3.0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,15 +302,16 @@ def fuse_tile_with_tracks(
     Returns the tile's rows of `points` along its Hilbert curve, its rows of `observations`, and the counts.
     """
     corner = parse_tile_name(folder.name)
-    observed = DepthObservations.concatenate([DepthObservations.load(file) for file in sorted(folder.glob("*.npz"))])
+    observed = DepthObservations.load_all(sorted(folder.glob("*.np[yz]")))
 
     def here(xyz: Floats) -> Bools:
-        return (tile_corners(xyz, limits.tile_m) == corner).all(axis=1)
+        east, north = tile_corners(xyz, limits.tile_m).T
+        return (east == corner[0]) & (north == corner[1])
 
     joined, counts = _build_consistent_tracks(observed, scene, here)
-    merged = fuse_tracks(joined.observed, joined.track, joined.own, scene.flight.pose_covariances)
+    merged = fuse_tracks(joined.observed, joined.track, None, scene.flight.pose_covariances)
     left = here(merged.xyz)
-    longest_sigma_m = np.sqrt(np.linalg.eigvalsh(merged.covariance)[:, 2])
+    longest_sigma_m = _longest_sigmas(merged.covariance)
     for name, wrong in (
         ("isolated", find_isolated_points(merged.xyz, longest_sigma_m, merged.n_frames)),
         ("looked_through", free_space_violations(joined.observed, joined.track, merged, scene)),
@@ -337,29 +331,28 @@ def fuse_tile_with_tracks(
 
 @dataclass(frozen=True, slots=True)
 class _TrackedObservations:
-    """Observations with their covariances and tracks; tracks have consecutive numbers."""
+    """Observations with their tracks, which have consecutive numbers."""
 
     observed: DepthObservations
-    own: Floats
     track: Ints
 
     def some(self, keep: Bools) -> _TrackedObservations:
-        track = np.unique(self.track[keep], return_inverse=True)[1].reshape(-1)
-        return _TrackedObservations(self.observed.take(keep), self.own[keep], track)
+        """Some of them, in the same memory."""
+        return _TrackedObservations(self.observed.compact(keep), number_groups(self.track[compact_rows(keep)]))
 
 
 def _build_consistent_tracks(
     observed: DepthObservations, scene: FusionInputs, here: Callable[[Floats], Bools]
 ) -> tuple[_TrackedObservations, dict[str, int]]:
-    own = observation_covariances(observed, scene.flight.pose_covariances)
-    found = _TrackedObservations(observed, own, assign_tracks(observed, own, scene.flight.pose_covariances))
+    total = int(here(observed.xyz).sum())
+    found = _TrackedObservations(observed, assign_tracks(observed, None, scene.flight.pose_covariances))
     found = found.some(best_of_each_pair(observed, found.track))
-    agree, sound = check_tracks(found.observed, found.track, found.own, scene.flight.pose_covariances)
+    agree, sound = check_tracks(found.observed, found.track, None, scene.flight.pose_covariances)
     inside, kept = here(found.observed.xyz), sound[found.track]
     # A track belongs to the tile of its best observation.
     home = argmin_by_group(found.observed.sigma_m, found.track)
     counts = {
-        "observations": int(here(observed.xyz).sum()),
+        "observations": total,
         "disagreeing": int((~agree & kept & inside).sum()),
         "contradictory": int((~sound & inside[home]).sum()),
     }
@@ -417,7 +410,7 @@ def _table(
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
     doubtful = _is_doubtful(observed, best, merged.n_pairs[rows])
     cov = covariance.astype(np.float32)
-    names = np.array(list(scene.flight.pose_covariances.index), object)[observed.frames[best, 0]]
+    names, frame = list(scene.flight.pose_covariances.index), observed.frames[best, 0]
     return tile_table(
         {
             **{axis: merged.xyz[rows, i] for i, axis in enumerate("xyz")},
@@ -431,12 +424,14 @@ def _table(
             ),
             "n_pairs": merged.n_pairs[rows],
             "n_frames": merged.n_frames[rows],
-            "frame_id": names,
+            "frame_id": pa.array(names).take(frame),
             **{name: observed.ref_px[best, i].astype(np.float32) for i, name in enumerate("uv")},
             "depth_m": observed.depth_m[best].astype(np.float32),
             "parallax_deg": observed.parallax_deg[best].astype(np.float32),
             **{name: observed.rgb[best, i] for i, name in enumerate(("red", "green", "blue"))},
-            "time": pa.array([scene.flight.time_ns[name] for name in names], pa.timestamp("ns", tz="UTC")),
+            "time": pa.array([scene.flight.time_ns.get(name) for name in names], pa.timestamp("ns", tz="UTC")).take(
+                frame
+            ),
         },
         tile,
     )

@@ -1,29 +1,42 @@
-"""Reads and writes the points dataset: tiled GeoParquet files and the STAC item that describes them."""
+"""Reads and writes the points dataset: tiled GeoParquet files."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
-from pyproj import CRS, Transformer
+from pyproj import CRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import parquet_files
-from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
-from pipeline.geometry.arrays import AnyArray, Floats, Ints, covariances_from_columns
+from pipeline.geometry.arrays import AnyArray, Floats, covariances_from_columns
+from pipeline.points.stac import EXTENSIONS, PARQUET_MEDIA_TYPE, STAC_VERSION, TileFile, build_stac_item
+from pipeline.points.tiling import hilbert_index, hilbert_order, parse_tile_name, split_by_tile, tile_corners, tile_name
 from schemas import POINTS, SchemaError, TableSchema
 from schemas.points import BBOX, GEOMETRY
+
+# Earlier releases had these names here.
+__all__ = [
+    "EXTENSIONS",
+    "PARQUET_MEDIA_TYPE",
+    "STAC_VERSION",
+    "TileFile",
+    "build_stac_item",
+    "hilbert_index",
+    "hilbert_order",
+    "parse_tile_name",
+    "split_by_tile",
+    "tile_corners",
+    "tile_name",
+]
 
 POINT_Z = 1001
 """The ISO type code of a point with z (OGC 06-103r4, 8.2.3)."""
@@ -66,16 +79,6 @@ class _GeoArrowWkb(pa.ExtensionType):  # type: ignore[misc]  # pyarrow has no ty
         return cls(json.loads(serialized)["crs"])
 
 
-@dataclass(frozen=True, slots=True)
-class TileFile:
-    """One file of the dataset."""
-
-    name: str  # Of the tile, and the file's stem
-    rows: int
-    bounds: tuple[float, ...]  # xmin, ymin, zmin, xmax, ymax, zmax in the dataset's CRS
-    times_ns: tuple[int, int] | None  # First and last exposure, ns since 1970 UTC; None if unknown
-
-
 def geometry_columns(xyz: Floats) -> dict[str, object]:
     """The columns x, y, z, geometry and bbox of points (n, 3)."""
     corners = [pa.array(xyz[:, axis]) for axis in range(3)]
@@ -89,7 +92,7 @@ def geometry_columns(xyz: Floats) -> dict[str, object]:
 def tile_table(columns: Mapping[str, object], tile: str) -> pa.Table:
     """Builds a tile's table from the other columns of POINTS; computes geometry, bbox and tile name."""
     xyz = np.stack([np.asarray(columns[axis], np.float64) for axis in _AXES], axis=-1)
-    return POINTS.from_columns({**columns, **geometry_columns(xyz), "tile": pa.array([tile] * len(xyz), pa.string())})
+    return POINTS.from_columns({**columns, **geometry_columns(xyz), "tile": pa.repeat(tile, len(xyz))})
 
 
 def in_crs_units(table: pa.Table, crs: CRS) -> pa.Table:
@@ -134,7 +137,7 @@ class PointsWriter:
             path,
             self._schema,
             compression="zstd",
-            compression_level=3,
+            compression_level=1,
             use_dictionary=[name for name in _IDENTIFIERS if name in plain.names],
             use_byte_stream_split=[*floats, *(f"bbox.{field.name}" for field in BBOX)],
         )
@@ -353,187 +356,3 @@ def _unreadable(path: Path, found: str) -> InputError:
     return InputError(
         "E-POINTS-02", "cannot read a points file", where=str(path), found=found, hint="run again: epitransfer fuse RUN"
     )
-
-
-_BITS = 16
-
-
-def tile_corners(points: Floats, tile_m: int) -> Ints:
-    """Lower-left corners (n, 2) of the tiles that contain points; m, multiples of `tile_m`."""
-    return (np.floor(np.asarray(points, np.float64)[:, :2] / tile_m) * tile_m).astype(np.int64)
-
-
-def tile_name(corner: Ints | tuple[int, int]) -> str:
-    """The name of a tile: t_EASTING_NORTHING of its lower-left corner in metres."""
-    return f"t_{int(corner[0])}_{int(corner[1])}"
-
-
-def parse_tile_name(name: str) -> Ints:
-    """Lower-left corner (2,) of a tile, m, from its name."""
-    return np.array([int(part) for part in name.split("_")[1:]], np.int64)
-
-
-def split_by_tile(
-    points: Floats, tile_m: int, boxes: tuple[Floats, Floats] | None = None
-) -> Iterator[tuple[str, Ints]]:
-    """Yields the name of each tile and the rows (m,) of its points in `hilbert_order`.
-
-    With `boxes`, the lower-left and upper-right corners (n, 2) of a box around each point, a point belongs to each tile
-    that its box touches.
-    """
-    if not len(points):
-        return
-    low, high = boxes or (points, points)
-    rows, corners = _tiles_of_boxes(tile_corners(low, tile_m), tile_corners(high, tile_m), tile_m)
-    unique, of_row = np.unique(corners, axis=0, return_inverse=True)
-    by_tile = np.argsort(of_row.ravel(), kind="stable")
-    bounds = np.searchsorted(of_row.ravel()[by_tile], np.arange(len(unique) + 1))
-    for corner, start, stop in zip(unique, bounds[:-1], bounds[1:], strict=True):
-        some = rows[by_tile[start:stop]]
-        yield tile_name(corner), some[hilbert_order(points[some], corner, tile_m)]
-
-
-def _tiles_of_boxes(first: Ints, last: Ints, tile_m: int) -> tuple[Ints, Ints]:
-    """Rows and corners of all tiles between two corners, one row per point and tile."""
-    rows, corners = [], []
-    steps = (np.max(last - first, axis=0) // tile_m).tolist()
-    for i in range(steps[0] + 1):
-        for j in range(steps[1] + 1):
-            corner = first + np.array([i, j]) * tile_m
-            touched = np.flatnonzero((corner <= last).all(axis=1))
-            rows.append(touched)
-            corners.append(corner[touched])
-    return np.concatenate(rows), np.concatenate(corners)
-
-
-def hilbert_order(points: Floats, corner: Ints, tile_m: int) -> Ints:
-    """Rows of points (n, 3) along the tile's Hilbert curve, so that a row group covers a compact area.
-
-    Points in the same cell are sorted by coordinates, so that the input order does not matter.
-    """
-    cell = (np.asarray(points, np.float64)[:, :2] - corner) * ((1 << _BITS) / tile_m)
-    index = hilbert_index(np.clip(cell, 0, (1 << _BITS) - 1).astype(np.int64))
-    keys = [points[:, axis] for axis in range(points.shape[1] - 1, -1, -1)]
-    return np.lexsort((*keys, index))
-
-
-def hilbert_index(cells: Ints) -> Ints:
-    """Distance (n,) along the Hilbert curve of cells (n, 2) in a square of 2^16 by 2^16.
-
-    Source: Hilbert, "Ueber die stetige Abbildung einer Linie auf ein Flaechenstueck", Math. Ann. 38 (1891).
-    """
-    x, y = (np.array(cells[:, axis], np.int64) for axis in (0, 1))
-    index = np.zeros(len(x), np.int64)
-    for bit in range(_BITS - 1, -1, -1):
-        side = np.int64(1) << bit
-        right, upper = (x & side) != 0, (y & side) != 0
-        index += side * side * ((3 * right) ^ upper)
-        x, y = x & (side - 1), y & (side - 1)
-        mirrored = right & ~upper
-        x, y = np.where(mirrored, side - 1 - x, x), np.where(mirrored, side - 1 - y, y)
-        x, y = np.where(upper, x, y), np.where(upper, y, x)
-    return index
-
-
-STAC_VERSION = "1.1.0"
-EXTENSIONS = (
-    "https://stac-extensions.github.io/projection/v2.0.0/schema.json",
-    "https://stac-extensions.github.io/pointcloud/v2.0.0/schema.json",
-    "https://stac-extensions.github.io/table/v1.2.0/schema.json",
-)
-PARQUET_MEDIA_TYPE = "application/vnd.apache.parquet"
-
-_DIMENSION_KINDS = (
-    (pa.types.is_floating, "floating"),
-    (pa.types.is_unsigned_integer, "unsigned"),
-    (pa.types.is_integer, "signed"),
-    (pa.types.is_timestamp, "signed"),
-)
-# STAC requires an interval even if no image has a time.
-_ANY_TIME = ("0001-01-01T00:00:00Z", "9999-12-31T23:59:59Z")
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-# Points per edge of the footprint: straight edges in the CRS are curved in longitude and latitude.
-_EDGE_POINTS = 8
-
-
-def build_stac_item(files: Sequence[TileFile], crs: CRS, item_id: str, description: str) -> dict[str, Any]:
-    """Builds the STAC item, a GeoJSON feature, of a dataset in the folder `item_id` next to it."""
-    boxes = np.array([file.bounds for file in files])
-    bounds = [*boxes[:, :3].min(axis=0).tolist(), *boxes[:, 3:].max(axis=0).tolist()]
-    rows = sum(file.rows for file in files)
-    authority = crs.to_authority()
-    return {
-        "type": "Feature",
-        "stac_version": STAC_VERSION,
-        "stac_extensions": list(EXTENSIONS),
-        "id": item_id,
-        **_spatial_extent(crs, bounds),
-        "properties": {
-            "title": item_id,
-            "description": description,
-            **_temporal_extent(files),
-            "proj:code": ":".join(authority) if authority else None,
-            "proj:projjson": crs.to_json_dict(),
-            "proj:bbox": bounds,
-            "pc:count": rows,
-            "pc:type": "eopc",
-            "pc:schemas": list(_dimensions()),
-            "table:row_count": rows,
-            "table:primary_geometry": GEOMETRY,
-            "table:columns": [
-                {"name": column.name, "description": column.meaning, "type": str(column.type)}
-                for column in POINTS.columns
-            ],
-        },
-        "links": [],
-        "assets": {
-            file.name: {
-                "href": f"./{item_id}/{file.name}.parquet",
-                "type": PARQUET_MEDIA_TYPE,
-                "title": f"{file.rows} points of tile {file.name}",
-                "roles": ["data"],
-                "proj:bbox": list(file.bounds),
-                "table:row_count": file.rows,
-            }
-            for file in files
-        },
-    }
-
-
-def _spatial_extent(crs: CRS, bounds: Sequence[float]) -> dict[str, Any]:
-    """Footprint and box in longitude and latitude (WGS 84); none in a local frame, at a pole or across 180 degrees."""
-    if is_engineering(crs):
-        return {"geometry": None}
-    west, south, _, east, north, _ = bounds
-    corners = np.array([(west, south), (east, south), (east, north), (west, north), (west, south)])
-    along = np.linspace(0.0, 1.0, _EDGE_POINTS, endpoint=False)[:, None]
-    x, y = np.concatenate([start + (end - start) * along for start, end in pairwise(corners)]).T
-    horizontal = crs.sub_crs_list[0] if crs.is_compound else crs.to_2d()
-    to_geographic = Transformer.from_crs(horizontal, "EPSG:4326", always_xy=True)
-    # Nine decimals are 0.1 mm, and hide the last digits, which differ between builds of PROJ.
-    ring = np.round(np.stack(to_geographic.transform(x, y), axis=-1), 9)
-    low, high = ring.min(axis=0), ring.max(axis=0)
-    if high[0] - low[0] > 180.0:
-        return {"geometry": None}
-    outline = {"type": "Polygon", "coordinates": [[*ring.tolist(), ring[0].tolist()]]}
-    return {"geometry": outline, "bbox": [*low.tolist(), *high.tolist()]}
-
-
-def _temporal_extent(files: Sequence[TileFile]) -> dict[str, Any]:
-    spans = [file.times_ns for file in files if file.times_ns is not None]
-    if not spans:
-        return {"datetime": None, "start_datetime": _ANY_TIME[0], "end_datetime": _ANY_TIME[1]}
-    first, last = min(span[0] for span in spans), max(span[1] for span in spans)
-    return {"datetime": None, "start_datetime": _rfc3339(first), "end_datetime": _rfc3339(last)}
-
-
-def _rfc3339(time_ns: int) -> str:
-    return (_EPOCH + timedelta(microseconds=time_ns // 1000)).isoformat().replace("+00:00", "Z")
-
-
-def _dimensions() -> Iterator[dict[str, Any]]:
-    """The number columns for the pointcloud extension."""
-    for field in POINTS.arrow_schema():
-        kind = next((kind for is_kind, kind in _DIMENSION_KINDS if is_kind(field.type)), None)
-        if kind is not None:
-            yield {"name": field.name, "size": field.type.bit_width // 8, "type": kind}

@@ -8,9 +8,13 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 
-from pipeline.engine.tables import count_rows
+from pipeline.engine.tables import count_rows, read_columns
 from pipeline.geometry.poses import PoseCovariances
-from pipeline.points.observations import DepthObservations, error_factors, error_sources
+from pipeline.points.depth_observations import DepthObservations
+from pipeline.points.point_covariances import (
+    error_factors,
+    error_sources,
+)
 from pipeline.points.surface import WORST_QUALITY
 
 # Places in each pair whose heights are compared.
@@ -28,7 +32,7 @@ def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovarian
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
-    columns = (pq.read_table(file, columns=["sigma_local_m"], partitioning=None).column(0) for file in files)
+    columns = (read_columns(file, ["sigma_local_m"]).column(0) for file in files)
     local_m = float(np.median(np.concatenate([column.to_numpy()[::step] for column in columns])))
     quality = count_rows(points, ["quality"])
     bent_m, shared_m = _map_errors(spread, errors)

@@ -6,13 +6,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 import numpy as np
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
+from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covariance
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.bundle_problem import DONE, FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem, Map
@@ -25,7 +24,7 @@ from pipeline.refinement.cross_validation import (
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
 from pipeline.refinement.gcp_solver import GcpError
 from pipeline.refinement.lens_calibration import LensCalibration
-from pipeline.refinement.refined_poses import EstimatedParameter, RefinedFlight, RefinedFrame
+from pipeline.refinement.refined_flight import EstimatedParameter, RefinedFlight, RefinedFrame
 from pipeline.refinement.relative_pose import COMMON_SIGMA_PX, select_consistent_matches
 from pipeline.refinement.schur_complement import Covariances
 from pipeline.refinement.self_check import SelfCheck
@@ -38,6 +37,8 @@ _DONE_BEFORE = 0.1
 # Each round estimates the noise of log and matches from the residuals of the last one.
 _ROUNDS = 4
 _SETTLED = 0.1
+# After these the model of the lenses stands, and so does the effect of what it leaves out.
+_SHAPING_ROUNDS = 2
 # From first poses, the first round takes the matches at about the weight that they end with on real flights.
 _FIRST_INFLATION = 20.0
 _LOG_ERRORS = ("yaw", "pitch", "roll", "east", "north", "up")
@@ -132,19 +133,17 @@ def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances
     """The minimum, its covariances, the problem with the noise that it shows, and the errors of `leave_out_control`."""
     if problem.first is not None:
         problem = replace(problem, inflation=_FIRST_INFLATION)
-    state, number = problem.start(), 0
+    state, number, of_matches, common = problem.start(), 0, None, 1.0
     while True:
         before, number = problem, number + 1
         last = number == _ROUNDS
-        of_matches = problem.solve(state, _WIDEST if number == 1 else ROBUST_SCALE, DONE if last else _DONE_BEFORE)
+        widest = _WIDEST if number == 1 else ROBUST_SCALE
+        of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches)
         problem = replace(problem, inflation=state.scatter)
+        if number <= _SHAPING_ROUNDS:
+            common = problem.common_inflation(state, problem.covariances(state, of_matches))
+        problem = replace(problem, inflation=problem.inflation * common)
         covariances = problem.covariances(state, of_matches)
-        common = problem.common_inflation(state, covariances)
-        if common > 1.0:
-            problem = replace(problem, inflation=problem.inflation * common)
-            # A large flight's take hundreds of megabytes, so never keep two.
-            del covariances
-            covariances = problem.covariances(state, of_matches)
         factors, wrong = problem.noise_factors(state, covariances), problem.wrong_pairs(state)
         of_lens = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
         changes = np.abs(np.log([*factors.ravel(), np.sqrt(problem.inflation / before.inflation)]))
@@ -155,7 +154,10 @@ def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances
                 return state, covariances, problem, []
             formal = problem.covariances(state, of_matches, formal=True)
             return state, covariances, problem, leave_out_control(problem, state, formal)
-        del covariances, of_matches
+        # A large flight's take hundreds of megabytes, so never keep two.
+        del covariances
+        if terms.any() or wrong != problem.set_aside:
+            of_matches = None
         problem = replace(
             problem, own_sigma=problem.own_sigma * factors, shared=problem.measure_drift(state), set_aside=wrong
         )
@@ -184,9 +186,7 @@ def _count_components(tracks: Sequence[TrackShard], frames: int, set_aside: froz
     if not links:
         return 0
     ends = np.array(links)
-    graph = coo_array((np.ones(len(ends)), (ends[:, 0], ends[:, 1])), shape=(frames, frames))
-    _, part = connected_components(graph, directed=False)
-    return len(np.unique(part[np.unique(ends)]))
+    return len(np.unique(label_components(ends, frames)[ends]))
 
 
 def _errors(

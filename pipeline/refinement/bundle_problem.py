@@ -25,13 +25,13 @@ from pipeline.refinement.track_elimination import TrackEliminator, TrackState
 
 ROBUST_SCALE = 3.0
 _MOST_STEPS = 40
-_HALVING = 0.4
-# A longer step of the lens parameters is shortened: far from the minimum it can end at a lens that maps two rays to one
-# pixel.
-_MOST_LENS_SIGMAS = 3.0
+# The robust scale falls by this factor at each step; faster from first poses, which fit the matches already.
+_NARROWING, _QUICK_NARROWING = 0.4, 0.2
 _NONE = 1e-12
 # Damping after a step that did not lower the cost: the first one, its growth, and the one at which the search ends.
 _LEAST_DAMPING, _MORE_DAMPING, _MOST_DAMPING = 1e-7, 100.0, 100.0
+# Damping of the step back into a curved valley; it must not move along the valley again.
+_ACROSS_DAMPING = 1e-4
 # Damping that covers the rounding errors of eliminated depths.
 _ROUNDING = 1e-10
 # The cost jumps by up to this share where the depths of tracks with a wrong match change sides.
@@ -45,6 +45,8 @@ _REPLACED_SIGMA_RAD = np.radians(4.0)
 _DRIFTING = [3, 4, 5, 2]
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
+# A last step up to this size needs no check of the cost.
+_LINEAR = 0.5
 # Frames that deviate from the log by more than this, and by several times the usual, lose weight with the square of it.
 FAR_SIGMAS = 5.0
 # Median length of three independent errors, in sigmas.
@@ -206,34 +208,37 @@ class BundleProblem:
         out[:, _DRIFTING] += (1.0 - share) * before + share * after
         return out
 
-    def solve(self, state: AdjustmentState, widest: float, done: float = DONE) -> LinearSystem:
+    def solve(
+        self, state: AdjustmentState, widest: float, done: float = DONE, known: LinearSystem | None = None
+    ) -> LinearSystem:
         """Moves the state to the minimum; returns the linearised cost of the matches there.
 
         The robust scale of the matches falls from `widest` sigmas; the last step is below `done` sigmas of the log.
-        Every step lowers the cost; one that does not is taken back and damped (Levenberg-Marquardt).
+        Every step lowers the cost; one that does not is taken back and damped (Levenberg-Marquardt). `known` is the
+        result of the last call, if only weights have changed since, and `widest` is ROBUST_SCALE.
         """
         scales = [widest]
         while scales[-1] > ROBUST_SCALE:
-            scales.append(max(ROBUST_SCALE, scales[-1] * _HALVING))
+            scales.append(max(ROBUST_SCALE, scales[-1] * (_QUICK_NARROWING if self.first else _NARROWING)))
         level, damping, narrowest = 0, 0.0, len(scales) - 1
         # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
         least_gain = done * max(1.0, 0.1 * self.n_frames)
         state.converged = False
-        system = self._linearise(state, scales, level)
+        system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
         for _ in range(_MOST_STEPS):
             weights = self._log_weights(state)
             cost = self._cost(state, scales, level, weights)
             trial, size, gain = self._step(state, system, damping)
             # A large flight's system takes hundreds of megabytes, so never keep two.
             del system
-            if level == narrowest and not damping and size < done:
+            if level == narrowest and not damping and (size < done or (size < _LINEAR and gain < least_gain)):
                 _adopt(state, replace(trial, converged=True))
                 break
             following = min(level + 1, narrowest)
             system = self._linearise(trial, scales, following, state)
             if not self._cost(trial, scales, level, weights) < cost:
                 # A long step leaves a curved valley, and the next one returns to it further down.
-                trial, _, _ = self._step(trial, system, damping)
+                trial, _, _ = self._step(trial, system, max(damping, _ACROSS_DAMPING))
                 del system
                 system = self._linearise(trial, scales, following, state)
             gained = cost - self._cost(trial, scales, level, weights)
@@ -394,7 +399,7 @@ class BundleProblem:
 
     def _eliminator(self, state: AdjustmentState, scale: float, *, last: bool = False) -> TrackEliminator:
         turned = state.turned if self.turning else None
-        return TrackEliminator(self.lenses, state.placed, state.lens, turned, scale, last, set_aside=self.set_aside)
+        return TrackEliminator(self.lenses, state.placed, state.lens, turned, scale, last, [scale], self.set_aside)
 
     def _linearise(
         self, state: AdjustmentState, scales: Sequence[float], level: int, before: AdjustmentState | None = None
@@ -515,10 +520,10 @@ class BundleProblem:
             found = system.solve()
         except np.linalg.LinAlgError:
             return replace(state), np.inf, np.inf
-        n, unknown, lens = self.n_frames, self.lenses.unknown, state.lens.copy()
-        farthest = np.max(np.abs(found[self.key_of_lens]) / self.lenses.sigma[unknown], initial=_NONE)
-        share = min(1.0, _MOST_LENS_SIGMAS / farthest)
-        lens[unknown] += share * found[self.key_of_lens]
+        n, of_lens = self.n_frames, np.abs(found[self.key_of_lens])
+        farthest = np.max(of_lens / self.lenses.sigma[self.lenses.unknown], initial=_NONE)
+        share = 1.0 / np.max(of_lens / self.lenses.longest_steps(), initial=1.0)
+        lens = self.lenses.after_step(state.lens, share * found[self.key_of_lens])
 
         def steps(first_key: int, count: int) -> Floats:
             return share * np.stack([found[first_key + i] for i in range(count)])

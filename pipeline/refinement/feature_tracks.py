@@ -10,14 +10,14 @@ from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
-from scipy.spatial import cKDTree
 
 from pipeline.flight import FramePair, numpy_columns
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.epipolar import linearise_epipolar
+from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
+from pipeline.geometry.tracks import distinct_pixels, nearest_pixels
 
 Stored = TypeVar("Stored")
 
@@ -42,12 +42,26 @@ class PairInliers:
         """From a pair's rows of `matches` and the cameras by frame."""
         kept = matches.filter(matches.column("inlier"))
         ref_px, src_px = numpy_columns(kept, ("ref_u", "ref_v")), numpy_columns(kept, ("src_u", "src_v"))
-        ref, src = cameras[pair.ref], cameras[pair.src]
         covariance = numpy_columns(kept, ("cov_uu", "cov_uv", "cov_vv"))
+        return cls.from_pixels(pair, matches.num_rows, ref_px, src_px, covariance, cameras)
+
+    @classmethod
+    def from_pixels(
+        cls,
+        pair: FramePair,
+        n_matches: int,
+        ref_px: Floats,
+        src_px: Floats,
+        covariance: Floats,
+        cameras: Mapping[str, Camera],
+    ) -> PairInliers:
+        """From the inliers' pixels and the cameras by frame."""
+        ref, src = cameras[pair.ref], cameras[pair.src]
         rays = MatchRays.from_pixels(ref_px, src_px, ref, src, covariance)
         # The lens that guided the matching may have rays in corners where this one has none.
         known = np.flatnonzero(np.isfinite(rays.ref[:, 0] + rays.src[:, 0]))
-        return cls(pair, matches.num_rows, ref_px, src_px, rays, src.focal_px, covariance).take(known)
+        found = cls(pair, n_matches, ref_px, src_px, rays, src.focal_px, covariance)
+        return found if len(known) == len(found) else found.take(known)
 
     def take(self, rows: Ints) -> PairInliers:
         """Some of the matches."""
@@ -69,22 +83,26 @@ class PairInliers:
 
     def residuals_px(self, pose: RelativePose) -> Floats:
         """(n,) absolute epipolar residuals under a pose, in pixels of src."""
-        return np.abs(linearise_epipolar(self.rays, pose.rotation.T, pose.centre).sine) * self.focal_px
+        return np.abs(epipolar_sines(self.rays.ref, self.rays.src @ pose.rotation, pose.centre)) * self.focal_px
 
 
 def grid_cells(pixels: Floats, cells: tuple[int, int]) -> Ints:
     """(n,) cell of each pixel (n, 2) in a grid over their bounding box."""
-    low, high = pixels.min(axis=0), pixels.max(axis=0)
-    at = ((pixels - low) / np.maximum(high - low, 1e-9) * cells).astype(np.int64)
-    u, v = np.minimum(at, np.array(cells) - 1).T
+    u, v = (
+        np.minimum(((at - at.min()) / max(np.ptp(at), 1e-9) * count).astype(np.int64), count - 1)
+        for at, count in zip(pixels.T, cells, strict=True)
+    )
     return u * cells[1] + v
 
 
 # Per ref frame. 200 well distributed tracks determine a pose to 0.01 px; more only cost time.
 MAX_TRACKS = 200
+# Of long tracks fewer are enough: so many observations per track of that number, and at least half of the tracks.
+_OBSERVATIONS = 3.5
 # Each pair has at least one in so many of them.
 _PAIR_SHARE = 8
 _CELLS = (12, 9)
+_GOLDEN = 0.618034
 _SAME_FEATURE_PX = 1.0
 # For an affine map of the image.
 _LEAST_LINKS = 12
@@ -149,10 +167,10 @@ def tracks_by_ref(
             by_ref.setdefault(some.pair.ref, []).append(some)
     out: dict[str, list[PairInliers]] = {ref: [] for ref in by_ref if refs is None or ref in refs}
     near = [some for of_ref in by_ref.values() for some in of_ref if some.pair.ref in out or some.pair.src in out]
-    trees = {src: _features(by_ref[src]) for src in dict.fromkeys(some.pair.src for some in near) if src in by_ref}
+    features = {src: _features(by_ref[src]) for src in dict.fromkeys(some.pair.src for some in near) if src in by_ref}
     for some in near:
         ref, src = some.pair.ref, some.pair.src
-        rows, reverse = _reverse_matches(some, trees[src]) if src in trees else (np.empty(0, np.int64), None)
+        rows, reverse = _reverse_matches(some, features[src]) if src in features else (np.empty(0, np.int64), None)
         if ref in out:
             # Both directions show the same match: each counts half.
             covariance = some.covariance_px2.copy()
@@ -164,28 +182,29 @@ def tracks_by_ref(
     return [build_tracks(of_ref, number) for of_ref in out.values()]
 
 
-def _features(of_ref: Sequence[PairInliers]) -> cKDTree:
-    return cKDTree(np.concatenate([some.ref_px for some in of_ref]))
+def _features(of_ref: Sequence[PairInliers]) -> Floats:
+    pixels = np.concatenate([some.ref_px for some in of_ref])
+    return pixels.take(distinct_pixels(pixels)[0], 0)
 
 
-def _reverse_matches(matched: PairInliers, features: cKDTree) -> tuple[Ints, PairInliers]:
+def _reverse_matches(matched: PairInliers, features: Floats) -> tuple[Ints, PairInliers]:
     """The matches from src to ref that begin at features of src, with the rows that they come from."""
-    distance, nearest = features.query(matched.src_px, distance_upper_bound=_SAME_FEATURE_PX)
-    rows = np.flatnonzero(np.isfinite(distance))
+    nearest, _ = nearest_pixels(features, matched.src_px, _SAME_FEATURE_PX)
+    rows = np.flatnonzero(nearest >= 0)
     if len(rows) < _LEAST_LINKS:
         return rows[:0], matched.without_matches()
     src_px, ref_px = matched.src_px[rows], matched.ref_px[rows]
-    at = np.asarray(features.data)[np.asarray(nearest)[rows]]
+    at = features[nearest[rows]]
     # The features are less than a pixel away, so one affine map for the whole image is accurate enough.
     affine = np.linalg.lstsq(np.column_stack([src_px, np.ones(len(rows))]), ref_px, rcond=None)[0][:2].T
-    uu, uv, vv = matched.covariance_px2[rows].T
-    spread = affine @ np.stack([uu, uv, uv, vv], axis=1).reshape(-1, 2, 2) @ affine.T
+    (a, b), (c, d) = affine
+    spread = np.array([(a * a, a * c, c * c), (2.0 * a * b, a * d + b * c, 2.0 * c * d), (b * b, b * d, d * d)])
     return rows, replace(
         matched.without_rays(),
         pair=FramePair(matched.pair.pair_id, matched.pair.src, matched.pair.ref),
         ref_px=at,
         src_px=ref_px + (at - src_px) @ affine.T,
-        covariance_px2=2.0 * np.stack([spread[:, 0, 0], spread[:, 0, 1], spread[:, 1, 1]], axis=1),
+        covariance_px2=2.0 * matched.covariance_px2[rows] @ spread,
     )
 
 
@@ -194,12 +213,13 @@ def build_tracks(matched: Sequence[PairInliers], number: Mapping[str, int], most
     sizes = [len(some) for some in matched]
     ref_px = np.concatenate([some.ref_px for some in matched])
     noise = np.concatenate([some.covariance_px2 for some in matched])
-    pixels, track = np.unique(ref_px, axis=0, return_inverse=True)
-    track = track.reshape(-1)
+    first, track = distinct_pixels(ref_px)
+    pixels = ref_px[first]
     seen = np.bincount(track)
     uncertain = np.bincount(track, noise[:, 0] + noise[:, 2]) / np.maximum(seen, 1)
     kept = _select_evenly(pixels, seen, uncertain, most)
-    chosen = np.isin(np.arange(len(pixels)), kept)
+    chosen = np.zeros(len(pixels), np.bool_)
+    chosen[kept[: max(most // 2, np.count_nonzero(np.cumsum(seen[kept]) <= _OBSERVATIONS * most))]] = True
     for of_pair in np.split(track, np.cumsum(sizes)[:-1]):
         # A pair with little overlap may be the only tie between two strips.
         if len(of_pair) and np.count_nonzero(chosen[of_pair]) < most // _PAIR_SHARE:
@@ -225,8 +245,8 @@ def _select_evenly(pixels: Floats, seen: Ints, uncertain: Floats, most: int) -> 
     order = np.lexsort((uncertain, -seen, cell))
     starts = np.searchsorted(cell[order], cell[order])
     rank = np.arange(len(order)) - starts
-    chosen = order[np.argsort(rank, kind="stable")[:most]]
-    return np.sort(chosen)
+    # A last round that does not reach every cell still covers the whole image.
+    return order[np.argsort(rank + cell[order] * _GOLDEN % 1.0)[:most]]
 
 
 def _sqrt_information(noise: Floats) -> Floats:

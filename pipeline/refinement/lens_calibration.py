@@ -16,6 +16,7 @@ from pipeline.geometry.cameras import (
     Camera,
     LensSigmas,
     adjust_camera,
+    lens_parameters,
     ray_derivatives,
 )
 from pipeline.geometry.lens_kernels import fill_turned
@@ -30,6 +31,9 @@ LENS_ERRORS = 6
 _FAR_SIGMAS, _USUAL_SIGMAS = 4.0, 2.0
 # Largest share of its prior sigma that a parameter keeps if the flight determines it.
 _DETERMINED = 0.5
+_STEP_SIGMAS = 3.0
+# Places of k1, k2, k3, p1 and p2, and the powers of the focal length with which they keep the distortion in pixels.
+_COEFFICIENTS, _POWERS = np.arange(4, READOUT), np.array([2, 4, 6, 1, 1])
 _CELLS = (8, 6)
 N_CELLS = _CELLS[0] * _CELLS[1]
 
@@ -94,6 +98,28 @@ class LensCalibration:
         for k, terms in enumerate(change[self.n_usual :].reshape(-1, RESIDUAL_TERMS).tolist()):
             cameras[k] = replace(cameras[k], residual_distortion=tuple(terms) if any(terms) else ())
         return tuple(cameras)
+
+    def longest_steps(self) -> Floats:
+        """(u,) limits of a step. A longer one can end at a lens that maps two rays to one pixel."""
+        limits = np.full(len(self.sigma), np.inf)
+        usual = np.concatenate([_uncalibrated_sigmas(camera) for camera in self.cameras])
+        limits[: self.n_usual] = _STEP_SIGMAS * np.maximum(usual, self.sigma[: self.n_usual])
+        return limits[self.unknown]
+
+    def after_step(self, change: Floats, step: Floats) -> Floats:
+        """The changes of all parameters after a step (u,) of the unknown ones.
+
+        Photos show the distortion in pixels, so its coefficients go with powers of the focal length. A step along these
+        curves stays in the valley of the cost, which a straight one leaves.
+        """
+        out = change.copy()
+        out[self.unknown] += step
+        for k, camera in enumerate(self.cameras):
+            focal, terms = _SIZE * k, _SIZE * k + _COEFFICIENTS
+            longer, given = (out[focal] - change[focal]) / (1.0 + change[focal]), lens_parameters(camera)[_COEFFICIENTS]
+            curved = (given + out[terms] - _POWERS * longer * (given + change[terms])) * (1.0 + longer) ** _POWERS
+            out[terms] = np.where(self.sigma[terms] > 0.0, curved - given, out[terms])
+        return out
 
     def turns(self, change: Floats) -> Floats:
         """(n, 3) logged rotation of every frame's camera while it was read, rad."""
@@ -279,6 +305,5 @@ def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles, sizes
     across = residuals[:, 0] / root[:, 0, 0]
     down = (residuals[:, 1] - root[:, 1, 0] * across) / root[:, 1, 1]
     # The distortion is not valid outside the images, whose sizes are (m, 2).
-    return np.clip(
-        np.stack([across, down], axis=1), np.minimum(-tracks.src_px, 0.0), np.maximum(sizes - tracks.src_px, 0.0)
-    )
+    low, high = np.minimum(-tracks.src_px, 0.0), np.maximum(sizes - tracks.src_px, 0.0)
+    return np.minimum(np.maximum(np.column_stack([across, down]), low), high)

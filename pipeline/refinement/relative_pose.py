@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
+from scipy.linalg.lapack import dpstrf, dtrtrs
 
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -26,7 +27,7 @@ from pipeline.geometry.poses import (
 )
 from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
 from pipeline.refinement.feature_tracks import PairInliers, grid_cells
-from pipeline.refinement.refined_poses import (
+from pipeline.refinement.refined_flight import (
     NO_INLIER,
     PAIR,
     RefinedFrame,
@@ -198,7 +199,7 @@ COMMON_SIGMA_PX = 0.008
 exact lenses."""
 _CELLS = (8, 6)
 N_REF_CELLS = _CELLS[0] * _CELLS[1]
-_UNSEEN = 1e-9
+_UNSEEN = 3e-8
 
 
 def ref_cells(pixels: Floats) -> Ints:
@@ -215,10 +216,10 @@ def variance_inflation(sums: Floats, information: Floats) -> float:
     """
     # Use axes on which the information is the unit matrix; skip undetermined ones, such as the baseline's length.
     scale = 1.0 / np.sqrt(np.maximum(np.diag(information), 1e-30))
-    values, vectors = np.linalg.eigh(information * np.outer(scale, scale))
-    seen = values > _UNSEEN * values[-1]
-    axes = scale[:, None] * vectors[:, seen] / np.sqrt(values[seen])
-    return float(np.mean(np.sum((sums @ axes) ** 2, axis=0)))
+    root, order, rank, _ = dpstrf(information * np.outer(scale, scale), tol=_UNSEEN, lower=1)
+    if not rank:
+        return 1.0
+    return float(np.sum(dtrtrs(root[:rank, :rank], (sums * scale).T[order[:rank] - 1], lower=1)[0] ** 2) / rank)
 
 
 # For five unknowns and the scatter of the residuals.

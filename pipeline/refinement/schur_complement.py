@@ -157,13 +157,16 @@ class LinearSystem:
             self._add(np.array([keys[i] for i in chosen]), information, np.stack([costs[i].gradient for i in chosen]))
 
     def add_system(self, other: LinearSystem, factor: float) -> None:
-        """Adds the costs of a system with the same unknowns and units, times a factor."""
+        """Adds the costs of a system with the same unknowns, times a factor."""
         other._add_waiting()
-        given = other._information
+        given, units = other._information, self._unknowns.scale / other._unknowns.scale
         # Only the values are copied: ten thousand photos have a hundred megabytes of indices and values.
         scaled = csr_array((factor * given.data, given.indices, given.indptr), shape=given.shape)
+        if np.any(units != 1.0):
+            scaled.data *= units[given.indices]
+            scaled.data *= np.repeat(units, np.diff(given.indptr))
         self._information = csr_array(self._information + scaled) if self._information.nnz else scaled
-        self._gradient += factor * other._gradient
+        self._gradient += factor * units * other._gradient
 
     def _add(self, keys: Ints, information: Floats, gradient: Floats) -> None:
         rows = self._unknowns.rows[keys]

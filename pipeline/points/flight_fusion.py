@@ -1,0 +1,76 @@
+"""Fuses a whole flight in limited memory: the observations go to the disk by tile, then each tile is fused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from typing import Any
+
+from pipeline.engine.tables import distinct_texts, read_table, write_table
+from pipeline.flight import frames_of_pairs
+from pipeline.geometry.arrays import Ints
+from pipeline.points.fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
+from pipeline.points.geoparquet import TileFile, in_crs_units, write_dataset
+from pipeline.points.map_accuracy import spread_places
+from pipeline.points.observations import DepthObservations, FusionInputs, make_observations, pair_number, write_by_tile
+
+# Applies a function to items, perhaps in several processes; also gets their name and number, for the progress.
+MapItems = Callable[[Callable[[Any], Any], Iterable[Any], str, int], Iterable[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class FusionFolders:
+    """Where the fusion writes."""
+
+    scratch: Path
+    points: Path
+    observations: Path
+
+
+def fuse_flight(
+    scene: FusionInputs, depths: Sequence[Path], limits: FusionLimits, folders: FusionFolders, run: MapItems
+) -> tuple[list[TileFile], FusionCounts, list[DepthObservations]]:
+    """Fuses the files of `depths`; returns the tiles, the counts, and a few observations from all over the flight."""
+    flight = scene.flight
+
+    def part(file: Path) -> tuple[Path, FusionInputs]:
+        pairs = [flight.pairs[pair_id] for pair_id in distinct_texts(file, "pair_id")]
+        return file, scene.part(frames_of_pairs(pairs), pairs)
+
+    spread_pairs = frozenset(pair_number(flight.pose_covariances, pair) for pair in flight.spread_pairs())
+    spill = partial(_spill_part, spread_pairs, folders.scratch, limits.tile_m)
+    spread: list[DepthObservations] = []
+    frames: dict[str, set[int]] = {}
+    for some, by_tile in run(spill, map(part, depths), "parts", len(depths)):
+        spread += some
+        for tile, seen in by_tile.items():
+            frames.setdefault(tile, set()).update(seen.tolist())
+    # The largest first, so that no process has to wait for it at the end.
+    size = {tile: sum(file.stat().st_size for file in (folders.scratch / tile).iterdir()) for tile in frames}
+    names, tiles = list(flight.pose_covariances.index), sorted(size, key=lambda tile: (-size[tile], tile))
+    items = ((tile, scene.part(names[frame] for frame in sorted(frames[tile]))) for tile in tiles)
+    fused = list(run(partial(_fuse_tile, limits, folders), items, "tiles", len(tiles)))
+    written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
+    return written, FusionCounts.sum(counts for _, counts in fused), spread
+
+
+def _spill_part(
+    spread_pairs: Collection[int], folder: Path, tile_m: int, part: tuple[Path, FusionInputs]
+) -> tuple[list[DepthObservations], dict[str, Ints]]:
+    file, scene = part
+    observed = make_observations(scene, read_table(file, "depths"))
+    return spread_places(observed, spread_pairs), write_by_tile(observed, folder, f"{file.stem}.npy", tile_m)
+
+
+def _fuse_tile(
+    limits: FusionLimits, folders: FusionFolders, item: tuple[str, FusionInputs]
+) -> tuple[list[TileFile], FusionCounts]:
+    tile, scene = item
+    table, observations, counts = fuse_tile_with_tracks(scene, folders.scratch / tile, limits)
+    if not table.num_rows:
+        return [], counts
+    write_table(folders.observations / f"{tile}.parquet", observations)
+    return write_dataset(folders.points, [in_crs_units(table, scene.transform.crs)], scene.transform.crs), counts

@@ -1,0 +1,95 @@
+"""Square tiles of the map, and the order of the points in each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.groups import number_groups, rows_by_group
+
+_BITS = 16
+
+
+def tile_corners(points: Floats, tile_m: int) -> Ints:
+    """Lower-left corners (n, 2) of the tiles that contain points; m, multiples of `tile_m`."""
+    return (np.floor(np.asarray(points, np.float64)[:, :2] / tile_m) * tile_m).astype(np.int64)
+
+
+def tile_name(corner: Ints | tuple[int, int]) -> str:
+    """The name of a tile: t_EASTING_NORTHING of its lower-left corner in metres."""
+    return f"t_{int(corner[0])}_{int(corner[1])}"
+
+
+def parse_tile_name(name: str) -> Ints:
+    """Lower-left corner (2,) of a tile, m, from its name."""
+    return np.array([int(part) for part in name.split("_")[1:]], np.int64)
+
+
+def split_by_tile(
+    points: Floats, tile_m: int, boxes: tuple[Floats, Floats] | None = None
+) -> Iterator[tuple[str, Ints]]:
+    """Yields the name of each tile and the rows (m,) of its points in `hilbert_order`.
+
+    With `boxes`, the lower-left and upper-right corners (n, 2) of a box around each point, a point belongs to each tile
+    that its box touches.
+    """
+    for name, rows in rows_by_tile(*(boxes or (points, points)), tile_m):
+        yield name, rows[hilbert_order(points[rows], parse_tile_name(name), tile_m)]
+
+
+def rows_by_tile(low: Floats, high: Floats, tile_m: int) -> Iterator[tuple[str, Ints]]:
+    """Yields the name of each tile and the rows of the boxes that touch it, from their corners (n, 2)."""
+    if not len(low):
+        return
+    rows, corners = _tiles_of_boxes(tile_corners(low, tile_m), tile_corners(high, tile_m), tile_m)
+    east, north = ((along - along.min()) // tile_m for along in corners.T)
+    for some in rows_by_group(number_groups(east * (north.max() + 1) + north)).values():
+        yield tile_name(corners[some[0]]), np.sort(rows[some])
+
+
+def _tiles_of_boxes(first: Ints, last: Ints, tile_m: int) -> tuple[Ints, Ints]:
+    """Rows and corners of all tiles between two corners, one row per point and tile."""
+    rows, corners = [], []
+    steps = (np.max(last - first, axis=0) // tile_m).tolist()
+    for i in range(steps[0] + 1):
+        for j in range(steps[1] + 1):
+            corner = first + np.array([i, j]) * tile_m
+            touched = np.flatnonzero((corner[:, 0] <= last[:, 0]) & (corner[:, 1] <= last[:, 1]))
+            rows.append(touched)
+            corners.append(corner[touched])
+    return np.concatenate(rows), np.concatenate(corners)
+
+
+def hilbert_order(points: Floats, corner: Ints, tile_m: int) -> Ints:
+    """Rows of points (n, 3) along the tile's Hilbert curve, so that a row group covers a compact area.
+
+    Points in the same cell are sorted by coordinates, so that the input order does not matter.
+    """
+    cell = (np.asarray(points, np.float64)[:, :2] - corner) * ((1 << _BITS) / tile_m)
+    index = hilbert_index(np.clip(cell, 0, (1 << _BITS) - 1).astype(np.int64))
+    order = np.argsort(index)
+    same = np.flatnonzero(np.diff(index[order]) == 0)
+    shared = np.union1d(same, same + 1)
+    rows = order[shared]
+    order[shared] = rows[np.lexsort((rows, *points[rows].T[::-1], index[rows]))]
+    return order
+
+
+def hilbert_index(cells: Ints) -> Ints:
+    """Distance (n,) along the Hilbert curve of cells (n, 2) in a square of 2^16 by 2^16.
+
+    Source: Hilbert, "Ueber die stetige Abbildung einer Linie auf ein Flaechenstueck", Math. Ann. 38 (1891).
+    """
+    x, y = (np.array(cells[:, axis], np.int64) for axis in (0, 1))
+    index = np.zeros(len(x), np.int64)
+    for bit in range(_BITS - 1, -1, -1):
+        side = np.int64(1) << bit
+        right, upper = (x & side) != 0, (y & side) != 0
+        index += side * side * ((3 * right) ^ upper)
+        x, y = x & (side - 1), y & (side - 1)
+        mirrored = right & ~upper
+        x, y = np.where(mirrored, side - 1 - x, x), np.where(mirrored, side - 1 - y, y)
+        x, y = np.where(upper, x, y), np.where(upper, y, x)
+    return index

@@ -13,9 +13,9 @@ _TABLE = 8
 
 
 def number_groups(keys: Ints) -> Ints:
-    """(n,) numbers 0 .. m - 1 for keys (n,) that are not negative, in their order."""
+    """(n,) numbers 0 .. m - 1 for keys (n,), in their order."""
     size = int(keys.max(initial=-1)) + 1
-    if size > _TABLE * len(keys):
+    if size > _TABLE * len(keys) or keys.min(initial=0) < 0:
         return np.unique(keys, return_inverse=True)[1]
     used = np.zeros(size, np.bool_)
     used[keys] = True

@@ -34,6 +34,9 @@ from pipeline.refinement.systematic_errors import POSITION
 _WIDEST = 200.0
 # Largest last step of the rounds before the last, in sigmas of the log.
 _DONE_BEFORE = 0.1
+# From first poses, the gain per frame at which a round ends. The noise alone is worth 3, and the early rounds only have
+# to show that noise.
+_EARLY_GAIN, _LAST_GAIN = 0.3, 0.005
 # Each round estimates the noise of log and matches from the residuals of the last one.
 _ROUNDS = 4
 _SETTLED = 0.1
@@ -136,9 +139,10 @@ def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances
     state, number, of_matches, common = problem.start(), 0, None, 1.0
     while True:
         before, number = problem, number + 1
-        last = number == _ROUNDS
+        last = number >= _ROUNDS
+        least_gain = (_LAST_GAIN if last else _EARLY_GAIN) * problem.n_frames if problem.first else 0.0
         widest = _WIDEST if number == 1 else ROBUST_SCALE
-        of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches)
+        of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches, least_gain)
         problem = replace(problem, inflation=state.scatter)
         if number <= _SHAPING_ROUNDS:
             common = problem.common_inflation(state, problem.covariances(state, of_matches))
@@ -149,13 +153,15 @@ def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances
         changes = np.abs(np.log([*factors.ravel(), np.sqrt(problem.inflation / before.inflation)]))
         same = wrong == problem.set_aside and np.all(of_lens == 1.0) and np.all(changes < _SETTLED)
         terms = choose_residual_terms(replace(problem, set_aside=wrong), state) if number == 1 else np.zeros(0)
-        if last or (same and state.converged and not terms.any()):
+        settled = same and state.converged and not terms.any()
+        if last or (settled and not least_gain):
             if not problem.control:
                 return state, covariances, problem, []
             formal = problem.covariances(state, of_matches, formal=True)
             return state, covariances, problem, leave_out_control(problem, state, formal)
         # A large flight's take hundreds of megabytes, so never keep two.
         del covariances
+        number = _ROUNDS if settled else number
         if terms.any() or wrong != problem.set_aside:
             of_matches = None
         problem = replace(

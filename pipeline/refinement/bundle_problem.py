@@ -28,6 +28,7 @@ _MOST_STEPS = 40
 # The robust scale falls by this factor at each step; faster from first poses, which fit the matches already.
 _NARROWING, _QUICK_NARROWING = 0.4, 0.2
 _NONE = 1e-12
+_MOST_CARRIED = 0.9
 # Damping after a step that did not lower the cost: the first one, its growth, and the one at which the search ends.
 _LEAST_DAMPING, _MORE_DAMPING, _MOST_DAMPING = 1e-7, 100.0, 100.0
 # Damping of the step back into a curved valley; it must not move along the valley again.
@@ -87,6 +88,7 @@ class AdjustmentState:
     converged: bool = False  # Whether the last step was small enough
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
     pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas
+    last_step: tuple[Mapping[int, Floats], float] | None = None  # By key, with its gain, if the next may continue it
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,26 +211,32 @@ class BundleProblem:
         return out
 
     def solve(
-        self, state: AdjustmentState, widest: float, done: float = DONE, known: LinearSystem | None = None
+        self,
+        state: AdjustmentState,
+        widest: float,
+        done: float = DONE,
+        known: LinearSystem | None = None,
+        least_gain: float = 0.0,
     ) -> LinearSystem:
         """Moves the state to the minimum; returns the linearised cost of the matches there.
 
         The robust scale of the matches falls from `widest` sigmas; the last step is below `done` sigmas of the log.
         Every step lowers the cost; one that does not is taken back and damped (Levenberg-Marquardt). `known` is the
-        result of the last call, if only weights have changed since, and `widest` is ROBUST_SCALE.
+        result of the last call, if only weights have changed since, and `widest` is ROBUST_SCALE. The search also
+        ends if a step promises less than `least_gain`.
         """
         scales = [widest]
         while scales[-1] > ROBUST_SCALE:
             scales.append(max(ROBUST_SCALE, scales[-1] * (_QUICK_NARROWING if self.first else _NARROWING)))
         level, damping, narrowest = 0, 0.0, len(scales) - 1
         # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
-        least_gain = done * max(1.0, 0.1 * self.n_frames)
-        state.converged = False
+        least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))
+        state.converged, state.last_step = False, None
         system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
         for _ in range(_MOST_STEPS):
             weights = self._log_weights(state)
             cost = self._cost(state, scales, level, weights)
-            trial, size, gain = self._step(state, system, damping)
+            trial, size, gain = self._step(state, system, damping, carry=level == narrowest and not damping)
             # A large flight's system takes hundreds of megabytes, so never keep two.
             del system
             if level == narrowest and not damping and (size < done or (size < _LINEAR and gain < least_gain)):
@@ -246,6 +254,7 @@ class BundleProblem:
                 _adopt(state, trial)
             else:
                 _delete_files(trial.tracks, state.tracks)
+                state.last_step = None
             enough = least_gain if gained > 0.0 else max(least_gain, _COST_NOISE * cost)
             state.converged = level == narrowest and damping <= _LEAST_DAMPING and abs(gain) < enough
             if state.converged or damping >= _MOST_DAMPING:
@@ -512,14 +521,23 @@ class BundleProblem:
         yield np.column_stack([knots[:-1], knots[1:]]), rows, np.einsum("mrs,ms->mr", rows, both)
 
     def _step(
-        self, state: AdjustmentState, system: LinearSystem, damping: float
+        self, state: AdjustmentState, system: LinearSystem, damping: float, *, carry: bool = False
     ) -> tuple[AdjustmentState, float, float]:
-        """The state after a step, the step's largest size per frame in logged sigmas, and its predicted gain."""
+        """The state after a step, the step's largest size per frame in logged sigmas, and its predicted gain.
+
+        Robust weights make each step too short by about the same share. With `carry`, a step takes a part of the last
+        one along, as in conjugate gradients.
+        """
         system.damp(damping)
         try:
             found = system.solve()
         except np.linalg.LinAlgError:
             return replace(state), np.inf, np.inf
+        gain = system.predicted_gain(found)
+        if carry and state.last_step:
+            last, last_gain = state.last_step
+            carried = np.clip(system.predicted_gain(last) / last_gain, 0.0, _MOST_CARRIED) ** 2
+            found = {key: step + carried * last[key] for key, step in found.items()}
         n, of_lens = self.n_frames, np.abs(found[self.key_of_lens])
         farthest = np.max(of_lens / self.lenses.sigma[self.lenses.unknown], initial=_NONE)
         share = 1.0 / np.max(of_lens / self.lenses.longest_steps(), initial=1.0)
@@ -528,17 +546,23 @@ class BundleProblem:
         def steps(first_key: int, count: int) -> Floats:
             return share * np.stack([found[first_key + i] for i in range(count)])
 
+        # A tilt moves the pixels by its product with the focal length, so a longer lens needs less of it.
+        of_poses, axis = steps(0, n), state.placed.rotation[:, :, 2]
+        focal = len(LENS_PARAMETERS) * self.lenses.of_frame
+        tilt = of_poses[:, :3] - axis * np.sum(axis * of_poses[:, :3], axis=1, keepdims=True)
+        of_poses[:, :3] += tilt * ((state.lens - lens)[focal] / (1.0 + lens[focal]))[:, None]
         moved = replace(
             state,
-            placed=state.placed.perturb(steps(0, n)),
+            placed=state.placed.perturb(of_poses),
             turned=state.turned + steps(n, n) if self.turning else state.turned,
             constant=state.constant + share * found[self.key_of_constant],
             drift=state.drift + steps(self.key_of_knots, len(state.drift)),
             lens=lens,
             points=list(state.points),
+            last_step=(found, max(system.predicted_gain(found), _NONE)) if carry else None,
         )
         size = np.linalg.norm(np.einsum("nij,nj->ni", self._whitening(), steps(0, n)), axis=1).max() / share
-        return moved, max(float(size), float(farthest)), system.predicted_gain(found)
+        return moved, max(float(size), float(farthest)), gain
 
 
 def _adopt(state: AdjustmentState, trial: AdjustmentState) -> None:

@@ -205,7 +205,7 @@ def _claimed_by(scene: Scene, frame: int) -> list[int]:
     pixels = [
         scene.observed.ref_px[i] if scene.observed.frames[i, 0] == frame else scene.observed.src_px[i] for i in rows
     ]
-    claims = fusion._find_occlusions(scene.merged.xyz, placed, CAMERA, np.array(pixels), scene.track[rows])
+    claims = fusion._find_occlusions(scene.merged.xyz.T, placed, CAMERA, np.array(pixels), scene.track[rows])
     return claims.point[
         fusion._significant_occlusions(claims, scene.observed, scene.merged, inputs, str(frame))
     ].tolist()

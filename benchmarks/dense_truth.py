@@ -15,7 +15,7 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from tests.support.flight_truth import FlightTruth, facts
+from pipeline.simulation.flight_truth import FlightTruth, facts
 
 from pipeline.engine.tables import read_table
 from pipeline.flight import cameras_from_table

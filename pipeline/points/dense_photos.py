@@ -80,7 +80,7 @@ class DenseJob:
         if self._file(plan.frame_id, "inverse").exists():
             return
         names = plan.frame_id, *plan.sources
-        ref, *sources = (GreyView(self.views[name], self._load(name, "grey").copy()) for name in names)
+        ref, *sources = (GreyView(self.views[name], self._load(name, "grey")) for name in names)
         raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels))
         self._save(plan.frame_id, samples=raw.samples, inverse=raw.inverse)
 
@@ -154,7 +154,7 @@ class DenseJob:
         return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}.npy"
 
     def _load(self, name: str, kind: str) -> AnyArray:
-        return np.asarray(np.load(self._file(name, kind), mmap_mode="r"))
+        return np.load(self._file(name, kind))
 
     def _save(self, name: str, **arrays: AnyArray) -> None:
         """Stores arrays in their order: the last one marks the step as done."""

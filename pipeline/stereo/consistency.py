@@ -113,7 +113,7 @@ def _compare(
             seen[x], sigma[x] = their_inverse[place[x]], their_sigma[sample[x]]
         for x in range(n):
             both = (seen[x] > f32(0)) & (expected[x] > f32(0))
-            depth = f32(1) / max(expected[x], f32(1e-9))
+            depth = f32(1) / (expected[x] if both else f32(1))
             nearer, spread = seen[x] * depth - f32(1), sigma[x] * depth * sigma[x] * depth
             limit = f32(_SIGMAS**2) * (variance[y, x] + spread) + f32(_SHARE**2)
             agrees = f32(both & (nearer * nearer < limit))

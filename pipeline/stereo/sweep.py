@@ -149,7 +149,7 @@ class _Level:
     def refine(self, relief: AnyArray) -> Singles:
         """As `search_depths`: the weighted mean of the pairs that find their best match next to this relief."""
         # A window measures only its mean offset, so it would keep the ripples of the relief.
-        ripple = relief - cv2.blur(relief, (5, 5))
+        ripple = relief - _average(relief, 5)
         inverse = relief - ripple * (np.abs(ripple) < 0.6 * self._step) + self._plane
         probes, support, sums = (np.zeros((count, *relief.shape), np.float32) for count in (2, 3, 3))
         for src in self._sources:
@@ -158,10 +158,10 @@ class _Level:
             for surface, out in zip((probes[0], inverse, probes[1]), support, strict=True):
                 kernels.add_support(self._windows, src.corners, src.mapping, src.box, surface, out)
             kernels.add_peaks(support, src.box, probes, sums)
-        weight = cv2.blur(sums[0], (3, 3)) + (_UNMEASURED_PX * self._step) ** -2
-        sums[0] = inverse + cv2.blur(sums[1], (3, 3)) / weight
+        weight = _average(sums[0], 3) + (_UNMEASURED_PX * self._step) ** -2
+        sums[0] = inverse + _average(sums[1], 3) / weight
         sums[1] = 1.0 / np.sqrt(weight)
-        sums[2] = cv2.blur(sums[2], (7, 7))
+        sums[2] = _average(sums[2], 7)
         return sums
 
 
@@ -173,6 +173,12 @@ def _describe_windows(grey: Bytes) -> Singles:
     variance = cv2.blur(out[0] ** 2, size) - out[1] ** 2 + kernels.NOISE_VARIANCE
     np.divide(cv2.erode(grey, np.ones(size, np.uint8)) > 0, kernels.WINDOW * np.sqrt(variance), out=out[2])
     return out
+
+
+def _average(values: AnyArray, size: int) -> AnyArray:
+    """The mean of each window. The running sums of `cv2.blur` would carry the rounding of a huge value along."""
+    weights = np.full(size, 1.0 / size, np.float32)
+    return cv2.sepFilter2D(values, -1, weights, weights)
 
 
 def _transpose(planes: Singles) -> Singles:

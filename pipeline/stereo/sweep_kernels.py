@@ -1,4 +1,4 @@
-"""The inner loops of the dense search. Each runs along a row in single precision, so that the compiler vectorises it."""
+"""The inner loops of the dense search. Each runs along a row in single precision, and is vectorised."""
 
 from __future__ import annotations
 
@@ -26,13 +26,24 @@ _SAMPLES, _BEST_PX = 8.0, 0.05
 
 
 @compiled
+def _least(a: Any, b: Any) -> Any:
+    """One instruction, unlike `min`; gives b if a is NaN."""
+    return a if a < b else b  # noqa: FURB136
+
+
+@compiled
+def _most(a: Any, b: Any) -> Any:
+    return a if a > b else b  # noqa: FURB136
+
+
+@compiled
 def map_pixel(mapping: PixelMapping, x: Any, y: Any, inverse: Any, middle_row: Any) -> tuple[Any, Any, Any]:
     """The src column and row of a ref pixel with an inverse depth, and its depth in ref over that in src."""
     a, b, c = mapping
     u = a[0] * x + (a[1] * y + a[2]) + inverse * (a[3] + a[4] * y)
     v = b[0] * x + (b[1] * y + b[2]) + inverse * (b[3] + b[4] * y)
     w = c[0] * x + (c[1] * y + c[2]) + inverse * (c[3] + c[4] * y)
-    late = inverse * min(max(v / w - middle_row, -middle_row), middle_row)
+    late = inverse * _least(_most(v / w - middle_row, -middle_row), middle_row)
     scale = f32(1) / (w + c[5] * late)
     return (u + a[5] * late) * scale, (v + b[5] * late) * scale, scale
 
@@ -95,7 +106,7 @@ def add_support(
             total = sums[x] + sums[x + 1] + sums[x + 2] + sums[x + 3] + sums[x + 4]
             square = squares[x] + squares[x + 1] + squares[x + 2] + squares[x + 3] + squares[x + 4]
             mixed = products[x] + products[x + 1] + products[x + 2] + products[x + 3] + products[x + 4]
-            common = max(mixed - mean[x] * total, f32(0)) * norm[x]
+            common = _most(mixed - mean[x] * total, f32(0)) * norm[x]
             found = common * common / (square - total * total * f32(WINDOW**-2.0) + f32(WINDOW**2 * NOISE_VARIANCE))
             out[x] += found if total < f32(_OUTSIDE / 2) else f32(0)
 
@@ -110,27 +121,32 @@ def add_vertical_paths(
     Candidates whose indices differ by more than `reach` always cost `jump`.
     """
     count, height, width = support.shape
-    paths, lowest, best = np.empty((2, count, width), f32), np.empty((2, width), f32), np.empty(width, f32)
+    old, new, best = np.empty((count, width), f32), np.empty((count, width), f32), np.empty(width, f32)
+    old_lowest, new_lowest, rate = np.empty(width, f32), np.empty(width, f32), f32(slope)
     for step in (1, -1):
-        paths.fill(0)
-        lowest.fill(0)
+        new.fill(0)
+        new_lowest.fill(0)
         for i in range(height):
             y = i if step > 0 else height - 1 - i
-            before, old, new = y - step if i else y, i & 1, 1 - (i & 1)
-            for x in range(width):
-                lowest[new, x] = f32(1e9)
+            before = y - step if i else y
+            old, new, old_lowest, new_lowest = new, old, new_lowest, old_lowest
+            new_lowest.fill(1e9)
             for k in range(count):
+                last = min(k + reach, count - 1)
                 for x in range(width):
-                    best[x] = lowest[old, x] + jump[y, x]
-                for j in range(max(k - reach, 0), min(k + reach + 1, count)):
+                    best[x] = old_lowest[x] + jump[y, x]
+                for a in range(max(k - reach, 0), last + 1, 3):
+                    b, c = min(a + 1, last), min(a + 2, last)
                     for x in range(width):
-                        change = f32(slope) * abs(labels[k, y, x] - labels[j, before, x])
-                        best[x] = min(best[x], paths[old, j, x] + change)
+                        from_a = old[a, x] + rate * abs(labels[k, y, x] - labels[a, before, x])
+                        from_b = old[b, x] + rate * abs(labels[k, y, x] - labels[b, before, x])
+                        from_c = old[c, x] + rate * abs(labels[k, y, x] - labels[c, before, x])
+                        best[x] = _least(_least(from_a, from_b), _least(from_c, best[x]))
                 for x in range(width):
-                    cost = best[x] - lowest[old, x] - support[k, y, x]
-                    paths[new, k, x] = cost
-                    lowest[new, x] = min(lowest[new, x], cost)
-                    total[k, y, x] += cost
+                    new[k, x] = best[x] - old_lowest[x] - support[k, y, x]
+                for x in range(width):
+                    new_lowest[x] = _least(new[k, x], new_lowest[x])
+                    total[k, y, x] += new[k, x]
 
 
 @compiled
@@ -159,7 +175,7 @@ def place_probes(mapping: PixelMapping, box: tuple[int, ...], inverse: Singles, 
             u, v, scale = map_pixel(mapping, f32(np.int32(x + left)), f32(y), row[x], f32(0))
             du, dv = a[3] - u * c[3], b[3] - v * c[3]
             # In pixels of the coarser of both views.
-            step = f32(PROBE_PX) / max(min(scale, f32(1)) * np.sqrt(du * du + dv * dv), f32(1e-6))
+            step = f32(PROBE_PX) / _most(_least(scale, f32(1)) * np.sqrt(du * du + dv * dv), f32(1e-6))
             far[x], near[x] = row[x] - step, row[x] + step
 
 
@@ -177,7 +193,7 @@ def add_peaks(support: Singles, box: tuple[int, ...], probes: Singles, sums: Sin
         for x in range(right - left):
             a, b, c = np.sqrt(behind[x]), np.sqrt(at[x]), np.sqrt(before[x])
             slope, bend = f32(0.5) * (c - a), max(b + b - a - c, f32(1e-5))
-            shift, step = slope / bend, f32(0.5) * (near[x] - far[x])
+            shift, step = slope / bend, _most(f32(0.5) * (near[x] - far[x]), f32(1e-9))
             peak = min(b + f32(0.5) * slope * shift, f32(1))
             variance = f32(2 / _SAMPLES) * (f32(1) - peak) / bend + f32((_BEST_PX / PROBE_PX) ** 2)
             variance += f32(0.05) * shift * shift

@@ -67,7 +67,9 @@ class PinholeView:
     def project(self, p_in_enu_m: Floats) -> tuple[Floats, Floats]:
         """Rough pixels (n, 2) of the view, without the rolling shutter, and depths (n,) of points."""
         in_cam = (p_in_enu_m - self.pose.centre) @ self.pose.rotation
-        return self.pinhole.project(in_cam), in_cam[:, 2]
+        x, y, z = in_cam.T
+        scale = self.pinhole.fx / np.where(z > 0.0, z, np.nan)
+        return np.array([x * scale + self.pinhole.cx, y * scale + self.pinhole.cy]).T, z
 
     def mapping_to(self, src: PinholeView) -> PixelMapping:
         """M with src pixel ~ M (x, y, 1, r, r y, r v): r is the inverse depth, v the src row from the middle."""

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from pipeline.simulation.flight_truth import FlightTruth, facts
 
 from pipeline.engine.tables import read_table
 from pipeline.flight import cameras_from_table
 from pipeline.geometry.arrays import Floats
-from pipeline.stereo.depth_files import depth_map_path, read_depth_map
+from pipeline.simulation.flight_truth import FlightTruth, facts
+from pipeline.stereo.depth_files import depth_map_path, read_depth_map, sample_depth_map
 
 # Every so many pixels of the example are compared; odd, so that it does not follow a pattern of the maps.
 STEP = 7
@@ -30,11 +30,7 @@ VISIBLE_SHARE = 0.02
 def look_up(run: Path, name: str, pixels: Floats, shape: tuple[int, ...]) -> Floats:
     """Depths and sigmas (2, n) at pixels of a photo with this shape."""
     path = depth_map_path(run / "dense" / "depth", name)
-    if not path.exists():
-        return np.full((2, len(pixels)), np.nan)
-    bands = np.array(read_depth_map(path))
-    u, v = ((pixels + 0.5) * bands.shape[:0:-1] / shape[::-1]).astype(int).T
-    return bands[:, v, u]
+    return sample_depth_map(path, pixels, shape[::-1]) if path.exists() else np.full((2, len(pixels)), np.nan)
 
 
 def example_rows(run: Path, example: Path) -> Iterator[tuple[str, Floats]]:

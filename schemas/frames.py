@@ -33,7 +33,7 @@ def sigma_columns(part: str = "") -> tuple[Column, ...]:
 
 FRAMES = TableSchema(
     "frames",
-    3,
+    4,
     "Images with their logged poses.",
     (
         text("frame_id", "File name without extension; for repeated names, the shortest unique path."),
@@ -56,6 +56,7 @@ FRAMES = TableSchema(
         ),
         text("height_datum", "Datum of height_m: ellipsoidal, takeoff, local or unknown."),
         float64("above_takeoff_m", "m", "Logged height above the take-off point.", nullable=True),
+        float64("geoid_m", "m", "Geoid undulation that was added to the logged height.", nullable=True),
         *pose_columns(),
         float64("yaw_deg", "deg", "Optical axis, clockwise from true north.", frame="NED", nullable=True),
         float64(

@@ -116,7 +116,7 @@ _STAGES = (
         10,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
-         "images", "sweeps"),
+         "dense", "images", "sweeps"),
         ("scores",),
         partial(_call, "score", "run"),
         reads_settings=(
@@ -125,7 +125,7 @@ _STAGES = (
         ),
         reads_facts=("ingest", "pair", "refine"),
         preflight=partial(_call, "score", "preflight"),
-        optional_inputs=("points",),
+        optional_inputs=("points", "dense"),
     ),
     Stage(
         "sensitivity",

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, run_checks
+from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift, evaluate_control_points
-from pipeline.evaluation.cloud_comparison import CloudScoring
-from pipeline.evaluation.depth_samples import DenseSampleSource, MatchSampleSource, distinct_values
+from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
+from pipeline.evaluation.depth_samples import DenseSampleSource, MapSampleSource, MatchSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import (
     DepthImages,
@@ -40,12 +42,15 @@ from pipeline.flight import Flight
 from pipeline.georeferencing.control_points import expected_map_facts, load_surveyed_points
 from pipeline.matching.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
+from stages.results import has_dense_points
 from stages.settings import ScoreConfig
 
 # Frames in one shard share the LiDAR around them. Slow frames get small shards, so that progress is shown.
 _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 4, 20, 8, 2
 # Shares of the depths far behind the reference that point to wrong units, and to things that moved.
 _BEHIND_IMAGES, _BEHIND_SCANS = 0.5, 0.05
+# A shard holds all points within range of its frames.
+_DENSE_PER_TILE = 100_000
 
 
 def run(config: ScoreConfig, context: Context) -> str:
@@ -108,8 +113,27 @@ def run(config: ScoreConfig, context: Context) -> str:
         metrics["without_control"] = {**run_metrics(job, found[1]), "checkpoints": checkpoints}
     # The last scores are those of the points as delivered, without the shift by control points.
     context.record_fact("heights", height_accuracy(found[-1].frames))
+    summary = summarize_scores(metrics)
+    if has_dense_points(context.folder.root):
+        metrics["dense"] = _score_dense(context, job, shard)
+        summary += f"; depth maps: {summarize_scores(metrics['dense'])}"
     (folder / "metrics.json").write_text(to_json(metrics), encoding="utf-8")
-    return summarize_scores(metrics)
+    return summary
+
+
+def _score_dense(context: Context, job: ScoringJob, shard: int) -> dict[str, Any]:
+    """The same metrics for the depth maps and the dense points."""
+    maps, points = (context.input_path("dense") / name for name in (DENSE_DEPTH, DENSE_POINTS))
+    cloud = job.cloud
+    if cloud is not None:
+        cloud = replace(cloud, points=FusedPointIndex.from_folder(points, cloud.points.survey).thin(_DENSE_PER_TILE))
+    job = replace(job, samples=MapSampleSource(maps), baselines=BaselineOptions.resolve((), None, "cpu"), cloud=cloud)
+    mapped = {path.relative_to(maps).as_posix().removesuffix(".tif") for path in maps.rglob("*.tif")}
+    found = score_run(context, job, load_frame_views(context, mapped), context.scratch, shard)
+    metrics, *unshifted = (run_metrics(job, scores) for scores in found)
+    for one in (metrics, *unshifted):
+        del one["methods"]["dense"]["by_parallax"]
+    return metrics | ({"without_control": unshifted[0]} if unshifted else {})
 
 
 def _warn_if_behind(context: Context, reference: LidarReference | DepthImages, share: float) -> None:

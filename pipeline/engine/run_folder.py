@@ -18,6 +18,7 @@ from filelock import FileLock, Timeout
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.manifests import MANIFEST_VERSION, PROGRAM, read_manifest, with_checksum
+from pipeline.engine.storage import move
 from pipeline.engine.versions import installed_versions
 from schemas import TABLES
 
@@ -152,7 +153,7 @@ class RunFolder:
         _sync_tree(work)
         pending = self.root / STATE_FOLDER / "pending" / stage
         pending.parent.mkdir(exist_ok=True)
-        work.rename(pending)
+        move(work, pending)
         sync(pending.parent)
         moved = self._publish(pending)
         self.digests.save()
@@ -198,8 +199,8 @@ class RunFolder:
                     shutil.rmtree(replaced, ignore_errors=True)
                     replaced.mkdir()
                     if place.exists() or place.is_symlink():
-                        place.rename(replaced / place.name)
-                made.rename(place)
+                        move(place, replaced / place.name)
+                move(made, place)
                 self.digests.rename_folder(made, place)
             sync(self.root)
             self._write_manifest(self.workflow, {**self.manifest["stages"], stage: record})
@@ -282,7 +283,7 @@ def finished_file(path: Path, unfinished: Path) -> Iterator[Path]:
     yield temporary
     # Sync before the rename: after a power cut, an existing file counts as complete.
     sync(temporary)
-    temporary.replace(path)
+    move(temporary, path)
 
 
 def _sync_tree(folder: Path) -> None:
@@ -308,7 +309,7 @@ def write_text(path: Path, text: str, temporary: Path | None = None) -> None:
             stream.write(text)
             stream.flush()
             os.fsync(stream.fileno())
-        temporary.replace(path)
+        move(temporary, path)
     except BaseException:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)

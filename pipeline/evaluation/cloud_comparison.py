@@ -426,6 +426,7 @@ class FusedPointIndex:
     bounds: Floats  # (f, 6) xmin, ymin, zmin, xmax, ymax, zmax of each file, in the dataset's CRS
     crs_wkt: str
     survey: LidarSurvey  # without tiles; tells the local frame
+    step: int = 1  # every so many points are used
 
     @staticmethod
     def from_folder(folder: Path, survey: LidarSurvey) -> FusedPointIndex:
@@ -434,6 +435,10 @@ class FusedPointIndex:
         headers = (json.loads(pq.read_metadata(path).metadata[b"geo"]) for path in points.files)
         bounds = np.array([header["columns"][GEOMETRY]["bbox"] for header in headers], np.float64)
         return FusedPointIndex(tuple(points.files), bounds, points.crs.to_wkt(), replace(survey, tiles=()))
+
+    def thin(self, most_per_tile: int) -> FusedPointIndex:
+        """Only so many of the points, evenly spread, that no tile has more than this."""
+        return replace(self, step=1 + max(pq.read_metadata(path).num_rows for path in self.files) // most_per_tile)
 
     def near_cameras(self, centres_in_enu_m: Floats, reach_m: float) -> PointCloud:
         """The points within a horizontal distance of any of the cameras (c, 3), ENU m."""
@@ -446,7 +451,9 @@ class FusedPointIndex:
         for i in np.flatnonzero(meets):
             # Row groups outside the box are not read.
             with table_errors(self.files[i], "points"):
-                table = open_dataset(self.files[i]).to_table(["x", "y", "z", *COVARIANCE, "frame_id"], filter=inside)
+                scan = open_dataset(self.files[i]).scanner(["x", "y", "z", *COVARIANCE, "frame_id"], filter=inside)
+                batches = [batch.take(np.arange(0, len(batch), self.step)) for batch in scan.to_batches()]
+                table = pa.Table.from_batches(batches, scan.projected_schema)
             if table.num_rows:
                 points.append(_in_enu(table, transform))
         if not points:

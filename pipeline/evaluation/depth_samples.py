@@ -198,6 +198,32 @@ class DepthOptions:
 _DENSE_PIXELS = 2000
 
 
+def _asked_pixels(seen: FrameReference) -> Floats:
+    return seen.pixels[:: max(1, -(-len(seen.pixels) // _DENSE_PIXELS))]
+
+
+@dataclass(frozen=True, slots=True)
+class MapSampleSource:
+    """The delivered depth maps, at the pixels of the reference."""
+
+    maps: Path  # their folder
+    methods: tuple[str, ...] = ("dense",)
+
+    def for_frames(self, frames: Sequence[FrameView]) -> MapSampleSource:
+        """The source itself; it works frame by frame."""
+        del frames
+        return self
+
+    def for_frame(self, frame: FrameView, seen: FrameReference) -> DepthSamples:
+        """The depths in the map of one frame. They belong to no pair, so they have no parallax."""
+        from pipeline.stereo.depth_files import depth_map_path, sample_depth_map  # noqa: PLC0415 - loads GDAL
+
+        pixels, size = _asked_pixels(seen), (frame.camera.width, frame.camera.height)
+        depth_m, sigma_m = sample_depth_map(depth_map_path(self.maps, frame.frame_id), pixels, size)[:, :, None]
+        pair, name = (np.full(len(pixels), text, object) for text in ("", frame.frame_id))
+        return DepthSamples(self.methods, pair, name, pixels, np.zeros(len(pixels)), depth_m, sigma_m, depth_m > 0.0)
+
+
 @dataclass(frozen=True)
 class DenseSampleSource:
     """Depths of dense matches at the pixels of the reference, matched and estimated as in the run."""
@@ -251,7 +277,7 @@ class DenseSampleSource:
     def for_frame(self, frame: FrameView, seen: FrameReference) -> DepthSamples:
         """Matches the pairs of one frame and estimates their depths."""
         pairs = [pair for pair in self.flight.pairs.values() if pair.ref == frame.frame_id]
-        asked = seen.pixels[:: max(1, -(-len(seen.pixels) // _DENSE_PIXELS))]
+        asked = _asked_pixels(seen)
         if not len(asked) or not pairs:
             return DepthSamples.empty(self.methods)
         flow = replace(self._flow, query_px=asked)

@@ -18,7 +18,7 @@ from pipeline.engine.stage import Context
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.cloud_comparison import CloudScoring, CloudSums, RandomSample, m3c2_metrics
-from pipeline.evaluation.depth_samples import DenseSampleSource, DepthSamples, MatchSampleSource
+from pipeline.evaluation.depth_samples import DenseSampleSource, DepthSamples, MapSampleSource, MatchSampleSource
 from pipeline.evaluation.lidar_depth import ReferenceDepths
 from pipeline.evaluation.metrics import (
     PARALLAX_EDGES_DEG,
@@ -209,7 +209,7 @@ class ScoringJob:
     """Settings for all frames; sent to other processes."""
 
     reference: LidarReference | DepthImages
-    samples: MatchSampleSource | DenseSampleSource
+    samples: MatchSampleSource | DenseSampleSource | MapSampleSource
     max_range_m: float  # largest distance from the camera that is scored
     baselines: BaselineOptions  # methods that estimate depth from a single image
     images: Mapping[str, ImageFile]  # images by frame_id, for the baselines

@@ -19,11 +19,12 @@ STRIDE = 2
 # Two depths agree within so many sigmas, and always within this share.
 _SIGMAS, _SHARE = 2.5, 0.003
 # Least support of a depth that one, two, and more maps confirm. Two maps may share a wrong match.
-_LEAST_SUPPORT = np.array([np.inf, 0.5, 0.25, 0.1], f32)
+_LEAST_SUPPORT = np.array([np.inf, 0.4, 0.2, 0.1], f32)
 # A depth with a larger sigma, as a share of it, has too little parallax to be checked.
 _LARGEST_SIGMA = 0.03
 # Patches with fewer samples are dropped; neighbours belong to one patch if their depths differ by less than this share.
 _SMALLEST_PATCH, _PATCH_STEP = 24, 0.03
+_ROUGH_SAMPLES = 9
 _AGREE, _THROUGH, _WEIGHT, _CHANGE, _SQUARE, _BETTER = range(6)
 
 
@@ -113,8 +114,9 @@ def _compare(
             seen[x], sigma[x] = their_inverse[place[x]], their_sigma[sample[x]]
         for x in range(n):
             both = (seen[x] > f32(0)) & (expected[x] > f32(0))
-            depth = f32(1) / (expected[x] if both else f32(1))
-            nearer, spread = seen[x] * depth - f32(1), sigma[x] * depth * sigma[x] * depth
+            # Differences count as shares of the depth in this view.
+            depth = inverse[y, x] / (expected[x] * expected[x]) if both else f32(1)
+            nearer, spread = (seen[x] - expected[x]) * depth, sigma[x] * depth * sigma[x] * depth
             limit = f32(_SIGMAS**2) * (variance[y, x] + spread) + f32(_SHARE**2)
             agrees = f32(both & (nearer * nearer < limit))
             agree[x], weight[x], change[x] = agrees, agrees / spread, agrees * nearer
@@ -134,7 +136,19 @@ def resample_to_photo(view: PinholeView, raw: RawDepths, checked: CheckedDepths,
     `shared` is the sigma of each sample from poses and lenses, as a share of its depth.
     """
     u, v = view.pixels_in_view()
-    return _resample(u, v, raw.inverse, checked.inverse, np.sqrt(checked.sigma**2 + shared**2))
+    variance = checked.sigma**2 + shared**2 + _roughness(raw.inverse[::STRIDE, ::STRIDE])
+    return _resample(u, v, raw.inverse, checked.inverse, np.sqrt(variance))
+
+
+def _roughness(inverse: Singles) -> Singles:
+    """The relative variance of the depths around each sample, without their slope.
+
+    A window measures the depth of its strongest texture. In foliage and at edges, that is not the depth of its centre.
+    """
+    known, size = (inverse > 0.0).astype(f32), (_ROUGH_SAMPLES, _ROUGH_SAMPLES)
+    logs, share = np.log(np.maximum(inverse, 1e-9)) * known, np.maximum(cv2.blur(known, size), 1e-3)
+    departure = (logs - cv2.blur(logs, size) / share) * known
+    return np.maximum(cv2.blur(departure**2, size), 0.0) / share
 
 
 @compiled

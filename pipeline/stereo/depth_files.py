@@ -10,7 +10,7 @@ import rasterio
 from rasterio.errors import NotGeoreferencedWarning, RasterioError
 
 from pipeline.engine.errors import InputError
-from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.geometry.arrays import AnyArray, Floats, Singles
 
 BANDS = ("depth_m", "sigma_depth_m")
 # Significant bits that are stored: the error is below 0.004 % of a depth and 2 % of a sigma. The rest is noise.
@@ -56,3 +56,11 @@ def read_depth_map(path: Path) -> tuple[Singles, Singles]:
             found=str(error),
             hint="write it again: epitransfer dense RUN",
         ) from error
+
+
+def sample_depth_map(path: Path, pixels: Floats, size: tuple[int, int]) -> Floats:
+    """Depths and sigmas (2, n) nearest to pixels (n, 2) of a photo with this width and height; NaN where unknown."""
+    bands = np.array(read_depth_map(path), np.float64)
+    shape = np.array(bands.shape[:0:-1])
+    u, v = np.clip(((pixels + 0.5) * shape / size).astype(np.int64), 0, shape - 1).T
+    return bands[:, v, u]

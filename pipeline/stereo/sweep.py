@@ -21,11 +21,13 @@ from pipeline.stereo.views import PinholeView, PixelMapping, grid_pixels
 _FARTHER, _NEARER = 0.1, 0.4
 _FEWEST_SURFACES, _MOST_SURFACES = 12, 80
 # Costs of a change by one pixel of parallax and of an edge, in units of the support by one view.
-_SLOPE_COST, _JUMP_COST = 0.35, 2.5
+_SLOPE_COST, _JUMP_COST = 0.25, 3.0
 # An edge costs half where the grey values change by this.
 _EDGE_GREY = 30.0
 # Sigma of a surface that no pair measures, in pixels of parallax.
 _UNMEASURED_PX = 0.7
+# A plain surface may show texture only at half the size. This share of its support there counts.
+_INHERITED = 0.5
 _NODES = 25
 
 
@@ -67,11 +69,12 @@ def search_depths(ref: GreyView, sources: Sequence[GreyView], seeds: Floats, lev
     found = level.refine(level.choose(offsets[:, None, None] + np.zeros_like(plane), reach=1))
     while pyramid:
         fine, *others = pyramid.pop()
-        plane, inverse = (cv2.resize(one, None, fx=2, fy=2) for one in (plane, found[0]))
+        plane, inverse, support = (cv2.resize(one, None, fx=2, fy=2) for one in (plane, found[0], found[2]))
         step /= 2.0
         level = _Level(fine, others, plane, step, [inverse])
         candidates = _surroundings(inverse - plane, step, wide=bool(pyramid))
         found = level.refine(level.choose(candidates, reach=len(candidates)))
+    np.maximum(found[2], _INHERITED * support, out=found[2])
     found[0] *= (ref.grey > 0) & (found[0] > 0.0)
     return found
 

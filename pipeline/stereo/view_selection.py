@@ -15,11 +15,11 @@ from pipeline.stereo.views import PinholeView, grid_pixels
 _CANDIDATES, _NODES = 32, 14
 _MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
 # The sources together cover the view at most about so many times; the time of the search grows with it.
-_MOST_COVER = 3.0
+_MOST_COVER = 3.3
 # More parallax is more accurate, but trees and walls then look different in both views.
-_BEST_PARALLAX_RAD = np.radians(10.0)
+_BEST_PARALLAX_RAD = np.radians(6.5)
 # A view without sparse matches in common may have other light, or a pose that fits less well.
-_UNPROVEN = 0.6
+_UNPROVEN = 0.75
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Opens a run's report in headless Chromium as a reader would: errors, requests, the 3D view, both themes, print.
+"""Opens a run's report in headless Chromium as a reader would: errors, requests, map, 3D view, themes, print.
 
     python benchmarks/report_browser.py RUN [--pictures FOLDER]
 
@@ -140,6 +140,7 @@ def check(page: Path, pictures: Path | None) -> dict[str, Any]:
             "figures": tab.value("document.querySelectorAll('.plot').length"),
             "drawn": tab.value("document.querySelectorAll('.plot .main-svg, .plot .gl-container').length > 0 && "
                                "[...document.querySelectorAll('.plot')].filter(p => p._fullLayout).length"),
+            "layers": _layers(tab, pictures),
             "turned": _turned(tab, pictures),
         }  # fmt: skip
         if pictures:
@@ -181,6 +182,23 @@ def _read(tab: Tab) -> None:
     tab.value("scrollTo({top: 0, behavior: 'instant'})")
 
 
+def _layers(tab: Tab, pictures: Path | None) -> dict[str, bool]:
+    """Clicks each button of the map; tells whether it is on the first screen and shows only its own layer."""
+    plot, found = "document.querySelector('#map .plot')", {}
+    buttons = f"{plot}.querySelectorAll('.updatemenu-button')"
+    names = tab.value(f"[...{buttons}].map(one => one.textContent)")
+    for number, name in reversed(list(enumerate(names))):
+        box = tab.value(f"{buttons}[{number}].getBoundingClientRect().toJSON()")
+        for kind in ("mousePressed", "mouseReleased"):
+            _mouse(tab, kind, box["x"] + 8, box["y"] + 8)
+        time.sleep(1.0)
+        shown = tab.value(f"[...{plot}.data, ...{plot}.layout.images].filter(a => a.visible === true).map(a => a.name)")
+        found[name] = set(shown) == {name} and box["y"] < HEIGHT_PX / 2
+        if pictures:
+            tab.picture(pictures / f"map_{number}.png", whole=False)
+    return found
+
+
 def _turned(tab: Tab, pictures: Path | None) -> bool | None:
     """Drags the 3D view with the mouse and tells whether its camera went elsewhere."""
     find = "[...document.querySelectorAll('.plot')].find(p => p._fullLayout && p._fullLayout.scene)"
@@ -196,7 +214,7 @@ def _turned(tab: Tab, pictures: Path | None) -> bool | None:
     if pictures:
         tab.picture(pictures / "view_before.png", whole=False)
     _mouse(tab, "mousePressed", x, y)
-    for step in range(1, 11):
+    for step in (5, 10):
         _mouse(tab, "mouseMoved", x + 15 * step, y + 4 * step)
     _mouse(tab, "mouseReleased", x + 150, y + 40)
     time.sleep(1.0)
@@ -239,7 +257,7 @@ def main() -> int:
     found = check(options.run / "report" / "index.html", options.pictures)
     print(json.dumps(found, indent=1))
     wrong = found["errors"] or found["requests"] or found["turned"] is False or found["drawn"] != found["figures"]
-    return int(bool(wrong or found["overflow_px"] > 0))
+    return int(bool(wrong or found["overflow_px"] > 0 or not all(found["layers"].values())))
 
 
 if __name__ == "__main__":

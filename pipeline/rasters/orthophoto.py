@@ -153,7 +153,7 @@ def _render_tile(job: _TileJob, part: tuple[Grid, CoarseSite]) -> Sequence[Raste
     if dtype.kind != "f":
         np.clip(np.rint(values, out=values), np.iinfo(dtype).min, np.iinfo(dtype).max, out=values)
     coarse = _rescale(tile, tile.cell * job.sigma_cells)
-    sigmas = position_sigmas(site, drape, tile, mosaic.chosen, pixels.cell)
+    sigmas = position_sigmas(site, mosaic, tile, pixels.cell)
     squares = np.ma.masked_invalid(sigmas**2).reshape(2, coarse.rows, job.sigma_cells, coarse.columns, -1)
     return (
         RasterTile(pixels, values.transpose(2, 0, 1).astype(dtype, order="C"), mosaic.valid),

@@ -97,7 +97,7 @@ def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
         marks = [one | {"visible": "legendonly"} if one["mode"] == "lines" else one for one in traces]
         rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
         caption += " Full resolution: epitransfer export RUN --product orthophoto --to orthophoto.tif"
-        return Figure("map", "The site from above", caption, (*rasters, *marks), layout | _layer_layout(layers), 680)
+        return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(layout, layers), 680)
     if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
         hover = "%{x:.2f}, %{y:.2f}, height %{customdata[0]:.2f}<extra></extra>"
@@ -124,8 +124,8 @@ def _layer_trace(layer: MapLayer) -> dict[str, Any]:
     )  # fmt: skip
 
 
-def _layer_layout(layers: Sequence[MapLayer]) -> dict[str, Any]:
-    """The pictures of the layers, and a button for each layer."""
+def _with_layers(layout: dict[str, Any], layers: Sequence[MapLayer]) -> dict[str, Any]:
+    """A layout with the pictures of the layers, and a button for each layer."""
     images = [
         {
             "name": layer.name, "source": data_uri(layer.picture), "visible": layer is layers[0], "layer": "below",
@@ -140,8 +140,11 @@ def _layer_layout(layers: Sequence[MapLayer]) -> dict[str, Any]:
         pictures = {f"images[{k}].visible": image["name"] == layer.name for k, image in enumerate(images)}
         changes = [{"visible": [other is layer for other in layers]}, pictures, list(range(len(layers)))]
         buttons.append({"label": layer.name, "method": "update", "args": changes})
-    plain = {"layout": {name: {"showgrid": False} for name in ("xaxis", "yaxis")}}
-    return {"images": images, "updatemenus": [button_menu(buttons, listed=False)], "template": plain}
+    # The view stays on the site, whatever the layer, and however far away a photo was left out.
+    box, names = layers[0].grid.box, ("xaxis", "yaxis")
+    axes = {name: layout[name] | {"range": box[k::2], "showgrid": False} for k, name in enumerate(names)}
+    menus, margin = [button_menu(buttons, listed=False)], layout["margin"] | {"r": 100}
+    return layout | axes | {"images": images, "updatemenus": menus, "margin": margin}
 
 
 def _left_out_traces(run: RunData) -> list[dict[str, Any]]:

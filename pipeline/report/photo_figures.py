@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from PIL import Image
+from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow imports all its formats
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import table_errors

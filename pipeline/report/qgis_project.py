@@ -26,7 +26,7 @@ _MOST_POINTS = 50_000
 _COLUMNS = ("x", "y", "z", "sigma_z_m", "sigma_local_m", "quality", "n_pairs", "frame_id")
 # Smaller gaps between points belong to the covered area.
 _GAP_CELLS = 5
-_MOST_CELLS = 1_000
+_MOST_CELLS = 400
 # Tags of GeoTIFF, and of GDAL.
 _PIXEL_SCALE, _TIE_POINT, _NO_DATA = 33550, 33922, 42113
 _PICTURE_RENDERER = (
@@ -64,7 +64,7 @@ def write_qgis_project(run: RunData, folder: Path, title: str, rasters: Sequence
     places = numpy_columns(run.point_sample, ("x", "y"))
     # The points are stored along a curve, so each follows a neighbour.
     area = outline_wkt(
-        places, max(2.0 * float(np.median(np.hypot(*np.diff(places, axis=0, append=places[-1:]).T))), 0.05)
+        places, max(4.0 * float(np.median(np.hypot(*np.diff(places, axis=0, append=places[-1:]).T))), 0.05)
     )
     left_out = left_out_photos(run)
     _write_csv(left_out, folder / _DATA / "left_out.csv")
@@ -83,7 +83,7 @@ def write_qgis_project(run: RunData, folder: Path, title: str, rasters: Sequence
         *(one for raster in rasters[::-1] for one in _write_raster(raster, folder / _DATA, shown=raster is rasters[0])),
     )
     crs = points.crs.sub_crs_list[0] if points.crs.is_compound else points.crs.to_2d()
-    corners = np.concatenate([xyz, at])[:, :2]
+    corners = np.reshape(rasters[0].grid.box, (2, 2)) if rasters else np.concatenate([xyz, at])[:, :2]
     (folder / PROJECT).write_text(
         load_template("map.qgs.jinja").render(
             title=title,
@@ -125,7 +125,7 @@ def outline_wkt(xy: Floats, cell_m: float) -> str:
     mask[at[:, 1], at[:, 0]] = 1
     mask = np.asarray(cv2.morphologyEx(mask, cv2.MORPH_CLOSE, np.ones((_GAP_CELLS, _GAP_CELLS), np.uint8)), np.uint8)
     # With three pixels per cell and one around it, cells that touch at a corner form a valid polygon.
-    fine = cv2.dilate(np.kron(mask, np.ones((3, 3), np.uint8)), np.ones((3, 3), np.uint8))
+    fine = cv2.dilate(mask.repeat(3, axis=1).repeat(3, axis=0), np.ones((3, 3), np.uint8))
     rings, tree = cv2.findContours(fine, cv2.RETR_CCOMP, cv2.CHAIN_APPROX_SIMPLE)
     texts = []
     for ring in rings:

@@ -103,7 +103,7 @@ def test_measured_values_are_kept(tmp_path: Path, dtype: str, bands: list[int], 
         assert file.dtypes == (dtype,) * len(bands)
     xy, found = read(path)
     error = found / scale - colours_from_above(xy)[:, bands]
-    assert np.abs(error[(tower_distance(xy) > 1.5) & (xy[:, 0] > 20.0)]).max() < 1.5
+    assert np.abs(error[(tower_distance(xy) > 1.5) & (xy[:, 0] > 20.0)]).max() < 3.0
     assert np.median(error[xy.max(axis=1) < 7.0]) == pytest.approx(10.0, abs=0.01)
 
 

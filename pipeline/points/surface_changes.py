@@ -145,7 +145,7 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     high = np.maximum(np.minimum(before.box[2:], after.box[2:]), low)
     cell = max(cell_size(before), cell_size(after))
     # In smaller cells, one wrong match would look like several significant changes.
-    least = max(max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
+    least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
     offset = _align(before, after, grid) if before.is_dense or after.is_dense else np.zeros(2)
     first_m, difference, sigma = _difference(before, after, grid, offset)

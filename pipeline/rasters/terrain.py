@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import cv2
@@ -104,6 +105,8 @@ def build_terrain(points: PointDataset, work: TileWork) -> TerrainModel:
 def _fill_heights(height: Floats) -> tuple[Floats, Floats]:
     """As `fill_gaps`, but a hillside keeps its slope up to the edge of the map."""
     known = np.flatnonzero(np.isfinite(height))
+    if not len(known):
+        return fill_gaps(height)
     row, column = np.divmod(known[:: 1 + len(known) // 10_000], height.shape[1])
     design = np.column_stack([row - row.mean(), column - column.mean()])
     # Ground along a road says nothing about the slope across it.
@@ -116,16 +119,19 @@ def _fill_heights(height: Floats) -> tuple[Floats, Floats]:
 
 def _error_growth(height_m: Floats, cell_m: float) -> float:
     """One sigma of a filled height per distance from measured ground, by cross-validation on this map."""
-    found = []
+    found, known = [], np.isfinite(height_m)
     for edge in _HIDDEN_CELLS:
-        rows, columns = (np.arange(count) // edge % 2 == 1 for count in height_m.shape)
-        hidden = rows[:, None] & columns & np.isfinite(height_m)
-        if 0 < hidden.sum() < np.isfinite(height_m).sum():
+        rows, columns = (np.arange(count) // edge % 2 for count in height_m.shape)
+        growths = []
+        for row, column in product((0, 1), repeat=2):
+            hidden = (rows == row)[:, None] & (columns == column) & known
             filled, distance = _fill_heights(np.where(hidden, np.nan, height_m))
             # Near the edge of a gap, noise dominates.
-            hidden &= distance >= edge / 4
-            if hidden.any():
-                found.append(np.quantile(np.abs(filled - height_m)[hidden] / distance[hidden], 0.9) / (1.645 * cell_m))
+            hidden &= (distance >= edge / 4) & np.isfinite(filled)
+            growths.append(np.abs(filled - height_m)[hidden] / (distance[hidden] * cell_m))
+        if len(growth := np.concatenate(growths)):
+            # 90 % of normal errors are below 1.645 sigma.
+            found.append(np.quantile(growth, 0.9) / 1.645)
     return max(float(max(found, default=_UNKNOWN_GROWTH)), _LEAST_GROWTH)
 
 

@@ -52,7 +52,8 @@ def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: 
     assert filled[~covered].mean() < 0.25
     assert np.mean(error[covered] < 2.0 * sigma[covered]) > 0.9
     middle, edge = (sigma[np.linalg.norm(xy - place, axis=1).argmin()] for place in ((40, 110), (40, 94)))
-    assert 3.0 * edge < middle < 1.0
+    # On this site, the hall could hide a pile of 7 m.
+    assert 3.0 * edge < middle < 3.5
 
 
 def test_tiles_leave_no_seams(run: Path, terrain: TerrainModel, monkeypatch: pytest.MonkeyPatch) -> None:

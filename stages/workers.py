@@ -14,6 +14,7 @@ from pipeline.engine.executors import keep_freed_memory
 from pipeline.engine.progress import say
 from pipeline.matching import tracker
 from pipeline.orientation import quick_sift
+from pipeline.points import flight_fusion
 from pipeline.refinement import track_kernels
 
 
@@ -36,3 +37,4 @@ with suppress(Exception):
     tracker.compile_kernels(say)
     quick_sift.compile_kernels()
     track_kernels.compile_kernels(say)
+    flight_fusion.compile_kernels()

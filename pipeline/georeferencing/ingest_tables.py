@@ -115,6 +115,7 @@ def build_tables(
             "camera_id": camera_ids[i],
             "height_m": heights.values_m[i],
             "height_datum": heights.datum,
+            "geoid_m": heights.undulations_m[i] if heights.undulations_m else None,
             **_known(_GEODETIC, places[i]),
             **_known(_POSE, (*centres_m[i], *angles_deg[i])),
             **_known(_QUATERNION, quaternions[i]),

@@ -49,6 +49,7 @@ class PhotoHeights:
     source_datum: str  # datum of the source, before a geoid was added
     reason: str  # why this datum was chosen, for the manifest
     warnings: tuple[str, ...] = ()
+    undulations_m: Sequence[float | None] = ()  # what a geoid added to each value, or None; empty without a geoid
 
 
 def best_height_datum(record: PhotoRecord) -> str:
@@ -102,14 +103,16 @@ def choose_heights(
     if is_orthometric(datum):
         try:
             model = replace(Geoid.from_setting(geoid, datum), position_datum=position_datum, epoch=epoch)
-            values = _add_undulation(records, values, model)
+            added = _undulations(records, values, model)
         except MissingInformationError:
             # Without a geoid the heights stay as logged, unless some of them are ellipsoidal.
             known = (record for record, value in zip(records, values, strict=True) if value is not None)
             if geoid is not None or any(map(_is_ellipsoidal, known)):
                 raise
             return PhotoHeights(values, UNKNOWN, datum, reason, warnings)
-    return PhotoHeights(values, ELLIPSOIDAL if is_orthometric(datum) else datum, datum, reason, warnings)
+        values = [value if more is None else (value or 0.0) + more for value, more in zip(values, added, strict=True)]
+        return PhotoHeights(values, ELLIPSOIDAL, datum, reason, warnings, added)
+    return PhotoHeights(values, datum, datum, reason, warnings)
 
 
 def _choose_datum(records: Sequence[PhotoRecord]) -> tuple[str, tuple[str, ...]]:
@@ -157,9 +160,9 @@ def _height(record: PhotoRecord, datum: str, *, automatic: bool) -> float | None
     return record.absolute_m
 
 
-def _add_undulation(records: Sequence[PhotoRecord], values: Sequence[float | None], geoid: Geoid) -> list[float | None]:
-    """Converts orthometric heights to ellipsoidal ones; those of RTK receivers and logs may be ellipsoidal already."""
-    out = list(values)
+def _undulations(records: Sequence[PhotoRecord], values: Sequence[float | None], geoid: Geoid) -> list[float | None]:
+    """What makes each orthometric height ellipsoidal; None for those of RTK receivers and logs that already are."""
+    out: list[float | None] = [None] * len(values)
     places = {
         row: (record.position.latitude_deg, record.position.longitude_deg)
         for row, record in enumerate(records)
@@ -168,7 +171,7 @@ def _add_undulation(records: Sequence[PhotoRecord], values: Sequence[float | Non
     if places:
         undulations_m = geoid.undulation(*np.array(list(places.values())).T)
         for row, undulation_m in zip(places, undulations_m.tolist(), strict=True):
-            out[row] = (values[row] or 0.0) + undulation_m
+            out[row] = undulation_m
     return out
 
 

@@ -292,6 +292,21 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     }
 
 
+def remove_geoid_slope(frames: pa.Table) -> pa.Table:
+    """`frames` with the same undulation added to all heights, so that the datum does not change how photos are matched.
+
+    The flight then tilts by some centimetres per kilometre, which does not matter for a start.
+    """
+    added_m = numpy_column(frames, "geoid_m")
+    if np.isnan(added_m).all():
+        return frames
+    slope_m = np.nan_to_num(added_m - np.nanmean(added_m))
+    for name in ("height_m", "up_m"):
+        values = pc.subtract(frames.column(name), pa.array(slope_m))
+        frames = frames.set_column(frames.column_names.index(name), frames.field(name), values)
+    return frames
+
+
 def places_from_table(frames: pa.Table) -> dict[str, tuple[EnuFrame | None, Floats]]:
     """Camera centre, and rotation (3, 3) from the camera to east, north and up there, of the usable rows of `frames`.
 

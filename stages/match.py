@@ -15,7 +15,7 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import count_item, pluralize
 from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import count_rows
-from pipeline.flight import Flight, places_from_table
+from pipeline.flight import Flight, places_from_table, remove_geoid_slope
 from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.matching.earlier_matches import EarlierMatches, add_keys
 from pipeline.matching.guides import GuidedPair, guide_pairs
@@ -84,7 +84,7 @@ def run(config: MatchConfig, context: Context) -> str:
 def _guide_pairs(context: Context, flight: Flight) -> list[GuidedPair]:
     ground_m = context.facts("pair")["ground_height_m"]
     if not flight.first_poses:
-        return guide_pairs(flight, places_from_table(context.read("frames")), ground_m, {})
+        return guide_pairs(flight, places_from_table(remove_geoid_slope(context.read("frames"))), ground_m, {})
     # First poses depend on all photos, and stay on the axes of the flight.
     places = {name: (None, pose.rotation) for name, pose in flight.logged_poses.items()}
     if ground_m is not None and (origin := context.facts("ingest")["origin"]):

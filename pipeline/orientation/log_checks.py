@@ -94,7 +94,8 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
     """Replaces the missing and wrong values in a row of `frames`."""
     name = row["frame_id"]
     first, logged = found.flight.first_poses[name], found.flight.logged_poses[name]
-    rotation, centre, sources, notes = logged.rotation, logged.centre, [row["pose_source"]], [row["problem"]]
+    centre = np.array([row["east_m"], row["north_m"], row["up_m"]])
+    rotation, sources, notes = logged.rotation, [row["pose_source"]], [row["problem"]]
 
     def widen(column: str, own: float, common: float) -> None:
         own = max(own, row[f"own_sigma_{column}"])

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
-from pipeline.flight import REPLACED, Flight, camera_pose_row, image_files
+from pipeline.flight import REPLACED, Flight, camera_pose_row, image_files, remove_geoid_slope
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
@@ -58,7 +58,9 @@ def orient_frames(
 
     def orient_rows() -> Orientation:
         now = tables()
-        return orient(context, Flight.from_tables(now | {"frames": now["frames"].take(order)}, images))
+        return orient(
+            context, Flight.from_tables(now | {"frames": remove_geoid_slope(now["frames"]).take(order)}, images)
+        )
 
     found, overruled = orient_rows(), []
     if separate_turned_photos(rows, lenses, judge_log(found)):

@@ -18,7 +18,7 @@ def test_another_datum_and_crs_take_over_the_matches_of_a_new_run(photos, reques
         assert command_line([*words, *(f"--set=ingest.{setting}" for setting in settings)]) == 0
         return [file.read_bytes() for file in sorted((tmp_path / name / "matches").iterdir())]
 
-    other = "height_datum=egm96", "geoid=47.0", "crs=EPSG:3857"
+    other = "height_datum=egm96", "crs=EPSG:3857"
     expected = match("new", *other)
     match("changed", "height_datum=ellipsoid")
     monkeypatch.delattr(Tracker, "match")

@@ -1,15 +1,16 @@
-"""Finds gross errors that one pair cannot see, because they lie on its epipolar lines."""
+"""Finds errors that one pair cannot see, because they lie on its epipolar lines."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import combinations
+from typing import NamedTuple
 
 import numpy as np
 from scipy.spatial import cKDTree
 
-from pipeline.depth import MethodDepths
+from pipeline.depth import TOO_UNCERTAIN, MethodDepths
 from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats
 from pipeline.geometry.tracks import distinct_pixels
 
@@ -22,6 +23,8 @@ _CONTRADICTION_SIGMAS, _WIDEST = 6.0, 5.0
 # Fewer common pixels do not show how well two pairs usually agree.
 _FEWEST_COMMON = 10
 _NEIGHBOURS = 6
+# Neighbours that scatter by more than so many of their sigmas show a rough surface, and no longer their errors.
+_ROUGH_SIGMAS = 3.0
 
 
 def find_gross_errors(pixels: Sequence[Floats], found: Sequence[MethodDepths], focal_px: float) -> list[AnyArray]:
@@ -57,20 +60,51 @@ def mask_depths(found: MethodDepths, reason: AnyArray) -> MethodDepths:
     return replace(found, kept=found.kept & (reason == ""), reason=np.where(found.kept, reason, found.reason))
 
 
-def surface_distances(pixels: Floats, depth_m: Floats) -> Floats:
-    """(n,) how far the depths of a photo's pixels (n, 2) are from a plane with their neighbours, as a share.
+class SurfaceFit(NamedTuple):
+    """How n depths of a photo fit a plane with their neighbours, as shares of the depth."""
 
-    It is large at depth edges too, where the neighbours form no plane. Pixels may repeat.
-    """
+    distance: Floats  # (n,) the largest one; it is large at depth edges too
+    # (n,) scatter that the sigmas do not explain. All pairs match the same patch of the photo and share such errors, so
+    # a third photo does not show them.
+    patch_sigma: Floats
+
+
+def fit_surface(pixels: Floats, depth_m: Floats, sigma_m: Floats) -> SurfaceFit:
+    """Compares depths (n,) with their neighbours; pixels (n, 2) may repeat, and sigmas are those of the matches."""
     first, which = distinct_pixels(pixels)
     if len(first) <= _NEIGHBOURS:
-        return np.full(len(pixels), np.inf)
-    distinct = pixels[first]
+        return SurfaceFit(np.full(len(pixels), np.inf), np.zeros(len(pixels)))
+    distinct, weight = pixels[first], (depth_m**2 / np.maximum(sigma_m, 1e-12)) ** 2
+    variance = 1.0 / np.bincount(which, weight)
+    inverse = np.bincount(which, weight / depth_m) * variance
     near = np.asarray(cKDTree(distinct, balanced_tree=False).query(distinct, _NEIGHBOURS + 1)[1]).T.copy()
     # The inverse depth of a plane is linear in the pixels.
-    u, v, w = (some - some.mean(axis=0) for some in np.array([*distinct.T, 1.0 / depth_m[first]]).take(near, 1))
+    u, v, w = (some - some.mean(axis=0) for some in np.array([*distinct.T, inverse]).take(near, 1))
     uu, uv, vv, uw, vw = ((a * b).sum(axis=0) for a, b in ((u, u), (u, v), (v, v), (u, w), (v, w)))
     # Neighbours on a line leave the slope across it open.
     uu, vv = uu + 1.0, vv + 1.0
     left = w - (u * (vv * uw - uv * vw) + v * (uu * vw - uv * uw)) / (uu * vv - uv * uv)
-    return np.abs(left).max(axis=0)[which] * depth_m
+    expected = variance[near].mean(axis=0)
+    excess = np.clip((left * left).sum(axis=0) / (len(near) - 3) - expected, 0.0, _ROUGH_SIGMAS**2 * expected)
+    return SurfaceFit(np.abs(left).max(axis=0)[which] * depth_m, np.sqrt(excess)[which] * depth_m)
+
+
+def find_patch_sigmas(pixels: Sequence[Floats], found: Sequence[MethodDepths]) -> list[Floats]:
+    """`SurfaceFit.patch_sigma` for the pairs of one ref frame; 0 for depths that are not kept."""
+    kept = np.concatenate([one.kept for one in found])
+    depth_m, sigma_m = np.hstack([(one.depths.depth_m, one.pixel_sigma_m) for one in found]).compress(kept, 1)
+    share = np.zeros(len(kept))
+    share[kept] = fit_surface(np.concatenate(pixels).compress(kept, 0), depth_m, sigma_m).patch_sigma
+    return np.split(share, np.cumsum([len(some) for some in pixels])[:-1])
+
+
+def widen_sigmas(found: MethodDepths, share: Floats, max_relative_sigma: float) -> MethodDepths:
+    """Adds errors (n,), as shares of the depths, and leaves out the depths that become too uncertain."""
+    square = np.where(found.kept, found.depths.depth_m, 0.0) ** 2
+    depths, reason = (
+        replace(found.depths, variance_m2=found.depths.variance_m2 + share**2 * square),
+        found.reason.copy(),
+    )
+    uncertain = found.kept & (depths.variance_m2 / max_relative_sigma**2 > square)
+    reason[uncertain] = TOO_UNCERTAIN
+    return replace(found, depths=depths, kept=found.kept & ~uncertain, reason=reason)

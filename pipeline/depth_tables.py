@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.depth import DepthLimits, MethodDepths, estimate_by_methods
-from pipeline.depth_checks import find_gross_errors, mask_depths
+from pipeline.depth_checks import find_gross_errors, find_patch_sigmas, mask_depths, widen_sigmas
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
 from pipeline.flight import (
     Flight,
@@ -25,6 +25,8 @@ from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView
 from schemas import DEPTHS
+
+_COVARIANCE = ("cov_uu", "cov_uv", "cov_vv")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +71,6 @@ def estimate_parts(parts: Sequence[tuple[Path, DepthInputs]]) -> pa.Table:
     return pa.concat_tables(tables).combine_chunks() if tables else DEPTHS.empty_table()
 
 
-_COVARIANCE = ("cov_uu", "cov_uv", "cov_vv")
-
-
 @dataclass(frozen=True, slots=True)
 class _MatchedPair:
     pair: FramePair
@@ -84,9 +83,14 @@ def _estimate_frame(inputs: DepthInputs, pairs: Sequence[_MatchedPair]) -> pa.Ta
     """The depths of the pairs of one ref frame."""
     found = [_estimate_pair(inputs, matched) for matched in pairs]
     if inputs.cross_checked:
-        focal_px = inputs.flight.cameras[pairs[0].pair.ref].focal_px
-        reasons = find_gross_errors([one.ref_px for one in pairs], [by_method[0] for by_method in found], focal_px)
+        pixels, focal_px = [one.ref_px for one in pairs], inputs.flight.cameras[pairs[0].pair.ref].focal_px
+        reasons = find_gross_errors(pixels, [by_method[0] for by_method in found], focal_px)
         found = [[mask_depths(one, why) for one in some] for some, why in zip(found, reasons, strict=True)]
+        shares, most = (
+            find_patch_sigmas(pixels, [by_method[0] for by_method in found]),
+            inputs.limits.max_relative_sigma,
+        )
+        found = [[widen_sigmas(one, share, most) for one in some] for some, share in zip(found, shares, strict=True)]
     each = [matched for matched in pairs for _ in inputs.methods]
     return _depths_table(each, [*inputs.methods] * len(pairs), [one for some in found for one in some])
 

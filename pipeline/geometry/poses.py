@@ -72,6 +72,11 @@ class RelativePose:
     by_lens: Floats | None = None
 
     @property
+    def is_refined(self) -> bool:
+        """Whether it was fitted to matches; only then does it depend on the lenses."""
+        return self.by_lens is not None
+
+    @property
     def centre(self) -> Floats:
         """(3,) m, the src camera's centre in the ref camera frame."""
         return -self.rotation.T @ self.translation

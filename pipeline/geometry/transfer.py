@@ -103,13 +103,18 @@ def transfer_by_views(
             equations = _Equations.from_matches(ref_xy[:, part], src_xy[:, part], pose, of_part)
             terms = equations.covariance_terms(polynomials, noise[:, part], of_part)
             for view, depths in zip(views, out, strict=True):
-                if isinstance(view, VirtualView):
+                if view is VirtualView.ADAPTIVE and pose.is_refined:
+                    # The fit has used all that the misses of the rays say about the pose. A view that corrects the pose
+                    # by them once more would only add their noise.
+                    c1, c2 = equations.optimal_weights(equations.src_noise(_with_round_noise(noise[:, part])))
+                    found = equations.depth(c1, c2)
+                elif isinstance(view, VirtualView):
                     c1, c2 = equations.weights(view, virtual_baseline_m)
                     found = equations.depth(c1, c2)
                 else:
                     (c1, c2), found = equations.weights(VirtualView.ADAPTIVE, virtual_baseline_m), view[part]
                 spread = equations.covariance(terms, found)
-                if view is VirtualView.ADAPTIVE:
+                if view is VirtualView.ADAPTIVE and not pose.is_refined:
                     # The weights depend on the depth: compute them with the midpoint's, then with the better one.
                     spread = equations.covariance(terms, equations.depth(*equations.optimal_weights(spread)))
                     c1, c2 = equations.optimal_weights(spread)
@@ -118,6 +123,11 @@ def transfer_by_views(
                 depths.variance_m2[part] = equations.variance(c1, c2, spread)
                 depths.normal.T[:, part] = equations.normal(c1, c2)
     return out
+
+
+def _with_round_noise(noise: Floats) -> Floats:
+    """Adds as much again to covariances (3, n), but alike in all directions, for what a fit leaves of pose and lens."""
+    return noise + np.array([[0.5], [0.0], [0.5]]) * (noise[0] + noise[2] + 1e-20)
 
 
 def transfer_angle(src_xy: Floats, pose: RelativePose, normal: Floats) -> Floats:
@@ -255,7 +265,7 @@ class _Equations:
                 plain, (np.zeros((6, 6)) if gain is None else gain, lens.ref, lens.src, lens.shift)
             )
             add_lens_terms(np.array([self.p, self.q, *by_p, *by_q]), self.pose.centre[2], gain, ref, src, shift, terms)
-        terms[::3] += self._src_noise(noise)
+        terms[::3] += self.src_noise(noise)
         return terms
 
     def covariance(self, terms: Floats, depth: Floats) -> SymmetricMatrix2:
@@ -284,7 +294,7 @@ class _Equations:
             ((a[1, 0] - self.q * a[2, 0]) * scale, (a[1, 1] - self.q * a[2, 1]) * scale),
         )
 
-    def _src_noise(self, noise: Floats) -> SymmetricMatrix2:
+    def src_noise(self, noise: Floats) -> SymmetricMatrix2:
         (j11, j12), (j21, j22) = self._src_jacobian()
         xx, xy, yy = noise
         k11, k12 = j11 * xx + j12 * xy, j11 * xy + j12 * yy

@@ -34,11 +34,14 @@ class DepthObservations:
     footprint_m: Floats  # (n,) width of a ref pixel at the point
     parallax_deg: Floats  # (n,)
     rgb: Bytes  # (n, 3)
-    off_surface: Floats = field(default_factory=lambda: np.zeros(0))  # (n,) from `surface_distances`; 0 if not given
+    # (n,) both from `fit_surface`; 0 if not given
+    off_surface: Floats = field(default_factory=lambda: np.zeros(0))
+    patch_sigma: Floats = field(default_factory=lambda: np.zeros(0))
 
     def __post_init__(self) -> None:
-        if not len(self.off_surface):
-            object.__setattr__(self, "off_surface", np.zeros(len(self)))
+        for name in ("off_surface", "patch_sigma"):
+            if not len(getattr(self, name)):
+                object.__setattr__(self, name, np.zeros(len(self)))
 
     def __len__(self) -> int:
         return len(self.xyz)

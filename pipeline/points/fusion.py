@@ -68,10 +68,15 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
     weight = _weights(observed, track)
     covariance, alone = mean_covariances(observed, weight, track, own, errors)
     best = argmin_by_group(observed.sigma_m, track)
+    # More pairs do not reduce the error of the patch.
+    of_patch = observed.sight[best] * (observed.patch_sigma[best] * observed.depth_m[best])[:, None]
+    local_m2 = np.maximum(
+        pair_disagreement(observed, track) ** 2 * alone[:, 2, 2], alone[:, 2, 2] + of_patch[:, 2] ** 2
+    )
     return FusedPoints(
         sum_by_group(observed.xyz * weight[:, None], track),
-        covariance,
-        np.hypot(pair_disagreement(observed, track) * np.sqrt(alone[:, 2, 2]), _UNEVEN_PX * observed.footprint_m[best]),
+        covariance + of_patch[:, :, None] * of_patch[:, None],
+        np.sqrt(local_m2 + (_UNEVEN_PX * observed.footprint_m[best]) ** 2),
         _distinct(track, observed.pair),
         _distinct(np.repeat(track, 2), observed.frames.reshape(-1)),
         best,

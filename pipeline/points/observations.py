@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.depth_checks import surface_distances
+from pipeline.depth_checks import fit_surface
 from pipeline.engine.tables import row_runs
 from pipeline.flight import Flight, FramePair, numpy_column, select
 from pipeline.geodesy.crs import FrameTransform
@@ -122,7 +122,7 @@ def _of_frame(scene: FusionInputs, pairs: Mapping[FramePair, Floats]) -> Iterato
     every, end = np.hstack([*pairs.values()]), 0
     xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
     ref_px, src_px, (depth_m, _, sigma_m, parallax_deg) = every[:2].T.copy(), every[2:4].T.copy(), every[7:].copy()
-    rgb, off_surface = _colours(scene, first.ref, ref_px), surface_distances(ref_px, depth_m)
+    rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
     for pair, some in zip(pairs, points, strict=True):
         n = len(some.sight)
         rows, end = slice(end, end + n), end + n
@@ -140,7 +140,8 @@ def _of_frame(scene: FusionInputs, pairs: Mapping[FramePair, Floats]) -> Iterato
             depth_m[rows] / scene.flight.cameras[pair.ref].focal_px,
             parallax_deg[rows],
             rgb[rows],
-            off_surface[rows],
+            surface.distance[rows],
+            surface.patch_sigma[rows],
         )
 
 

@@ -234,3 +234,15 @@ def test_the_sigma_of_the_pixels_is_a_part_of_the_whole(method: str, cameras: tu
     if method != "epitransfer":
         both = whole.kept & sure.kept
         np.testing.assert_allclose(whole.pixel_sigma_m[both], sure.pixel_sigma_m[both], rtol=1e-6)
+
+
+def test_a_refined_pose_is_not_corrected_again_by_the_noise_of_each_match() -> None:
+    """The baseline is uncertain almost along itself. Who reads that error from a ray's miss gets a rough surface."""
+    rng, sigma, way = np.random.default_rng(0), 1e-4, np.array([0.0, 0.0, 0.0, 0.3, 0.005, 0.0])
+    pose = RelativePose(np.eye(3), np.array([-10.0, 0.0, 0.0]), np.outer(way, way), np.zeros((6, 6)))
+    ref = np.column_stack([rng.uniform(-0.4, 0.4, (500, 2)), np.ones(500)])
+    src = ref + pose.translation / 50.0 + rng.normal(0.0, (sigma, sigma, 0.0), ref.shape)
+    rays = MatchRays(ref, src, np.tile([sigma**2, 0.0, sigma**2], (500, 1)))
+    found = estimate_depths("epitransfer", VirtualView.ADAPTIVE, 1.0, rays, pose, DepthLimits(1.0, 1e3)).depths
+    assert np.std(found.depth_m) == pytest.approx(sigma * 50.0**2 / 10.0, rel=0.1)
+    assert np.sqrt(found.variance_m2) == pytest.approx(1.5, rel=0.01)

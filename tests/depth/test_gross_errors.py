@@ -7,7 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from pipeline.depth_checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, surface_distances
+from pipeline.depth_checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
 from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, PatchFits, PhotoLevel
 from pipeline.matching.tracker import _FINE_FIT
 
@@ -47,9 +47,18 @@ def test_most_depths_of_a_pixel_decide():
 
 def test_a_spike_is_off_the_surface_and_a_steep_plane_is_not():
     depth = 1.0 / (0.01 + GRID @ (1e-4, 2e-5))
-    assert surface_distances(GRID, depth).max() < 1e-3
+    assert fit_surface(GRID, depth, 0.001 * depth).distance.max() < 1e-3
     depth[200] *= 1.1
-    assert surface_distances(GRID, depth)[200] == pytest.approx(0.1, rel=0.25)
+    assert fit_surface(GRID, depth, 0.001 * depth).distance[200] == pytest.approx(0.1, rel=0.25)
+
+
+@pytest.mark.parametrize(("shared_m", "low_m", "high_m"), [(0.0, 0.0, 0.035), (0.1, 0.08, 0.11), (5.0, 0.14, 0.17)])
+def test_neighbours_show_the_error_that_all_pairs_of_a_pixel_share(shared_m, low_m, high_m):
+    """The mean of four pairs has a sigma of 0.05 m. Scatter far beyond it is a rough surface."""
+    rng = np.random.default_rng(2)
+    depth = (rng.normal(50.0, shared_m, len(GRID)) + rng.normal(0.0, 0.1, (4, len(GRID)))).ravel()
+    found_m = depth * fit_surface(np.tile(GRID, (4, 1)), depth, np.full(len(depth), 0.1)).patch_sigma
+    assert low_m <= np.sqrt(np.mean(found_m**2)) < high_m
 
 
 def test_each_point_has_its_track(small_run):

@@ -7,6 +7,7 @@ import os
 import shutil
 import socket
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -29,6 +30,7 @@ from hypothesis import settings
 from pipeline.simulation.flight import NO_ERRORS, Trajectory
 from tests.support import fuzzing
 from tests.support.flights import BuildOnce, run_flight, write_small_flight
+from tests.support.real_data import shared_folder
 from tests.support.survey_photos import survey_poses, write_survey
 
 # The tests start the program many times: it should not be compiled each time.
@@ -45,7 +47,9 @@ settings.register_profile("project", deadline=None)
 settings.load_profile("project")
 
 # Code that uses one of these names starts a process, runs stages or renders a flight.
-_SLOW_NAMES = frozenset({"subprocess", "CliRunner", "run_stages", "Renderer", "write_example", "LocalCluster", "torch"})
+_SLOW_NAMES = frozenset(
+    {"subprocess", "multiprocessing", "CliRunner", "run_stages", "Renderer", "write_example", "LocalCluster", "torch"}
+)
 # These test modules compute for many seconds without any of those names.
 _SLOW_MODULES = frozenset({
     "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
@@ -53,6 +57,7 @@ _SLOW_MODULES = frozenset({
     "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
     "tracker", "volume", "map_datum", "runner", "depth", "robust_adjustment",
 })  # fmt: skip
+_NO_REAL_DATA = "needs real data"
 _TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))
 
 
@@ -84,15 +89,28 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Adds the marks `slow` and `fuzz` before `-m` selects by them."""
+    """Adds the marks `slow`, `real` and `fuzz` before `-m` selects by them."""
     names_used = cache(lambda function: _names_used(function, set()))
     for item in items:
         fixtures = [definitions[-1].func for definitions in item._fixtureinfo.name2fixturedefs.values()]
         names = set().union(*map(names_used, (item.function, *fixtures)))
         if item.path.stem.removeprefix("test_") in _SLOW_MODULES or names & {*_SLOW_NAMES, "stages.app"}:
             item.add_marker(pytest.mark.slow)
+        if "shared" in item.fixturenames:
+            item.add_marker(pytest.mark.real)
         if "mutations_wanted" in names:
             item.add_marker(pytest.mark.fuzz)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Lists the skipped tests by their reason, and says how to get the real data."""
+    files: defaultdict[str, list[str]] = defaultdict(list)
+    for report in terminalreporter.stats.get("skipped", ()):
+        files[report.longrepr[2].removeprefix("Skipped: ")].append(Path(report.fspath).stem.removeprefix("test_"))
+    for reason, names in sorted(files.items()):
+        terminalreporter.write_line(f"skipped {len(names)}: {reason} ({', '.join(sorted(set(names)))})")
+    if _NO_REAL_DATA in files:
+        terminalreporter.write_line("`make test-data` downloads the real data (160 MB) into ../shared")
 
 
 _running: list[pytest.Item] = []
@@ -122,11 +140,11 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
 def shared() -> Path:
     """The folder with real photo sets. EPITRANSFER_SHARED names it, and then its absence fails; "none" says so."""
     named = os.environ.get("EPITRANSFER_SHARED")
-    folder = Path(named or PROJECT.parent / "shared")
+    folder = shared_folder()
     if not (folder / "data").is_dir():
         if named and named != "none":
             pytest.fail(f"EPITRANSFER_SHARED={named} has no data folder")
-        pytest.skip(f"no real photo sets at {folder}")
+        pytest.skip(_NO_REAL_DATA)
     return folder
 
 

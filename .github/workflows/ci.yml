@@ -10,8 +10,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: bash .ci/run
-        env:
-          EPITRANSFER_SHARED: none
   lowest-versions:
     runs-on: ubuntu-latest
     timeout-minutes: 20

@@ -14,6 +14,7 @@ from pipeline.readers.files import time_in_name
 from pipeline.readers.photos import PhotoRecord, read_photo
 from tests.support.ingesting import ingest
 from tests.support.photo_files import GIMBAL, exif_block, write_photo
+from tests.support.real_data import optional
 
 PIX4D, SENSEFLY = "http://pix4d.com/camera/1.0/", "http://ns.sensefly.com/sensefly/1.0/"
 
@@ -186,7 +187,11 @@ def test_a_list_of_positions_without_attitudes_says_so(tmp_path: Path) -> None:
 @pytest.mark.real
 def test_photos_without_a_time_are_not_told_to_bring_a_log(shared: Path, tmp_path: Path) -> None:
     flight = shared / "data/flights/cuav_fixedwing_tlog"
-    keys = {"logs": str(flight / "flight.tlog"), "camera": str(flight / "camera.yaml"), "mount": {"pitch_deg": -90.0}}
+    keys = {
+        "logs": str(flight / "flight.tlog"),
+        "camera": str(optional(flight / "camera.yaml")),
+        "mount": {"pitch_deg": -90.0},
+    }
     source = next(flight.glob("*.jpg"))
     (tmp_path / "photo.jpg").write_bytes(source.read_bytes())
     problem = ingest(tmp_path / "photo.jpg", **keys).rows("frames")[0]["problem"]

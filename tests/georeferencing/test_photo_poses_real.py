@@ -25,6 +25,7 @@ from pipeline.georeferencing.photo_poses import georeference
 from pipeline.readers.dji_tags import PhotoPosition
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos import PhotoRecord
+from tests.support.real_data import optional
 
 pytestmark = pytest.mark.real
 
@@ -36,7 +37,7 @@ GIMBAL, DOWN = Mount(), Mount((0.0, float(np.radians(-90.0)), 0.0))
 
 
 def line_of(shared: Path, name: str, mount: Mount = GIMBAL) -> LogStreams:
-    return select_streams(read_log(str(shared / "data" / name)), mount=mount)
+    return select_streams(read_log(str(optional(shared / "data" / name))), mount=mount)
 
 
 def photos(

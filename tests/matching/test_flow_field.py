@@ -41,6 +41,7 @@ from pipeline.matching.matcher import PairImage
 from pipeline.matching.raft import SMALL, Raft, RaftFlow, raft_from_state
 from pipeline.matching.weights import WeightsFile
 from tests.support.known_motion import HOMOGRAPHIES, endpoint_error, moved_by, noise_image
+from tests.support.real_data import optional
 
 WEIGHTS = WeightsFile(Path("raft-small.pth"), "raft-small", "", None)
 LONGEST_PX, NEAREST_M = 1600, 5.0
@@ -48,7 +49,7 @@ LONGEST_PX, NEAREST_M = 1600, 5.0
 
 @pytest.fixture(scope="module")
 def raft(shared: Path) -> RaftFlow:
-    state = torch.load(shared / "weights/raft-small.pth", map_location="cpu", weights_only=True)
+    state = torch.load(optional(shared / "weights/raft-small.pth"), map_location="cpu", weights_only=True)
     return RaftFlow(raft_from_state(state, WEIGHTS), torch.device("cpu"))
 
 

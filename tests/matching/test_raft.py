@@ -17,13 +17,14 @@ from pipeline.matching.devices import choose_device, run_in_batches
 from pipeline.matching.raft import LARGE, SMALL, Raft, RaftArchitecture, raft_from_state
 from pipeline.matching.weights import WeightsFile
 from tests.support.known_motion import HOMOGRAPHIES, endpoint_error, moved_by, noise_image
+from tests.support.real_data import optional
 
 WEIGHTS = WeightsFile(Path("somewhere.pth"), "raft-small", "", None)
 
 
 @pytest.fixture(scope="module")
 def small(shared: Path) -> Raft:
-    state = torch.load(shared / "weights/raft-small.pth", map_location="cpu", weights_only=True)
+    state = torch.load(optional(shared / "weights/raft-small.pth"), map_location="cpu", weights_only=True)
     return raft_from_state(state, WEIGHTS)
 
 

@@ -29,6 +29,7 @@ from pipeline.matching.weights import (
     strict_load,
     weights_locations,
 )
+from tests.support.real_data import optional
 
 BY_FILE = {known.file: known for known in KNOWN}
 
@@ -322,7 +323,7 @@ def test_another_networks_tensors(tmp_path: Path) -> None:
     [("xfeat_kornia.safetensors", 122), ("raft-small.pth", 106)],
 )
 def test_real_weights_are_known_and_load(shared: Path, file: str, tensors: int) -> None:
-    found = find_weights(BY_FILE[file].network, str(shared / "weights"))
+    found = find_weights(BY_FILE[file].network, str(optional(shared / "weights")))
     assert found.known is BY_FILE[file]
     assert found.path.stat().st_size == found.known.size_bytes
     assert len(load_state(found)) == tensors
@@ -330,7 +331,7 @@ def test_real_weights_are_known_and_load(shared: Path, file: str, tensors: int) 
 
 @pytest.mark.real
 def test_real_weights_cut_short_or_changed_are_not_loaded(shared: Path, tmp_path: Path) -> None:
-    whole = (shared / "weights" / "raft-small.pth").read_bytes()
+    whole = (optional(shared / "weights") / "raft-small.pth").read_bytes()
     changed = bytearray(whole)
     changed[len(whole) // 2] ^= 1
     for data, message in ((whole[:-1], "truncated"), (bytes(changed), "checksum mismatch")):

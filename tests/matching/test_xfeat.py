@@ -30,6 +30,7 @@ from pipeline.matching.subpixel import refine_subpixel
 from pipeline.matching.weights import WeightsFile, find_matcher_weights
 from pipeline.matching.xfeat import XFeatExtractor, pad_images
 from tests.support.known_motion import HOMOGRAPHIES, moved_by
+from tests.support.real_data import optional
 
 pytestmark = pytest.mark.real
 
@@ -70,7 +71,7 @@ def built(shared: Path) -> Callable[..., Any]:
     """Matchers by name, with the weights there are."""
 
     def build(name: str, max_image_px: int = WIDTH, most: int = 2000) -> Matcher:
-        weights = find_matcher_weights(name, str(shared / "weights"))
+        weights = find_matcher_weights(name, str(optional(shared / "weights")))
         return MatcherOptions(name, max_image_px, most, weights=weights).build([])
 
     return build
@@ -87,7 +88,7 @@ def photo(shared: Path) -> Bytes:
 def plain(shared: Path) -> XFeat:
     """Kornia's XFeat as it is, nothing folded."""
     model = XFeat().eval()
-    model.net.load_state_dict(load_file(shared / "weights/xfeat_kornia.safetensors"))
+    model.net.load_state_dict(load_file(optional(shared / "weights/xfeat_kornia.safetensors")))
     return model
 
 
@@ -224,9 +225,9 @@ def stated(path: Path, network: str) -> WeightsFile:
 def test_weights_of_another_network_and_truncated_ones_are_refused(
     shared: Path, tmp_path: Path, file: str, other: bool
 ) -> None:
-    (right,) = find_matcher_weights("xfeat", str(shared / "weights"))
+    (right,) = find_matcher_weights("xfeat", str(optional(shared / "weights")))
     path = tmp_path / file
-    data = (shared / "weights" / file).read_bytes()
+    data = (optional(shared / "weights") / file).read_bytes()
     path.write_bytes(data if other else data[: len(data) // 2])
     wrong = stated(path, "xfeat") if other else replace(right, path=path)
     matcher = MatcherOptions("xfeat", WIDTH, weights=(wrong,)).build([])
@@ -239,7 +240,7 @@ def test_weights_of_another_network_and_truncated_ones_are_refused(
 
 def test_a_damaged_file_with_the_right_digest_is_refused(shared: Path, tmp_path: Path) -> None:
     """Stated by the user, so only its content can tell."""
-    state = load_file(shared / "weights/xfeat_kornia.safetensors")
+    state = load_file(optional(shared / "weights/xfeat_kornia.safetensors"))
     name = "block3.0.layer.0.weight"
     for changed in ({**state, name: state[name][:, :3].contiguous()}, {k: v for k, v in state.items() if k != name}):
         path = tmp_path / "xfeat-mine.safetensors"

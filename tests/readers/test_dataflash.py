@@ -44,6 +44,7 @@ from tests.support.dataflash_files import (
     rows_of,
 )
 from tests.support.fuzzing import check, mutations_wanted, survives
+from tests.support.real_data import optional
 
 REAL = "data/logs/ardupilot_bin/3.BIN"
 S = 1_000_000
@@ -88,9 +89,9 @@ def simulated(recording: SimulatedLog, tmp_path_factory: pytest.TempPathFactory)
 
 @pytest.mark.real
 def test_counts_of_a_real_log_are_the_librarys(shared: Path) -> None:
-    log = read(str(shared / REAL))
+    log = read(str(optional(shared / REAL)))
     check(log)
-    assert log.counts == counts_of(library(shared / REAL))
+    assert log.counts == counts_of(library(optional(shared / REAL)))
     # The vehicle was cut off while it wrote: the library's index counts that ATT, its iteration does not.
     assert log.losses == ("the file ends in the middle of a record",)
     assert log.metadata == {"firmware": "ArduCopter V3.2.1 (36b405fb)", "parameters": 417}
@@ -98,7 +99,7 @@ def test_counts_of_a_real_log_are_the_librarys(shared: Path) -> None:
 
 @pytest.mark.real
 def test_numbers_of_a_real_log_are_the_librarys(shared: Path) -> None:
-    log, messages = read(str(shared / REAL)), library(shared / REAL)
+    log, messages = read(str(optional(shared / REAL))), library(optional(shared / REAL))
     gps, att, backup = (stream(log, name) for name in ("GPS", "ATT", "AHR2"))
     fixes = messages["GPS"]
     assert np.array_equal(gps.time_ns, [m.T * 1_000_000 for m in fixes])
@@ -123,23 +124,23 @@ def test_numbers_of_a_real_log_are_the_librarys(shared: Path) -> None:
 
 @pytest.mark.real
 def test_time_of_a_real_log(shared: Path) -> None:
-    base = read(str(shared / REAL)).time_base
+    base = read(str(optional(shared / REAL))).time_base
     assert (base.epoch, base.late, base.problem) == ("boot", True, "")
     # GPS week 1851 began on 2015-06-28; 19,166.2 s into it, 16 leap seconds before UTC.
     began = np.datetime64("2015-06-28T05:19:10.200", "ns").astype(np.int64)
     assert base.anchor_utc_ns[0] == began
     assert base.anchor_log_ns[0] == 106_422_000_000
     # The receiver was silent for eight seconds: nothing may be interpolated across.
-    gps = read(str(shared / REAL)).positions[0]
+    gps = read(str(optional(shared / REAL))).positions[0]
     (after,) = np.flatnonzero(np.diff(gps.segment)) + 1
     assert gps.time_ns[after] - gps.time_ns[after - 1] == 8_215_000_000
 
 
 @pytest.mark.real
 def test_a_text_dump_reads_as_its_binary(shared: Path, tmp_path: Path) -> None:
-    binary, messages = read(str(shared / REAL)), library(shared / REAL)
+    binary, messages = read(str(optional(shared / REAL))), library(optional(shared / REAL))
     lines = []
-    reader = DFReader_binary(str(shared / REAL))
+    reader = DFReader_binary(str(optional(shared / REAL)))
     while (message := reader.recv_msg()) is not None:
         values = [getattr(message, name) for name in message._fieldnames]
         lines.append(", ".join([message.get_type(), *(v if isinstance(v, str) else repr(v) for v in values)]))
@@ -524,7 +525,7 @@ def test_which_files_are_logs() -> None:
 
 @pytest.mark.real
 def test_fuzz_of_a_real_log(shared: Path, tmp_path: Path) -> None:
-    data = (shared / REAL).read_bytes()
+    data = (optional(shared / REAL)).read_bytes()
     wanted = mutations_wanted()
     part = survives(read, data[:40_000], tmp_path / "part.BIN", wanted)
     whole = survives(read, data, tmp_path / "whole.BIN", max(wanted // 50, 3), seed=1)

@@ -21,6 +21,7 @@ from safetensors.torch import load_file, save_file
 from tests.support.flights import copied, epitransfer, leftovers, outputs
 from tests.support.golden_texts import spoken
 from tests.support.photo_folders import photos_of, run_of
+from tests.support.real_data import optional
 
 NETWORKS = ("xfeat", "raft")
 Said = tuple[int, str, str]
@@ -58,7 +59,7 @@ def paired(small_flight: Path, tmp_path_factory: pytest.TempPathFactory) -> Path
 @pytest.fixture
 def weights(shared: Path, tmp_path: Path) -> Path:
     """A folder of the real weights, to be changed."""
-    return shutil.copytree(shared / "weights", tmp_path / "weights", copy_function=shutil.copyfile)
+    return shutil.copytree(optional(shared / "weights"), tmp_path / "weights", copy_function=shutil.copyfile)
 
 
 def set_to(**values: object) -> list[str]:

@@ -20,6 +20,7 @@ from pipeline.flight import relative_poses_from_table
 from schemas import TABLES
 from stages.app import run as command_line
 from tests.support.flights import SMALL, STAGES, copied, epitransfer, leftovers, outputs, run_flight, write_small_flight
+from tests.support.real_data import optional
 
 TABLE_FILES = {"cameras", "frames", "tracks", "clocks", "pairs", "relative_poses", "poses"} | {
     "pose_covariances",
@@ -54,7 +55,7 @@ def test_the_contract_s_own_checker_agrees(
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["check_contract.py", str(small_run)])
     with pytest.raises(SystemExit) as ended:
-        runpy.run_path(str(shared / "tools" / "check_contract.py"), run_name="__main__")
+        runpy.run_path(str(optional(shared / "tools") / "check_contract.py"), run_name="__main__")
     assert ended.value.code == 0, capsys.readouterr().out
 
 

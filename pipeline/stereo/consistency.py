@@ -19,12 +19,14 @@ STRIDE = 2
 # Two depths agree within so many sigmas, and always within this share.
 _SIGMAS, _SHARE = 2.5, 0.003
 # Least support of a depth that one, two, and more maps confirm. Two maps may share a wrong match.
-_LEAST_SUPPORT = np.array([np.inf, 0.4, 0.2, 0.1], f32)
+_LEAST_SUPPORT = np.array([np.inf, 0.4, 0.25, 0.15], f32)
 # A depth with a larger sigma, as a share of it, has too little parallax to be checked.
 _LARGEST_SIGMA = 0.03
 # Patches with fewer samples are dropped; neighbours belong to one patch if their depths differ by less than this share.
 _SMALLEST_PATCH, _PATCH_STEP = 24, 0.03
-_ROUGH_SAMPLES = 9
+# So few points among those of a finer map are left only because they differ from it.
+_STRAY_POINTS = 3
+_ROUGH_SAMPLES = 11
 _AGREE, _THROUGH, _WEIGHT, _CHANGE, _SQUARE, _BETTER = range(6)
 
 
@@ -70,15 +72,16 @@ def check_depths(
     kept = (support >= _LEAST_SUPPORT.take(agree.astype(np.intp), mode="clip")) & (agree > sums[_THROUGH])
     inverse = inverse * (1.0 + change)
     kept &= inverse * max_range_m >= np.sqrt(slant)
-    kept = _without_speckles(inverse, kept)
+    kept = _without_speckles(inverse, kept, _SMALLEST_PATCH)
     # The maps come from the same photos, so their mean gains less than that of independent ones.
     sigma = np.sqrt(np.sqrt(agree + 1.0) / weight + scatter)
-    return CheckedDepths(inverse * kept, sigma, agree.astype(np.uint8) + 1, kept & (sums[_BETTER] == 0))
+    is_best = _without_speckles(inverse, kept & (sums[_BETTER] < 1.0), _STRAY_POINTS)
+    return CheckedDepths(inverse * kept, sigma, agree.astype(np.uint8) + 1, is_best)
 
 
-def _without_speckles(inverse: Singles, kept: Bools) -> Bools:
+def _without_speckles(inverse: Singles, kept: Bools, size: int) -> Bools:
     levels = ((np.log(np.maximum(inverse, 1e-6)) + 15.0) * 1000.0).astype(np.int16) * kept
-    return cv2.filterSpeckles(levels, 0, _SMALLEST_PATCH, 1000.0 * _PATCH_STEP)[0] > 0
+    return cv2.filterSpeckles(levels, 0, size, 1000.0 * _PATCH_STEP)[0] > 0
 
 
 @compiled
@@ -120,10 +123,13 @@ def _compare(
             limit = f32(_SIGMAS**2) * (variance[y, x] + spread) + f32(_SHARE**2)
             agrees = f32(both & (nearer * nearer < limit))
             agree[x], weight[x], change[x] = agrees, agrees / spread, agrees * nearer
-            sums[_THROUGH, y, x] += f32(both & (nearer < f32(0)) & (nearer * nearer > f32(4) * limit))
+            apart = nearer * nearer > f32(4) * limit
+            sums[_THROUGH, y, x] += f32(both & apart & (nearer < f32(0)))
+            # A finer map takes the point over if it agrees. If it only could see the point, two such maps are needed.
+            better[x] *= f32(0.5) * (agrees + f32(both & ~(apart & (nearer > f32(0)))))
         for x in range(n):
             sums[_AGREE, y, x] += agree[x]
-            sums[_BETTER, y, x] += agree[x] * better[x]
+            sums[_BETTER, y, x] += better[x]
         for x in range(n):
             sums[_WEIGHT, y, x] += weight[x]
             sums[_CHANGE, y, x] += weight[x] * change[x]

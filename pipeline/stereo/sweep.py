@@ -164,7 +164,8 @@ class _Level:
         weight = _average(sums[0], 3) + (_UNMEASURED_PX * self._step) ** -2
         sums[0] = inverse + _average(sums[1], 3) / weight
         sums[1] = 1.0 / np.sqrt(weight)
-        sums[2] = _average(sums[2], 7)
+        # The wide mean evens out chance matches; the narrow one keeps an outline from supporting the sky beside it.
+        sums[2] = np.minimum(_average(sums[2], 7), 3.0 * _average(sums[2], 3))
         return sums
 
 

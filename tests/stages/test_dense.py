@@ -1,0 +1,103 @@
+"""The stage dense on the small example flight."""
+
+import json
+
+import cv2
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+import rasterio
+from scipy.spatial import cKDTree
+
+from pipeline.flight import numpy_columns
+from pipeline.points import dense_photos, dense_tiles
+from pipeline.points.geoparquet import PointDataset, coordinates
+from tests.support.flights import SMALL, copied, epitransfer, outputs
+
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")]
+SIZE = ("--set", "dense.max_image_px=320")
+
+
+def run_dense(run, *more):
+    done = epitransfer("dense", run, *SIZE, *more)
+    assert done.returncode == 0, done.stderr
+    return run
+
+
+@pytest.fixture(scope="module")
+def dense_run(small_run, build_once):
+    return build_once("dense_stage", lambda folder: run_dense(copied(small_run, folder)))
+
+
+def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
+    for photo in (small_flight / "photos").iterdir():
+        with rasterio.open(dense_run / "dense" / "depth" / f"{photo.stem}.tif") as file:
+            assert (file.descriptions, file.dtypes) == (("depth_m", "sigma_depth_m"), ("float32", "float32"))
+            depth, sigma = file.read()
+        truth = cv2.resize(np.load(small_flight / "truth" / "depth" / f"{photo.stem}.npz")["depth_m"], (320, 240))
+        known = np.isfinite(depth)
+        assert np.array_equal(known, sigma > 0.0)
+        assert not known[~np.isfinite(truth)].any()
+        assert known[truth < 80.0].mean() > 0.6
+        ratio = (depth / truth)[known]
+        assert np.median(np.abs(ratio / np.median(ratio) - 1.0)) < 0.005
+        assert np.mean((np.abs(depth - truth) < 3.0 * sigma)[known]) > 0.9
+
+
+def test_dense_points_have_the_places_colours_and_shared_errors_of_sparse_ones(dense_run):
+    sparse, dense = (pq.read_table(dense_run / name) for name in ("points", "dense/points"))
+    assert PointDataset(dense_run / "dense" / "points").crs == PointDataset(dense_run / "points").crs
+    distance, nearest = cKDTree(coordinates(dense)).query(coordinates(sparse))
+    assert np.median(distance) < 0.5
+    names = ("z", "red", "blue", "sigma_x_m", "sigma_z_m")
+    ours, theirs = numpy_columns(dense, names)[nearest], numpy_columns(sparse, names)
+    assert np.all(np.median(np.abs(ours - theirs), axis=0)[:3] < (0.15, 15, 15))
+    assert np.median(ours[:, 3:] / theirs[:, 3:], axis=0) == pytest.approx(1.0, abs=0.1)
+
+
+def test_each_place_comes_from_one_photo(dense_run):
+    points = pq.read_table(dense_run / "dense" / "points")
+    xyz, pixel_m = coordinates(points), points["depth_m"].to_numpy() / SMALL.resize(320, 240).focal_px
+    # The points of one photo are two pixels apart.
+    assert np.mean(cKDTree(xyz).query(xyz, 2)[0][:, 1] < pixel_m) < 0.02
+
+
+def test_two_processes_write_the_same_bytes(dense_run, small_run, tmp_path):
+    assert outputs(run_dense(copied(small_run, tmp_path / "run"), "--jobs", 2)) == outputs(dense_run)
+
+
+def test_an_interrupted_stage_repeats_no_search(dense_run, small_run, tmp_path, monkeypatch):
+    run, calls, search = copied(small_run, tmp_path / "run"), [], dense_photos.search_depths
+
+    def interrupt_once(*arguments):
+        calls.append(1)
+        if len(calls) == 4:
+            raise KeyboardInterrupt
+        return search(*arguments)
+
+    monkeypatch.setattr(dense_photos, "search_depths", interrupt_once)
+    assert epitransfer("dense", run, *SIZE).returncode == 130
+    assert not (run / "dense").exists()
+    assert outputs(run_dense(run)) == outputs(dense_run)
+    assert len(calls) == 6 + 1
+
+
+def test_a_tile_in_many_pieces_has_the_same_points_in_the_same_order(dense_run, small_run, tmp_path, monkeypatch):
+    monkeypatch.setattr(dense_tiles, "_PIECE_ROWS", 2000)
+    runs = dense_run, run_dense(copied(small_run, tmp_path / "run"))
+    whole, pieces = (coordinates(pq.read_table(run / "dense" / "points")) for run in runs)
+    distance, row = cKDTree(pieces).query(whole)
+    assert not distance.any()
+    assert np.all(np.diff(row) > 0)
+    # A duplicate may survive on the border of two pieces.
+    assert len(pieces) < 1.005 * len(whole)
+
+
+def test_score_adds_maps_and_dense_points(dense_run, small_run, tmp_path):
+    run = copied(dense_run, tmp_path / "run")
+    assert "depth maps: AbsRel" in epitransfer("score", run).stdout
+    before, after = (json.loads((one / "scores" / "metrics.json").read_text()) for one in (small_run, run))
+    dense = after.pop("dense")
+    assert after == before
+    assert dense["methods"]["dense"]["all"]["abs_rel"] < 2.0 * before["methods"]["epitransfer"]["all"]["abs_rel"]
+    assert dense["cloud"]["n_points"] > 2 * before["cloud"]["n_points"]

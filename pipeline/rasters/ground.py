@@ -31,11 +31,11 @@ GROUND_M = 0.3
 
 # A roof that is wider than this in both directions counts as a hill.
 _WIDEST_ROOF_M = 80.0
-_CLOTH_CELL_M, _RIGID = 1.0, 3
+_CLOTH_CELL_M, _SOFTEST_CELL_M, _RIGID = 1.0, 4.0, 3
 # Points that make a plane, or that must not all lie far above a point.
 _NEIGHBOURS = 9
-# Smooth ground: scatter about its plane per width of a cell, and the slope at which loose material stays.
-_SMOOTH, _STEEPEST = 0.15, 1.0
+# Smooth ground: scatter about its plane per width of a cell and at most; the slope at which loose material stays.
+_SMOOTH, _ROUGHEST_M, _STEEPEST = 0.15, 0.5, 1.0
 # A smooth surface is ground if the cloth touches this share of it.
 _TOUCHED_SHARE = 0.3
 # A part of it above the cloth must be smooth in this share, and on this area.
@@ -141,9 +141,11 @@ def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
     touched = _touches_cloth(xyz, max(cell_m, _CLOTH_CELL_M))
     # A plane can also join a roof to the ground across a gap.
     close = planes.distance[:, -1] < 2.0 * np.median(planes.distance[:, -1])
-    smooth = close & (planes.scatter < min(_SMOOTH * cell_m, GROUND_M)) & (np.hypot(*planes.slope.T) < _STEEPEST)
+    smooth = close & (planes.scatter < min(_SMOOTH * cell_m, _ROUGHEST_M)) & (np.hypot(*planes.slope.T) < _STEEPEST)
     surface = _connect(planes.neighbours, smooth[:, None])
-    ground = (np.bincount(surface, touched) >= _TOUCHED_SHARE * np.bincount(surface))[surface]
+    touches = np.bincount(surface, touched)
+    # In hilly land, even the main ground is touched only in its valleys.
+    ground = (touches >= np.minimum(_TOUCHED_SHARE * np.bincount(surface), touches.max()))[surface]
     # Matching rounds cars and shrubs off, which joins them to the ground. They are small, or rough.
     raised = ground & ~touched
     patch = _connect(planes.neighbours, raised[:, None] & raised[planes.neighbours])
@@ -177,20 +179,26 @@ def _is_no_spike(_: Floats, planes: _Planes) -> Bools:
 
 def _touches_cloth(xyz: Floats, cell_m: float) -> Bools:
     grid = Grid.covering((*xyz[:, :2].min(axis=0), *xyz[:, :2].max(axis=0)), cell_m).padded(1)
-    lowest = np.full(grid.shape, np.inf)
-    np.minimum.at(lowest.ravel(), grid.cell_numbers(xyz)[0], xyz[:, 2])
-    # The library fills gaps along rows only, and slowly.
-    lowest = lowest[*ndimage.distance_transform_edt(np.isinf(lowest), return_distances=False, return_indices=True)]
+    cells, at = grid.cell_numbers(xyz)[0], np.array(grid.locate(xyz)) - 0.5
+
+    def lowest(heights: Floats) -> Floats:
+        layer = np.full(grid.shape, np.inf)
+        np.minimum.at(layer.ravel(), cells, heights)
+        # The library fills gaps along rows only, and slowly.
+        return layer[*ndimage.distance_transform_edt(np.isinf(layer), return_distances=False, return_indices=True)]
+
     # A stiff cloth cannot climb a hill, so the wide forms of the land are taken out first.
-    width = round(_WIDEST_ROOF_M / grid.cell) | 1
-    land = ndimage.grey_opening(np.pad(lowest, width, "edge"), width)
+    width = round(_WIDEST_ROOF_M / cell_m) | 1
+    land = ndimage.grey_opening(np.pad(lowest(xyz[:, 2]), width, "edge"), width)
     land = ndimage.uniform_filter(land, width // 4 | 1)[width:-width, width:-width]
-    cloth = land + cell_m * _drop_cloth((lowest - land) / cell_m)
-    return xyz[:, 2] - ndimage.map_coordinates(cloth, np.array(grid.locate(xyz)) - 0.5, order=1) < GROUND_M
+    above = xyz[:, 2] - ndimage.map_coordinates(land, at, order=1)
+    # The cloth sags with the square of the cells that it spans; this scale keeps it as soft on larger cells.
+    scale = min(cell_m, _SOFTEST_CELL_M) ** 2
+    return above - scale * ndimage.map_coordinates(_drop_cloth(lowest(above) / scale), at, order=1) < GROUND_M
 
 
 def _drop_cloth(heights: Floats) -> Floats:
-    """The heights (rows, columns) at which the cloth comes to rest under a raster, in cells."""
+    """The heights (rows, columns) at which the cloth comes to rest under a raster."""
     row, column = np.indices(heights.shape).reshape(2, -1)
     simulation = CSF.CSF()
     simulation.params.cloth_resolution, simulation.params.rigidness = 1.0, _RIGID

@@ -142,7 +142,7 @@ def test_the_decoder_sets_no_memory_limit_on_macos(monkeypatch: pytest.MonkeyPat
 
 def test_compare_warns_of_both_runs_if_they_are_stale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked = []
-    monkeypatch.setattr("stages.workflow.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))
+    monkeypatch.setattr("stages.results.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))
     flown(tmp_path / "a", 1)
     flown(tmp_path / "b", 2)
     compare.command(tmp_path / "a", tmp_path / "b", tmp_path / "out")

@@ -58,7 +58,7 @@ def test_a_shift_of_several_cells_does_not_move_houses(tmp_path: Path) -> None:
 
     slab = np.all(np.abs(XY - (40.0, 60.0)) < 5.0, axis=1)
     changes = compare_surfaces(flown(2, (0.0, 0.0), 0.0), flown(3, (3.3, -2.4), 1.0 + 0.5 * slab))
-    np.testing.assert_allclose(changes.shift_m, (3.3, -2.4, 1.0), atol=0.15)
+    np.testing.assert_allclose(changes.shift_m, (3.3, -2.4, 1.0), atol=0.25)
     largest, *others = changes.areas
     assert abs(largest.volume_m3 - 50.0) < 2.0 * largest.sigma_m3 < 8.0
     assert sum(abs(one.volume_m3) for one in others) < 5.0

@@ -78,6 +78,14 @@ def test_ground_has_class_2(run: Path, tmp_path: Path, name: str, monkeypatch: p
         assert len(found) == np.all(xy <= 50.0, axis=1).sum()
 
 
+@pytest.mark.parametrize("count", [1500, 20_000])
+def test_bare_hills_are_ground(tmp_path: Path, count: int) -> None:
+    xy = np.random.default_rng(0).uniform(0.0, 120.0, (count, 2))
+    points = write_heights(tmp_path / "points", xy, 3.0 * np.sin(xy / 14.0).prod(axis=1))
+    is_ground = build_terrain(points, TileWork()).is_ground
+    assert sum(is_ground(table).sum() for table in points.tables()) > 0.9 * count
+
+
 def test_a_few_points_are_exported_but_give_no_terrain(tmp_path: Path) -> None:
     write_heights(tmp_path / "points", np.arange(8.0).reshape(4, 2), np.zeros(4))
     export_product(tmp_path, tmp_path / "p.las")

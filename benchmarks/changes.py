@@ -40,7 +40,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.surface_changes import compare_surfaces
 from pipeline.readers.image_decoding import encode_png
 from pipeline.refinement.feature_tracks import PairInliers
-from schemas import CAMERAS, CLOCKS, FRAMES, PAIRS, TRACKS
+from schemas import CAMERAS, CLOCKS, FRAMES, PAIRS, TABLES, TRACKS
 from stages.registry import CONFIG_MODELS, STAGES
 from tests.support.flight_errors import HEIGHT_M, LENS, TRUE, Redraw, redraw
 from tests.support.planted import pose_columns
@@ -107,9 +107,9 @@ def as_matches(found: PairInliers) -> Matches:
 def write_known(tables: Mapping[str, pa.Table], photo: Path, _: object, context: Context) -> str:
     """Stands for a stage whose results are known."""
     for name in context.stage.outputs:
-        if name in tables:
-            folder = context.output_path(name)
-            write_table(folder / "part-00000.parquet" if folder.is_dir() else folder, tables[name])
+        if name in TABLES:
+            folder, table = context.output_path(name), tables.get(name, TABLES[name].empty_table())
+            write_table(folder / "part-00000.parquet" if folder.is_dir() else folder, table)
     facts = {"photo_root": str(photo.parent), "world": LOCAL_WORLD, "height_datum": "local", "origin": None}
     for name, value in {**facts, "distances": flight_distances(HEIGHT_M)}.items():
         context.record_fact(name, value)

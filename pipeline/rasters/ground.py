@@ -43,6 +43,8 @@ _SMOOTH_SHARE, _LEAST_BANK_M2 = 0.6, 30.0
 # So far from a wall, matching blends it with the ground.
 _FOOT_M = 1.0
 _LEAST_SPIKE_M = 0.03
+# Land with this share of smooth points is open. There, nothing small lies so far below the lowest share of the points.
+_OPEN_SHARE, _LARGEST_BURIED_M2, _BURIED_M, _LOWEST_SHARE = 0.15, 100.0, 1.0, 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +102,13 @@ def _lowest_points(points: PointDataset, grid: Grid) -> tuple[Ints, Floats, Floa
 def _select_ground(xyz: Floats, cell_m: float) -> Ints:
     """The rows of the points (n, 3), m, that lie on the ground."""
     rows = np.arange(len(xyz))
-    for passes in (_has_support, _is_no_spike, partial(_is_on_ground, cell_m), _is_no_spike):
+    for passes in (
+        _has_support,
+        partial(_is_not_buried, cell_m),
+        _is_no_spike,
+        partial(_is_on_ground, cell_m),
+        _is_no_spike,
+    ):
         if len(rows) >= _NEIGHBOURS:
             rows = rows[passes(xyz[rows], _Planes.fit(xyz[rows]))]
     return rows
@@ -136,12 +144,33 @@ def _has_support(xyz: Floats, planes: _Planes) -> Bools:
     return np.sum(rise < GROUND_M + 0.3 * planes.distance, axis=1) >= 3
 
 
+def _is_not_buried(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
+    """False for small, loose patches far below all that is around: reflections, and rows of windows matched wrongly.
+
+    Among trees, such patches are the ground.
+    """
+    rise = np.abs(xyz[planes.neighbours, 2] - xyz[:, 2:])
+    patch = _connect(planes.neighbours, rise < GROUND_M + _STEEPEST * planes.distance.clip(max=2.0 * cell_m))
+    blocks = Grid.covering((*xyz[:, :2].min(axis=0), *xyz[:, :2].max(axis=0)), max(20.0, 4.0 * cell_m)).padded(2)
+    block = blocks.cell_numbers(xyz)[0]
+    members = np.split(np.argsort(block), np.cumsum(np.bincount(block, minlength=blocks.rows * blocks.columns)))
+    around = np.add.outer(np.arange(-2, 3) * blocks.columns, np.arange(-2, 3)).ravel()
+    floor = np.full(len(members), -np.inf)
+    for number in np.unique(block):
+        near = np.concatenate([members[other] for other in number + around])
+        if np.mean(planes.scatter[near] < _SMOOTH * cell_m) > _OPEN_SHARE:
+            floor[number] = np.quantile(xyz[near, 2], _LOWEST_SHARE) - _BURIED_M
+    reaches_up = np.bincount(patch, xyz[:, 2] > floor[block]) > 0
+    return (reaches_up | (np.bincount(patch) * cell_m**2 > _LARGEST_BURIED_M2))[patch]
+
+
 def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
     """Whether the cloth touches a point; on a smooth surface, whether it touches enough of this surface."""
     touched = _touches_cloth(xyz, max(cell_m, _CLOTH_CELL_M))
     # A plane can also join a roof to the ground across a gap.
     close = planes.distance[:, -1] < 2.0 * np.median(planes.distance[:, -1])
-    smooth = close & (planes.scatter < min(_SMOOTH * cell_m, _ROUGHEST_M)) & (np.hypot(*planes.slope.T) < _STEEPEST)
+    limit_m = min(_SMOOTH * cell_m, _ROUGHEST_M)
+    smooth = close & (planes.scatter < limit_m) & (np.hypot(*planes.slope.T) < _STEEPEST)
     surface = _connect(planes.neighbours, smooth[:, None])
     touches = np.bincount(surface, touched)
     # In hilly land, even the main ground is touched only in its valleys.
@@ -150,6 +179,9 @@ def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
     raised = ground & ~touched
     patch = _connect(planes.neighbours, raised[:, None] & raised[planes.neighbours])
     is_land = np.bincount(patch, smooth) >= np.maximum(_SMOOTH_SHARE * np.bincount(patch), _LEAST_BANK_M2 / cell_m**2)
+    # A low roof may join the ground at one corner; a pile does all around.
+    joins = close & (planes.scatter < 2.0 * limit_m) & (ground & touched)[planes.neighbours].any(axis=1)
+    is_land &= np.bincount(patch, joins) >= np.minimum(np.sqrt(np.bincount(patch)), 0.5 * _WIDEST_ROOF_M / cell_m)
     return ground & (touched | is_land[patch])
 
 

@@ -33,8 +33,10 @@ from pipeline.rasters.ground import GROUND_M, find_ground
 
 # Finer cells show grass, not terrain. A small site still gets so many cells across.
 _FINEST_M, _FEWEST_ACROSS = 0.5, 100
+# Coarser cells cannot tell a hill from a house, so they get about one point each, not four.
+_COARSE_M = 3.0
 # A gap may be wider than any tile, so the model is filled as a whole. Beyond this size, its cells grow.
-_MOST_CELLS = 8_000_000
+_MOST_CELLS = 6_000_000
 _GROUND_TILE_CELLS = 640
 # Bays of the map with up to this radius belong to it, in cells.
 _BAY_CELLS = 8
@@ -80,7 +82,10 @@ def build_terrain(points: PointDataset, work: TileWork) -> TerrainModel:
     check_good_points(points)
     units, extent = metres_per_unit(points.crs), np.subtract(points.box[2:], points.box[:2])
     finest = min(_FINEST_M / units[0], extent.max() / _FEWEST_ACROSS)
-    grid = Grid.covering(points.box, round_up(max(cell_size(points), finest, np.sqrt(extent.prod() / _MOST_CELLS))))
+    cell = cell_size(points)
+    if cell * units[0] > _COARSE_M:
+        cell /= 2.5
+    grid = Grid.covering(points.box, round_up(max(cell, finest, np.sqrt(extent.prod() / _MOST_CELLS))))
     layers, has_points = np.full((3, *grid.shape), np.nan, np.float32), np.zeros(grid.shape, bool)
     tiles = covered_tiles(points, grid, _GROUND_TILE_CELLS)
     for tile in work.map(partial(find_ground, points), tiles, "tiles of the ground"):

@@ -48,4 +48,5 @@ def hillside(folder: Path, per_m2: float = 2.5, slope: float = 0.1) -> PointData
     xy = rng.uniform(0.0, SIZE_M, (count, 2))
     z = ground(xy, slope) + houses(xy) + trees(xy) * rng.uniform(0.8, 1.0, count) + rng.normal(0.0, NOISE_M, count)
     z[::500] -= rng.uniform(1.0, 10.0, len(z[::500]))
+    z[np.linalg.norm(xy - (80.0, 90.0), axis=1) < 2.5] -= 25.0
     return write_heights(folder, xy, z)

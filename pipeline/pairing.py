@@ -11,13 +11,12 @@ from typing import Any
 
 import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
 from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.coarse_depth import interpolate_inverse_depths
+from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose
 
 # Frames per distance query; limits memory when the drone hovers and all frames are close together.
@@ -370,8 +369,7 @@ def add_connecting_pairs(
 def join_separate_parts(found: PairCandidates, n_frames: int, least_overlap: float) -> PairCandidates:
     """Also selects each frame's largest overlap with another part of the flight, as between strips far apart."""
     selected = found.reason == ""
-    graph = coo_array((np.ones(selected.sum()), (found.ref[selected], found.src[selected])), shape=(n_frames, n_frames))
-    _, part = connected_components(graph, directed=False)
+    part = label_components(np.column_stack([found.ref, found.src])[selected], n_frames)
     rows = np.flatnonzero((part[found.ref] != part[found.src]) & (found.overlap >= least_overlap))
     reason = found.reason.copy()
     reason[rows[_rank_in_group(found.ref[rows] * n_frames + part[found.src[rows]], -found.overlap[rows]) == 0]] = ""

@@ -41,8 +41,11 @@ _STRONGEST, _PLENTY = 600, 55
 _SMALL_PX = 640
 # Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.
 _LARGEST_ERROR_PX = 2.0
-# A pose with this share of the best one's inliers explains the matches too.
-_AS_GOOD = 0.93
+# Usual epipolar error, as a share of the largest.
+_USUAL_ERROR = 0.2
+# A pose explains n matches as well as the best one if its mean cost is higher by at most the first number, for the error
+# of the lens, plus the second over the root of n.
+_AS_GOOD = 0.05, 0.8
 # A second look needs so many matches within so many pixels of an affine map, which changes areas by a limited factor.
 _FEWEST_SEEDS, _SEED_PX, _LEAST_AREA = 5, 4.0, 0.08
 _Described = tuple[Floats, Singles]
@@ -159,6 +162,17 @@ def link_photos(
     return [link for link in links if link is not None]
 
 
+def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
+    """Fits the poses of links again, with other lenses of ref and src."""
+    return [
+        replace(
+            fit_link(ref, src, link.ref_px.astype(np.float64), link.src_px.astype(np.float64)) or link,
+            n_matches=link.n_matches,
+        )
+        for ref, src, link in jobs
+    ]
+
+
 def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, one: _Described, other: _Described) -> Link | None:
     """The link by the strongest features, if it is a strong one."""
     share = _STRONGEST / max(1, min(len(one[0]), len(other[0])))
@@ -224,7 +238,8 @@ def fit_link(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats)
     poses = _relative_poses(one, other, ref.logged, src.logged, limit)
     fits = [intersect_rays(one, other @ pose.rotation.T, pose.centre) for pose in poses]
     counts = np.array([np.count_nonzero(error < limit) for _, error in fits])
-    best = int(np.argmax(counts >= _AS_GOOD * counts.max()))
+    costs = np.array([np.log1p((np.fmin(error / limit, 1.0) / _USUAL_ERROR) ** 2).mean() for _, error in fits])
+    best = int(np.argmax(costs <= costs.min() + _AS_GOOD[0] + _AS_GOOD[1] / math.sqrt(len(some))))
     if counts[best] < FEWEST_MATCHES:
         return None
     (inverse_range, error), pose = fits[best], poses[best]
@@ -248,7 +263,7 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
     Two poses explain flat ground. The one near the log, or else near parallel optical axes, is the right one.
     """
     options = {"max_epipolar_error": limit, "min_iterations": 30, "max_iterations": 500}
-    polish = {"loss_scale": 0.5 * limit, "max_iterations": 25}
+    polish = {"loss_scale": _USUAL_ERROR * limit, "max_iterations": 25}
     cameras = _IDEAL_CAMERA, _IDEAL_CAMERA
     best, report = poselib.estimate_relative_pose(other[:, :2], one[:, :2], *cameras, options, polish)
     good = np.flatnonzero(report["inliers"])
@@ -260,6 +275,7 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
         starts = (
             (ref.rotation.T @ src.rotation, (src.centre - ref.centre) @ ref.rotation),
             (rotation_from_vector(np.array([0.0, 0.0, turn])), np.array([shift.real, shift.imag, 0.0])),
+            *_poses_of_plane(one[good], other[good], limit),
         )
         for rotation, centre in starts:
             if np.isfinite(rotation).all() and centre.any():
@@ -267,6 +283,16 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
                 start.R, start.t = rotation, unit_vectors(centre)
                 found.append(poselib.refine_relative_pose(other[good, :2], one[good, :2], start, *cameras, polish)[0])
     return [CameraPose(np.array(pose.R), unit_vectors(np.array(pose.t))) for pose in (*found, best)]
+
+
+def _poses_of_plane(one: Floats, other: Floats, limit: float) -> list[tuple[Floats, Floats]]:
+    """Rotations and centres of src that explain the main plane of rays (n, 3). Samples of five often find only one."""
+    homography, agree = cv2.findHomography(other[:, :2], one[:, :2], cv2.RANSAC, limit, maxIters=60)
+    if not np.any(agree):
+        return []
+    solutions = zip(*cv2.decomposeHomographyMat(homography, np.eye(3))[1:], strict=True)
+    ahead = other.mean(axis=0)
+    return [(np.asarray(turn), np.ravel(shift)) for turn, shift, normal in solutions if ahead @ np.ravel(normal) > 0.0]
 
 
 def unit_vectors(vectors: Floats) -> Floats:

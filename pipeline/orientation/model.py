@@ -15,10 +15,10 @@ from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.orientation.alignment import Reconstruction, align
-from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vectors
 from pipeline.orientation.pose_graph import fit_coarse_poses
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
-from pipeline.orientation.view_graph import ViewGraph, link_ends, scene_distance, split_parts
+from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, scene_distance, split_parts
 from pipeline.readers.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
@@ -39,9 +39,11 @@ _LEAST_SHARE = 0.01
 _FEWEST_LINKS, _MOST, _SOME, _FAR_SHARE = 3, 0.5, 0.15, 0.2
 # Of a match, and the largest median error of a right link, in pixels of the small image.
 _SIGMA_PX, _LARGEST_ERROR_PX = 0.7, 2.0
-_TRACKS, _TRACK_SHARD = 80, 24
-# Of the adjustment: first robust scale in sigmas, and size of its last step.
-_WIDEST, _DONE = 40.0, 0.5
+_TRACKS, _TRACK_SHARD, _LINK_SHARD = 80, 24, 48
+# The model is fitted again if this share of the links is off by an angle with a lower cosine.
+_MANY_MISLED, _SAME_DIRECTION = 0.04, 0.9
+# Of the adjustment: first robust scale in sigmas, size of its last step, and its gain per photo.
+_WIDEST, _DONE, _ROUGH_GAIN = 40.0, 0.5, 0.5
 # Share of the cost that a free focal length must remove.
 _CLEARLY_BETTER = 0.15
 # Factor by which matches overstate what they know of a lens: their errors are alike in all photos.
@@ -75,7 +77,35 @@ def orient(context: Context, log: Flight) -> Orientation:
         points = {names[k]: found for k, found in spread_points(confirming).items()}
         return Orientation(replace(log, tie_points=points), confirming, undecoded, is_confirmed=True)
     graph.link_neighbours()
-    return replace(fit_model(context, log, [link for _, link in sorted(graph.links.items())]), undecoded=undecoded)
+    links = [link for _, link in sorted(graph.links.items())]
+    found = fit_model(context, log, links)
+    if _count_misled(links, found.flight) > _MANY_MISLED * len(links):
+        again = _fit_with_first_lenses(context, log, links, found.flight.first_poses)
+        found = max(again, found, key=lambda one: len(one.flight.first_poses))
+    return replace(found, undecoded=undecoded)
+
+
+def _count_misled(links: Sequence[Link], flight: Flight) -> int:
+    """The number of links whose direction is not that of the first poses."""
+    first, count = [flight.first_poses.get(name) for name in flight.logged_poses], 0
+    for link in links:
+        if (ref := first[link.ref]) and (src := first[link.src]) and link.spread > 2.0 * LEAST_SPREAD:
+            count += unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION
+    return count
+
+
+def _fit_with_first_lenses(
+    context: Context, log: Flight, links: Sequence[Link], first: Mapping[str, FirstPose]
+) -> Orientation:
+    """Fits links and model again. Where the camera turns much and moves little, an error of the lens misleads a link."""
+    given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
+    lenses = {given[name]: pose.camera for name, pose in first.items()}
+    better = replace(log, cameras={name: lenses.get(camera, camera) for name, camera in given.items()})
+    photos = ViewGraph.of(context, better).photos
+    jobs = [(photos[link.ref], photos[link.src], link) for link in links]
+    refitted = [link for some in context.map(refit_links, jobs, shard=_LINK_SHARD, label="overlaps") for link in some]
+    found = fit_model(context, better, refitted)
+    return replace(found, flight=replace(found.flight, cameras=log.cameras))
 
 
 def _confirming_links(links: Sequence[Link], log: Flight) -> list[LinkPoints]:
@@ -217,21 +247,21 @@ def _solve(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, Cova
 
     Photos that look the same way hardly determine a focal length, and any small error of the model would move it far.
     """
-    given = problem.lenses.sigma
+    given, rough = problem.lenses.sigma, _ROUGH_GAIN * problem.n_frames
     is_focal = np.arange(len(given)) % len(LENS_PARAMETERS) == 0
 
     def with_lens_sigmas(sigma: Floats) -> BundleProblem:
         return replace(problem, lenses=replace(problem.lenses, sigma=sigma))
 
     problem, state = with_lens_sigmas(np.where(is_focal, 0.0, given)), problem.start()
-    covariances = problem.covariances(state, problem.solve(state, _WIDEST, _DONE))
+    covariances = problem.covariances(state, problem.solve(state, _WIDEST, _DONE, least_gain=rough))
     factors = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
     noise, wrong = np.maximum(problem.noise_factors(state, covariances), 1.0), problem.wrong_pairs(state)
     problem = replace(
         with_lens_sigmas(problem.lenses.sigma * factors), own_sigma=problem.own_sigma * noise, set_aside=wrong
     )
     if wrong or max(factors.max(), noise.max()) > 1.5:
-        covariances = problem.covariances(state, problem.solve(state, ROBUST_SCALE, _DONE))
+        covariances = problem.covariances(state, problem.solve(state, ROBUST_SCALE, _DONE, least_gain=rough))
     free = with_lens_sigmas(np.where(is_focal, GUESSED_FOCAL_SIGMA, problem.lenses.sigma))
     if free.relative_gain(state) > _CLEARLY_BETTER or np.any(given[is_focal] >= GUESSED_FOCAL_SIGMA):
         problem = replace(free, inflation=_INFLATION)

@@ -8,13 +8,12 @@ from functools import partial
 from itertools import chain, islice
 
 import numpy as np
-from scipy.sparse import coo_array
-from scipy.sparse.csgraph import connected_components
 from scipy.spatial import cKDTree
 
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.groups import label_components
 from pipeline.orientation.links import (
     LARGE_FEATURES,
     SMALL_FEATURES,
@@ -49,9 +48,7 @@ def link_ends(links: Iterable[Link]) -> Ints:
 
 def label_parts(links: Iterable[Link], n_photos: int) -> Ints:
     """(n,) the same number for photos that links connect."""
-    ends = link_ends(links)
-    graph = coo_array((np.ones(len(ends)), (ends[:, 0], ends[:, 1])), shape=(n_photos, n_photos))
-    return np.asarray(connected_components(graph, directed=False)[1], np.int64)
+    return label_components(link_ends(links), n_photos)
 
 
 def split_parts(links: Sequence[Link], n_photos: int) -> Iterator[tuple[Ints, list[Link]]]:

@@ -60,7 +60,9 @@ def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
     Source: CIPA DC-008 (EXIF 2.32); DJI MakerNotes tags 3 to 11 as ExifTool's DJI.pm names them.
     """
     # The MakerNote of newer DJI cameras is text, in which exifread would look for 30,000 tags.
-    details = maker_notes and not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
+    # Those of other makers have no attitude.
+    details = maker_notes and b"DJI" in (data[: 1 << 17] if data.startswith(b"\xff\xd8") else data)
+    details &= not any(data.find(text, 0, 1 << 16) >= 0 for text in (b"[sensor_id:", b"[ae_dbg_info:"))
     tags: Tags = exifread.process_file(_LimitedStream(data), details=details, extract_thumbnail=False)
     # TIFF files may have the EXIF tags in their main directory.
     tags = {**{name.replace("Image ", "EXIF ", 1): tag for name, tag in tags.items()}, **tags}

@@ -26,6 +26,7 @@ from pipeline.simulation.site import ORIGIN
 from tests.support.flights import epitransfer
 from tests.support.ingesting import ingest
 from tests.support.photo_files import exif_block, write_photo
+from tests.support.real_data import optional
 from tests.support.survey_photos import FRAMES
 
 SITE = {"latitude": ORIGIN.latitude_deg, "longitude": ORIGIN.longitude_deg}
@@ -137,7 +138,10 @@ def test_matches_correct_the_clock_of_photos_timed_by_their_names(shared: Path, 
     for photo in sorted(flight.glob("*.jpg"))[:9]:
         shutil.copy(photo, tmp_path)
     found = ingest(
-        tmp_path, logs=str(flight / "flight.tlog"), camera=str(flight / "camera.yaml"), mount={"pitch_deg": -90.0}
+        tmp_path,
+        logs=str(flight / "flight.tlog"),
+        camera=str(optional(flight / "camera.yaml")),
+        mount={"pitch_deg": -90.0},
     )
     clock = next(row for row in found.rows("clocks") if row["source"] == "photos")
     assert "corrected by matches" in clock["method"]

@@ -25,6 +25,7 @@ from stages.app import run as command_line
 from tests.support.flights import SMALL, epitransfer, outputs
 from tests.support.ingesting import Recorder
 from tests.support.map_difference import compare_maps
+from tests.support.real_data import optional
 from tests.support.survey_photos import FRAMES, write_survey
 from tests.support.tag_damages import DAMAGES, write_damaged
 
@@ -164,7 +165,7 @@ def test_a_hover_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], 
 
 @pytest.mark.real
 def test_one_altitude_of_zero_among_five_photos(shared: Path, tmp_path: Path) -> None:
-    photos = shared / "cases/flights/one_altitude_zero_crash/photos"
+    photos = optional(shared / "cases/flights/one_altitude_zero_crash/photos")
     assert run(photos, tmp_path / "run", "--set", "ingest.height_datum=ellipsoidal") == 0
     assert "P_0019" in facts(tmp_path / "run", "ingest")["overruled"][0]
     assert median_height(tmp_path / "run") == pytest.approx(154.5, abs=3.0)

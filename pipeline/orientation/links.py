@@ -43,7 +43,7 @@ _SMALL_PX = 640
 _LARGEST_ERROR_PX = 2.0
 # Usual epipolar error, as a share of the largest.
 _USUAL_ERROR = 0.2
-# A pose explains n matches as well as the best one if its mean cost is higher by at most the first number, for the error
+# A pose explains n matches as well as the best if its mean cost is higher by at most the first number, for the error
 # of the lens, plus the second over the root of n.
 _AS_GOOD = 0.05, 0.8
 # A second look needs so many matches within so many pixels of an affine map, which changes areas by a limited factor.

@@ -97,7 +97,7 @@ def _count_misled(links: Sequence[Link], flight: Flight) -> int:
 def _fit_with_first_lenses(
     context: Context, log: Flight, links: Sequence[Link], first: Mapping[str, FirstPose]
 ) -> Orientation:
-    """Fits links and model again. Where the camera turns much and moves little, an error of the lens misleads a link."""
+    """Fits links and model again. Where the camera turns much and moves little, a wrong lens misleads a link."""
     given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
     lenses = {given[name]: pose.camera for name, pose in first.items()}
     better = replace(log, cameras={name: lenses.get(camera, camera) for name, camera in given.items()})

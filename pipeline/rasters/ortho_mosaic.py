@@ -21,8 +21,8 @@ _SEAM_CELLS = 2
 _SEAM_PX = 12.0
 # Places that no photo sees stay empty from this radius on: in cells of the coarse site, and its limits in cells.
 _HOLE_SHARE, _HOLE_CELLS = 0.75, (3, 8)
-_HOLE_GROWTH_CELLS = 18
-_MARGIN_CELLS = _HOLE_CELLS[1] + _HOLE_GROWTH_CELLS + _SEAM_CELLS + 4
+# Holes and seams depend on the cells within this distance.
+_MARGIN_CELLS = 40
 # Factor for the merit or the weight of a photo that does not show a cell.
 _LAST_RESORT = 1e-8
 # Photos are warped in blocks, most of which need only one or two of them.
@@ -71,6 +71,8 @@ def render_mosaic(
                 source, target = (_zoomed(one.slices(block), zoom) for one in (around, tile))
                 sums[target] += values[source]
                 weights[target] += weight[source]
+        # Before the next one is decoded.
+        del picture
     valid = cv2.resize((chosen != _NO_PHOTO).astype(np.uint8) * 255, None, fx=zoom, fy=zoom)[_zoomed(own, zoom)] > 127
     valid &= weights > 0.0
     weights[~valid] = np.inf
@@ -107,9 +109,9 @@ def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Bo
 def _find_holes(unseen: Bools, is_gap: Bools, radius: int) -> Bools:
     """Wide hidden places, with the gaps in the points beside them, which are most likely hidden too."""
     holes, doubtful = cv2.erode(unseen.astype(np.uint8), disc(radius)), (unseen | is_gap).astype(np.uint8)
-    for _ in range(_HOLE_GROWTH_CELLS // 2):
+    for _ in range(radius + 2):
         holes = cv2.bitwise_and(cv2.dilate(holes, disc(2)), doubtful)
-    return np.asarray(holes > 0)
+    return np.asarray(cv2.morphologyEx(holes, cv2.MORPH_CLOSE, disc(3)) > 0)
 
 
 def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints]) -> tuple[Bools, Bools]:

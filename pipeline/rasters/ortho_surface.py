@@ -161,6 +161,13 @@ def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
     return np.asarray(found, np.float32)
 
 
+def halve_values(values: AnyArray, least_px: int) -> AnyArray:
+    """Halves an image of any type as often as its longer side keeps `least_px`."""
+    while max(values.shape[:2]) >= 2 * least_px and min(values.shape[:2]) > 1:
+        values = cv2.resize(values, (values.shape[1] // 2, values.shape[0] // 2))
+    return values
+
+
 def crop(grid: Grid, box: tuple[float, ...]) -> Grid | None:
     """The cells of a grid whose centres lie in a box: west, south, east, north. None if there are none."""
     left, right = (min(max(round((x - grid.west) / grid.cell), 0), grid.columns) for x in box[::2])

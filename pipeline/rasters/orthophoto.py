@@ -9,7 +9,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-import cv2
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
@@ -23,9 +22,9 @@ from pipeline.matching.images import read_reduced, read_values
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.geotiff import Band, RasterTile, write_cog
 from pipeline.points.raster_grid import Grid, check_size
-from pipeline.rasters.ortho_exposure import balance_exposure, sample_colours
+from pipeline.rasters.ortho_exposure import balance_exposure, prefer_sharp_photos, sample_colours, sample_detail
 from pipeline.rasters.ortho_mosaic import position_sigmas, render_mosaic
-from pipeline.rasters.ortho_surface import MARGIN_CELLS, Drape, enclose, resample
+from pipeline.rasters.ortho_surface import MARGIN_CELLS, Drape, enclose, halve_values, resample
 from pipeline.rasters.ortho_views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
 
 # Enough for several in each cell of the coarse site, also with little overlap.
@@ -84,7 +83,8 @@ def write_orthophoto(
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
     if pixel_type == _COLOUR:
-        site = balance_exposure(site, list(work.map(partial(_sample_preview, cache), site.views, "exposures")))
+        colours, details = zip(*work.map(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
+        site = prefer_sharp_photos(balance_exposure(site, colours), details)
     parts = ((tile, site.part(tile.padded(MARGIN_CELLS).box)) for tile in surface_grid.tiles(_TILE_PX[zoom] // zoom))
     sigmas: list[RasterTile] = []
 
@@ -137,8 +137,9 @@ def _rescale(grid: Grid, cell: float) -> Grid:
     return Grid(grid.west, grid.north, cell, rows, columns)
 
 
-def _sample_preview(cache: Path, view: GroundView) -> Singles:
-    return sample_colours(view, read_preview(view.photo.image, cache))
+def _sample_preview(cache: Path, view: GroundView) -> tuple[Singles, Singles]:
+    preview = read_preview(view.photo.image, cache)
+    return sample_colours(view, preview), sample_detail(view, preview)
 
 
 def _render_tile(job: _TileJob, part: tuple[Grid, CoarseSite]) -> Sequence[RasterTile]:
@@ -174,6 +175,4 @@ def _read_photo(pixel_type: _PixelType, cell: float, view: GroundView) -> AnyArr
             hint="convert all photos in the same way, and run again",
         )  # fmt: skip
     values: AnyArray = np.ascontiguousarray(np.atleast_3d(stored)[..., pixel_type.bands - 1 :: -1], np.float32)
-    while max(values.shape[:2]) >= 2 * least_px and min(values.shape[:2]) > 1:
-        values = cv2.resize(values, (values.shape[1] // 2, values.shape[0] // 2))
-    return np.atleast_3d(values)
+    return np.atleast_3d(halve_values(values, least_px))

@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy as np
 
-from pipeline.evaluation.depth_samples import evenly_spaced_rows
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools, Bytes, Floats
@@ -163,7 +162,7 @@ def _pair_traces(run: RunData, ground: MapFrame) -> list[dict[str, Any]]:
     placed = np.array([one in centres and other in centres for one, other in zip(*ends, strict=True)], np.bool_)
     selected = np.asarray(numpy_column(run.pairs, "selected"), np.bool_)
     rejected = np.flatnonzero(placed & ~selected)
-    drawn = np.isin(np.arange(len(placed)), rejected[evenly_spaced_rows(len(rejected), _MOST_REJECTED)])
+    drawn = np.isin(np.arange(len(placed)), rejected[:: 1 + len(rejected) // _MOST_REJECTED])
 
     def lines(which: Bools) -> Floats:
         both = np.array([[centres[name] for name in end[which]] for end in ends]).reshape(2, -1, 3)
@@ -318,7 +317,7 @@ def _camera_trace(
     run: RunData, ground: MapFrame, shown: DisplayedPoints, corner: Floats, units: Floats
 ) -> dict[str, Any]:
     placed, cameras = run.flight.refined_poses, run.flight.cameras
-    names = np.array(list(placed), object)[evenly_spaced_rows(len(placed), _MOST_FRAMES)].tolist()
+    names = list(placed)[:: 1 + len(placed) // _MOST_FRAMES]
     centres = np.array([placed[name].centre for name in names])
     span = np.ptp(np.concatenate([shown.xyz, ground.from_enu(centres)])[:, :2], axis=0).max()
     lines = [camera_frustum(placed[name], cameras[name], _PYRAMID_SHARE * float(span * units[0])) for name in names]

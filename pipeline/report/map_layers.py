@@ -26,14 +26,16 @@ from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_
 from pipeline.report.run_data import RunData
 
 # Pixels of the orthophoto; a dense run can afford more.
-_SPARSE_PIXELS, _DENSE_PIXELS = 700_000, 2_500_000
+_SPARSE_PIXELS, _DENSE_PIXELS = 500_000, 2_500_000
 # Pixels along a cell of the surface.
 _LEAST_ZOOM = 3
 _MOST_DENSE_POINTS = 1_500_000
 # WebP has at most 16,383 pixels per side.
 _LONGEST_PX = 8_000
-# A photo is left out unless it shows some cells so many times better than the photos before it.
-_BETTER = 1.3
+# A photo is used if it shows this share of its cells so many times better than the photos before it.
+_BETTER_SHARE, _BETTER = 0.04, 1.3
+# An orthophoto with less of the points is no map of them.
+_LEAST_SHARE = 0.25
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -66,7 +68,12 @@ def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[M
     zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
     grid = Grid.covering(extent.box, pixel * zoom)
     drape = Drape.from_points([sample], site.units_m, grid, resample(site.height, site.grid, grid))
-    cells, inside = extent.cell_numbers(numpy_columns(sample, ("x", "y")))
+    photo, xy = _orthophoto(run, site, drape, zoom), numpy_columns(sample, ("x", "y"))
+    if photo and photo.picture is not None:
+        shown = photo.picture.reshape(-1, 4)[photo.grid.cell_numbers(xy)[0], 3]
+        if np.count_nonzero(shown) < _LEAST_SHARE * len(xy):
+            return ()
+    cells, inside = extent.cell_numbers(xy)
     count, total = (
         np.bincount(cells, weights, extent.rows * extent.columns).reshape(extent.shape)
         for weights in (None, numpy_column(sample, "sigma_z_m")[inside])
@@ -77,7 +84,7 @@ def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[M
         return MapLayer(name, extent, None, np.where(site.overlap[at], values, np.nan).astype(np.float32), quantity)
 
     return (
-        *_orthophoto(run, site, drape, zoom),
+        *([photo] if photo else []),
         _shaded_surface(site, drape, unit_symbols(points.crs)[1]),
         coarse("height sigma", total / np.where(count, count, np.nan), "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
@@ -85,26 +92,28 @@ def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[M
     )
 
 
-def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> list[MapLayer]:
+def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapLayer | None:
     """The orthophoto from the previews of as few photos as it needs; none if all are gone."""
     grid, best = drape.grid, np.zeros(site.grid.shape, np.float32)
     pixels = Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
     pictures: dict[ImageFile, Bytes] = {}
     views: list[GroundView] = []
-    for view in site.views:
+    # In the order of the flight, each photo would add a narrow strip.
+    for view in (view for first in (0, 4, 2, 6, 1, 5, 3, 7) for view in site.views[first::8]):
         at, merit = site.grid.slices(view.window), view.merit * (view.inset > 0.0)
-        if not (merit > _BETTER * best[at]).any():
+        better = merit > _BETTER * best[at]
+        if better.sum() < _BETTER_SHARE * np.count_nonzero(merit) and best[at][better].all():
             continue
         with suppress(InputError):
             pictures[view.photo.image] = halve_to(read_preview(view.photo.image, run.cache), view.least_px(pixels.cell))
             views.append(replace(view, photo=view.photo.simplify()))
             np.maximum(best[at], merit, out=best[at])
     if not views:
-        return []
+        return None
     colours = [sample_colours(view, pictures[view.photo.image]) for view in views]
     balanced = balance_exposure(replace(site, views=tuple(views)), colours)
     mosaic = render_mosaic(balanced, drape, grid, zoom, 3, lambda view: pictures[view.photo.image])
-    return [MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))]
+    return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
 
 
 def _shaded_surface(site: CoarseSite, drape: Drape, unit: str) -> MapLayer:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pytest
 import rasterio
@@ -105,6 +106,13 @@ def test_measured_values_are_kept(tmp_path: Path, dtype: str, bands: list[int], 
     error = found / scale - colours_from_above(xy)[:, bands]
     assert np.abs(error[(tower_distance(xy) > 1.5) & (xy[:, 0] > 20.0)]).max() < 3.0
     assert np.median(error[xy.max(axis=1) < 7.0]) == pytest.approx(10.0, abs=0.01)
+
+
+def test_a_blurred_photo_gives_way_to_its_neighbours(tmp_path: Path) -> None:
+    pictures = [cv2.GaussianBlur(photo(), (0, 0), 5.0) if k == 2 else photo() for k in range(6)]
+    xy, found = read(town_of(tmp_path, lambda k: pictures[k].astype(np.uint8)).write())
+    below_it = np.hypot(*(xy - (17.0, 4.0)).T) < 3.0
+    assert np.abs(found - colours_from_above(xy))[below_it].mean() < 5.0
 
 
 def test_tiles_leave_no_seams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

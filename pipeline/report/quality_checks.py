@@ -8,12 +8,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from pipeline.engine.progress import pluralize
-from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS
 from pipeline.refinement.refined_poses import list_warnings
 from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
-from pipeline.report.run_data import RunData
+from pipeline.report.run_data import RunData, required_checkpoints
 
 RANKS = SERIOUS, CAUTION, NOTE = ("serious", "caution", "note")
 # Shares of Gaussian errors within one and two sigmas, and how far the observed shares may be off.
@@ -119,8 +118,8 @@ def _checkpoints(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     if not n:
         text = "No independent checkpoints. LiDAR shows errors of the depths, but not a shift of the whole map."
         yield QualityIssue("checkpoints", CAUTION, text)
-    elif n < ASPRS_MIN_CHECKPOINTS:
-        text = f"{pluralize(n, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for an accuracy statement."
+    elif n < required_checkpoints():
+        text = f"{pluralize(n, 'checkpoint')}, but ASPRS requires {required_checkpoints()} for an accuracy statement."
         yield QualityIssue("checkpoints", CAUTION, text)
 
 

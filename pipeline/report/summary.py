@@ -10,7 +10,6 @@ from typing import Any
 import pyarrow.compute as pc
 
 from pipeline.engine.progress import pluralize
-from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
@@ -21,6 +20,7 @@ from pipeline.report.run_data import (
     covered_area_m2,
     delivered_checkpoints,
     point_quantiles,
+    required_checkpoints,
     track_statistics,
 )
 
@@ -51,7 +51,7 @@ def headline(numbers: Numbers) -> list[Card]:
     ]
     checked, at_checkpoints = numbers["checkpoints"], list[Card]()
     if checked:
-        count = f"{checked['n']} of {ASPRS_MIN_CHECKPOINTS} checkpoints"
+        count = f"{checked['n']} of {required_checkpoints()} checkpoints"
         detail = f"vertical {format_number(checked['rmse_v_m'])} m · {count}"
         at_checkpoints = [Card(f"{format_number(checked['rmse_h_m'])} m", "horizontal RMSE", detail)]
     if good is None:
@@ -141,7 +141,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         whole = f", 3D {format_number(at['rmse_3d_m'])} m" if at.get("rmse_3d_m") is not None else ""
         text = f"RMSE horizontal {format_number(at['rmse_h_m'])} m, height {format_number(at['rmse_z_m'])} m{whole}"
         yield "Point positions", text
-    yield "Checkpoints", _describe_checkpoints(checked) if checked else f"none; ASPRS requires {ASPRS_MIN_CHECKPOINTS}"
+    yield "Checkpoints", _describe_checkpoints(checked) if checked else f"none; ASPRS requires {required_checkpoints()}"
     shares = good["calibration"]
     if shares["within_1_sigma"] is not None:
         one, two = format_percent(shares["within_1_sigma"]), format_percent(shares["within_2_sigma"])
@@ -150,7 +150,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
 
 
 def _describe_checkpoints(checked: Mapping[str, Any]) -> str:
-    short = f"; ASPRS requires {ASPRS_MIN_CHECKPOINTS}" if checked["n"] < ASPRS_MIN_CHECKPOINTS else ""
+    short = f"; ASPRS requires {required_checkpoints()}" if checked["n"] < required_checkpoints() else ""
     return f"{checked['n']}: {_rmse(checked)} for the delivered points{short}"
 
 

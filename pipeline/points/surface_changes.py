@@ -147,7 +147,8 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     # In smaller cells, one wrong match would look like several significant changes.
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
-    offset = _align(before, after, grid) if before.is_dense or after.is_dense else np.zeros(2)
+    dense = before.is_dense or after.is_dense
+    offset = _align(before, after, grid) if dense else np.zeros(2)
     first_m, difference, sigma = _difference(before, after, grid, offset)
     known = np.isfinite(difference)
     if known.sum() < _FEWEST_CELLS:
@@ -199,7 +200,7 @@ def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
 
 def _small_forms(points: PointDataset, grid: Grid) -> AnyArray:
     """Heights above their surroundings; limited, so that one pile that was moved does not decide."""
-    height = np.full(grid.shape, np.nan, np.float32)
+    height: AnyArray = np.full(grid.shape, np.nan, np.float32)
     for tile in covered_tiles(points, grid):
         height[grid.slices(tile)] = SurfaceModel.of_window(points, tile).height
     forms = height - cv2.GaussianBlur(fill_gaps(height)[0], (0, 0), 2.0)
@@ -219,8 +220,7 @@ def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, cell: float
     # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
     down, across = (np.nan_to_num(layer / cell) for layer in np.gradient(first_m))
     # Small errors of lens and attitudes tilt and bend a map.
-    indices = zip(np.indices(sigma.shape, sparse=True), known, strict=True)
-    v, u = ((index - some.mean()) / max(sigma.shape) for index, some in indices)
+    v, u = ((np.indices(sigma.shape, sparse=True)[axis] - known[axis].mean()) / max(sigma.shape) for axis in (0, 1))
     terms = np.broadcast_arrays(1.0, -across, down, u, v, u * u, u * v, v * v)
     design = np.column_stack([term[used] / sigma[used] for term in terms])
     found = fit_most(design, difference[used] / sigma[used], geman_mcclure, _ROUNDS)

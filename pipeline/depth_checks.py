@@ -11,11 +11,14 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from pipeline.depth import TOO_UNCERTAIN, MethodDepths
-from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
 from pipeline.geometry.tracks import distinct_pixels
 
 CONTRADICTED = "a third photo gives another depth"
 NO_PARALLAX = "less than a pixel of parallax; it may move with the camera"
+UNCONFIRMED = "the depth jumps here, and no third photo confirms it"
+# Neighbours that are further from a plane, as a share of the depth, lie on two surfaces, or one of them moves.
+JUMP = 0.2
 _LEAST_PARALLAX_PX = 1.0
 # Two depths of a pixel contradict each other beyond so many sigmas of their matches. Errors of the poses widen this
 # limit, by up to the second factor.
@@ -63,7 +66,8 @@ def mask_depths(found: MethodDepths, reason: AnyArray) -> MethodDepths:
 class SurfaceFit(NamedTuple):
     """How n depths of a photo fit a plane with their neighbours, as shares of the depth."""
 
-    distance: Floats  # (n,) the largest one; it is large at depth edges too
+    distance: Floats  # (n,) the largest one; beside a jump, that of the jump
+    lone_jump: Bools  # (n,) whether a depth at a jump is the only one of its pixel
     # (n,) scatter that the sigmas do not explain. All pairs match the same patch of the photo and share such errors, so
     # a third photo does not show them.
     patch_sigma: Floats
@@ -73,7 +77,7 @@ def fit_surface(pixels: Floats, depth_m: Floats, sigma_m: Floats) -> SurfaceFit:
     """Compares depths (n,) with their neighbours; pixels (n, 2) may repeat, and sigmas are those of the matches."""
     first, which = distinct_pixels(pixels)
     if len(first) <= _NEIGHBOURS:
-        return SurfaceFit(np.full(len(pixels), np.inf), np.zeros(len(pixels)))
+        return SurfaceFit(np.full(len(pixels), JUMP), np.zeros(len(pixels), np.bool_), np.zeros(len(pixels)))
     distinct, weight = pixels[first], (depth_m**2 / np.maximum(sigma_m, 1e-12)) ** 2
     variance = 1.0 / np.bincount(which, weight)
     inverse = np.bincount(which, weight / depth_m) * variance
@@ -86,19 +90,30 @@ def fit_surface(pixels: Floats, depth_m: Floats, sigma_m: Floats) -> SurfaceFit:
     left = w - (u * (vv * uw - uv * vw) + v * (uu * vw - uv * uw)) / (uu * vv - uv * uv)
     expected = variance[near].mean(axis=0)
     excess = np.clip((left * left).sum(axis=0) / (len(near) - 3) - expected, 0.0, _ROUGH_SIGMAS**2 * expected)
-    return SurfaceFit(np.abs(left).max(axis=0)[which] * depth_m, np.sqrt(excess)[which] * depth_m)
+    distance = np.abs(left).max(axis=0) / inverse
+    around, lone = distance[near].max(axis=0), (distance > JUMP) & (np.bincount(which) == 1)
+    return SurfaceFit(np.where(around > JUMP, around, distance)[which], lone[which], np.sqrt(excess)[which] * depth_m)
 
 
-def find_patch_sigmas(pixels: Sequence[Floats], found: Sequence[MethodDepths]) -> list[Floats]:
-    """`SurfaceFit.patch_sigma` for the pairs of one ref frame; 0 for depths that are not kept."""
-    kept = np.concatenate([one.kept for one in found])
-    depth_m, sigma_m = np.hstack([(one.depths.depth_m, one.pixel_sigma_m) for one in found]).compress(kept, 1)
-    share = np.zeros(len(kept))
-    share[kept] = fit_surface(np.concatenate(pixels).compress(kept, 0), depth_m, sigma_m).patch_sigma
-    return np.split(share, np.cumsum([len(some) for some in pixels])[:-1])
+def check_depths(
+    pixels: Sequence[Floats], found: Sequence[Sequence[MethodDepths]], focal_px: float, max_relative_sigma: float
+) -> list[list[MethodDepths]]:
+    """The depths of one ref frame, by pair and method, after all checks; the first method decides."""
+    first, ends = [by_method[0] for by_method in found], np.cumsum([len(some) for some in pixels])[:-1]
+    reason = np.concatenate(find_gross_errors(pixels, first, focal_px))
+    rows = np.flatnonzero(np.concatenate([one.kept for one in first]) & (reason == ""))
+    depth_m, sigma_m = np.hstack([(one.depths.depth_m, one.pixel_sigma_m) for one in first]).take(rows, 1)
+    surface, share = fit_surface(np.concatenate(pixels).take(rows, 0), depth_m, sigma_m), np.zeros(len(reason))
+    share[rows] = surface.patch_sigma
+    if len(found) > 1:
+        reason[rows[surface.lone_jump]] = UNCONFIRMED
+    return [
+        [_widen_sigmas(mask_depths(one, why), added, max_relative_sigma) for one in by_method]
+        for by_method, why, added in zip(found, np.split(reason, ends), np.split(share, ends), strict=True)
+    ]
 
 
-def widen_sigmas(found: MethodDepths, share: Floats, max_relative_sigma: float) -> MethodDepths:
+def _widen_sigmas(found: MethodDepths, share: Floats, max_relative_sigma: float) -> MethodDepths:
     """Adds errors (n,), as shares of the depths, and leaves out the depths that become too uncertain."""
     square = np.where(found.kept, found.depths.depth_m, 0.0) ** 2
     depths, reason = (

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.depth import DepthLimits, MethodDepths, estimate_by_methods
-from pipeline.depth_checks import find_gross_errors, find_patch_sigmas, mask_depths, widen_sigmas
+from pipeline.depth_checks import check_depths
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
 from pipeline.flight import (
     Flight,
@@ -84,13 +84,7 @@ def _estimate_frame(inputs: DepthInputs, pairs: Sequence[_MatchedPair]) -> pa.Ta
     found = [_estimate_pair(inputs, matched) for matched in pairs]
     if inputs.cross_checked:
         pixels, focal_px = [one.ref_px for one in pairs], inputs.flight.cameras[pairs[0].pair.ref].focal_px
-        reasons = find_gross_errors(pixels, [by_method[0] for by_method in found], focal_px)
-        found = [[mask_depths(one, why) for one in some] for some, why in zip(found, reasons, strict=True)]
-        shares, most = (
-            find_patch_sigmas(pixels, [by_method[0] for by_method in found]),
-            inputs.limits.max_relative_sigma,
-        )
-        found = [[widen_sigmas(one, share, most) for one in some] for some, share in zip(found, shares, strict=True)]
+        found = check_depths(pixels, found, focal_px, inputs.limits.max_relative_sigma)
     each = [matched for matched in pairs for _ in inputs.methods]
     return _depths_table(each, [*inputs.methods] * len(pairs), [one for some in found for one in some])
 

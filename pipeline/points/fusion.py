@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 from scipy.spatial import cKDTree
 
+from pipeline.depth_checks import JUMP
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.groups import (
@@ -374,7 +375,7 @@ def voxel_downsample(xyz: Floats, covariance: Floats, voxel_m: float) -> Ints:
 # A point from one pair is doubtful if its sigma_local_m is above so many pixel widths.
 _DOUBTFUL_PX = 3.0
 # Largest distance from the surface of the neighbours for points from one, two and more pairs, as a share of the depth.
-_OFF_SURFACE = np.array([0.01, 0.05, np.inf])
+_OFF_SURFACE = np.array([0.01, 0.05, JUMP])
 # Largest sigma from the matches alone, as a share of the depth. With so little parallax, no photo shows a wrong match.
 _UNCHECKED = 0.02
 

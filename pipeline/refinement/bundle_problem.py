@@ -46,8 +46,6 @@ _REPLACED_SIGMA_RAD = np.radians(4.0)
 _DRIFTING = [3, 4, 5, 2]
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
-# A last step up to this size needs no check of the cost.
-_LINEAR = 0.5
 # Frames that deviate from the log by more than this, and by several times the usual, lose weight with the square of it.
 FAR_SIGMAS = 5.0
 # Median length of three independent errors, in sigmas.
@@ -234,22 +232,25 @@ class BundleProblem:
         state.converged, state.last_step = False, None
         system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
         for _ in range(_MOST_STEPS):
-            weights = self._log_weights(state)
-            cost = self._cost(state, scales, level, weights)
+            following = min(level + 1, narrowest)
             trial, size, gain = self._step(state, system, damping, carry=level == narrowest and not damping)
             # A large flight's system takes hundreds of megabytes, so never keep two.
             del system
-            if level == narrowest and not damping and (size < done or (size < _LINEAR and gain < least_gain)):
-                _adopt(state, replace(trial, converged=True))
-                break
-            following = min(level + 1, narrowest)
-            system = self._linearise(trial, scales, following, state)
-            if not self._cost(trial, scales, level, weights) < cost:
+            ending = level == narrowest and not damping and (size < done or abs(gain) < least_gain)
+            eliminator = replace(self._eliminator(trial, scales[following], last=ending), cost_scales=scales)
+            of_matches = self._linearise_matches(trial, eliminator, state)
+            system = self._system(trial, of_matches, scales[following])
+            gained, cost = self._gained(state, trial, scales, {level, following})
+            if ending and (size < done or gained > -_COST_NOISE * cost):
+                _adopt(state, replace(trial, converged=True, costs=trial.costs[-1:]))
+                return of_matches
+            del of_matches
+            if not gained > 0.0:
                 # A long step leaves a curved valley, and the next one returns to it further down.
                 trial, _, _ = self._step(trial, system, max(damping, _ACROSS_DAMPING))
                 del system
                 system = self._linearise(trial, scales, following, state)
-            gained = cost - self._cost(trial, scales, level, weights)
+                gained, cost = self._gained(state, trial, scales, {level, following})
             if gained > 0.0:
                 _adopt(state, trial)
             else:
@@ -269,6 +270,14 @@ class BundleProblem:
                 system = self._linearise(state, scales, following)
             level = following
         return self._linearise_matches(state, self._eliminator(state, ROBUST_SCALE, last=True))
+
+    def _gained(
+        self, state: AdjustmentState, trial: AdjustmentState, scales: Sequence[float], levels: Iterable[int]
+    ) -> tuple[float, float]:
+        """By how much a trial lowers the cost, and that cost, at the robust scale at which it does best."""
+        weights = self._log_weights(state)
+        costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
+        return max((before - after, before) for before, after in costs)
 
     def relative_gain(self, state: AdjustmentState) -> float:
         """The share of the cost that the next step is expected to remove."""

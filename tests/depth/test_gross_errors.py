@@ -61,6 +61,15 @@ def test_neighbours_show_the_error_that_all_pairs_of_a_pixel_share(shared_m, low
     assert low_m <= np.sqrt(np.mean(found_m**2)) < high_m
 
 
+def test_a_jump_makes_its_surroundings_doubtful_and_needs_a_second_pair():
+    depth = np.full(len(GRID), 50.0)
+    depth[[60, 200]] = 25.0
+    rows = np.r_[: len(GRID), 60]
+    found = fit_surface(GRID[rows], depth[rows], np.full(len(rows), 0.1))
+    assert found.lone_jump[[60, 200, 300]].tolist() == [False, True, False]
+    assert (found.distance[[200, 202, 205]] > 0.2).tolist() == [True, True, False]
+
+
 def test_each_point_has_its_track(small_run):
     points = pd.read_parquet(small_run / "points", columns=["tile", "frame_id", "u", "v", "n_frames"])
     points["point"] = points.groupby("tile").cumcount()

@@ -87,6 +87,11 @@ def number_features(ref: Ints, ref_px: Floats) -> Ints:
     return feature
 
 
+def continue_tracks(features_px: Floats, ends_px: Floats) -> tuple[Ints, Floats]:
+    """For matches that end at (m, 2) of a photo, which of its features (n, 2) goes on, or -1; and its offset."""
+    return nearest_pixels(features_px, ends_px, MAX_LINK_PX)
+
+
 def link_features(frames: Ints, ref_px: Floats, src_px: Floats, feature: Ints) -> FeatureLinks:
     """The links of matches, at most one each; `frames` (n, 2) are the indices of ref and src."""
     ref, src = frames.T
@@ -96,7 +101,7 @@ def link_features(frames: Ints, ref_px: Floats, src_px: Floats, feature: Ints) -
     features_of = rows_by_group(ref[begins])
     for frame, ends in rows_by_group(src).items():
         own = features_of.get(frame, ends[:0])
-        near, distance[ends] = nearest_pixels(ref_px.take(begins[own], 0), src_px.take(ends, 0), MAX_LINK_PX)
+        near, distance[ends] = continue_tracks(ref_px.take(begins[own], 0), src_px.take(ends, 0))
         linked[ends] = np.append(own, -1)[near]
         free = ends[near < 0]
         pixels = src_px.take(free, 0)

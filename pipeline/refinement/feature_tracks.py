@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
@@ -17,7 +17,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.tracks import distinct_pixels, nearest_pixels
+from pipeline.geometry.tracks import continue_tracks, distinct_pixels
 
 Stored = TypeVar("Stored")
 
@@ -103,7 +103,8 @@ _OBSERVATIONS = 3.5
 _PAIR_SHARE = 8
 _CELLS = (12, 9)
 _GOLDEN = 0.618034
-_SAME_FEATURE_PX = 1.0
+# Error of moving a match to the feature beside it, as a share of the distance.
+_MOVE_SIGMA = 0.05
 # For an affine map of the image.
 _LEAST_LINKS = 12
 
@@ -167,35 +168,39 @@ def tracks_by_ref(
             by_ref.setdefault(some.pair.ref, []).append(some)
     out: dict[str, list[PairInliers]] = {ref: [] for ref in by_ref if refs is None or ref in refs}
     near = [some for of_ref in by_ref.values() for some in of_ref if some.pair.ref in out or some.pair.src in out]
-    features = {src: _features(by_ref[src]) for src in dict.fromkeys(some.pair.src for some in near) if src in by_ref}
-    for some in near:
+    for some, continued_px in zip(near, _continuations(near, by_ref), strict=True):
         ref, src = some.pair.ref, some.pair.src
-        rows, reverse = _reverse_matches(some, features[src]) if src in features else (np.empty(0, np.int64), None)
+        rows, reverse = _reverse_matches(some, continued_px)
         if ref in out:
             # Both directions show the same match: each counts half.
             covariance = some.covariance_px2.copy()
             covariance[rows] *= 2.0
             out[ref].append(replace(some, covariance_px2=covariance))
-        if src in out and reverse is not None and len(reverse):
+        if src in out and len(reverse):
             out[src].append(reverse)
     number = {name: i for i, name in enumerate(frames)}
     return [build_tracks(of_ref, number) for of_ref in out.values()]
 
 
-def _features(of_ref: Sequence[PairInliers]) -> Floats:
-    pixels = np.concatenate([some.ref_px for some in of_ref])
-    return pixels.take(distinct_pixels(pixels)[0], 0)
+def _continuations(pairs: Sequence[PairInliers], by_ref: Mapping[str, Sequence[PairInliers]]) -> Iterator[Floats]:
+    """For each pair, (n, 2) the features of src in which the tracks of its matches go on; NaN where they end."""
+    features = {}
+    for src in {some.pair.src for some in pairs}:
+        pixels = np.concatenate([np.zeros((0, 2)), *(some.ref_px for some in by_ref.get(src, ()))])
+        features[src] = np.vstack([pixels.take(distinct_pixels(pixels)[0], 0), (np.nan, np.nan)])
+    for some in pairs:
+        yield features[some.pair.src].take(continue_tracks(features[some.pair.src], some.src_px)[0], 0)
 
 
-def _reverse_matches(matched: PairInliers, features: Floats) -> tuple[Ints, PairInliers]:
+def _reverse_matches(matched: PairInliers, continued_px: Floats) -> tuple[Ints, PairInliers]:
     """The matches from src to ref that begin at features of src, with the rows that they come from."""
-    nearest, _ = nearest_pixels(features, matched.src_px, _SAME_FEATURE_PX)
-    rows = np.flatnonzero(nearest >= 0)
+    rows = np.flatnonzero(np.isfinite(continued_px[:, 0]))
     if len(rows) < _LEAST_LINKS:
         return rows[:0], matched.without_matches()
-    src_px, ref_px = matched.src_px[rows], matched.ref_px[rows]
-    at = features[nearest[rows]]
-    # The features are less than a pixel away, so one affine map for the whole image is accurate enough.
+    src_px, ref_px = matched.src_px.take(rows, 0), matched.ref_px.take(rows, 0)
+    at = continued_px.take(rows, 0)
+    moved_px2 = (_MOVE_SIGMA * (at - src_px)) ** 2 @ np.array([[1.0, 0.0, 1.0]] * 2)
+    # The features are about a pixel away, so one affine map for the whole image is accurate enough.
     affine = np.linalg.lstsq(np.column_stack([src_px, np.ones(len(rows))]), ref_px, rcond=None)[0][:2].T
     (a, b), (c, d) = affine
     spread = np.array([(a * a, a * c, c * c), (2.0 * a * b, a * d + b * c, 2.0 * c * d), (b * b, b * d, d * d)])
@@ -204,7 +209,7 @@ def _reverse_matches(matched: PairInliers, features: Floats) -> tuple[Ints, Pair
         pair=FramePair(matched.pair.pair_id, matched.pair.src, matched.pair.ref),
         ref_px=at,
         src_px=ref_px + (at - src_px) @ affine.T,
-        covariance_px2=2.0 * matched.covariance_px2[rows] @ spread,
+        covariance_px2=2.0 * (matched.covariance_px2.take(rows, 0) + moved_px2) @ spread,
     )
 
 

@@ -129,7 +129,7 @@ def _numbers(camera: Camera) -> tuple[Any, Floats]:
     fold = _fisheye_fold(terms) if fisheye else _brown_fold(terms)
     sizes = map(float, (camera.width, camera.height, camera.fx, camera.fy, camera.cx, camera.cy))
     lens = _kernels().Lens(fisheye, *sizes, terms, fold, tuple(map(float, camera.turn_rad)))
-    return lens, residual_polynomial(camera.width, camera.height, camera.residual_distortion)
+    return lens, residual_polynomial(camera.width, camera.height, tuple(camera.residual_distortion or ()))
 
 
 def _slopes(camera: Camera, rays: Floats, *, by_lens: bool = False) -> tuple[Floats, Floats, Floats]:

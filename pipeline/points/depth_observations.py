@@ -69,12 +69,12 @@ class DepthObservations:
             return cls(*(np.load(stream) for _ in fields(cls)))
 
     @classmethod
-    def load_all(cls, paths: Sequence[Path]) -> DepthObservations:
-        """Joins at least one file from `save`, without holding everything twice."""
-        ends = np.cumsum([len(np.load(path, mmap_mode="r")) for path in paths])
+    def load_all(cls, paths: Sequence[Path], rows: Sequence[Ints] | None = None) -> DepthObservations:
+        """Joins at least one file from `save`, or some rows of each, without holding everything twice."""
+        ends = np.cumsum([len(some) for some in rows or map(np.load, paths)])
         columns: list[AnyArray] = []
-        for path, end in zip(paths, ends, strict=True):
-            part = cls.load(path)
+        for k, (path, end) in enumerate(zip(paths, ends, strict=True)):
+            part = cls.load(path).take(rows[k]) if rows else cls.load(path)
             read = [getattr(part, column.name) for column in fields(cls)]
             columns = columns or [np.empty((ends[-1], *some.shape[1:]), some.dtype) for some in read]
             for column, some in zip(columns, read, strict=True):

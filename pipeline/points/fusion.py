@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
 import numpy as np
@@ -17,6 +17,7 @@ from pipeline.geometry.groups import (
     argmin_by_group,
     number_groups,
     rows_by_group,
+    sort_by_group,
     starts_group,
     sum_by_group,
 )
@@ -24,8 +25,8 @@ from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.geometry.rotations import skew
 from pipeline.geometry.tracks import nearest_pixels
 from pipeline.points.depth_observations import DepthObservations, compact_rows
-from pipeline.points.geoparquet import tile_table
-from pipeline.points.observations import FusionInputs
+from pipeline.points.geoparquet import coordinates, covariances, tile_table
+from pipeline.points.observations import FusionInputs, split_into_strips
 from pipeline.points.point_covariances import (
     error_factors,
     error_sources,
@@ -274,6 +275,7 @@ class FusionLimits:
     min_observations: int  # Smallest number of pairs per point
     voxel_m: float  # Edge of cubes that keep only their best point, m; 0 keeps all points
     tile_m: int  # Edge of a tile, m
+    most_observations: int = 350_000  # In memory at once, at about 1 kB each; a fuller tile is fused in strips
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,12 +309,40 @@ def fuse_tile_with_tracks(
 
     Returns the tile's rows of `points` along its Hilbert curve, its rows of `observations`, and the counts.
     """
-    corner = parse_tile_name(folder.name)
-    observed = DepthObservations.load_all(sorted(folder.glob("*.np[yz]")))
+    strips: list[tuple[pa.Table, pa.Table, FusionCounts]] = []
+    for west, east, observed in split_into_strips(sorted(folder.glob("*.np[yz]")), limits.most_observations):
+        first = sum(points.num_rows for points, _, _ in strips)
+        strips.append(_fuse_strip(scene, observed, folder.name, (west, east), limits, first))
+        del observed
+    points, seen = (pa.concat_tables(strip[k] for strip in strips) for k in (0, 1))
+    xyz, rows = coordinates(points), np.arange(points.num_rows)
+    if limits.voxel_m > 0.0:
+        rows = voxel_downsample(xyz, covariances(points), limits.voxel_m)
+    rows = rows[hilbert_order(xyz[rows], parse_tile_name(folder.name), limits.tile_m)]
+    # Thinned points get the last number, and are cut off.
+    number = np.full(len(xyz), len(rows))
+    number[rows] = np.arange(len(rows))
+    point = number[seen.column("point").to_numpy()]
+    seen = seen.set_column(seen.schema.get_field_index("point"), seen.schema.field("point"), pa.array(point))
+    order, ends = sort_by_group(point)
+    counts = replace(FusionCounts.sum(strip[2] for strip in strips), thinned=len(xyz) - len(rows))
+    return points.take(rows), seen.take(order[: ends[len(rows)]]), counts
+
+
+def _fuse_strip(
+    scene: FusionInputs,
+    observed: DepthObservations,
+    tile: str,
+    strip: tuple[float, float],
+    limits: FusionLimits,
+    first: int,
+) -> tuple[pa.Table, pa.Table, FusionCounts]:
+    """The same between two eastings, in any order and not thinned; its points have numbers from `first`."""
+    corner = parse_tile_name(tile)
 
     def here(xyz: Floats) -> Bools:
         east, north = tile_corners(xyz, limits.tile_m).T
-        return (east == corner[0]) & (north == corner[1])
+        return (east == corner[0]) & (north == corner[1]) & (xyz[:, 0] >= strip[0]) & (xyz[:, 0] < strip[1])
 
     joined, counts = _build_consistent_tracks(observed, scene, here)
     merged = fuse_tracks(joined.observed, joined.track, None, scene.flight.pose_covariances)
@@ -326,13 +356,8 @@ def fuse_tile_with_tracks(
         counts[name] = int((left & wrong).sum())
         left &= ~wrong
     rows = np.flatnonzero(left)
-    if limits.voxel_m > 0.0:
-        surest = voxel_downsample(merged.xyz[rows], merged.covariance[rows], limits.voxel_m)
-        counts["thinned"] = len(rows) - len(surest)
-        rows = rows[surest]
-    rows = rows[hilbert_order(merged.xyz[rows], corner, limits.tile_m)]
-    points = _table(scene, joined.observed, merged, rows, folder.name)
-    return points, _observations_table(scene, joined, rows, folder.name), FusionCounts(**counts)
+    points = _table(scene, joined.observed, merged, rows, tile)
+    return points, _observations_table(scene, joined, rows, tile, first), FusionCounts(**counts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,7 +420,9 @@ def _is_doubtful(observed: DepthObservations, best: Ints, n_pairs: Ints) -> Bool
     return unchecked | (observed.off_surface[best] > _OFF_SURFACE[np.clip(n_pairs, 1, 3) - 1])
 
 
-def _observations_table(scene: FusionInputs, joined: _TrackedObservations, rows: Ints, tile: str) -> pa.Table:
+def _observations_table(
+    scene: FusionInputs, joined: _TrackedObservations, rows: Ints, tile: str, first: int
+) -> pa.Table:
     """The pixel of each frame for the tracks `rows`, from the most accurate observation that has this frame."""
     observed, names = joined.observed, list(scene.flight.pose_covariances.index)
     number = np.full(len(observed), -1)
@@ -404,7 +431,7 @@ def _observations_table(scene: FusionInputs, joined: _TrackedObservations, rows:
     best = argmin_by_group(np.tile(observed.sigma_m, 2), point * len(names) + frame)
     best = best[point[best] >= 0]
     u, v = np.concatenate([observed.ref_px, observed.src_px])[best].astype(np.float32).T
-    columns = {"point": point[best], "frame_id": pa.array(names).take(frame[best]), "u": u, "v": v}
+    columns = {"point": first + point[best], "frame_id": pa.array(names).take(frame[best]), "u": u, "v": v}
     return OBSERVATIONS.from_columns({"tile": pa.repeat(tile, len(best)), **columns})
 
 

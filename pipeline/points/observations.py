@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import groupby, pairwise
 from pathlib import Path
 
 import numpy as np
@@ -168,6 +169,22 @@ def write_by_tile(parts: Sequence[DepthObservations], folder: Path, name: str, t
         temporary.replace(place)
         frames[tile] = np.flatnonzero(np.bincount(observed.frames.take(rows, 0).ravel()))
     return frames
+
+
+def split_into_strips(files: Sequence[Path], most: int) -> Iterator[tuple[float, float, DepthObservations]]:
+    """West, east and the observations of strips with about `most` of them, from the files of a tile.
+
+    As with tiles, those near a strip belong to it too.
+    """
+    x = np.concatenate([np.load(file)[:, 0].copy() for file in files])
+    if len(x) <= most:
+        yield -np.inf, np.inf, DepthObservations.load_all(files)
+        return
+    limits = np.quantile(x, np.linspace(0.0, 1.0, math.ceil(len(x) / most) + 1)[1:-1])
+    boxes = [_boxes(DepthObservations.load(file)) for file in files]
+    for west, east in pairwise([-np.inf, *limits.tolist(), np.inf]):
+        rows = [np.flatnonzero((high[:, 0] >= west) & (low[:, 0] <= east)) for low, high in boxes]
+        yield west, east, DepthObservations.load_all(files, rows)
 
 
 def _boxes(observed: DepthObservations) -> tuple[Floats, Floats]:

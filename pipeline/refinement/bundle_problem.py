@@ -469,14 +469,15 @@ class BundleProblem:
 
     def control_rays(self, state: AdjustmentState) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
         """Each control point, the rays of its marks, and their derivatives by the lens parameters."""
-        for point, frames in zip(self.control, self.control_frames, strict=True):
-            seen = self.lenses.rays(frames, point.pixels, state.lens, state.turned)
-            at = [
-                CameraPose(state.placed.rotation[frame], state.placed.centre[frame] + shift)
-                for frame, shift in zip(frames, seen.shift_m, strict=True)
-            ]
-            cameras = [self.lenses.cameras[k] for k in self.lenses.of_frame[frames]]
-            yield point, PixelRays.of(seen.xy, cameras, at), seen.by_lens
+        if not self.control:
+            return
+        frames, pixels = np.concatenate(self.control_frames), np.concatenate([point.pixels for point in self.control])
+        seen = self.lenses.rays(frames, pixels, state.lens, state.turned)
+        at = [*map(CameraPose, state.placed.rotation[frames], state.placed.centre[frames] + seen.shift_m)]
+        rays = PixelRays.of(seen.xy, [self.lenses.cameras[k] for k in self.lenses.of_frame[frames]], at)
+        ends = np.cumsum([len(some) for some in self.control_frames])
+        for point, rows in zip(self.control, np.split(np.arange(len(frames)), ends[:-1]), strict=True):
+            yield point, rays.take(rows), seen.by_lens[rows]
 
     def _whitening(self) -> Floats:
         """(n, 6, 6) from rotation and shift of a frame to units of its sigmas."""

@@ -25,6 +25,7 @@ from pipeline.refinement.schur_complement import ReducedCameraSystem
 SIGMA_PX = 1.0
 _NEAREST_M = 0.1
 _STEPS = 4
+_DONE_SIGMAS = 1e-3
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +40,12 @@ class PixelRays:
     @staticmethod
     def of(xy: Floats, cameras: Sequence[Camera], poses: Sequence[CameraPose]) -> PixelRays:
         """The rays xy (m, 2) of m cameras."""
-        slopes = [camera.pixel_jacobian(np.array([*ray, 1.0])) for camera, ray in zip(cameras, xy, strict=True)]
+        slopes = np.empty((len(xy), 2, 2))
+        for camera in set(cameras):
+            rows = [other == camera for other in cameras]
+            slopes[rows] = camera.pixel_jacobian(xy[rows])
         rotation, centre = np.array([pose.rotation for pose in poses]), np.array([pose.centre for pose in poses])
-        return PixelRays(xy, np.array(slopes) / SIGMA_PX, rotation, centre)
+        return PixelRays(xy, slopes / SIGMA_PX, rotation, centre)
 
     def linearise(self, point_m: Floats, scale: float = np.inf) -> tuple[Floats, Floats, Floats, Floats]:
         """Projected minus measured pixels of a point (3,) or one per row (m, 3), in sigmas of a measured pixel.
@@ -87,6 +91,8 @@ def triangulate(
         information, gradient = _normal_equations(point, position, residual, by_point, weighted)
         covariance = np.asarray(np.linalg.inv(information))
         position = position - covariance @ gradient
+        if gradient @ covariance @ gradient < _DONE_SIGMAS**2:
+            break
     return position, covariance
 
 

@@ -23,6 +23,7 @@ from pipeline.points.fusion import (
     best_of_each_pair,
     check_tracks,
     fuse_tile,
+    fuse_tile_with_tracks,
     fuse_tracks,
     voxel_downsample,
 )
@@ -409,6 +410,34 @@ def test_thinning_keeps_the_surest_of_each_cube(seed: int, n: int, voxel: float)
 # --- a tile ---
 
 
+def scene_of(flight: Flight) -> FusionInputs:
+    names = [str(i) for i in range(len(STATIONS))]
+    return FusionInputs(
+        RefinedFlight(
+            dict.fromkeys(names), dict.fromkeys(names, CAMERA), {}, dict(zip(names, flight.frames, strict=True)),
+            flight.errors(),
+        ),
+        {}, {}, IdentityTransform(), "epitransfer",
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize("voxel_m", [0.0, 4.0])
+def test_a_full_tile_gives_the_same_points_in_strips(tmp_path: Path, voxel_m: float) -> None:
+    rng = np.random.default_rng(0)
+    flight = Flight(CHAIN, ground=rng.uniform((1.0, 31.0), (9.0, 40.0), (40, 2)))
+    observed, folder = flight.observed(rng), tmp_path / "t_0_0"
+    folder.mkdir()
+    observed.take(observed.pair < 2).save(folder / "a.npy")
+    observed.take(observed.pair >= 2).save(folder / "b.npy")
+    whole, strips = (
+        fuse_tile_with_tracks(scene_of(flight), folder, Asked(1, voxel_m, 100, most)) for most in (999, 50)
+    )
+    assert whole[0].num_rows + whole[2].thinned == 40
+    assert whole[1].num_rows == 5 * whole[0].num_rows
+    np.testing.assert_allclose(strips[0]["z"], whole[0]["z"])
+    assert strips[1:] == whole[1:]
+
+
 @pytest.mark.parametrize("lies_here", [True, False])
 def test_a_tile_of_which_nothing_survives_is_empty(tmp_path: Path, lies_here: bool) -> None:
     """Two observations of one point that disagree, alone in their tile or in the margin of another."""
@@ -418,15 +447,7 @@ def test_a_tile_of_which_nothing_survives_is_empty(tmp_path: Path, lies_here: bo
     folder = tmp_path / tile_name(corner)
     folder.mkdir()
     observed.save(folder / "a.npz")
-    names = [str(i) for i in range(len(STATIONS))]
-    scene = FusionInputs(
-        RefinedFlight(
-            dict.fromkeys(names), dict.fromkeys(names, CAMERA), {}, dict(zip(names, flight.frames, strict=True)),
-            flight.errors(),
-        ),
-        {}, {}, IdentityTransform(), "epitransfer",
-    )  # fmt: skip
-    table, counts = fuse_tile(scene, folder, Asked(1, 0.1, 1000))
+    table, counts = fuse_tile(scene_of(flight), folder, Asked(1, 0.1, 1000))
     assert table.num_rows == 0
     assert counts == (FusionCounts(observations=2, contradictory=1) if lies_here else FusionCounts())
 

@@ -10,11 +10,13 @@ import numpy as np
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from pipeline.geometry.pair_fit import fit_pair
+from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas, relative_pose
 from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
-from pipeline.refinement.bundle_adjustment import refine_flight, select_matches
+from pipeline.refinement.bundle_adjustment import refine_flight
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
 from pipeline.refinement.refined_poses import RefinedFlight, covisible_pairs
+from pipeline.refinement.relative_pose import LEAST_MATCHES
 from schemas import MATCHES
 from tests.support.pixel_noise import drawn, slanted
 
@@ -199,10 +201,14 @@ def robust_cost(found: Floats, scale: float) -> float:
 
 
 def refined_flight(log: Flight, found: Sequence[PairInliers]) -> RefinedFlight:
-    """As the stage refines it."""
+    """As the stages do it: a matcher fits each pair, then the flight is adjusted."""
+    fitted, poses = [], log.at_start().logged_poses
+    for one in found:
+        prior = relative_pose(poses[one.pair.ref], poses[one.pair.src])
+        fitted.append(one.take(np.flatnonzero(fit_pair(one.rays, prior, np.inf, one.focal_px, LEAST_MATCHES).inlier)))
     return refine_flight(
         log,
-        [TrackShard.of(tracks_by_ref(select_matches(log, found)[0], log.logged_poses))],
+        [TrackShard.of(tracks_by_ref([one for one in fitted if len(one) >= LEAST_MATCHES], log.logged_poses))],
         covisible_pairs(log),
     )
 

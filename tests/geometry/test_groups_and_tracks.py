@@ -1,0 +1,33 @@
+"""Groups, components and nearest pixels, against SciPy and plain loops."""
+
+import numpy as np
+import pytest
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
+from scipy.spatial import cKDTree
+
+from pipeline.geometry.groups import argmin_by_group, label_components
+from pipeline.geometry.tracks import nearest_pixels
+
+
+@pytest.mark.parametrize("links", [0, 150, 400])
+def test_components_are_those_of_scipy(links):
+    ends = np.random.default_rng(0).integers(0, 300, (links, 2))
+    graph = coo_array((np.ones(links), ends.T), shape=(300, 300))
+    np.testing.assert_array_equal(label_components(ends, 300), connected_components(graph, directed=False)[1])
+
+
+@pytest.mark.parametrize("step", [1, -3, 10**12])
+def test_the_first_smallest_row_of_each_group_is_found(step):
+    value, group = np.random.default_rng(1).integers(0, 9, (2, 200)) * [[1], [step]]
+    want = [min(np.flatnonzero(group == key), key=value.__getitem__) for key in sorted(set(group))]
+    assert argmin_by_group(value, group).tolist() == want
+
+
+def test_nearest_pixels_are_those_of_a_tree():
+    rng = np.random.default_rng(2)
+    known = rng.uniform(-20.0, (4000.0, 10.0), (3000, 2))
+    wanted = known + rng.normal(0.0, 1.5, known.shape)
+    distance, row = cKDTree(known).query(wanted)
+    wanted[0], distance[0] = np.nan, np.inf
+    np.testing.assert_array_equal(nearest_pixels(known, wanted, 1.5)[0], np.where(distance < 1.5, row, -1))

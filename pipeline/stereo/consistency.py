@@ -24,6 +24,8 @@ _LEAST_SUPPORT = np.array([np.inf, 0.4, 0.25, 0.15], f32)
 _LARGEST_SIGMA = 0.03
 # Patches with fewer samples are dropped; neighbours belong to one patch if their depths differ by less than this share.
 _SMALLEST_PATCH, _PATCH_STEP = 24, 0.03
+# Where only two maps agree, repeated patterns such as windows give larger wrong patches.
+_SMALLEST_PAIR_PATCH = 150
 # So few points among those of a finer map are left only because they differ from it.
 _STRAY_POINTS = 3
 _ROUGH_SAMPLES = 11
@@ -72,6 +74,7 @@ def check_depths(
     kept = (support >= _LEAST_SUPPORT.take(agree.astype(np.intp), mode="clip")) & (agree > sums[_THROUGH])
     inverse = inverse * (1.0 + change)
     kept &= inverse * max_range_m >= np.sqrt(slant)
+    kept &= (agree > 1.0) | _without_speckles(inverse, kept, _SMALLEST_PAIR_PATCH)
     kept = _without_speckles(inverse, kept, _SMALLEST_PATCH)
     # The maps come from the same photos, so their mean gains less than that of independent ones.
     sigma = np.sqrt(np.sqrt(agree + 1.0) / weight + scatter)

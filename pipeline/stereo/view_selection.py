@@ -40,15 +40,24 @@ def plan_views(views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str],
     for (ref, src), points in seeds.items():
         shared[ref][src] = shared[src][ref] = points
         parts.merge(ref, src)
-    seen = [np.concatenate(list(shared[name].values())) for name in names]
+    seen = {name: np.concatenate(list(shared[name].values())) for name in names}
     # Similar views stand at the same place and look at the same place.
-    places = np.hstack([[view.pose.centre for view in views.values()], [np.median(one, axis=0) for one in seen]])
+    places = np.array([[*views[name].pose.centre, *np.median(seen[name], axis=0)] for name in names])
     nearest = np.asarray(cKDTree(places).query(places, min(_CANDIDATES, len(names)))[1])
-    for name, points, near in zip(names, seen, nearest, strict=True):
+    for (name, points), near in zip(seen.items(), nearest, strict=True):
         others = {*shared[name], *(names[k] for k in near if parts.connected(name, names[k]))} - {name}
         ahead = points[views[name].project(points)[1] > 0.0]
         chosen = _choose(views[name], {other: views[other] for other in sorted(others)}, ahead, shared[name])
-        yield ViewPlan(name, ahead, tuple(shared[name]), *chosen)
+        nearer = _nearer_points(views[name], ahead, np.concatenate([seen[other] for other in chosen[1]]))
+        yield ViewPlan(name, np.concatenate([ahead, nearer]), tuple(shared[name]), *chosen)
+
+
+def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
+    """Some points of other views in front of all its own: the pairs of a view may have missed a whole tower."""
+    (pixels, depth_m), nearest_m = view.project(others), np.quantile(view.project(own)[1], 0.01)
+    found = others[view.pinhole.contains(pixels) & (depth_m < 0.8 * nearest_m) & (depth_m > 0.3 * nearest_m)]
+    # So few that they widen the search, but do not tilt its plane.
+    return found[:: max(30 * len(found) // len(own), 3)]
 
 
 def _choose(

@@ -31,10 +31,10 @@ help:
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
-	@echo "make results                 write the tables of docs/results.md and the picture of the README"
+	@echo "make results                 write the tables of docs/results.md"
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
-	@echo "make pictures                write the picture of the README only"
+	@echo "make pictures                write the picture of the README"
 	@echo "make clean                   delete the examples, their runs and .venv; your own runs stay"
 
 # Installs dependencies again only when these files change. The other sources are used in place.
@@ -136,8 +136,10 @@ docs: $(READY)
 wheels: $(CORE)
 	$(BIN)/python benchmarks/wheels.py
 
-pictures: $(READY) example
-	$(BIN)/python docs/pictures.py runs/example docs
+pictures: $(READY)
+	$(MAKE) data FLIGHTS=sheffield
+	$(BIN)/epitransfer run workflows/sheffield.toml --dense --out runs/sheffield --jobs $(JOBS)
+	$(BIN)/python docs/pictures.py runs/sheffield docs
 
 room/workflow.toml: | $(READY)
 	$(BIN)/epitransfer example room --indoor
@@ -148,7 +150,6 @@ results: $(READY) example room/workflow.toml
 	$(MAKE) data FLIGHTS=kitti
 	$(BIN)/python benchmarks/real_depths.py "$${OUT:-runs/results}" $(OPTIONS)
 	$(BIN)/python docs/results.py docs/results.md "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
-	$(BIN)/python docs/pictures.py runs/example docs
 	! command -v chromium >/dev/null || $(BIN)/python benchmarks/report_browser.py runs/example --pictures runs/example-report
 
 clean:

@@ -21,6 +21,11 @@ import pyogrio
 import rasterio
 
 PROGRAM = (sys.executable, "-m", "epitransfer")
+EXPORTS = {
+    "nuage é.laz": "dense", "nuage é.copc.laz": "dense", "é.parquet": "dense", "é.gpkg": "points",
+    "surface é.tif": "surface", "terrain é.tif": "terrain", "ortho é.tif": "orthophoto",
+    "Höhen.gpkg": "contours", "Höhen.dxf": "contours",
+}  # fmt: skip
 # Backslashes in double quotes, as people paste them.
 WORKFLOW = """
 [ingest]
@@ -65,29 +70,27 @@ def check_open_result_loses_nothing(out: Path) -> None:
     with (out / "pairs.parquet").open("rb") as held:
         before = held.read()
         assert "open in another program" in command(*again, exit_code=6).stderr
-    command("run", "--jobs", 1, "--out", out)
+    command("report", out)
     assert (out / "pairs.parquet").read_bytes() == before
     assert set(epitransfer.open_run(out).status().values()) == {"fresh"}
 
 
 def check_exports(out: Path, folder: Path) -> None:
-    def export(name: str, *options: str) -> Path:
-        command("export", out, *options, "--jobs", 1, "--to", folder / name)
-        return folder / name
-
-    folder.mkdir()
+    files = ", ".join(f'{{ to = "{name}", product = "{product}" }}' for name, product in EXPORTS.items())
+    command("run", "--set", f"export.files=[{files}]", "--set", f"export.folder={folder}", "--jobs", 1, "--out", out)
     heights = epitransfer.open_run(out).points(dense=True)["z"].to_numpy()
     for name in ("nuage é.laz", "nuage é.copc.laz"):
-        assert len(laspy.read(export(name, "--product", "dense")).points) == len(heights)
-    assert pq.read_metadata(export("é.parquet", "--product", "dense")).num_rows == len(heights)
-    for product in ("surface", "terrain"):
-        with rasterio.open(export(f"{product} é.tif", "--product", product)) as raster:
+        assert len(laspy.read(folder / name).points) == len(heights)
+    assert pq.read_metadata(folder / "é.parquet").num_rows == len(heights)
+    for name in ("surface é.tif", "terrain é.tif"):
+        with rasterio.open(folder / name) as raster:
             assert abs(np.nanmedian(raster.read(1)) - np.median(heights)) < 2.0
-    with rasterio.open(export("ortho é.tif", "--product", "orthophoto")) as raster:
+    with rasterio.open(folder / "ortho é.tif") as raster:
         assert raster.read(masked=True).std() > 5.0
-    for name, product in (("é.gpkg", "points"), ("Höhen.gpkg", "contours"), ("Höhen.dxf", "contours")):
-        assert pyogrio.read_info(export(name, "--product", product), 0, force_feature_count=True)["features"] > 0
-    assert list(export("é.colmap").glob("points3D.*"))
+    for name in ("é.gpkg", "Höhen.gpkg", "Höhen.dxf"):
+        assert pyogrio.read_info(folder / name, 0, force_feature_count=True)["features"] > 0
+    command("export", out, "--to", folder / "é.colmap")
+    assert list(folder.glob("é.colmap/points3D.*"))
     with (folder / "é.parquet").open("rb"):
         refused = command("export", out, "--overwrite", "--to", folder / "é.parquet", exit_code=6)
     assert "open in another program" in refused.stderr
@@ -96,7 +99,7 @@ def check_exports(out: Path, folder: Path) -> None:
 
 def check_python(out: Path, folder: Path) -> None:
     with ThreadPoolExecutor() as thread:
-        run = thread.submit(epitransfer.run, out=out, jobs=2).result()
+        run = thread.submit(epitransfer.run, out=out, last="fuse").result()
     table = run.export(folder / "points é.csv", product="dense")
     assert len(table.read_bytes().splitlines()) == len(run.points(dense=True)) + 1
 

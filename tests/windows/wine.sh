@@ -42,5 +42,7 @@ rm -rf "$home/flight" "$home/card" "$WINEPREFIX/drive_c/work"
 mkdir "$home/card" "$WINEPREFIX/drive_c/work"
 ln -sfn "$home/card" "$WINEPREFIX/dosdevices/e:"
 PYTHONPATH=$project "$python" -c 'import pathlib, sys, tests.support.flights as f; f.write_small_flight(pathlib.Path(sys.argv[1]))' "$home/flight"
+# In the project's folder, Python would import the sources instead of the wheel.
+cd "$home"
 # Python under Wine needs pipes as its standard streams.
 true | wine "$win/python.exe" "Z:$project/tests/windows/scenario.py" "Z:$home/flight" 'E:\' 'C:\work' 2>&1 | cat

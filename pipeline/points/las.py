@@ -149,7 +149,7 @@ def write_copc(points: PointDataset, path: Path, *, is_ground: GroundTest | None
             times += [records["gps_time"].min(), records["gps_time"].max()]
             for key, some in octree.split(records, depth):
                 _append(Path(scratch, f"{key}.branch"), some)
-        _run_apart(partial(_write_octree, points, path, octree, Path(scratch)))
+        _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
     _complete_header(path, points.rows, times)
 
 
@@ -169,10 +169,12 @@ def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Pa
     import copclib  # type: ignore[import-untyped]  # noqa: PLC0415 - rarely needed
 
     header = _header(points)
+    # On Windows, the library opens only paths in ASCII.
+    os.chdir(scratch)
     # The library cannot describe extra dimensions by itself, but it can read their description.
     described = scratch / "point.laz"
     laspy.LasData(header, laspy.ScaleAwarePointRecord.zeros(1, header=header)).write(described)
-    extra = copclib.LazReader(str(described)).laz_config.extra_bytes_vlr
+    extra = copclib.LazReader(described.name).laz_config.extra_bytes_vlr
     scale, offset = (copclib.Vector3(*values.tolist()) for values in (header.scales, header.offsets))
     config = copclib.CopcConfigWriter(7, scale, offset, to_wkt1(points.crs), extra)
     low, high = np.array(points.bounds[:3]), np.array(points.bounds[3:])
@@ -187,7 +189,7 @@ def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Pa
     info = config.copc_info
     info.center_x, info.center_y, info.center_z = middle.tolist()
     info.halfsize, info.spacing = 0.5 * edge_m, edge_m / _NODE_CELLS
-    writer, layout = copclib.FileWriter(str(path), config), header.point_format.dtype()
+    writer, layout = copclib.FileWriter("octree.laz", config), header.point_format.dtype()
     shared: dict[_NodeKey, Path] = {}
     for branch in sorted(scratch.glob("*.branch")):
         for key, some in octree.nodes(np.fromfile(branch, layout)):
@@ -199,6 +201,7 @@ def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Pa
     for key, file in shared.items():
         writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(np.fromfile(file, np.int8)))
     writer.Close()
+    (scratch / "octree.laz").replace(path)
 
 
 def _append(path: Path, records: AnyArray) -> None:

@@ -233,12 +233,14 @@ class MatchConfig(StageConfig):
 
     matcher: Literal["track", "sift", "xfeat", "raft", "dis"] = Field(
         "track",
-        description="Matcher; track follows corners from the first poses, and leaves pairs with few matches to sift",
+        description="Matcher; track searches for corners along their epipolar lines, and leaves lost pairs to sift",
     )
     spacing_px: float = Field(
-        20.0, ge=4.0, description="Distance between the corners that track follows, in the reduced image (px)"
+        24.0, ge=4.0, description="Distance between the corners that track follows, in the reduced image (px)"
     )
-    max_image_px: int = Field(1600, ge=64, description="Images are reduced to this longest side before matching (px)")
+    max_image_px: int = Field(
+        1600, ge=64, description="Longest side of the images for matching; track halves them to the nearest size (px)"
+    )
     max_features: int | None = Field(
         None,
         ge=8,
@@ -247,7 +249,7 @@ class MatchConfig(StageConfig):
     )
     subpixel: bool = Field(
         True,
-        description="Refine each match in the full images, estimate its covariance, and reject matches that do not fit",
+        description="Refine each match in larger images, estimate its covariance, and reject matches that do not fit",
     )
     weights: str | tuple[str, ...] | None = Field(
         None,

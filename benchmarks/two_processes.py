@@ -1,0 +1,36 @@
+"""How much faster two processes are than one, by stage and for the whole command. Run it on an idle machine.
+
+usage: python benchmarks/two_processes.py ARGUMENTS OF RUN      for example: workflows/weedon.toml --to fuse
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from measured import measured
+
+
+def seconds(arguments: list[str], jobs: int) -> dict[str, float]:
+    """Wall times of a new run."""
+    with TemporaryDirectory() as folder:
+        run = Path(folder, "run")
+        command = [sys.executable, "-m", "epitransfer", "run", *arguments, "--out", run, "--jobs", str(jobs)]
+        whole_s = measured(command, run.with_suffix(".log")).wall_s
+        records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
+    stages = {name: record["seconds"] for name, record in records.items()}
+    return {**stages, "start, hashes": whole_s - sum(stages.values()), "whole command": whole_s}
+
+
+if __name__ == "__main__":
+    if not sys.argv[1:]:
+        sys.exit(__doc__)
+    # The first run must not pay for compiling.
+    subprocess.run([sys.executable, "-c", "import stages.workers"], check=True)
+    one, two = (seconds(sys.argv[1:], jobs) for jobs in (1, 2))
+    print("| | one process, s | two, s | ratio |\n|---|---|---|---|")
+    for name, one_s in one.items():
+        print(f"| {name} | {one_s:.1f} | {two[name]:.1f} | {one_s / two[name]:.2f} |")

@@ -194,7 +194,8 @@ def _camera(camera: Camera | ArrayLike, images: tuple[Bytes, Bytes]) -> Camera:
         matrix, (height, width) = _matrix(camera), images[0].shape
         if matrix.shape != (3, 3) or not np.allclose(matrix.flat[[1, 3, 6, 7, 8]], (0, 0, 0, 0, 1)):
             raise _invalid("camera", repr(camera), "a Camera, or [[fx, 0, cx], [0, fy, cy], [0, 0, 1]]")
-        camera = Camera("pinhole", width, height, *matrix.flat[[0, 4, 2, 5]].tolist())
+        (fx, _, cx), (_, fy, cy), _ = matrix.tolist()
+        camera = Camera("pinhole", width, height, fx, fy, cx, cy)
     if camera.model not in {"pinhole", "brown", "fisheye"} or not (camera.fx > 0.0 and camera.fy > 0.0):
         raise _invalid("camera", repr(camera), "the model pinhole, brown or fisheye, and positive focal lengths")
     if any(image.shape != (camera.height, camera.width) for image in images):
@@ -206,7 +207,7 @@ def _camera(camera: Camera | ArrayLike, images: tuple[Bytes, Bytes]) -> Camera:
 def _pose(pose: CameraPose | ArrayLike, sigmas: PoseSigmas, name: str) -> MeasuredPose:
     if isinstance(pose, MeasuredPose):
         return pose
-    rotation = centre = np.empty(0)
+    rotation = centre = _matrix(())
     if isinstance(pose, CameraPose):
         rotation, centre = _matrix(pose.rotation), _matrix(pose.centre)
     elif (matrix := _matrix(pose)).shape in {(3, 4), (4, 4)} and np.allclose(matrix[3:], (0, 0, 0, 1)):

@@ -10,7 +10,8 @@ from numba.extending import register_jitable
 
 # Sums may be reordered, but checks for NaN must stay.
 _MATH = {"reassoc", "contract", "arcp", "nsz"}
-_OPTIONS: dict[str, Any] = {"fastmath": _MATH, "error_model": "numpy", "no_cfunc_wrapper": True}
+# A call that is not inlined reaches another copy of the function when the code comes from disk, with other last digits.
+_OPTIONS: dict[str, Any] = {"fastmath": _MATH, "error_model": "numpy", "no_cfunc_wrapper": True, "forceinline": True}
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -28,5 +29,5 @@ def compiled(function: Function) -> Function:
 def inlined(function: Function) -> Function:
     """Lets compiled functions of the same file call a function, which must not allocate arrays."""
     register: Any = register_jitable
-    register(forceinline=True, _nrt=False, **_OPTIONS)(function)
+    register(_nrt=False, **_OPTIONS)(function)
     return function

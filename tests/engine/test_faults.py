@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.flights import write_small_flight
+from tests.support.flights import copied
 from tests.support.fuzzing import mutations_wanted
 
 PROJECT = Path(__file__).parents[2]
@@ -19,12 +19,13 @@ PROJECT = Path(__file__).parents[2]
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs Linux and a C compiler")
-def test_faults_at_counted_calls(tmp_path: Path) -> None:
+def test_faults_at_counted_calls(small_flight: Path, tmp_path: Path) -> None:
     """Some of the faults by default; `make fuzz` tries every one, which takes half an hour."""
     library = tmp_path / "faults.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, PROJECT / "tests/support/faults.c", "-ldl"], check=True)
-    flight = write_small_flight(tmp_path / "flight", frames=4)
-    (flight / "photos/DJI_0004.JPG").unlink()
+    flight = copied(small_flight, tmp_path / "flight")
+    for photo in flight.glob("photos/DJI_000[456].JPG"):
+        photo.unlink()
     (tmp_path / "work").mkdir()
     step = 1 if mutations_wanted(0) else 141
     done = subprocess.run(

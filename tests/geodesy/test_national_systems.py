@@ -78,7 +78,7 @@ def test_after_a_plain_installation(code: int, place: Place, expected: Place) ->
     assert found.enu_from_crs(np.array(expected)) == pytest.approx(ORIGIN, abs=0.005)
 
 
-@pytest.mark.skipif(not downloaded_grids(), reason="no grids are installed")
+@pytest.mark.skipif(not downloaded_grids(), reason="needs national grids, from `epitransfer grids`")
 @pytest.mark.parametrize(("code", "source", "place", "epoch", "expected"), WITH_GRIDS)
 def test_with_national_grids(code: str, source: int, place: Place, epoch: float | None, expected: Place) -> None:
     for datum in [f"EPSG:{source}"] + ["auto"] * (epoch is None):

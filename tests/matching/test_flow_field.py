@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -138,7 +139,8 @@ def view_of_plane(
     return np.asarray(cv2.remap(texture, at.astype(np.float32), None, cv2.INTER_CUBIC, None, cv2.BORDER_REFLECT))
 
 
-def plane(*, colour: bool = False, size: int = 1) -> Plane:
+@cache
+def plane(*, colour: bool = False) -> Plane:
     """Ground 40 m away, leaning 20 deg, seen from 9 m apart."""
     ref_camera = Camera("brown", 800, 600, 640.0, 642.0, 405.0, 296.0, (-0.12, 0.03, 0.001, -0.0005, 0.0))
     src_camera = Camera("fisheye", 1000, 640, 700.0, 700.0, 490.0, 325.0, (0.02, -0.003, 0.0, 0.0))

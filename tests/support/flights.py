@@ -10,17 +10,19 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import chdir, redirect_stderr, redirect_stdout
+from collections.abc import Callable, Iterator
+from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 from PIL import Image
 from PIL.ExifTags import GPS, IFD
 
 from pipeline.engine.digests import digest_json
+from pipeline.engine.executors import ProcessExecutor
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.simulation.example import write_example
@@ -46,10 +48,18 @@ def write_small_flight(
     return folder
 
 
+@contextmanager
+def _preloaded_workers() -> Iterator[None]:
+    """Takes workers from one fork server. Tests leave threads behind, so each worker would import the program anew."""
+    create, method = ProcessExecutor._create_pool, "forkserver" if sys.platform == "linux" else "spawn"
+    with mock.patch.object(ProcessExecutor, "_create_pool", lambda executor, _: create(executor, method)):
+        yield
+
+
 def epitransfer(*arguments: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Runs the command line in this process."""
     words, out, err = [str(argument) for argument in arguments], io.StringIO(), io.StringIO()
-    with chdir(cwd or "."), redirect_stdout(out), redirect_stderr(err):
+    with _preloaded_workers(), chdir(cwd or "."), redirect_stdout(out), redirect_stderr(err):
         code = command_line(words)
     return subprocess.CompletedProcess(words, code, out.getvalue(), err.getvalue())
 

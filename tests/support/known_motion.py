@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 import cv2
 import numpy as np
 
@@ -10,6 +12,11 @@ from pipeline.geometry.arrays import Bytes, Floats
 
 def noise_image(height: int, width: int, seed: int = 0) -> Bytes:
     """Noise of wavelengths from 4 to 130 px, in three channels, over the whole range of grey."""
+    return _noise_image(height, width, seed).copy()
+
+
+@cache
+def _noise_image(height: int, width: int, seed: int) -> Bytes:
     rng = np.random.default_rng(seed)
     total = np.zeros((height, width, 3))
     for wavelength in (4, 8, 16, 33, 65, 130):

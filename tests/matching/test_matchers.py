@@ -21,6 +21,7 @@ from pipeline.matching.pair_matching import match_pair
 from pipeline.matching.weights import find_matcher_weights
 from tests.support.feature_scenes import BAND
 from tests.support.plane_photos import PLANE_CAMERA, PlanePhotos, plane_photos
+from tests.support.real_data import optional
 
 LARGER = Camera("pinhole", 1000, 760, 900.0, 902.0, 498.0, 381.0)
 
@@ -43,6 +44,11 @@ def views(matcher: Matcher, images: tuple[Bytes, Bytes], cameras: tuple[Camera, 
 
 def limits(setting: MatcherOptions) -> SearchLimits:
     return SearchLimits(BAND, 1.5, setting.max_image_px)
+
+
+def halved(setting: MatcherOptions) -> MatcherOptions:
+    """For checks that do not depend on the size."""
+    return replace(setting, max_image_px=setting.max_image_px // 2)
 
 
 def matched(setting: MatcherOptions, *, unequal: bool = False, subpixel: bool = True) -> Matches:
@@ -82,7 +88,7 @@ class MatcherSuite:
 
     @pytest.fixture
     def setting(self, request: pytest.FixtureRequest) -> MatcherOptions:
-        folder = str(request.getfixturevalue("shared") / "weights") if self.weights else None
+        folder = str(optional(request.getfixturevalue("shared") / "weights")) if self.weights else None
         return MatcherOptions(self.name, self.max_image_px, 2000, weights=find_matcher_weights(self.name, folder))
 
     def test_matches_are_many_and_right(self, setting: MatcherOptions) -> None:
@@ -141,6 +147,7 @@ class MatcherSuite:
 
     @pytest.mark.parametrize("black", [(True, True), (True, False), (False, True)])
     def test_a_black_image_matches_nothing(self, setting: MatcherOptions, black: tuple[bool, bool]) -> None:
+        setting = halved(setting)
         (of, logged), matcher = photos(), setting.build([])
         images = [np.zeros_like(image) if dark else image for image, dark in zip(of.images, black, strict=True)]
         ref, src = views(matcher, (images[0], images[1]), of.cameras)
@@ -150,6 +157,7 @@ class MatcherSuite:
 
     def test_the_same_image_twice_has_no_parallax_to_speak_of(self, setting: MatcherOptions) -> None:
         """A duplicate of a photo under a pose of its own: points at infinity or none, never an error."""
+        setting = halved(setting)
         (of, logged), matcher = photos(), setting.build([])
         still = replace(logged, rotation=np.eye(3), translation=np.array([-3.0, 0.0, 0.0]))
         ref, src = views(matcher, (of.images[0], of.images[0]), of.cameras)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from pathlib import Path
@@ -13,8 +14,6 @@ from pipeline.geometry.cameras import READOUT
 from pipeline.geometry.compiled import compiled
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import PairPoses
-
-_STORED = {"jacobian": np.float32}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,16 +56,21 @@ class DepthObservations:
         return cls(*(np.concatenate([getattr(part, field.name) for part in parts]) for field in fields(cls)))
 
     def save(self, path: Path) -> None:
-        """Writes one NumPy array after the other; the Jacobian in single precision, which is enough for covariances."""
+        """Writes a scratch file; the Jacobian in single precision, which is enough for covariances."""
         with path.open("wb") as stream:
-            for column in fields(self):
-                np.save(stream, np.ascontiguousarray(getattr(self, column.name), _STORED.get(column.name)))
+            # `np.load` gives the places alone. It would take longer for the other headers than for their values.
+            np.save(stream, self.xyz)
+            rest = [
+                self.jacobian.astype(np.float32, copy=False),
+                *(getattr(self, one.name) for one in fields(self)[2:]),
+            ]
+            pickle.dump(rest, stream, pickle.HIGHEST_PROTOCOL)
 
     @classmethod
     def load(cls, path: Path) -> DepthObservations:
         """Reads a file from `save`."""
         with path.open("rb") as stream:
-            return cls(*(np.load(stream) for _ in fields(cls)))
+            return cls(np.load(stream), *pickle.load(stream))  # noqa: S301 - our own file
 
     @classmethod
     def load_all(cls, paths: Sequence[Path], rows: Sequence[Ints] | None = None) -> DepthObservations:

@@ -59,6 +59,8 @@ class FusedPoints:
     n_pairs: Ints  # (m,) pairs that observe it
     n_frames: Ints  # (m,) frames of these pairs
     best: Ints  # (m,) row of the observation with the smallest sigma
+    # (m,) the part of the squared `sigma_local_m` that only the neighbours show
+    patch_m2: Floats | float = 0.0
 
 
 def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, errors: PoseCovariances) -> FusedPoints:
@@ -72,16 +74,16 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
     best = argmin_by_group(observed.sigma_m, track)
     # More pairs do not reduce the error of the patch.
     of_patch = observed.sight[best] * (observed.patch_sigma[best] * observed.depth_m[best])[:, None]
-    local_m2 = np.maximum(
-        pair_disagreement(observed, track) ** 2 * alone[:, 2, 2], alone[:, 2, 2] + of_patch[:, 2] ** 2
-    )
+    of_pairs_m2 = pair_disagreement(observed, track) ** 2 * alone[:, 2, 2]
+    patch_m2 = np.maximum(alone[:, 2, 2] + of_patch[:, 2] ** 2 - of_pairs_m2, 0.0)
     return FusedPoints(
         sum_by_group(observed.xyz * weight[:, None], track),
         covariance + of_patch[:, :, None] * of_patch[:, None],
-        np.sqrt(local_m2 + (_UNEVEN_PX * observed.footprint_m[best]) ** 2),
+        np.sqrt(of_pairs_m2 + patch_m2 + (_UNEVEN_PX * observed.footprint_m[best]) ** 2),
         _distinct(track, observed.pair),
         _distinct(np.repeat(track, 2), observed.frames.reshape(-1)),
         best,
+        patch_m2,
     )
 
 
@@ -442,6 +444,8 @@ def _table(
     covariance = merged.covariance[rows]
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
     doubtful = _is_doubtful(observed, best, merged.n_pairs[rows])
+    # The neighbours count once, in `doubtful`.
+    of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)[rows]
     cov = covariance.astype(np.float32)
     names, frame = list(scene.flight.pose_covariances.index), observed.frames[best, 0]
     return tile_table(
@@ -452,9 +456,7 @@ def _table(
             "cov_xz": cov[:, 0, 2],
             "cov_yz": cov[:, 1, 2],
             "sigma_local_m": merged.sigma_local_m[rows].astype(np.float32),
-            "quality": grade_quality(
-                merged.sigma_local_m[rows], observed.footprint_m[best], merged.n_pairs[rows], doubtful
-            ),
+            "quality": grade_quality(of_pairs_m, observed.footprint_m[best], merged.n_pairs[rows], doubtful),
             "n_pairs": merged.n_pairs[rows],
             "n_frames": merged.n_frames[rows],
             "frame_id": pa.array(names).take(frame),

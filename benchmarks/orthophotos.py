@@ -87,6 +87,7 @@ def targets(path: Path, out: Path, marks: Path) -> dict[str, object]:
     """Finds the patch around each mark of a checkpoint in the orthophoto; the list must be in the CRS of the run.
 
     The poses only turn and scale the patch. OUT/targets.png shows the surveyed places as crosses.
+    Checkpoints that the run rejects as blunders are named and not counted.
     """
     run, flight = open_run(path)
     transform, points = run.map_frame.transform, open_points(path, dense=None)
@@ -97,6 +98,7 @@ def targets(path: Path, out: Path, marks: Path) -> dict[str, object]:
             by_target[words[6], tuple(map(float, words[:3]))].append((Path(words[5]).stem, np.float64(words[3:5])))
     half, middle = round(_PATCH_M / _STEP_M), round(_SEARCH_M / _STEP_M)
     south, east = np.mgrid[-half : half + 1, -half : half + 1] * _STEP_M
+    accepted = {point["name"] for point in run.facts("refine")["checkpoints"]["points"]}
     errors, sigmas, pictures = {}, [], []
     for (name, xyz), seen in by_target.items():
         area, found = sample(out / "ortho.tif", np.array(xyz), _SEARCH_M, _STEP_M), []
@@ -108,7 +110,7 @@ def targets(path: Path, out: Path, marks: Path) -> dict[str, object]:
                 pixels = np.float32(pixels - pixels[half, half] + mark)
                 patch = cv2.remap(read_colour(flight.images[frame]), pixels, None, cv2.INTER_LINEAR)
                 found.append(cv2.minMaxLoc(cv2.matchTemplate(area, patch, cv2.TM_CCOEFF_NORMED))[3])
-        if found:
+        if found and name in accepted:
             errors[name] = round(float(np.hypot(*(np.median(found, axis=0) + half - middle)) * _STEP_M), 3)
             sigmas.append(sample(out / "ortho.sigma.tif", np.array(xyz), 0.0, _STEP_M)[0, 0, 0])
         marked = cv2.drawMarker(np.ascontiguousarray(area[..., ::-1]), (middle, middle), (0, 0, 255))
@@ -116,7 +118,8 @@ def targets(path: Path, out: Path, marks: Path) -> dict[str, object]:
     cv2.imwrite(str(out / "targets.png"), np.hstack(pictures))
     off = np.array(list(errors.values()))
     return used | {
-        "dense": points.is_dense, "checkpoints": len(by_target), "errors_m": errors,
+        "dense": points.is_dense, "not_counted": [name for name, _ in by_target if name not in errors],
+        "errors_m": errors,
         "rmse_m": float(np.sqrt(np.mean(off**2))), "median_sigma_m": float(np.median(sigmas)),
         "within_two_sigma": float(np.mean(off < 2.0 * np.array(sigmas))),
     }  # fmt: skip
@@ -154,10 +157,10 @@ def speed(path: Path, out: Path, oty: str, photos: int | None) -> dict[str, obje
         "--out-dir", out, *(view.photo.image.location for view in site.views),
     ]  # fmt: skip
     theirs = cost(command, out / "orthority.log")
-    # Both must show the same ground at the same place.
+    # Both must show the same ground at the same place. With an odd size, OpenCV adds half a pixel.
     first = site.views[0].photo
     files = out / "ortho.tif", out / f"{Path(first.image.location).stem}_ORTHO.tif"
-    both = (np.float32(sample(file, first.centre, 112 * ours["cell"], ours["cell"])[..., 1]) for file in files)
+    both = (np.float32(sample(file, first.centre, 128 * ours["cell"], ours["cell"])[1:, 1:, 1]) for file in files)
     return {
         "photos": len(site.views), "dense": points.is_dense, "epitransfer": ours, "orthority": theirs,
         "ratio": ours["cpu_s"] / theirs["cpu_s"], "shift_px": float(np.hypot(*cv2.phaseCorrelate(*both)[0])),

@@ -89,7 +89,7 @@ def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Bo
         view, at = site.views[number], grid.slices(window)
         np.maximum(best_case[at], resample(view.merit, view.window, window), out=best_case[at])
     best = np.where(site.covers(grid), 0.0, np.inf).astype(np.float32)
-    chosen, unseen = np.full(grid.shape, _NO_PHOTO, np.int32), np.zeros(grid.shape, np.bool_)
+    chosen, unseen = np.full(grid.shape, _NO_PHOTO, np.int64), np.zeros(grid.shape, np.bool_)
     # Most cells are seen by their best photo. Only the others need a test of further photos.
     for is_first in (True, False):
         for number, window in windows.items():
@@ -136,7 +136,7 @@ def _plan_warp(
     scale, maps = (shape[1] / camera.width, shape[0] / camera.height), np.zeros((2, *window.shape, 2), np.float32)
     beside = np.flatnonzero(drape.levels[0][rows, columns] != drape.levels[1][rows, columns])
     pixels = view.photo.project(drape.places(rows, columns))
-    maps[:, *cells] = (pixels + 0.5) * scale - 0.5
+    maps[:, cells[0], cells[1]] = (pixels + 0.5) * scale - 0.5
     for level, found in zip(drape.levels, maps, strict=True):
         of_level = view.photo.project(drape.places(rows[beside], columns[beside], level))
         found[cells[0][beside], cells[1][beside]] = (of_level + 0.5) * scale - 0.5

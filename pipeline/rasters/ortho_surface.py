@@ -117,7 +117,7 @@ def _highest_points(points: Iterable[pa.Table], units_m: Floats, grid: Grid) -> 
         cells += tops[0].size * (numpy_column(table, "quality")[inside] >= WORST_QUALITY)
         heights = numpy_column(table, "z")[inside] * (units_m[2] / units_m[0])
         np.maximum.at(tops.reshape(-1), cells, heights.astype(np.float32))
-    return np.where(cv2.dilate(np.isfinite(tops[0]).astype(np.uint8), disc(2)), *tops)
+    return np.where(cv2.dilate(np.isfinite(tops[0]).astype(np.uint8), disc(2)), tops[0], tops[1])
 
 
 def _erect_walls(height: AnyArray, cell: float) -> tuple[Singles, tuple[Singles, Singles], Singles]:

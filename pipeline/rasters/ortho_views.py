@@ -89,6 +89,7 @@ class CoarseSite:
     units_m: Floats  # (3,) of x, y and z of the CRS
     resolution: float  # usual size of a pixel on the ground, in the unit of x and y
     spacing: float  # usual distance between the points, likewise
+    share: float  # of the points that lie in the site
 
     def covers(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site."""
@@ -143,7 +144,7 @@ def survey_site(flight: Flight, transform: FrameTransform, sample: pa.Table, tot
         raise _no_ground(f"the photos look down on only {share:.0%} of the points")
     spacing = cell / np.sqrt(np.median(count.ravel()[cells]) * total / sample.num_rows)
     resolution = float(np.median([view.resolution for view in views]))
-    return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, float(spacing))
+    return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, float(spacing), float(share))
 
 
 def _no_ground(found: str) -> EmptyResultError:

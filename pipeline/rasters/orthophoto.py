@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.progress import pluralize, say
@@ -28,7 +29,7 @@ from pipeline.rasters.ortho_surface import MARGIN_CELLS, Drape, enclose, halve_v
 from pipeline.rasters.ortho_views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
 
 # Enough for several in each cell of the coarse site, also with little overlap.
-_POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 3_000_000
+_POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 1_500_000
 # Edge of a tile by the pixels along a cell of the surface: whole cells, whole blocks of the file, and limited memory.
 _TILE_PX = {1: 1024, 2: 1536, 3: 1536} | dict.fromkeys((4, 6, 8, 12, 16, 24, 32, 48, 64), 3072)
 # A cell of the sigma raster has at least so many pixels along its edge.
@@ -75,6 +76,8 @@ def write_orthophoto(
     flight, pixel_type = _select_photos(flight)
     most = min(_POINTS_PER_PHOTO * max(len(flight.images), 1), _MOST_POINTS)
     site = survey_site(flight, transform, sample_points(points, SITE_COLUMNS, most), points.rows)
+    # Arrow would keep the memory of the sample, which the tiles need.
+    pa.default_memory_pool().release_unused()
     cell = cell or float(f"{site.resolution:.2g}")
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom * cell / site.spacing)))
     job = _TileJob(points, pixel_type, zoom, 2 ** max(math.ceil(math.log2(_SIGMA_PX / zoom)), 0))
@@ -82,6 +85,8 @@ def write_orthophoto(
     surface_grid = _rescale(sigma_grid, cell * zoom)
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
+    if site.share < 0.5:
+        say(f"warning: the photos look down on only {site.share:.0%} of the points; the orthophoto lacks the rest")
     if pixel_type == _COLOUR:
         colours, details = zip(*work.map(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
         site = prefer_sharp_photos(balance_exposure(site, colours), details)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,7 +12,7 @@ import cv2
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.digests import digest_json
+from pipeline.engine.digests import digest_bytes
 from pipeline.flight import ImageFile
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats
@@ -156,11 +156,11 @@ class PosedImage:
 
     def digest(self) -> str:
         """A digest of all that matching uses of the photo."""
-        sigmas = [[values.tolist() for values in astuple(part)] for part in (self.pose.own, self.pose.common)]
-        place = self.pose.centre.tolist() if self.place is None else asdict(self.place)
-        camera, rotation = asdict(self.camera), self.rotation_at_place.tolist()
-        points = None if self.tie_points is None else self.tie_points.tolist()
-        return digest_json([self.file.sha256, camera, place, rotation, sigmas, self.pose.time_s, points])
+        sigmas = [values for part in (self.pose.own, self.pose.common) for values in (part.position_m, part.gimbal_rad)]
+        points = () if self.tie_points is None else self.tie_points
+        centre = self.pose.centre if self.place is None else ()
+        numbers = np.concatenate([centre, self.rotation_at_place, *sigmas, [self.pose.time_s], points], axis=None)
+        return digest_bytes(f"{self.file.sha256} {self.camera} {self.place}".encode() + numbers.tobytes())
 
 
 def load_pairs(

@@ -55,7 +55,8 @@ _SLOW_MODULES = frozenset({
     "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
     "flow_field", "guided", "ingest_video", "local_world", "matchers", "missing_attitudes", "monodepth", "photo_damage",
     "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
-    "tracker", "volume", "map_datum", "runner", "depth", "robust_adjustment",
+    "tracker", "volume", "map_datum", "runner", "depth", "robust_adjustment", "dense_surfaces", "gross_errors",
+    "tile_damage", "transfer", "units", "orthophoto", "terrain", "sites", "position_trust",
 })  # fmt: skip
 _NO_REAL_DATA = "needs real data"
 _TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from pipeline.engine.executors import Executor, SerialExecutor
+from pipeline.engine.run_folder import RunFolder
 from pipeline.flight import TURN
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation
@@ -34,7 +35,7 @@ METHODS = {"dlt": (1.2, 1.0), "epitransfer": (1.1, 0.75)}
 class FakeContext:
     """What the engine lends, in memory and one process."""
 
-    folder: Path
+    folder: RunFolder
     tables: dict[str, pa.Table]
     settings: dict[str, Any]
     ingest: dict[str, Any]
@@ -48,16 +49,16 @@ class FakeContext:
         return self.tables[name]
 
     def input_path(self, name: str) -> Path:
-        return self.folder / name
+        return self.folder.root / name
 
     def output_path(self, name: str) -> Path:
-        (self.folder / "out" / name).mkdir(parents=True, exist_ok=True)
-        return self.folder / "out" / name
+        (self.folder.root / "out" / name).mkdir(parents=True, exist_ok=True)
+        return self.folder.root / "out" / name
 
     @property
     def scratch(self) -> Path:
         # Made anew for every run, as the engine does.
-        return Path(tempfile.mkdtemp(dir=self.folder))
+        return Path(tempfile.mkdtemp(dir=self.folder.root))
 
     def setting(self, key: str) -> Any:
         assert key in STAGES["score"].reads_settings
@@ -131,8 +132,8 @@ def make_context(folder: Path, *, datum: str = "ellipsoidal", **changes: Any) ->
         "refined_cameras": REFINED_CAMERAS.from_rows([camera_row("c", CAMERA, refined=True)]),
     }
     facts = {"origin": ORIGIN, "height_datum": datum}
-    return FakeContext(folder, tables, {"ingest.geoid": UNDULATION_M}, facts, **changes)
+    return FakeContext(RunFolder(folder), tables, {"ingest.geoid": UNDULATION_M}, facts, **changes)
 
 
 def scores(context: FakeContext) -> dict[str, Any]:
-    return json.loads((context.folder / "out" / "scores" / "metrics.json").read_text())
+    return json.loads((context.folder.root / "out" / "scores" / "metrics.json").read_text())

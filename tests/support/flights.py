@@ -68,9 +68,11 @@ def epitransfer_process(
     *arguments: object, cwd: Path | None = None, timeout_s: float = 180.0, prepare: Callable[[], None] | None = None
 ) -> subprocess.CompletedProcess[str]:
     """Runs the command line in a new process, which takes seconds: for signals, limits and environments."""
+    # Under a limit on file size, `make coverage` could not write its measurements.
+    environment = {name: value for name, value in os.environ.items() if not (prepare and name.startswith("COVERAGE_"))}
     return subprocess.run(
         [*PROGRAM, *map(str, arguments)], cwd=cwd, text=True, capture_output=True, timeout=timeout_s, check=False,
-        preexec_fn=prepare,
+        preexec_fn=prepare, env=environment,
     )  # fmt: skip
 
 

@@ -130,9 +130,9 @@ def _shift_covariance(
             for row in range(part_row * side // 3, (part_row + 1) * side // 3):
                 for k in range(row * stride + 1 + part * side // 3, row * stride + 1 + (part + 1) * side // 3):
                     u, v = u + pulls[0, np.uint64(k)], v + pulls[1, np.uint64(k)]
-            uu += u * u
-            uv += u * v
-            vv += v * v
+            uu += float(u * u)
+            uv += float(u * v)
+            vv += float(v * v)
     formal = parts[0] * max(float(noise), 1.0) * float(square)
     return (
         parts[1] * uu + formal * inverse[0, 0],

@@ -90,7 +90,7 @@ def _count_misled(links: Sequence[Link], flight: Flight) -> int:
     first, count = [flight.first_poses.get(name) for name in flight.logged_poses], 0
     for link in links:
         if (ref := first[link.ref]) and (src := first[link.src]) and link.spread > 2.0 * LEAST_SPREAD:
-            count += unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION
+            count += bool(unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION)
     return count
 
 

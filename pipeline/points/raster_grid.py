@@ -67,7 +67,7 @@ class Grid:
 
     def centres(self) -> tuple[Floats, Floats]:
         """The x (columns,) and y (rows,) of the middles of the cells."""
-        across, down = ((np.arange(count) + 0.5) * self.cell for count in (self.columns, self.rows))
+        across, down = ((np.arange(count, dtype=np.float64) + 0.5) * self.cell for count in (self.columns, self.rows))
         return self.west + across, self.north - down
 
     def locate(self, xy: Floats) -> tuple[Floats, Floats]:

@@ -221,7 +221,7 @@ def _touches_cloth(xyz: Floats, cell_m: float) -> Bools:
 
     # A stiff cloth cannot climb a hill, so the wide forms of the land are taken out first.
     width = round(_WIDEST_ROOF_M / cell_m) | 1
-    land = ndimage.grey_opening(np.pad(lowest(xyz[:, 2]), width, "edge"), width)
+    land = ndimage.grey_opening(np.pad(lowest(xyz[:, 2]), width, "edge"), (width, width))
     land = ndimage.uniform_filter(land, width // 4 | 1)[width:-width, width:-width]
     above = xyz[:, 2] - ndimage.map_coordinates(land, at, order=1)
     # The cloth sags with the square of the cells that it spans; this scale keeps it as soft on larger cells.

@@ -21,7 +21,7 @@ from scipy.spatial import KDTree
 from threadpoolctl import threadpool_limits
 
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.raster_grid import Grid
 from pipeline.points.surface import good_points
@@ -54,7 +54,7 @@ class GroundTile:
     window: Grid
     has_points: Bools  # (rows, columns)
     # (3, rows, columns) height in the middle of the cell, its local sigma and that of the map, m; NaN without ground
-    layers: Floats
+    layers: Singles
 
 
 def find_ground(points: PointDataset, window: Grid) -> GroundTile:

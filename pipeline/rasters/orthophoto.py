@@ -85,8 +85,6 @@ def write_orthophoto(
     surface_grid = _rescale(sigma_grid, cell * zoom)
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
-    if site.share < 0.5:
-        say(f"warning: the photos look down on only {site.share:.0%} of the points; the orthophoto lacks the rest")
     if pixel_type == _COLOUR:
         colours, details = zip(*work.map(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
         site = prefer_sharp_photos(balance_exposure(site, colours), details)
@@ -108,10 +106,13 @@ def write_orthophoto(
     options = {"compress": "jpeg", "quality": 92} if pixel_type == _COLOUR else None
     write_cog(path, points.crs, grid, bands, tiles(), dtype=pixel_type.dtype, options=options)
     write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas)
-    usual_m = np.nanmedian(np.concatenate([tile.values[0].ravel() for tile in sigmas]))
+    known = np.concatenate([tile.values[0][np.isfinite(tile.values[0])] for tile in sigmas])
+    filled = len(known) * sigma_grid.cell**2 / (np.count_nonzero(site.overlap) * site.grid.cell**2)
+    if min(filled, site.share) < 0.5:
+        say("warning: the orthophoto lacks most of the site: no photo sees it from above")
     return (
         f"orthophoto of {pluralize(len(site.views), 'photo')}, {grid.columns} by {grid.rows} cells of "
-        f"{cell * site.units_m[0]:.3g} m, horizontal sigma typically {usual_m:.2g} m"
+        f"{cell * site.units_m[0]:.3g} m, horizontal sigma typically {np.median(known):.2g} m"
     )
 
 

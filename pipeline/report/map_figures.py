@@ -96,7 +96,7 @@ def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
         marks = [one | {"visible": "legendonly"} if one["mode"] == "lines" else one for one in traces]
         rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
         caption += " Full resolution: epitransfer export RUN --product orthophoto --to orthophoto.tif"
-        return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(layout, layers), 680)
+        return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(run, layout, layers), 680)
     if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
         hover = "%{x:.2f}, %{y:.2f}, height %{customdata[0]:.2f}<extra></extra>"
@@ -123,7 +123,7 @@ def _layer_trace(layer: MapLayer) -> dict[str, Any]:
     )  # fmt: skip
 
 
-def _with_layers(layout: dict[str, Any], layers: Sequence[MapLayer]) -> dict[str, Any]:
+def _with_layers(run: RunData, layout: dict[str, Any], layers: Sequence[MapLayer]) -> dict[str, Any]:
     """A layout with the pictures of the layers, and a button for each layer."""
     images = [
         {
@@ -139,9 +139,12 @@ def _with_layers(layout: dict[str, Any], layers: Sequence[MapLayer]) -> dict[str
         pictures = {f"images[{k}].visible": image["name"] == layer.name for k, image in enumerate(images)}
         changes = [{"visible": [other is layer for other in layers]}, pictures, list(range(len(layers)))]
         buttons.append({"label": layer.name, "method": "update", "args": changes})
-    # The view stays on the site, whatever the layer, and however far away a photo was left out.
-    box, names = layers[0].grid.box, ("xaxis", "yaxis")
-    axes = {name: layout[name] | {"range": box[k::2], "showgrid": False} for k, name in enumerate(names)}
+    # All layers have the same view: the site and the photos near it.
+    corners, logged = np.reshape(layers[0].grid.box, (2, 2)), numpy_columns(run.frames, ("east_m", "north_m", "up_m"))
+    photos, size = run.map_frame.from_enu(logged[np.isfinite(logged).all(axis=1)])[:, :2], np.ptp(corners, axis=0).max()
+    shown = np.vstack([corners, photos[np.abs(photos - corners.mean(axis=0)).max(axis=1) < 1.5 * size]])
+    ranges = np.column_stack([shown.min(axis=0) - 0.02 * size, shown.max(axis=0) + 0.02 * size]).tolist()
+    axes = {name: layout[name] | {"range": ranges[k], "showgrid": False} for k, name in enumerate(("xaxis", "yaxis"))}
     menus, margin = [button_menu(buttons, listed=False)], layout["margin"] | {"r": 100}
     return layout | axes | {"images": images, "updatemenus": menus, "margin": margin}
 

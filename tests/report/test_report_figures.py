@@ -277,6 +277,9 @@ def test_each_button_of_the_map_shows_one_layer(run: RunData) -> None:
     figure = map_figures.map_figure(run, build_map_layers(run))
     buttons = figure.layout["updatemenus"][0]["buttons"]
     assert len(buttons) == 5
+    south, north = figure.layout["yaxis"]["range"]
+    frames = decoded(next(trace["y"] for trace in figure.traces if trace["name"] == "frames"))
+    assert south < frames.min() < frames.max() < north
     assert [image["name"] for image in figure.layout["images"] if image["visible"]] == ["orthophoto"]
     for button in buttons:
         traces, images, numbers = button["args"]

@@ -20,7 +20,8 @@ from pipeline.geodesy.map_datum import map_facts
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.reprojection import run_transform
 from pipeline.simulation.flight_truth import configured, facts
-from tests.support.flights import PROGRAM
+
+PROGRAM = (sys.executable, "-c", "from stages.app import main; main()")
 
 
 def compare(script: str, run: Path, scratch: Path) -> str:

@@ -6,8 +6,10 @@ import importlib
 from functools import partial
 from typing import Any
 
+from pydantic import BaseModel
+
 from pipeline.engine.export_settings import ExportConfig
-from pipeline.engine.stage import Stage, StageConfig
+from pipeline.engine.stage import Stage
 from stages import settings
 
 _DEPTH_SETTINGS = (
@@ -39,7 +41,7 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        9,
+        10,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -48,7 +50,7 @@ _STAGES = (
     ),
     Stage(
         "pair",
-        6,
+        7,
         settings.PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
@@ -58,7 +60,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        10,
+        11,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -69,7 +71,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        14,
+        15,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -81,7 +83,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        7,
+        8,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),
@@ -90,7 +92,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        12,
+        13,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images"),
         ("points", "points.stac.json", "observations"),
@@ -113,7 +115,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        10,
+        11,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -139,7 +141,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        7,
+        8,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),
@@ -151,7 +153,7 @@ _STAGES = (
 )  # fmt: skip
 
 STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
-CONFIG_MODELS: dict[str, type[StageConfig]] = {name: stage.config for name, stage in STAGES.items()}
+CONFIG_MODELS: dict[str, type[BaseModel]] = {name: stage.config for name, stage in STAGES.items()}
 CONFIG_MODELS["export"] = ExportConfig  # A section without a stage
 # Not run without a workflow: score needs a reference, and the others are slow.
 OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})

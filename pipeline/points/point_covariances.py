@@ -70,7 +70,7 @@ def mean_covariances(
     rows, ends = sort_by_group(group)
     found, known = _propagate(observed.jacobian, error_sources(observed, errors), rows, weight[rows], ends, errors)
     squares = csr_array((weight[rows] ** 2, rows, ends), shape=(len(found), len(rows)))
-    alone = (squares @ observed.independent.reshape(-1, 9)).reshape(-1, 3, 3)
+    alone = np.asarray(squares @ observed.independent.reshape(-1, 9)).reshape(-1, 3, 3)
     found += alone
     if len(rows := np.flatnonzero(~known[group])):
         bounds = _own(observed, rows, own, errors) * weight[rows, None, None]

@@ -19,7 +19,7 @@ from scipy.linalg.blas import dtrsm
 from scipy.sparse import coo_array, csr_array, diags_array
 from scipy.sparse.csgraph import breadth_first_order, connected_components, dijkstra
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.refinement.track_kernels import add_block
 
 
@@ -135,7 +135,7 @@ class LinearSystem:
         size = len(self._unknowns.scale)
         self._gradient = np.zeros(size)
         self._information = csr_array((size, size))
-        self._waiting: list[tuple[Ints, Floats]] = []
+        self._waiting: list[tuple[AnyArray, Floats]] = []
         self._n_waiting = 0
 
     def add_rows(self, keys: Ints | Sequence[Sequence[int]], blocks: Floats, right: Floats) -> None:

@@ -279,7 +279,9 @@ def eliminate_depths(
     rows, n = _linearise(rays, at, inverse_depth, scale), len(inverse_depth)
     cross = np.zeros((n, rows.places[-1, -1] + 1))
     _add_rows(rows.by_rest, rows.places, rays.frame, rows.by_depth, rays.track, cross)
-    of_depth = np.bincount(rays.track, rows.by_depth[:, 0] ** 2 + rows.by_depth[:, 1] ** 2, n) + _LEAST_INFORMATION
+    of_depth = (
+        plain(np.bincount(rays.track, rows.by_depth[:, 0] ** 2 + rows.by_depth[:, 1] ** 2, n)) + _LEAST_INFORMATION
+    )
     explained = cross * of_depth[:, None] ** -0.5
     information = -(explained.T @ explained)
     # The observations of a src frame follow each other, and depend on the same unknowns.

@@ -141,7 +141,7 @@ class DenseJob:
         points["spacing_m"], points["n_frames"] = STRIDE * pixel_m, n_maps
         points["frame"] = self.flight.pose_covariances.index[name]
         points["parallax_deg"] = round_bits(np.degrees(errors.parallax_rad), SIGMA_BITS)[cell]
-        in_map = np.stack([plane[::STRIDE, ::STRIDE][best] for plane in view.pixels_in_photo()]).T
+        in_map = np.stack([plane[::STRIDE, ::STRIDE][best] for plane in view.pixels_in_photo()], dtype=np.float64).T
         in_photo = to_full_pixels(in_map, (view.camera.width, view.camera.height), (camera.width, camera.height))
         points["u"], points["v"] = round_bits(in_photo.T, DEPTH_BITS)
         points["red"], points["green"], points["blue"] = self._load(name, "colour")[best].T

@@ -106,7 +106,7 @@ def _read_pieces(shares: Sequence[TileShare]) -> Iterator[AnyArray]:
     # As plain bytes, records are copied several times as fast.
     plain = np.dtype((np.void, DENSE_POINT.itemsize))
     for first, last in pairwise(cuts.T):
-        parts = [shares[k].load()[first[k] : last[k]].view(plain).copy() for k in np.flatnonzero(last > first)]
+        parts = [shares[k].load()[first[k] : last[k]].view(plain).copy() for k in np.flatnonzero(last > first).tolist()]
         yield np.concatenate(parts).view(DENSE_POINT)
 
 

@@ -149,7 +149,7 @@ def resample_to_photo(view: PinholeView, raw: RawDepths, checked: CheckedDepths,
     return _resample(u, v, raw.inverse, checked.inverse, np.sqrt(variance))
 
 
-def _roughness(inverse: Singles) -> Singles:
+def _roughness(inverse: Singles) -> AnyArray:
     """The relative variance of the depths around each sample, without their slope.
 
     A window measures the depth of its strongest texture. In foliage and at edges, that is not the depth of its centre.

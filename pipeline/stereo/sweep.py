@@ -144,7 +144,7 @@ class _Level:
                 kernels.add_support(self._windows, src.corners, src.mapping, src.box, inverse, out)
         slope, turned = _SLOPE_COST / self._step, _transpose(support)
         total = np.zeros_like(turned)
-        kernels.add_vertical_paths(turned, _transpose(reliefs), cv2.transpose(self._jump), slope, reach, total)
+        kernels.add_vertical_paths(turned, _transpose(reliefs), _transpose(self._jump[None])[0], slope, reach, total)
         total = _transpose(total)
         kernels.add_vertical_paths(support, reliefs, self._jump, slope, reach, total)
         return cv2.medianBlur(kernels.pick_cheapest(total, reliefs), 3)

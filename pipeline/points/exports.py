@@ -134,7 +134,9 @@ def _csv_column(name: str, column: pa.ChunkedArray) -> pa.ChunkedArray:
     if name in _COORDINATES:
         return pc.round(column, _COORDINATE_DECIMALS)
     if pa.types.is_timestamp(column.type):
-        return pc.strftime(column, "%Y-%m-%dT%H:%M:%SZ")
+        # Arrow's strftime needs a database of time zones, which Windows may lack.
+        text = column.cast(pa.timestamp(column.type.unit)).cast(pa.string())
+        return pc.binary_join_element_wise(pc.replace_substring(text, " ", "T"), "Z", "")
     if pa.types.is_string(column.type):
         formula = pc.match_substring_regex(column, _FORMULA)
         return pc.if_else(formula, pc.binary_join_element_wise("'", column, ""), column)

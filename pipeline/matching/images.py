@@ -51,7 +51,8 @@ def read_values(image: ImageFile) -> AnyArray:
     return _decode(image, partial(decode_stored_values, flags=cv2.IMREAD_UNCHANGED))
 
 
-def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], AnyArray]) -> AnyArray:
+def read_file(image: ImageFile | Path | str) -> bytes:
+    """The bytes of a photo; raises an error if it is gone, or has changed since ingest."""
     location, sha256 = (image.location, image.sha256) if isinstance(image, ImageFile) else (str(image), None)
     try:
         with open_file(location) as stream:
@@ -74,13 +75,17 @@ def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], AnyArray]) 
             expected=f"SHA-256 {sha256[:12]}...",
             hint="restore the photo, or read all photos again: epitransfer ingest RUN",
         )
+    return data
+
+
+def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], AnyArray]) -> AnyArray:
     try:
-        return decode(data)
+        return decode(read_file(image))
     except UnusablePhotoError as error:
         raise InputError(
             "E-IMAGE-02",
             "the photo cannot be read",
-            where=location,
+            where=image.location if isinstance(image, ImageFile) else str(image),
             found=str(error),
             hint="copy it again from the card, then read all photos again: epitransfer ingest RUN",
         ) from error

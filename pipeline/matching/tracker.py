@@ -24,6 +24,7 @@ from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, rela
 from pipeline.geometry.rotations import cross
 from pipeline.matching.coarse_flow import CoarsePlaces, share_of_twins, surface_at_nodes
 from pipeline.matching.image_cache import read_working_copy
+from pipeline.matching.images import read_file
 from pipeline.matching.pair_matching import PosedImage
 from pipeline.matching.patch_kernels import is_compilation_needed, predict_patches, strongest_corners
 from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, FitOptions, PatchFits, PhotoLevel
@@ -95,6 +96,8 @@ class Tracker:
 
     def load(self, source: PosedImage, cache: Path | None = None, *, is_ref: bool = True) -> TrackedPhoto:
         """Reads and prepares the working copy of a photo."""
+        # A changed photo stops the run, whether its copy is still there or not.
+        read_file(source.file)
         grey = read_working_copy(source.file, cache, self.max_image_px)
         return replace(self.prepare(grey, source.camera, source.pose, is_ref=is_ref), tie_points=source.tie_points)
 

@@ -15,8 +15,6 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from pipeline.engine.run_folder import RunFolder
-from pipeline.matching.image_cache import remove_working_copies
 from stages.app import environment_error
 from stages.app import run as command_line
 from tests.support.bad_photos import BAD
@@ -162,8 +160,6 @@ def test_a_photo_that_is_gone_after_ingest(small_flight: Path, tmp_path: Path, s
     run = tmp_path / "run"
     assert spoken(*run_of(photos, run, "--to", "pair"))[0] == 0
     (photos / "DJI_0003.JPG").unlink()
-    # With its working copy, the photo would not be read again.
-    remove_working_copies(RunFolder(run).cache)
     code, _, err = spoken("match", run, "--jobs", 1)
     assert code == 3
     assert str(photos / "DJI_0003.JPG") in err

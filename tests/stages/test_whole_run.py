@@ -16,9 +16,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 
-from pipeline.engine.run_folder import RunFolder
 from pipeline.flight import relative_poses_from_table
-from pipeline.matching.image_cache import remove_working_copies
 from schemas import TABLES
 from stages.app import run as command_line
 from tests.support.flights import SMALL, STAGES, copied, epitransfer, leftovers, outputs, run_flight, write_small_flight
@@ -324,8 +322,6 @@ def test_a_photo_that_changes_between_stages_stops_them_and_leaves_nothing(small
     first, second = sorted(photos.iterdir())[:2]
     original = first.read_bytes()
     first.write_bytes(second.read_bytes())
-    # With its working copy, the photo would not be read again.
-    remove_working_copies(RunFolder(run).cache)
     done = epitransfer("match", run, "--jobs", 1)
     assert done.returncode == 3
     assert "E-IMAGE-03" in done.stderr

@@ -55,9 +55,10 @@ _REPEATS, _OFF_LINE_PX = 2, 0.6
 _UNIQUE, _NOISE = 0.7, 0.02
 # Patches at half size that correlate less are other places.
 _LEAST_COARSE_CORRELATION = 0.6
-# Limits of a good match: correlation of the patches, sigma in the worst direction (px at matching size), and change of
-# the predicted warp. They were chosen by the agreement of three views on public flights.
-_LEAST_CORRELATION, _LARGEST_SIGMA_PX, _LARGEST_BEND = 0.75, 0.4, 0.35
+_LEAST_CORRELATION = 0.7
+# Sigma in the worst direction (px at matching size) and change of the predicted warp may reach so many medians of their
+# pair, within these limits. In a wood all patches fit loosely; among better ones, a loose patch lies on an outline.
+_MEDIANS, _SIGMA_PX, _BEND = 2.0, (0.18, 0.4), (0.2, 0.35)
 # Predicted warps that change a patch's area by more are not tried.
 _AREA_CHANGES = (0.15, 7.0)
 # The fit at half the matching size: half the patch's side, sigma of its weights in half sides, and its limits.
@@ -252,8 +253,10 @@ class _Pair:
         predicted = found.warp
         found = found.refit(ref.fine[0], src.fine[0], CORNER_PATCH, _FINE_FIT)
         bend = np.abs(inverse_2x2(predicted) @ found.warp - np.eye(2)).max(axis=(1, 2), initial=0.0)
-        good = (found.correlation > _LEAST_CORRELATION) & (bend < _LARGEST_BEND)
-        good &= found.largest_sigma() * src.fine[0].scale[0] < _LARGEST_SIGMA_PX
+        good = found.correlation > _LEAST_CORRELATION
+        if good.any():
+            for values, limits in ((found.largest_sigma() * src.fine[0].scale[0], _SIGMA_PX), (bend, _BEND)):
+                good &= values < np.clip(_MEDIANS * np.median(values[found.correlation > _LEAST_CORRELATION]), *limits)
         return found.take(good).refine(ref.fine, src.fine, CORNER_PATCH)
 
 

@@ -39,7 +39,7 @@ def detect_features(grey: Bytes, most: int) -> Features:
         return Features.empty()
     parts = []
     for image, step, blobs in layers:
-        if len(kept := blobs[blobs[:, 3] >= strengths[0]]):
+        if len(kept := blobs[blobs[:, 3] >= strengths[0]][:most]):
             parts.append((step * kept[:, :2].astype(np.float64), _describe(image, kept), kept[:, 3]))
     pixels, descriptors, strength = map(np.concatenate, zip(*parts, strict=True))
     found = Features(pixels, descriptors, strength, np.ones(len(pixels), np.float32))

@@ -267,7 +267,14 @@ def test_the_orthophoto_and_the_surface_have_the_colours_and_heights_of_the_poin
     found = photo.picture.reshape(-1, 4)[cells]
     shown = found[:, 3] > 0
     assert shown.mean() > 0.7
-    assert np.corrcoef(found[shown, 0], points.rgb[inside][shown, 0])[0, 1] > 0.6
+    # Points lie on corners, where the colour changes. It must still fit better than in a shifted picture.
+    right, *shifted = (
+        np.corrcoef(np.roll(photo.picture[..., 0], shift, (0, 1)).ravel()[cells[shown]], points.rgb[inside][shown, 0])[
+            0, 1
+        ]
+        for shift in ((0, 0), (0, 4), (0, -4), (4, 0), (-4, 0))
+    )
+    assert right > max(0.5, *shifted)
     cells, inside = surface.grid.cell_numbers(points.xyz)
     assert np.nanmedian(np.abs(surface.values.ravel()[cells] - points.xyz[inside, 2])) < 0.2
     assert 3 <= np.nanmax(overlap.values) <= run.poses.num_rows

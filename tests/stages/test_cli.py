@@ -228,7 +228,8 @@ def test_status_tells_what_changed_and_what_waits(
     code, out, err = spoken(capsys, "status", run)
     assert (code, err) == (0, "")
     shown = "".join(line for line in out.splitlines(keepends=True) if " fresh " not in line)
-    compared("status_stale", re.sub(r"\b\d\d?(?= cm| %)", "<n>", shown))
+    # Which sentences follow depends on the figures.
+    compared("status_stale", re.sub(r"\b\d\d? cm within the map.*", "<n> cm within the map. ...", shown))
     code, out, err = spoken(capsys, "status", run, "--json")
     found = json.loads(out)
     assert found["run"] == str(run)

@@ -18,6 +18,8 @@ _MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
 _MOST_COVER = 3.3
 # More parallax is more accurate, but trees and walls then look different in both views.
 _BEST_PARALLAX_RAD = np.radians(6.5)
+# A photo from the same place, as after a turn on the spot, would support any depth.
+_SAME_PLACE_RAD = np.radians(0.5)
 # A view without sparse matches in common may have other light, or a pose that fits less well.
 _UNPROVEN = 0.75
 
@@ -76,6 +78,7 @@ def _choose(
     zoom = np.array([[view.pinhole.fx / ref.pinhole.fx] for view in others.values()]) * range_m[0] / range_m[1:]
     worth = visible * np.minimum(zoom, 1.0 / zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
     worth *= np.array([[1.0 if name in partners else _UNPROVEN] for name in names])
+    worth[parallax.max(axis=1) * _BEST_PARALLAX_RAD < _SAME_PLACE_RAD] = 0.0
     sources = _cover(worth, [], _MOST_SOURCES) or [names.index(min(partners))]
     before = np.cumsum([0.0, *visible[sources].mean(axis=1)])[:-1]
     sources = [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]

@@ -1,6 +1,6 @@
 """Changes between two flights over one site, after five heaps were added: how much is found, and how much is invented.
 
-usage: PYTHONPATH=tests python benchmarks/changes.py WORK [PAIRS OF FLIGHTS]
+usage: PYTHONPATH=. python benchmarks/changes.py WORK [PAIRS OF FLIGHTS]
 
 Log, lens, shutter and matches are simulated, with new errors for each flight. `refine`, `depth`, `fuse` and the
 comparison are those of the program. No control points tie the second flight to the first.

@@ -24,7 +24,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors
 from pipeline.simulation.site import GROUND, enu_from_flight_axes
 from pipeline.simulation.solids import TOP
-from tests.support.lawn import HALL_INDEX, LAWN_M, Crown, lawn_site
+from tests.support.lawn import HALL_INDEX, LAWN_M, Crown, lawn_site, write_lawn
 
 MATCHERS = ("track", "sift", "xfeat", "raft", "dis")
 SURFACES = ("lawn", "trees", "facade", "roof", "other")
@@ -96,6 +96,8 @@ def rows(matcher: str, away: Floats, where: AnyArray) -> Iterator[str]:
 
 def main(example: Path) -> None:
     """Prints the table."""
+    if not (example / "lawn").exists():
+        write_lawn(example / "lawn")
     truth = FlightTruth.of(example / "lawn")
     print(f"{'':16}{'matches':>9}{'median':>9}{'90 %':>9}{'> 1 px':>9}")
     with tempfile.TemporaryDirectory(prefix="match-errors.") as work:

@@ -26,7 +26,11 @@ from pipeline.matching.matcher_factory import (
     MatcherOptions,
     choose_matcher_device,
 )
+from pipeline.matching.pair_matchers import DENSE_SHARD as DENSE_SHARD
 from pipeline.matching.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
+from pipeline.matching.pair_matchers import PAIR_SHARD as PAIR_SHARD
+from pipeline.matching.pair_matchers import TRACKED_PHOTOS as TRACKED_PHOTOS
+from pipeline.matching.pair_matchers import TRACKER_SHARD as TRACKER_SHARD
 from pipeline.matching.pair_matching import matches_table
 from pipeline.matching.weights import find_matcher_weights
 from pipeline.pairing import round_coarsely

@@ -65,7 +65,7 @@ _AREA_CHANGES = (0.15, 7.0)
 _COARSE = 4, 0.8
 _COARSE_FIT = FitOptions(affine=False, steps=6, reach_px=6.0, still_px=0.2, prior=0.0)
 # A kerb or a painted line correlates well anywhere along itself; only its details show the place. Against a laser, half
-# of the matches below this limit were wrong. Drone flights lose up to 2 % of their matches.
+# of the matches below this limit were wrong.
 _FINE_FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
 _NO_MATCHES = Matches.isotropic(np.empty((0, 2)), np.empty((0, 2)), np.empty(0), np.empty(0))
 

@@ -27,7 +27,7 @@ from pipeline.points.raster_grid import Grid
 from pipeline.points.surface import good_points
 
 GROUND_M = 0.3
-"""What is lower than this cannot be told from the ground."""
+"""Anything lower than this counts as ground."""
 
 # A roof that is wider than this in both directions counts as a hill.
 _WIDEST_ROOF_M = 80.0

@@ -7,6 +7,7 @@ from schemas.cameras import REFINED_CAMERAS as REFINED_CAMERAS
 from schemas.changes import CHANGES as CHANGES
 from schemas.clocks import CLOCKS as CLOCKS
 from schemas.depths import DEPTHS as DEPTHS
+from schemas.features import FEATURES as FEATURES
 from schemas.frames import FRAMES as FRAMES
 from schemas.matches import MATCHES as MATCHES
 from schemas.observations import OBSERVATIONS as OBSERVATIONS
@@ -35,6 +36,7 @@ TABLES: dict[str, TableSchema] = {
         TIE_POINTS,
         PAIRS,
         MATCHES,
+        FEATURES,
         RELATIVE_POSES,
         POSES,
         POSE_COVARIANCES,

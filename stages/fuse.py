@@ -11,7 +11,7 @@ from typing import Any
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context, apply_to_one
-from pipeline.engine.tables import parquet_files
+from pipeline.engine.tables import distinct_texts, parquet_files
 from pipeline.flight import Flight, pair_poses_from_table
 from pipeline.geodesy.conversion_record import (
     CONVERSION,
@@ -42,6 +42,7 @@ def run(config: FuseConfig, context: Context) -> str:
     if MAP_DATUM in facts:
         # The points keep this datum, even if refine runs again with other control points.
         context.record_fact(MAP_DATUM, facts[MAP_DATUM])
+    features = parquet_files(context.input_path("features"))
     scene = FusionInputs(
         flight,
         flight.lenses(),
@@ -49,6 +50,7 @@ def run(config: FuseConfig, context: Context) -> str:
         MetricTransform(_output_transform(context, facts)),
         context.setting("depth.methods")[0],
         context.cache,
+        {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
     )
 
     def each(function: Callable[[Any], Any], items: Iterable[Any], label: str, total: int) -> Iterable[Any]:

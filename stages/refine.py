@@ -26,7 +26,9 @@ from pipeline.georeferencing.control_points import (
 from pipeline.refinement.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.datum_shift import check_shift, shift_to_control
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.match_parts import MatchPart, PairRefiner, match_parts, store_tracks
+from pipeline.refinement.flight_tracks import TRACK_SHARD as TRACK_SHARD
+from pipeline.refinement.flight_tracks import FlightTracks
+from pipeline.refinement.match_parts import MatchPart, PairRefiner, match_parts
 from pipeline.refinement.refined_flight import (
     FLIGHT,
     PAIR,
@@ -43,7 +45,7 @@ from stages.settings import RefineConfig
 
 
 def run(config: RefineConfig, context: Context) -> str:
-    """Refines the poses; writes `relative_poses`, `poses`, `pose_covariances` and `refined_cameras`."""
+    """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
     log = Flight.load(context, "cameras", "pairs").with_orientation(context)
     near = covisible_pairs(log)
     parts = match_parts(log, parquet_files(context.input_path("matches")))
@@ -56,11 +58,11 @@ def run(config: RefineConfig, context: Context) -> str:
     start = log.at_start()
     _, shifted = shift_to_control(log, control, start.logged_poses, start.cameras)
     scale_sigma = config.trajectory_scale_sigma if context.facts("ingest").get("world") == LOCAL_WORLD else 0.0
-    flight = None
+    linked, flight = FlightTracks.build(list(log.logged_poses), parts, context.scratch, context.map_each), None
+    tracks = linked.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     if config.mode == FLIGHT:
-        tracks, rejected = store_tracks(list(log.logged_poses), parts, context.scratch, context.map_each)
         flight = refine_flight(shifted, tracks, near, control=control, run=context.map_each, scale_sigma=scale_sigma)
-        flight = replace(flight, rejected_pairs=rejected)
+        flight = replace(flight, rejected_pairs=linked.rejected)
     final = flight or logged_flight(log, near)
     statistics, frames = _write_pairs(context, config.mode, log, final, parts)
     context.write("pose_covariances", covariances_table(final.errors))

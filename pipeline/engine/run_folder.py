@@ -28,9 +28,10 @@ RECORD_FILE = "record.json"
 FAILURE_FILE = "failure.txt"
 # QGIS projects are made to be changed: a changed one does not make its stage stale.
 USER_PROJECT = ".qgs"
-DATASETS = frozenset(
-    {"matches", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report", "sensitivity"}
-)
+DATASETS = frozenset({
+    "matches", "features", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report",
+    "sensitivity",
+})  # fmt: skip
 # The folders in `dense`.
 DENSE_DEPTH, DENSE_POINTS = "depth", "points"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})

@@ -7,11 +7,11 @@ all that links connect.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Container, Iterable
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, plain
+from pipeline.geometry.arrays import AnyArray, Floats, Ints, plain
 from pipeline.geometry.compiled import compiled
 from pipeline.geometry.groups import argmin_by_group, label_components, number_groups, rows_by_group
 
@@ -20,18 +20,8 @@ MAX_LINK_PX = 1.5
 # Pixels are found through a grid whose rows and columns repeat.
 _CELL_PX = 4.0
 _FARTHEST_PX = 1e9
-
-
-class FeatureLinks(NamedTuple):
-    """Matches that continue in the features of other frames."""
-
-    match: Ints  # (m,) rows of the matches
-    feature: Ints  # (m,)
-    distance_px: Floats  # (m,) in the match's src frame
-
-    def take(self, rows: Ints | Bools) -> FeatureLinks:
-        """Some of the links."""
-        return FeatureLinks(self.match[rows], self.feature[rows], self.distance_px[rows])
+# Features at once; a large flight has hundreds of megabytes of them.
+_BLOCK = 1 << 20
 
 
 def nearest_pixels(known: Floats, wanted: Floats, reach_px: float, rank: Ints | None = None) -> tuple[Ints, Floats]:
@@ -87,32 +77,53 @@ def number_features(ref: Ints, ref_px: Floats) -> Ints:
     return feature
 
 
-def continue_tracks(features_px: Floats, ends_px: Floats) -> tuple[Ints, Floats]:
-    """For matches that end at (m, 2) of a photo, which of its features (n, 2) goes on, or -1; and its offset."""
-    return nearest_pixels(features_px, ends_px, MAX_LINK_PX)
+def link_features(
+    frames: Ints, ref_px: Floats, src_px: Floats, feature: Ints, photos: Container[int] | None = None
+) -> Ints:
+    """(m, 2) features that meet in a photo, from matches with the indices (n, 2) of ref and src.
 
-
-def link_features(frames: Ints, ref_px: Floats, src_px: Floats, feature: Ints) -> FeatureLinks:
-    """The links of matches, at most one each; `frames` (n, 2) are the indices of ref and src."""
+    With `photos`, only those that meet in one of these; that needs all matches that begin or end there. The same pixel
+    may have several numbers.
+    """
     ref, src = frames.T
-    linked, distance = np.full(len(feature), -1), np.zeros(len(feature))
-    begins = np.empty(feature.max(initial=-1) + 1, np.int64)
-    begins[feature] = np.arange(len(feature))
-    features_of = rows_by_group(ref[begins])
-    for frame, ends in rows_by_group(src).items():
-        own = features_of.get(frame, ends[:0])
-        near, distance[ends] = continue_tracks(ref_px.take(begins[own], 0), src_px.take(ends, 0))
-        linked[ends] = np.append(own, -1)[near]
-        free = ends[near < 0]
-        pixels = src_px.take(free, 0)
-        near, distance[free] = nearest_pixels(pixels, pixels, MAX_LINK_PX, ref[free])
-        linked[free] = np.append(feature[free], -1)[near]
-    return FeatureLinks(np.arange(len(feature)), linked, distance).take(linked >= 0)
+    begin, end, links = rows_by_group(ref), rows_by_group(src), [np.zeros((0, 2), np.int64)]
+    for photo in (photo for photo in {*begin, *end} if photos is None or photo in photos):
+        own, ends = begin.get(photo, ref[:0]), end.get(photo, ref[:0])
+        own = own[np.unique(feature[own], return_index=True)[1]]
+        own_px = ref_px.take(own, 0)
+        links.append(np.column_stack([feature[own], feature[own[nearest_pixels(own_px, own_px, 0.0)[0]]]]))
+        near, distance = nearest_pixels(own_px, src_px.take(ends, 0), MAX_LINK_PX)
+        linked, free = np.append(feature[own], -1)[near], np.flatnonzero(near < 0)
+        free_px = src_px.take(ends[free], 0)
+        near, distance[free] = nearest_pixels(free_px, free_px, MAX_LINK_PX, ref[ends[free]])
+        linked[free] = np.append(feature[ends[free]], -1)[near]
+        rows = np.flatnonzero(linked >= 0)
+        # Features of one frame are different points, so only the nearest of them links to the same feature.
+        rows = rows[argmin_by_group(distance[rows], ref[ends[rows]] << 40 | linked[rows])]
+        links.append(np.column_stack([feature[ends[rows]], linked[rows]]))
+    found = np.concatenate(links)
+    return found[found[:, 0] != found[:, 1]]
 
 
-def join_tracks(ref: Ints, feature: Ints, links: FeatureLinks) -> Ints:
-    """(n,) the track 0 .. m - 1 of each match, from its ref frame (n,) and its feature (n,)."""
-    count = int(feature.max(initial=-1)) + 1
-    # Features of one frame are different points, so only the nearest of them links to the same feature.
-    links = links.take(argmin_by_group(links.distance_px, ref[links.match] * count + links.feature))
-    return label_components(np.column_stack([feature[links.match], links.feature]), count)[feature]
+def join_tracks(n_features: int, links: Iterable[Ints]) -> Ints:
+    """(n,) the track of each feature: the first feature that it is connected with. Links (m, 2) may come in pieces."""
+    first = np.arange(n_features)
+
+    def follow(features: Ints) -> Ints:
+        while np.any((earlier := first[features]) != features):
+            features = earlier
+        return features
+
+    for some in links:
+        tracks, ends = np.unique(follow(some), return_inverse=True)
+        joined = label_components(ends, len(tracks))
+        first[tracks] = tracks[np.unique(joined, return_index=True)[1]][joined]
+    for start in range(0, n_features, _BLOCK):
+        first[start : start + _BLOCK] = follow(first[start : start + _BLOCK])
+    return first
+
+
+def find_tracks(frames: Ints, ref_px: Floats, src_px: Floats) -> Ints:
+    """(n,) the tracks of matches that fit into memory; `frames` (n, 2) are the indices of ref and src."""
+    feature = number_features(frames[:, 0], ref_px)
+    return join_tracks(len(feature), [link_features(frames, ref_px, src_px, feature)])[feature]

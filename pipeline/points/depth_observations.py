@@ -36,11 +36,12 @@ class DepthObservations:
     # (n,) both from `fit_surface`; 0 if not given
     off_surface: Floats = field(default_factory=lambda: np.zeros(0))
     patch_sigma: Floats = field(default_factory=lambda: np.zeros(0))
+    track: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (n,) as in `features`; -1 if not given
 
     def __post_init__(self) -> None:
-        for name in ("off_surface", "patch_sigma"):
+        for name, value in (("off_surface", 0.0), ("patch_sigma", 0.0), ("track", -1)):
             if not len(getattr(self, name)):
-                object.__setattr__(self, name, np.zeros(len(self)))
+                object.__setattr__(self, name, np.full(len(self), value))
 
     def __len__(self) -> int:
         return len(self.xyz)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import groupby, pairwise
 from pathlib import Path
 
@@ -13,8 +13,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.depth_checks import fit_surface
-from pipeline.engine.tables import row_runs
-from pipeline.flight import Flight, FramePair, numpy_column, select
+from pipeline.engine.tables import read_table, row_runs
+from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.geometry.groups import (
@@ -24,7 +24,7 @@ from pipeline.geometry.groups import (
 )
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import PairPoses, PoseCovariances
-from pipeline.geometry.tracks import MAX_LINK_PX
+from pipeline.geometry.tracks import MAX_LINK_PX, nearest_pixels
 from pipeline.matching.image_cache import read_preview
 from pipeline.matching.images import read_colour
 from pipeline.points.depth_observations import DepthObservations, WorldPoints, world_points
@@ -81,6 +81,7 @@ class FusionInputs:
     transform: FrameTransform  # From ENU to the output CRS
     method: str  # The method whose points are published
     cache: Path | None = None  # Of the run, with small copies of the photos for the colours
+    features: Mapping[str, Path] = field(default_factory=dict)  # By frame, the file of `features` that has it
 
     def part(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> FusionInputs:
         """The inputs for some frames and pairs."""
@@ -90,6 +91,7 @@ class FusionInputs:
             flight=self.flight.part(names, of_pairs),
             lenses=select(self.lenses, names),
             placed=select(self.placed, (pair.pair_id for pair in of_pairs)),
+            features=select(self.features, (pair.ref for pair in of_pairs)),
         )
 
 
@@ -107,11 +109,19 @@ def make_observations(scene: FusionInputs, depths: pa.Table) -> list[DepthObserv
     kept = depths.select(["pair_id", *_COLUMNS]).filter(used)
     values = np.array([numpy_column(kept, name) for name in _COLUMNS], np.float64)
     pairs = [(scene.flight.pairs[pair_id], values[:, rows]) for pair_id, rows in row_runs(kept, "pair_id")]
-    return [one for _, of_ref in groupby(pairs, lambda one: one[0].ref) for one in _of_frame(scene, dict(of_ref))]
+    features = {
+        frame: table[rows]
+        for table in (read_table(file, "features") for file in set(scene.features.values()))
+        for frame, rows in row_runs(table, "frame_id")
+    }
+    by_ref = groupby(pairs, lambda one: one[0].ref)
+    return [one for ref, of_ref in by_ref for one in _of_frame(scene, dict(of_ref), features.get(ref))]
 
 
-def _of_frame(scene: FusionInputs, pairs: Mapping[FramePair, Floats]) -> Iterator[DepthObservations]:
-    """The observations of the pairs of one ref frame, from their `_COLUMNS` (11, n)."""
+def _of_frame(
+    scene: FusionInputs, pairs: Mapping[FramePair, Floats], features: pa.Table | None
+) -> Iterator[DepthObservations]:
+    """The observations of the pairs of one ref frame, from their `_COLUMNS` (11, n) and its rows of `features`."""
     first, errors = next(iter(pairs)), scene.flight.pose_covariances
     # The Jacobian hardly changes over one frame's view, so use the one at its camera.
     to_crs = scene.transform.jacobian(scene.placed[first.pair_id].ref.centre)
@@ -124,6 +134,10 @@ def _of_frame(scene: FusionInputs, pairs: Mapping[FramePair, Floats]) -> Iterato
     xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
     ref_px, src_px, (depth_m, _, sigma_m, parallax_deg) = every[:2].T.copy(), every[2:4].T.copy(), every[7:].copy()
     rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
+    track = np.full(len(ref_px), -1)
+    if features is not None:
+        feature, _ = nearest_pixels(numpy_columns(features, ("u", "v")), ref_px, 0.0)
+        track = np.append(numpy_column(features, "track"), -1)[feature]
     for pair, some in zip(pairs, points, strict=True):
         n = len(some.sight)
         rows, end = slice(end, end + n), end + n
@@ -143,6 +157,7 @@ def _of_frame(scene: FusionInputs, pairs: Mapping[FramePair, Floats]) -> Iterato
             rgb[rows],
             surface.distance[rows],
             surface.patch_sigma[rows],
+            track[rows],
         )
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import numpy as np
 
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.groups import (
-    argmin_by_group,
-)
+from pipeline.geometry.groups import argmin_by_group, number_groups
 from pipeline.geometry.poses import PoseCovariances
-from pipeline.geometry.tracks import join_tracks, link_features, number_features
+from pipeline.geometry.tracks import find_tracks, number_features
 from pipeline.points.depth_observations import DepthObservations
 from pipeline.points.point_covariances import (
     difference_covariances,
@@ -21,17 +19,31 @@ CHI_SQUARE_LIMIT = 16.27
 # Sigma of the distance between two points that count as one, in pixel widths: neighbouring pixels are one width apart,
 # or three on ground seen at 20 degrees.
 _FOOTPRINTS = 1.5
+# After so many parts of a track, each further feature is a point of its own.
+_MOST_SPLITS = 6
 
 
 def assign_tracks(observed: DepthObservations, own: Floats | None, errors: PoseCovariances) -> Ints:
-    """Assigns each observation (n,) to a track 0 .. m - 1."""
-    feature = assign_features(observed)
-    links = link_features(observed.frames, observed.ref_px, observed.src_px, feature)
-    # At an edge, neighbouring pixels show different points.
-    agree = are_consistent(
-        observed, links.match, argmin_by_group(observed.sigma_m, feature)[links.feature], own, errors
-    )
-    return join_tracks(observed.frames[:, 0], feature, links.take(agree))
+    """Assigns each observation (n,) to a track 0 .. m - 1.
+
+    At an edge, neighbouring pixels show different points. So the features that contradict the best one of their track
+    leave it together.
+    """
+    feature, track = assign_features(observed), observed.track
+    if np.any(track < 0):
+        # Runs of earlier versions have no `features`.
+        track = find_tracks(observed.frames, observed.ref_px, observed.src_px)
+    best = argmin_by_group(observed.sigma_m, feature)
+    leader, left = best.copy(), np.arange(len(best))
+    for _ in range(_MOST_SPLITS):
+        rows = best[left]
+        group = number_groups(track[rows])
+        first = rows[argmin_by_group(observed.sigma_m[rows], group)][group]
+        agree = are_consistent(observed, rows, first, own, errors)
+        leader[left[agree]], left = first[agree], left[~agree]
+        if not len(left):
+            break
+    return number_groups(leader)[feature]
 
 
 def assign_features(observed: DepthObservations) -> Ints:

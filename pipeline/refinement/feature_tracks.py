@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -17,7 +17,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.tracks import continue_tracks, distinct_pixels
+from pipeline.geometry.tracks import MAX_LINK_PX, distinct_pixels, find_tracks
 
 Stored = TypeVar("Stored")
 
@@ -33,6 +33,7 @@ class PairInliers:
     rays: MatchRays
     focal_px: float  # Of src, to convert angles to pixels
     covariance_px2: Floats  # (n, 3) uu, uv, vv of src_px
+    track: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (n,) in the flight; empty if not known yet
 
     def __len__(self) -> int:
         return len(self.ref_px)
@@ -71,6 +72,7 @@ class PairInliers:
             src_px=self.src_px[rows],
             rays=self.rays.take(rows),
             covariance_px2=self.covariance_px2[rows],
+            track=self.track[rows] if len(self.track) else self.track,
         )
 
     def without_matches(self) -> PairInliers:
@@ -105,6 +107,8 @@ _CELLS = (12, 9)
 _GOLDEN = 0.618034
 # Error of moving a match to the feature beside it, as a share of the distance.
 _MOVE_SIGMA = 0.05
+# A track may return to a photo by two links.
+_LONGEST_MOVE_PX = 2.0 * MAX_LINK_PX
 # For an affine map of the image.
 _LEAST_LINKS = 12
 
@@ -162,10 +166,12 @@ def tracks_by_ref(
     points and get the same scale. With `refs`, only these frames get tracks; this needs all pairs of theirs, and those
     whose ref is the src of one.
     """
+    number, pairs = {name: i for i, name in enumerate(frames)}, [some for some in matched if len(some)]
+    if not all(len(some.track) for some in pairs):
+        pairs = with_tracks(pairs, find_tracks(*stack_matches(pairs, number)))
     by_ref: dict[str, list[PairInliers]] = {}
-    for some in matched:
-        if len(some):
-            by_ref.setdefault(some.pair.ref, []).append(some)
+    for some in pairs:
+        by_ref.setdefault(some.pair.ref, []).append(some)
     out: dict[str, list[PairInliers]] = {ref: [] for ref in by_ref if refs is None or ref in refs}
     near = [some for of_ref in by_ref.values() for some in of_ref if some.pair.ref in out or some.pair.src in out]
     for some, continued_px in zip(near, _continuations(near, by_ref), strict=True):
@@ -178,18 +184,40 @@ def tracks_by_ref(
             out[ref].append(replace(some, covariance_px2=covariance))
         if src in out and len(reverse):
             out[src].append(reverse)
-    number = {name: i for i, name in enumerate(frames)}
     return [build_tracks(of_ref, number) for of_ref in out.values()]
+
+
+def stack_matches(pairs: Sequence[PairInliers], number: Mapping[str, int]) -> tuple[Ints, Floats, Floats]:
+    """The indices of ref and src, the pixels in ref, and those in src of all matches, each (n, 2)."""
+    frames = np.array([(number[some.pair.ref], number[some.pair.src]) for some in pairs], np.int64).reshape(-1, 2)
+    return (
+        np.repeat(frames, [len(some) for some in pairs], axis=0),
+        np.concatenate([np.zeros((0, 2)), *(some.ref_px for some in pairs)]),
+        np.concatenate([np.zeros((0, 2)), *(some.src_px for some in pairs)]),
+    )
+
+
+def with_tracks(pairs: Sequence[PairInliers], track: Ints) -> list[PairInliers]:
+    """The pairs with tracks (n,) in the order of `stack_matches`."""
+    ends = np.cumsum([len(some) for some in pairs])
+    return [replace(some, track=track[end - len(some) : end]) for some, end in zip(pairs, ends, strict=True)]
 
 
 def _continuations(pairs: Sequence[PairInliers], by_ref: Mapping[str, Sequence[PairInliers]]) -> Iterator[Floats]:
     """For each pair, (n, 2) the features of src in which the tracks of its matches go on; NaN where they end."""
     features = {}
-    for src in {some.pair.src for some in pairs}:
-        pixels = np.concatenate([np.zeros((0, 2)), *(some.ref_px for some in by_ref.get(src, ()))])
-        features[src] = np.vstack([pixels.take(distinct_pixels(pixels)[0], 0), (np.nan, np.nan)])
+    for src in {some.pair.src for some in pairs} & by_ref.keys():
+        tracks, first = np.unique(np.concatenate([some.track for some in by_ref[src]]), return_index=True)
+        features[src] = tracks, np.concatenate([some.ref_px for some in by_ref[src]]).take(first, 0)
     for some in pairs:
-        yield features[some.pair.src].take(continue_tracks(features[some.pair.src], some.src_px)[0], 0)
+        continued_px = np.full_like(some.src_px, np.nan)
+        if some.pair.src in features:
+            tracks, pixels = features[some.pair.src]
+            rows = np.minimum(np.searchsorted(tracks, some.track), len(tracks) - 1)
+            across, down = (pixels.take(rows, 0) - some.src_px).T
+            same = (tracks[rows] == some.track) & (across**2 + down**2 < _LONGEST_MOVE_PX**2)
+            continued_px[same] = pixels[rows[same]]
+        yield continued_px
 
 
 def _reverse_matches(matched: PairInliers, continued_px: Floats) -> tuple[Ints, PairInliers]:
@@ -210,6 +238,7 @@ def _reverse_matches(matched: PairInliers, continued_px: Floats) -> tuple[Ints, 
         ref_px=at,
         src_px=ref_px + (at - src_px) @ affine.T,
         covariance_px2=2.0 * (matched.covariance_px2.take(rows, 0) + moved_px2) @ spread,
+        track=matched.track[rows],
     )
 
 

@@ -1,34 +1,26 @@
-"""The work on the matches, file by file: tracks before the adjustment, and the result of each pair after it."""
+"""The matches of a flight, file by file, and the result of each pair after the adjustment."""
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import dataclass
 from pathlib import Path
 
-import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
 from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, numpy_columns
 from pipeline.geometry.matches import SeenLens
-from pipeline.refinement.bundle_problem import Map
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
+from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.refined_flight import (
-    NO_INLIER,
     PAIR,
     RefinedFlight,
     RefinedPair,
     keep_logged_pose,
 )
 from pipeline.refinement.refined_poses import pair_row
-from pipeline.refinement.relative_pose import LEAST_MATCHES, refine_pair
+from pipeline.refinement.relative_pose import refine_pair
 from schemas import RELATIVE_POSES
-
-# Least and most ref frames whose tracks are in one shard.
-TRACK_SHARD = 2, 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,53 +79,3 @@ def match_parts(log: Flight, files: Sequence[Path]) -> list[MatchPart]:
     return [
         MatchPart(file, log.part(frames_of_pairs(of_part), of_part)) for file, of_part in zip(files, pairs, strict=True)
     ]
-
-
-def store_tracks(
-    frames: Sequence[str], parts: Sequence[MatchPart], folder: Path, run: Map
-) -> tuple[list[TrackShard], dict[str, str]]:
-    """Writes the tracks of all frames to a folder; also returns the reason by pair whose matches are not used."""
-    rejected: dict[str, str] = {}
-    for reasons in run(partial(_store_inliers, folder), parts):
-        rejected |= reasons
-    return [*run(partial(_build_tracks, frames, folder), _track_jobs(folder, parts))], rejected
-
-
-def _store_inliers(folder: Path, part: MatchPart) -> dict[str, str]:
-    """The matcher has fitted each pair. What is still wrong loses its weight in the adjustment."""
-    found = [one.without_rays() for one in replace(part, log=part.log.at_start()).load()]
-    _selected_file(folder, part).write_bytes(pickle.dumps([one for one in found if len(one) >= LEAST_MATCHES]))
-    few = f"too few matches: fewer than {LEAST_MATCHES}"
-    return {one.pair.pair_id: few if len(one) else NO_INLIER for one in found if len(one) < LEAST_MATCHES}
-
-
-def _selected_file(folder: Path, part: MatchPart) -> Path:
-    return folder / f"{part.file.stem}.selected"
-
-
-def _track_jobs(folder: Path, parts: Sequence[MatchPart]) -> list[tuple[list[str], list[Path]]]:
-    """Ref frames, and the selected matches of their pairs and those of their neighbours."""
-    parts_of: dict[str, set[int]] = {}
-    neighbours: dict[str, set[str]] = {}
-    refs: dict[str, None] = {}
-    for number, part in enumerate(parts):
-        for pair in part.log.pairs.values():
-            refs[pair.ref] = None
-            for one, other in ((pair.ref, pair.src), (pair.src, pair.ref)):
-                parts_of.setdefault(one, set()).add(number)
-                neighbours.setdefault(one, set()).add(other)
-    listed = list(refs)
-    size = int(np.clip(len(listed) // 8, *TRACK_SHARD))
-    jobs = []
-    for start in range(0, len(listed), size):
-        some = listed[start : start + size]
-        near = {frame for ref in some for frame in (ref, *neighbours[ref])}
-        needed = sorted(set().union(*(parts_of[frame] for frame in near)))
-        jobs.append((some, [_selected_file(folder, parts[number]) for number in needed]))
-    return jobs
-
-
-def _build_tracks(frames: Sequence[str], folder: Path, job: tuple[Sequence[str], Sequence[Path]]) -> TrackShard:
-    refs, files = job
-    matches = [some for file in files for some in pickle.loads(file.read_bytes())]  # noqa: S301 - our own files
-    return TrackShard.of(tracks_by_ref(matches, frames, frozenset(refs)), folder / f"{frames.index(refs[0])}.tracks")

@@ -1,0 +1,126 @@
+"""Builds the tracks of a whole flight once, in shards: for the adjustment, and as `features` for the fusion."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import accumulate
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.tables import write_table
+from pipeline.geometry.arrays import Ints
+from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.tracks import distinct_pixels, join_tracks, link_features, number_features
+from pipeline.refinement.bundle_problem import Map
+from pipeline.refinement.feature_tracks import (
+    PairInliers,
+    TrackShard,
+    load_stored,
+    stack_matches,
+    tracks_by_ref,
+    with_tracks,
+)
+from pipeline.refinement.match_parts import MatchPart
+from pipeline.refinement.refined_flight import NO_INLIER
+from pipeline.refinement.relative_pose import LEAST_MATCHES
+from schemas import FEATURES
+
+# Least and most frames in one shard.
+TRACK_SHARD = 2, 32
+
+
+@dataclass(frozen=True, slots=True)
+class _StoredPart:
+    """The inliers of a file of `matches`. Their `track` is the number of their feature in this part."""
+
+    file: Path
+    features: range  # Their numbers in the flight
+
+    def load(self, frames: frozenset[str], tracks: Path | None = None) -> list[PairInliers]:
+        """The pairs of some frames, with the flight's numbers of their features, or with their tracks from a file."""
+        first, count = self.features.start, len(self.features)
+        number = np.fromfile(tracks, np.int64, count, offset=8 * first) if tracks else first + np.arange(count)
+        pairs: list[PairInliers] = load_stored(self.file)
+        return [replace(one, track=number[one.track]) for one in pairs if {one.pair.ref, one.pair.src} & frames]
+
+
+@dataclass(frozen=True, slots=True)
+class FlightTracks:
+    """The inliers of a flight with their tracks, in a scratch folder."""
+
+    number: Mapping[str, int]  # Index of each frame
+    parts_of: Mapping[str, Sequence[_StoredPart]]  # By frame, those with one of its pairs
+    partners: Mapping[str, Sequence[str]]  # By ref frame, the src frames of its pairs
+    file: Path  # With the track of every feature
+    rejected: Mapping[str, str]  # Reason by pair whose matches are too few for the adjustment
+
+    @classmethod
+    def build(cls, frames: Sequence[str], parts: Sequence[MatchPart], folder: Path, run: Map) -> FlightTracks:
+        """Links the features photo by photo; only one number per feature of the flight is in memory at once."""
+        files = [folder / f"{part.file.stem}.inliers" for part in parts]
+        stored = list(run(_store_inliers, zip(parts, files, strict=True)))
+        starts = [0, *accumulate(count for count, _ in stored)]
+        parts_of: dict[str, list[_StoredPart]] = {}
+        partners: dict[str, list[str]] = {}
+        for k, part in enumerate(parts):
+            for frame in part.log.logged_poses:
+                parts_of.setdefault(frame, []).append(_StoredPart(files[k], range(*starts[k : k + 2])))
+            for pair in part.log.pairs.values():
+                partners.setdefault(pair.ref, []).append(pair.src)
+        rejected = {pair_id: reason for _, reasons in stored for pair_id, reason in reasons.items()}
+        found = cls({name: k for k, name in enumerate(frames)}, parts_of, partners, folder / "tracks.bin", rejected)
+        links = run(found._link, _shards([frame for frame in frames if frame in parts_of]))
+        join_tracks(starts[-1], links).tofile(found.file)
+        return found
+
+    def write(self, features: Path, run: Map, *, for_adjustment: bool) -> list[TrackShard]:
+        """Writes the dataset `features`; returns some tracks of each ref frame, if an adjustment needs them."""
+        return [*run(partial(self._write_shard, features, for_adjustment), _shards([*self.partners]))]
+
+    def _load(self, frames: Iterable[str], tracks: Path | None = None) -> list[PairInliers]:
+        wanted = frozenset(frames)
+        parts = sorted({part for frame in wanted for part in self.parts_of[frame]}, key=lambda part: part.file)
+        return [one for part in parts for one in part.load(wanted, tracks)]
+
+    def _link(self, frames: Sequence[str]) -> Ints:
+        pairs = self._load(frames)
+        return link_features(*stack_matches(pairs, self.number), _tracks(pairs), {self.number[one] for one in frames})
+
+    def _write_shard(self, folder: Path, for_adjustment: bool, refs: Sequence[str]) -> TrackShard:
+        pairs = self._load([*refs, *(src for ref in refs for src in self.partners[ref] if for_adjustment)], self.file)
+        own, name = [one for one in pairs if one.pair.ref in refs], f"part-{self.number[refs[0]]:05d}"
+        frames, pixels, _ = stack_matches(own, self.number)
+        by_frame = (rows[distinct_pixels(pixels[rows])[0]] for rows in rows_by_group(frames[:, 0]).values())
+        rows = np.concatenate([np.arange(0), *by_frame])
+        columns = {"u": pixels[rows, 0], "v": pixels[rows, 1], "track": _tracks(own)[rows]}
+        names = pa.array([*self.number]).take(frames[rows, 0])
+        write_table(folder / f"{name}.parquet", FEATURES.from_columns({"frame_id": names, **columns}))
+        # The matcher has fitted each pair. What is still wrong loses its weight in the adjustment.
+        used = [one for one in pairs if for_adjustment and one.pair.pair_id not in self.rejected]
+        return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
+
+
+def _store_inliers(job: tuple[MatchPart, Path]) -> tuple[int, dict[str, str]]:
+    """Writes a `_StoredPart`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
+    part, file = job
+    pairs = [one.without_rays() for one in replace(part, log=part.log.at_start()).load()]
+    frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(part.log.logged_poses)})
+    feature = number_features(frames[:, 0], pixels)
+    file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))
+    few = f"too few matches: fewer than {LEAST_MATCHES}"
+    reasons = {one.pair.pair_id: few if len(one) else NO_INLIER for one in pairs if len(one) < LEAST_MATCHES}
+    return int(feature.max(initial=-1)) + 1, reasons
+
+
+def _tracks(pairs: Sequence[PairInliers]) -> Ints:
+    return np.concatenate([np.arange(0), *(one.track for one in pairs)])
+
+
+def _shards(frames: Sequence[str]) -> list[Sequence[str]]:
+    size = int(np.clip(len(frames) // 8, *TRACK_SHARD))
+    return [frames[start : start + size] for start in range(0, len(frames), size)]

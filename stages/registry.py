@@ -41,7 +41,7 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        10,
+        11,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -60,7 +60,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        11,
+        12,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -83,7 +83,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        8,
+        9,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),

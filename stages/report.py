@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import operator
 import shutil
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import DENSE_POINTS
-from pipeline.engine.stage import Context
+from pipeline.engine.stage import Context, apply_to_one
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import is_url
+from pipeline.report.map_layers import build_map_layers
+from pipeline.report.page import Section, build_map_section, build_other_sections, render_page
+from pipeline.report.qgis_project import write_qgis_project
 from pipeline.report.run_data import RunData
+from pipeline.report.summary import default_title, report_numbers
 from stages.archived_runs import describe_earlier_points
 from stages.results import has_dense_points
 from stages.settings import ReportConfig
@@ -18,28 +25,34 @@ from stages.settings import ReportConfig
 
 def run(config: ReportConfig, context: Context) -> str:
     """Writes `report/index.html` and the QGIS project `report/map.qgs`."""
-    # Slow to import, and no other stage needs them.
-    from pipeline.report.map_layers import build_map_layers  # noqa: PLC0415
-    from pipeline.report.page import build_sections, render_page  # noqa: PLC0415
-    from pipeline.report.qgis_project import write_qgis_project  # noqa: PLC0415
-    from pipeline.report.summary import report_numbers  # noqa: PLC0415
-
     paths = {name: context.input_path(name) for name in context.stage.inputs}
     records = dict(context.records())
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     run_data = RunData({name: path for name, path in paths.items() if path.exists()}, records)
-    found = report_numbers(run_data, config.title)
-    has_dense = "dense" in run_data.paths and has_dense_points(paths["dense"].parent)
-    layers = build_map_layers(run_data, PointDataset(paths["dense"] / DENSE_POINTS) if has_dense else None)
     folder = context.output_path("report")
-    (folder / "index.html").write_text(render_page(found, build_sections(run_data, layers)), encoding="utf-8")
-    write_qgis_project(run_data, folder, found["title"], layers)
+    halves = partial(_write_map, run_data, config.title, folder), partial(_describe, run_data, config.title)
+    results: list[Any] = list(context.map(partial(apply_to_one, operator.call), halves, shard=1, label="parts"))
+    opening, (found, sections) = results
+    (folder / "index.html").write_text(render_page(found, [opening, *sections]), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):
         _keep_page_with_photos(context)
     issues = found["distrust"]
     serious = sum(issue.rank == "serious" for issue in issues)
     return f"report/index.html, {pluralize(len(issues), 'quality issue')}, {serious} serious"
+
+
+def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
+    """Writes the QGIS project; returns the map of the page."""
+    dense = run_data.paths.get("dense")
+    points = PointDataset(dense / DENSE_POINTS) if dense and has_dense_points(dense.parent) else None
+    layers = build_map_layers(run_data, points)
+    write_qgis_project(run_data, folder, title or default_title(run_data), layers)
+    return build_map_section(run_data, layers)
+
+
+def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], list[Section]]:
+    return report_numbers(run_data, title), build_other_sections(run_data)
 
 
 def _keep_page_with_photos(context: Context) -> None:

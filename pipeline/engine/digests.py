@@ -91,17 +91,20 @@ class FileDigests:
     def digest_tree(self, folder: Path) -> dict[str, str]:
         """The digest of every file below a folder, by relative path."""
         files = sorted(path for path in folder.rglob("*") if path.is_file())
-        return {path.relative_to(folder).as_posix(): self.digest(path) for path in files}
+        return dict(zip((path.relative_to(folder).as_posix() for path in files), self._digest_each(files), strict=True))
+
+    def _digest_each(self, paths: Iterable[Path | str]) -> list[str]:
+        # Hashing releases the interpreter's lock.
+        with ThreadPoolExecutor(_READERS) as pool:
+            return list(pool.map(self.digest, paths))
 
     def digest_all(self, paths: Iterable[Path | str]) -> dict[str, Any]:
         """Number and joint digest of files; moving their common folder does not change it."""
         listed = [str(path) for path in paths]
         folders = {os.path.dirname(text) for text in listed}  # noqa: PTH120 - URLs too
         shared = "" if any("://" in text for text in listed) else common_folder(folders)
-        # Hashing releases the interpreter's lock.
-        with ThreadPoolExecutor(_READERS) as pool:
-            found = zip(listed, pool.map(self.digest, listed), strict=True)
-            entries = sorted([os.path.relpath(text, shared) if shared else text, sha] for text, sha in found)
+        found = zip(listed, self._digest_each(listed), strict=True)
+        entries = sorted([os.path.relpath(text, shared) if shared else text, sha] for text, sha in found)
         return {"files": len(entries), "sha256": digest_json(entries)}
 
     def rename_folder(self, folder: Path, target: Path) -> None:

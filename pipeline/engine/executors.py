@@ -111,6 +111,8 @@ class SerialExecutor:
 
 # ProcessPoolExecutor refuses more.
 _MOST_WINDOWS_PROCESSES = 61
+# Results keep their order, so with fewer shards per process one slow shard would stop the others.
+_AHEAD = 4
 
 
 class ProcessExecutor:
@@ -139,12 +141,12 @@ class ProcessExecutor:
         return self._pool
 
     def map(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
-        """As `Executor.map`; at most two shards per process wait, which limits memory."""
+        """As `Executor.map`; only a few shards per process wait, which limits memory."""
         pool = self._pool or self._create_pool("spawn")
         source = iter(items)
         waiting: deque[Future[Result]] = deque()
         try:
-            waiting.extend(pool.submit(function, item) for item in islice(source, 2 * self._jobs))
+            waiting.extend(pool.submit(function, item) for item in islice(source, _AHEAD * self._jobs))
             while waiting:
                 result = waiting.popleft().result()
                 waiting.extend(pool.submit(function, item) for item in islice(source, 1))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -222,6 +223,8 @@ def run_stage(
         "peak_memory_mib": memory.peak_mib,
         "versions": installed_versions(),
     }
+    # Else the commit waits until these files are on disk too.
+    shutil.rmtree(context.scratch, ignore_errors=True)
     moved = folder.commit(stage.name, work, record)
     for path in moved:
         reporter.print_message(f"warning: a file that you added or changed was moved to {path}")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
 from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints, plain
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.epipolar_kernels import fill_intersections, fill_linearised, fill_residuals
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.rotations import cross, cross_components, split_components
@@ -150,16 +151,11 @@ def epipolar_residuals(
     All rays (n, 3) are on the ref camera's axes. `noise` is the covariance (3, n) of the matched positions, all of it
     on src's image plane; `shift_m` (n, 3) moves the src centre for each match, because of a rolling shutter.
     """
-    centre = split_components(pose.centre[None] if shift_m is None else pose.centre + shift_m)
-    ref, unit = _unit(split_components(ref_rays)), _unit(split_components(src_rays))
-    plane = _unit(np.array(cross_components(centre, ref)))
-    sine = _dot(plane, unit)
-    range_m = _midpoint_ranges(ref, unit, centre, float(np.linalg.norm(pose.centre)))
-    jacobian = np.array([*cross_components(unit, plane), *(plane / range_m)])
-    ray, normal = pose.rotation @ unit, pose.rotation[:2] @ plane
-    # The ray (x, y, 1) / length turns by (I - r r^T) / length per unit of x and y.
-    variance = _dot(jacobian, pose.covariance @ jacobian) + _variance_along(ray[2] * (normal - sine * ray[:2]), noise)
-    return AngularResiduals(np.arcsin(np.clip(sine, -1.0, 1.0)), np.sqrt(variance))
+    centre, found = pose.centre, AngularResiduals(*np.empty((2, len(ref_rays))))
+    matches = ref_rays, src_rays, np.transpose(noise), centre[None] if shift_m is None else centre + shift_m
+    of_pose = float(np.linalg.norm(centre)), plain(pose.rotation), plain(pose.covariance)
+    fill_residuals(*map(plain, matches), *of_pose, found.angle_rad, found.sigma_rad)
+    return found
 
 
 def epipolar_sines(ref_rays: Floats, src_rays: Floats, centre: Floats) -> Floats:
@@ -173,22 +169,23 @@ def _dot(a: Floats, b: Floats) -> Floats:
     return (a * b).sum(axis=0)
 
 
-def _unit(vectors: Floats) -> Floats:
-    return vectors / np.sqrt(_dot(vectors, vectors))
+def intersect_rays(one: Floats, other: Floats, baseline: Floats) -> tuple[Floats, Floats]:
+    """Inverse ranges (n,) from ref, and the angles (n,) by which the rays miss each other in front of the cameras.
+
+    The rays (n, 3) of ref and src, and the baseline (3,) or (n, 3) from ref to src, are on the same axes.
+    """
+    inverse_range, miss_rad = np.empty((2, len(one)))
+    fill_intersections(plain(one), plain(other), plain(baseline).reshape(-1, 3), inverse_range, miss_rad)
+    return inverse_range, miss_rad
 
 
-def _variance_along(across: Sequence[Floats] | Floats, noise: Sequence[Floats] | Floats) -> Floats:
-    """(..., n) variance of the product of vectors (2, ..., n) and a position with covariance (3, ..., n)."""
-    (x, y), (xx, xy, yy) = across, noise
-    return x * (x * xx + 2.0 * y * xy) + y * y * yy
+def epipolar_arc_distance(one: Floats, other: Floats, towards: Floats) -> Floats:
+    """Angles between the rays of src and the arc on which it can see the points on the rays of ref.
 
-
-def _midpoint_ranges(ref: Floats, src: Floats, centre: Floats, baseline_m: float) -> Floats:
-    """Distance from src to the point nearest to both unit rays (3, n), limited to between 0.1 and 1000 baselines."""
-    cosine = _dot(ref, src)
-    with np.errstate(divide="ignore", invalid="ignore"):
-        found = (cosine * _dot(ref, centre) - _dot(src, centre)) / (1.0 - cosine**2)
-    return np.clip(np.where(found > 0.0, found, np.inf), 0.1 * baseline_m, 1000.0 * baseline_m)
+    The arc goes from the direction of the ref ray (a distant point) to the ref camera. `one` and `other` are (n, 3)
+    unit rays of ref and src in ENU; `towards` is the unit vector from src to ref, (3,) or (n, 3).
+    """
+    return intersect_rays(one, other, -towards)[1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,24 +204,18 @@ def linearise_epipolar(rays: MatchRays, ref_from_src: Floats, centre: Floats) ->
     (c x d) / |c x d|. A rotation a of src changes it by a . (u x m), a shift e of its centre by e . (d x u - (u . m) d
     x m) / |c x d|. It does not depend on the baseline's length.
     """
-    # One array per component: numpy is several times slower with many vectors of three.
-    d, u = split_components(rays.ref), split_components(rays.src)
-    length = np.sqrt(u[0] * u[0] + u[1] * u[1] + u[2] * u[2])
-    u = u / length
-    r = [[ref_from_src[..., i, j, None] for j in range(3)] for i in range(3)]
-    t0, t1, t2 = (row[0] * u[0] + row[1] * u[1] + row[2] * u[2] for row in r)
-    m = cross_components(split_components(centre[..., None, :]), d)
-    length = np.maximum(np.sqrt(m[0] * m[0] + m[1] * m[1] + m[2] * m[2]), 1e-12)
-    m = (m[0] / length, m[1] / length, m[2] / length)
-    sine = m[0] * t0 + m[1] * t1 + m[2] * t2
-    by_shift = (
-        (one - sine * other) / length
-        for one, other in zip(cross_components(d, (t0, t1, t2)), cross_components(d, m), strict=True)
-    )
-    across = [(r[0][j] * m[0] + r[1][j] * m[1] + r[2][j] * m[2] - sine * u[j]) * u[2] for j in range(2)]
-    variance = _variance_along(across, split_components(rays.noise))
-    jacobian = np.stack([*cross_components((t0, t1, t2), m), *by_shift], axis=-1)
-    return EpipolarResiduals(sine, np.sqrt(np.maximum(variance, 1e-24)), jacobian)
+    matches, (*own, n, _) = (rays.ref, rays.src, rays.noise), rays.ref.shape
+    leading = tuple(own), ref_from_src.shape[:-2], centre.shape[:-1]
+    shape = np.broadcast_shapes(*leading) if any(leading) else ()
+    count = math.prod(shape)
+
+    def each(values: Floats, *size: int) -> Floats:
+        return plain(np.broadcast_to(values, (*shape, *size)) if shape else values).reshape(count, *size)
+
+    sine, sigma, jacobian = np.empty((count, n)), np.empty((count, n)), np.empty((count, n, 6))
+    ref, src, noise = (each(values, n, 3) if own else plain(values)[None] for values in matches)
+    fill_linearised(ref, src, noise, each(ref_from_src, 3, 3), each(centre, 3), sine, sigma, jacobian)
+    return EpipolarResiduals(sine.reshape(*shape, n), sigma.reshape(*shape, n), jacobian.reshape(*shape, n, 6))
 
 
 def in_front(rays: MatchRays, ref_from_src: Floats, centre: Floats) -> Bools:

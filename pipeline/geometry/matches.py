@@ -105,4 +105,6 @@ class MatchRays:
     def take(self, rows: Ints) -> MatchRays:
         """Some of the matches; the leading axes of rows (..., m) become those of the result."""
         lens = None if self.lens is None else self.lens.take(rows)
-        return MatchRays(self.ref[rows], self.src[rows], self.noise[rows], lens)
+        # Several times faster than indexing, which only masks need.
+        kept = np.arange(len(self.ref))[rows]
+        return MatchRays(self.ref.take(kept, 0), self.src.take(kept, 0), self.noise.take(kept, 0), lens)

@@ -7,6 +7,7 @@ measured against local north-east-down (NED) in the order yaw, pitch, roll (intr
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import numpy as np
@@ -45,6 +46,17 @@ def cross_components(a: Sequence[Floats] | Floats, b: Sequence[Floats] | Floats)
 def rotation_from_vector(v: Floats) -> Floats:
     """Rotation matrix (..., 3, 3) of a rotation vector (..., 3) in rad (Rodrigues)."""
     v = np.asarray(v, np.float64)
+    if v.ndim == 1 and 1e-8 <= (length := math.hypot(*v.tolist())) < math.inf:
+        # Fits call this at every step, and arrays of three take ten times as long as numbers.
+        (x, y, z), sine, cosine = (v / length).tolist(), math.sin(length), math.cos(length)
+        p, q, r, rest = sine * x, sine * y, sine * z, 1.0 - cosine
+        return np.array(
+            [
+                (cosine + rest * x * x, rest * x * y - r, rest * x * z + q),
+                (rest * x * y + r, cosine + rest * y * y, rest * y * z - p),
+                (rest * x * z - q, rest * y * z + p, cosine + rest * z * z),
+            ]
+        )
     angle = np.linalg.norm(v, axis=-1)[..., None, None]
     k = skew(v)
     small = angle < 1e-8

@@ -16,6 +16,7 @@ from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight, image_files
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.epipolar import epipolar_arc_distance as epipolar_arc_distance
 from pipeline.geometry.rotations import (
     ENU_FROM_NED,
     FRD_FROM_RDF,
@@ -25,7 +26,6 @@ from pipeline.geometry.rotations import (
 )
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation.clock import correct_clock_offset as correct_clock_offset
-from pipeline.orientation.links import epipolar_arc_distance as epipolar_arc_distance
 from pipeline.orientation.links import read_features as read_features
 from pipeline.orientation.scene_distance import MatchedRays as MatchedRays
 from pipeline.orientation.scene_distance import PairDistance as PairDistance

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -97,9 +98,15 @@ def _round_image(image: PosedImage) -> PosedImage:
     return replace(image, camera=lens, tie_points=points)
 
 
+@lru_cache(maxsize=1024)
+def _round_rotation(rotation: tuple[float, ...]) -> Floats:
+    """Every pair of a frame asks for it."""
+    quaternion = _round(quaternion_from_rotation(np.reshape(rotation, (3, 3))), 0.5 * _STEP)
+    return rotation_from_quaternion(quaternion / np.linalg.norm(quaternion))
+
+
 def _place(image: PosedImage, pose: MeasuredPose, centre: Floats) -> PosedImage:
-    quaternion = _round(quaternion_from_rotation(pose.rotation), 0.5 * _STEP)
-    rotation = rotation_from_quaternion(quaternion / np.linalg.norm(quaternion))
+    rotation = _round_rotation(tuple(pose.rotation.ravel().tolist())).copy()
     own, common = (
         PoseSigmas(*_round_size((part.position_m, np.maximum(part.gimbal_rad, _STEP)), _COARSE_STEPS))
         for part in (pose.own, pose.common)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import NamedTuple
 
 import cv2
@@ -27,6 +28,7 @@ class FitWindow(NamedTuple):
     weights: Singles  # (p,) sum 1
 
     @classmethod
+    @cache
     def from_half_size(cls, half: int, sigma: float) -> FitWindow:
         """A window with Gaussian weights; their sigma is in half sides."""
         y, x = np.mgrid[-half : half + 1, -half - 1 : half + 2] / half
@@ -128,9 +130,9 @@ class PatchFits:
 
     def take(self, rows: Bools) -> PatchFits:
         """Some of the fits."""
-        return PatchFits(
-            self.ref_px[rows], self.src_px[rows], self.warp[rows], self.correlation[rows], self.covariance[rows]
-        )
+        # Indexing by a mask is several times slower.
+        kept = np.arange(len(self.ref_px))[rows]
+        return PatchFits(*(getattr(self, name).take(kept, 0) for name in self.__slots__))
 
     def update(self, other: PatchFits, rows: Bools) -> PatchFits:
         """Takes some rows (n,) from another fit of the same matches."""

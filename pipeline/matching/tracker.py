@@ -17,11 +17,10 @@ import numpy as np
 
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.epipolar import linearise_epipolar
+from pipeline.geometry.epipolar import intersect_rays, linearise_epipolar
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import PairFit, fit_pair
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
-from pipeline.geometry.rotations import cross
 from pipeline.matching.coarse_flow import CoarsePlaces, share_of_twins, surface_at_nodes
 from pipeline.matching.image_cache import read_working_copy
 from pipeline.matching.images import read_file
@@ -80,7 +79,7 @@ class TrackedPhoto:
     half: PhotoLevel  # at half the matching size
     fine: tuple[PhotoLevel, ...]  # at matching size, then larger ones
     corners: Floats  # (n, 2) px of the photo, one of each cell of a grid
-    twins: float  # share of corners with a similar place nearby
+    twins: float  # share of corners with a similar place nearby; NaN if not measured
     tie_points: Floats | None = None  # (m, 3) column, row and depth
 
 
@@ -100,9 +99,11 @@ class Tracker:
         # A changed photo stops the run, whether its copy is still there or not.
         read_file(source.file)
         grey = read_working_copy(source.file, cache, self.max_image_px)
-        return replace(self.prepare(grey, source.camera, source.pose, is_ref=is_ref), tie_points=source.tie_points)
+        return self.prepare(grey, source.camera, source.pose, is_ref=is_ref, tie_points=source.tie_points)
 
-    def prepare(self, grey: Bytes, camera: Camera, pose: MeasuredPose, *, is_ref: bool = True) -> TrackedPhoto:
+    def prepare(
+        self, grey: Bytes, camera: Camera, pose: MeasuredPose, *, is_ref: bool = True, tie_points: Floats | None = None
+    ) -> TrackedPhoto:
         """Shrinks a photo (height, width), which may be smaller than its camera; only a ref gets corners."""
         matched, small = (max(0, round(math.log2(max(grey.shape) / px))) for px in (self.max_image_px, _SMALL_PX))
         small = max(small, matched)
@@ -112,7 +113,9 @@ class Tracker:
         half = levels[matched + 1]
         corners = self._find_corners(levels[matched], half) if is_ref else np.empty((0, 2))
         fine = tuple(level.blur() for level in (levels[matched::-1] if self.full_size else [levels[matched]]))
-        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, share_of_twins(half, corners))
+        # Twins only matter to the optical flow, which photos with tie points seldom need.
+        twins = share_of_twins(half, corners) if tie_points is None else math.nan
+        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, twins, tie_points)
 
     def _find_corners(self, matched: PhotoLevel, half: PhotoLevel) -> Floats:
         strength = np.asarray(cv2.cornerMinEigenVal(half.image, 3), np.float32)
@@ -168,7 +171,7 @@ class Tracker:
             height_m = max(float(ref.pose.centre[2]) - self.ground_m, _LEAST_HEIGHT * self.scene_m)
             planes.insert(0, -ref.pose.rotation[2] / height_m)
         # The flow may be wrong by one panel or row everywhere.
-        if ref.twins > _MANY_TWINS:
+        if (share_of_twins(ref.half, ref.corners) if math.isnan(ref.twins) else ref.twins) > _MANY_TWINS:
             return
         predict = partial(
             CoarsePlaces.on_plane, (ref.small.image, src.small.image), (ref.camera, src.camera), pair.prior
@@ -192,10 +195,9 @@ class _Consensus:
 
     def known_points(self) -> Floats:
         """(n, 3) x and y of the inliers' rays in ref, and their inverse depths."""
-        ref, src, pose = self.rays.ref[self.fit.inlier], self.rays.src[self.fit.inlier], self.fit.pose
-        apart, normal = cross(ref @ pose.rotation.T, src), cross(src, pose.translation)
-        inverse_depths = np.sum(apart * normal, axis=1) / (np.sum(normal**2, axis=1) + 1e-30)
-        return np.column_stack([ref[:, :2], np.maximum(inverse_depths, 0.0)])
+        rays, pose = self.rays.take(np.flatnonzero(self.fit.inlier)), self.fit.pose
+        inverse_ranges, _ = intersect_rays(rays.ref, rays.src @ pose.rotation, pose.centre)
+        return np.column_stack([rays.ref[:, :2], inverse_ranges * np.linalg.norm(rays.ref, axis=1)])
 
     def miss_rad(self, pose: RelativePose) -> float:
         """The angle from the epipolar lines of another pose that a tenth of the inliers exceed."""
@@ -273,3 +275,5 @@ def compile_kernels(announce: Callable[[str], None] = print) -> None:
         for pose in poses
     )
     tracker.match(replace(ref, tie_points=np.ones((1, 3))), src)
+    rays, pose = MatchRays(*np.ones((3, 1, 3))), relative_pose(ref.pose, src.pose)
+    _Consensus(PatchFits.start(*np.zeros((3, 0))), rays, fit_pair(rays, pose, 1.0, 1.0, 1)).known_points()

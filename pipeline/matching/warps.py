@@ -97,7 +97,7 @@ def _replace_implausible(warps: Floats, otherwise: Floats) -> Floats:
 def inverse_2x2(matrices: Floats) -> Floats:
     """(n, 2, 2) inverses; not finite for singular matrices, where numpy would raise an error."""
     a, b, c, d = (matrices[:, i, j] for i in (0, 1) for j in (0, 1))
-    adjugate = np.stack([np.stack([d, -b], axis=1), np.stack([-c, a], axis=1)], axis=1)
+    adjugate = np.array([d, -b, -c, a])
     with np.errstate(divide="ignore", invalid="ignore"):
-        out: Floats = adjugate / (a * d - b * c)[:, None, None]
+        out: Floats = (adjugate / (a * d - b * c)).T.reshape(-1, 2, 2)
     return out

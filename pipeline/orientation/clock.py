@@ -11,11 +11,12 @@ import numpy as np
 from pipeline.engine.stage import Context
 from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.epipolar import epipolar_arc_distance
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, epipolar_arc_distance, link_photos
+from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, link_photos
 from pipeline.readers.remote_copies import find_copy
 
 _CLOCK_SHARD = 8

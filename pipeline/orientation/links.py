@@ -18,8 +18,9 @@ from pipeline.engine.progress import count_item
 from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import cross, rotation_from_vector
+from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.matching.features import (
     Features,
     SiftExtractor,
@@ -298,32 +299,3 @@ def _poses_of_plane(one: Floats, other: Floats, limit: float) -> list[tuple[Floa
 def unit_vectors(vectors: Floats) -> Floats:
     """Vectors (..., 3) at length 1; zero stays zero."""
     return vectors / np.maximum(np.linalg.norm(vectors, axis=-1, keepdims=True), 1e-12)
-
-
-def intersect_rays(one: Floats, other: Floats, baseline: Floats) -> tuple[Floats, Floats]:
-    """Inverse ranges (n,) from ref, and the angles (n,) by which the rays miss each other in front of the cameras.
-
-    The rays (n, 3) of ref and src, and the baseline (3,) from ref to src, are on the same axes.
-    """
-    one, other = unit_vectors(one), unit_vectors(other)
-    normal = cross(baseline, other)
-    inverse_range = np.sum(cross(one, other) * normal, axis=1) / np.maximum(np.sum(normal**2, axis=1), 1e-18)
-    return np.maximum(inverse_range, 0.0), epipolar_arc_distance(one, other, unit_vectors(-baseline))
-
-
-def epipolar_arc_distance(one: Floats, other: Floats, towards: Floats) -> Floats:
-    """Angles between the rays of src and the arc on which it can see the points on the rays of ref.
-
-    The arc goes from the direction of the ref ray (a distant point) to the ref camera. `one` and `other` are (n, 3)
-    unit rays of ref and src in ENU; `towards` is the unit vector from src to ref, (3,) or (n, 3).
-    """
-    normal = cross(one, towards)
-    length = np.linalg.norm(normal, axis=1, keepdims=True)
-    normal = normal / np.maximum(length, 1e-9)
-    across = cross(normal, one)
-    along = np.arctan2(np.sum(other * across, axis=1), np.sum(other * one, axis=1))
-    end = np.arctan2(length[:, 0], np.sum(one * towards, axis=1))
-    off_plane = np.abs(np.arcsin(np.clip(np.sum(other * normal, axis=1), -1.0, 1.0)))
-    to_start = np.arccos(np.clip(np.sum(other * one, axis=1), -1.0, 1.0))
-    to_end = np.arccos(np.clip(np.sum(other * towards, axis=1), -1.0, 1.0))
-    return np.where((along >= 0.0) & (along <= end), off_plane, np.minimum(to_start, to_end))

@@ -9,7 +9,8 @@ import numpy as np
 
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Singles
-from pipeline.orientation.links import Link, intersect_rays
+from pipeline.geometry.epipolar import intersect_rays
+from pipeline.orientation.links import Link
 from pipeline.orientation.scene_distance import MatchedRays, PairDistance, measure_pair
 from pipeline.refinement.feature_tracks import grid_cells
 

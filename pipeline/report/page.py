@@ -305,8 +305,17 @@ class Section:
 
 def build_sections(run: RunData, layers: Sequence[MapLayer] = ()) -> list[Section]:
     """The sections beside the summary; empty ones are left out."""
+    return [build_map_section(run, layers), *build_other_sections(run)]
+
+
+def build_map_section(run: RunData, layers: Sequence[MapLayer]) -> Section:
+    """The section that opens the page."""
+    return Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True)
+
+
+def build_other_sections(run: RunData) -> list[Section]:
+    """The sections below the summary; empty ones are left out."""
     found = [
-        Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True),
         _accuracy_section(run),
         Section("points", "3D view", "", figures=tuple(map_figures.cloud_figures(run))),
         Section(

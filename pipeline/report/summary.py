@@ -229,25 +229,33 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     n = points.rows if points else 0
     sigmas = {name: quantiles.pop(name) for name in ("sigma_h_m", "sigma_z_m")}
     came_out["points"] = {"n": n, "area_m2": area_m2, "per_m2": n / area_m2 if area_m2 else None, **sigmas}
-    named = title or (f"Flight of {flown['date']}" if flown["date"] else "Flight without a date")
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {
-        "title": named, "flown": flown | quantiles, "came_out": came_out, "how_good": good,
+        "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
         "checkpoints": delivered_checkpoints(run),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
+
+
+def default_title(run: RunData) -> str:
+    """The name of a report without a title."""
+    return f"Flight of {date}" if (date := _date(run)) else "Flight without a date"
+
+
+def _date(run: RunData) -> str | None:
+    first = (run.frames.column("time").drop_null().to_pylist() or [None])[0]
+    return first.date().isoformat() if first else None
 
 
 def _flight_numbers(run: RunData) -> dict[str, Any]:
     facts = run.facts("ingest")
     usable = run.frames.filter(run.frames.column("usable"))
     used = set(usable.column("camera_id").to_pylist())
-    first = (run.frames.column("time").drop_null().to_pylist() or [None])[0]
     return {
         "frames": run.frames.num_rows,
         "usable": usable.num_rows,
         "mapped": run.facts("depth").get("mapped"),
-        "date": first.date().isoformat() if first else None,
+        "date": _date(run),
         **track_statistics(run),
         "cameras": [
             {name: row[name] for name in ("camera_id", "model", "width", "height", "fx", "fy", "source")}

@@ -9,11 +9,11 @@ import math
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.spatial import cKDTree
 
-from pipeline.geometry.arrays import Bytes, Floats, Singles
+from pipeline.geometry.arrays import Bytes, Floats, Singles, plain
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.compiled import compiled
+from pipeline.geometry.compiled import compiled, inlined
+from pipeline.geometry.groups import number_groups
 from pipeline.geometry.poses import RelativePose
 
 _NEIGHBOURS = 8
@@ -39,34 +39,61 @@ class DepthIntervals:
     @classmethod
     def around(cls, xy: Floats, known: Floats) -> DepthIntervals:
         """The intervals of rays (n, 2) from points (m, 3): x and y of their rays at z = 1, and inverse depth."""
-        known = np.nan_to_num(known)
-        known_xy, inverse_depths = known[:, :2], known[:, 2]
-        size = max(float(np.ptp(xy, axis=0).max()) / _CELLS, 1e-6)
-        cell = np.floor(xy / size)
-        _, first, of_ray = np.unique(cell @ (1.0, 2.0 * _CELLS), return_index=True, return_inverse=True)
-        count = list(range(1, min(_NEIGHBOURS, len(known_xy)) + 1))
-        apart, rows = (np.asarray(found) for found in cKDTree(known_xy).query((cell[first] + 0.5) * size, count))
-        values = inverse_depths[rows]
-        ordered = np.sort(values, axis=1)
-        expected = ordered[:, len(count) // 2]
-        slack = expected * np.minimum(_STEEPEST * (apart[:, 0] + size), _MOST_SLACK)
-        far, near = np.maximum(ordered[:, 0] - 0.5 * slack, 0.0), ordered[:, -1] + slack
-        overall = _fit_slopes(known_xy[None], inverse_depths[None], 0.0)[0]
-        # A plane through the crown of a tree and the ground beside it is no surface; then that of all points counts.
-        slope = overall + _fit_slopes(known_xy[rows], values - known_xy[rows] @ overall, _DOUBT)
-        return cls(expected[of_ray], far[of_ray], near[of_ray], slope[of_ray])
+        size = max(float(np.ptp(xy.T.copy(), axis=1).max()) / _CELLS, 1e-6)
+        column, row = np.floor(xy.T / size).astype(np.int64)
+        of_ray = number_groups((row - row.min()) * 2 * _CELLS + column - column.min())
+        centres = np.empty((of_ray.max() + 1, 2))
+        centres[of_ray, 0], centres[of_ray, 1] = (column + 0.5) * size, (row + 0.5) * size
+        found, nearest = np.empty((len(centres), 5)), np.empty((min(_NEIGHBOURS, len(known)), 4))
+        _fill_intervals(centres, plain(np.where(np.isfinite(known), known, 0.0)), size, nearest, found)
+        found = found.take(of_ray, 0)
+        return cls(found[:, 0], found[:, 1], found[:, 2], found[:, 3:])
 
 
-def _fit_slopes(xy: Floats, values: Floats, doubt: float) -> Floats:
-    """Slopes (n, 2) of planes through values (n, k) at places (n, k, 2), times their explained share to the `doubt`."""
-    x, y, z = (part - part.mean(axis=1, keepdims=True) for part in (xy[..., 0], xy[..., 1], values))
-    xx, mixed, yy, xz, yz, zz = (
-        np.einsum("nk,nk->n", *two) for two in ((x, x), (x, y), (y, y), (x, z), (y, z), (z, z))
-    )
+@inlined
+def _fit_slopes(points: Floats, base: tuple[float, float], doubt: float) -> tuple[float, float]:
+    """Slopes of a plane through points (k, 3); what they add to `base` counts by its explained share to `doubt`."""
+    mean_x = mean_y = mean_z = xx = mixed = yy = xz = yz = zz = 0.0
+    for k in range(len(points)):
+        mean_x, mean_y, mean_z = mean_x + points[k, 0], mean_y + points[k, 1], mean_z + points[k, 2]
+    for k in range(len(points)):
+        x, y = points[k, 0] - mean_x / len(points), points[k, 1] - mean_y / len(points)
+        z = points[k, 2] - mean_z / len(points) - base[0] * x - base[1] * y
+        xx, mixed, yy, xz, yz, zz = xx + x * x, mixed + x * y, yy + y * y, xz + x * z, yz + y * z, zz + z * z
     ridge = 0.005 * (xx + yy) + 1e-9
     xx, yy = xx + ridge, yy + ridge
-    slope = np.stack([yy * xz - mixed * yz, xx * yz - mixed * xz]) / (xx * yy - mixed**2)
-    return (slope * (np.abs(slope[0] * xz + slope[1] * yz) / (zz + 1e-30)) ** doubt).T
+    by_x, by_y = (yy * xz - mixed * yz) / (xx * yy - mixed * mixed), (xx * yz - mixed * xz) / (xx * yy - mixed * mixed)
+    share = (abs(by_x * xz + by_y * yz) / (zz + 1e-30)) ** doubt
+    return base[0] + share * by_x, base[1] + share * by_y
+
+
+@inlined
+def _insert(rows: Floats, count: int, column: int, x: float, y: float, value: float, square: float) -> None:
+    """Puts a row among the first `count`, which are sorted by column 2 or 3; the next row is overwritten."""
+    while count and rows[count - 1, column] > (value if column == 2 else square):
+        for j in range(4):
+            rows[count, j] = rows[count - 1, j]
+        count -= 1
+    rows[count, 0], rows[count, 1], rows[count, 2], rows[count, 3] = x, y, value, square
+
+
+@compiled
+def _fill_intervals(centres: Floats, known: Floats, size: float, nearest: Floats, out: Floats) -> None:
+    """The fields (c, 5) of `DepthIntervals` for cells (c, 2); `nearest` (k, 4) is room for their known points."""
+    overall, last = _fit_slopes(known, (0.0, 0.0), 0.0), len(nearest) - 1
+    for i in range(len(centres)):
+        for k in range(len(known)):
+            x, y = known[k, 0] - centres[i, 0], known[k, 1] - centres[i, 1]
+            if k <= last or x * x + y * y < nearest[last, 3]:
+                _insert(nearest, min(k, last), 3, x, y, known[k, 2], x * x + y * y)
+        apart = math.sqrt(nearest[0, 3])
+        for k in range(len(nearest)):
+            _insert(nearest, k, 2, nearest[k, 0], nearest[k, 1], nearest[k, 2], 0.0)
+        expected = nearest[len(nearest) // 2, 2]
+        slack = expected * min(_STEEPEST * (apart + size), _MOST_SLACK)
+        out[i, 0], out[i, 1], out[i, 2] = expected, max(nearest[0, 2] - 0.5 * slack, 0.0), nearest[last, 2] + slack
+        # A plane through the crown of a tree and the ground beside it is no surface; then that of all points counts.
+        out[i, 3], out[i, 4] = _fit_slopes(nearest, overall, _DOUBT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,25 +109,40 @@ class LinePieces:
     def of(cls, rays: Floats, by_pixel: Floats, depths: DepthIntervals, pose: RelativePose, src: Camera) -> LinePieces:
         """The pieces of ref's rays (n, 3), which have the derivatives `by_pixel` (n, 2, 2)."""
         # Points are in units of their depth, which allows infinity.
-        turned, shift = pose.rotation @ rays.T, pose.translation[:, None]
-        seen = turned + depths.expected * shift
-        z = np.where(seen[2] > 0.0, seen[2], np.nan)
-        ray = seen / z
-        lens = src.pixel_jacobian(ray.T).transpose(1, 2, 0)
+        seen = rays @ pose.rotation.T + depths.expected[:, None] * pose.translation
+        lens = src.pixel_jacobian(seen / np.where(seen[:, 2:] > 0.0, seen[:, 2:], np.nan))
+        changes = np.column_stack([depths.far - depths.expected, depths.near - depths.expected, depths.slope])
+        axes, ends = np.vstack([pose.rotation.T[:2], pose.translation]), np.empty((2, len(rays), 2))
+        warp = np.empty((len(rays), 2, 2))
+        _fill_pieces(seen, lens, plain(by_pixel), changes, plain(axes), ends, warp)
+        return cls(src.project(seen), ends[0], ends[1], warp)
 
-        def move(change: Floats) -> Floats:
-            """(2, n) derivative of the src pixel along a change (3, n) of the point."""
-            x, y = (change[:2] - ray[:2] * change[2]) / z
-            return lens[:, 0] * x + lens[:, 1] * y
 
-        along = move(shift)
-        far, near = (
-            (along * (end - depths.expected) / np.maximum((turned[2] + end * shift[2]) / z, 0.2)).T
-            for end in (depths.far, depths.near)
-        )
-        by_x, by_y = (move(pose.rotation[:, k, None]) + along * depths.slope[:, k] for k in (0, 1))
-        warp = by_x.T[:, :, None] * by_pixel[:, None, 0] + by_y.T[:, :, None] * by_pixel[:, None, 1]
-        return cls(src.project(ray.T), far, near, warp)
+@inlined
+def _move(seen: Floats, lens: Floats, i: int, axis: int, changes: Floats, k: int) -> float:
+    """Derivative of a coordinate of the src pixel along a change of its point."""
+    z = seen[i, 2]
+    x, y = changes[k, 0] - seen[i, 0] / z * changes[k, 2], changes[k, 1] - seen[i, 1] / z * changes[k, 2]
+    return float((lens[i, axis, 0] * x + lens[i, axis, 1] * y) / z)
+
+
+@compiled
+def _fill_pieces(
+    seen: Floats, lens: Floats, by_pixel: Floats, depths: Floats, axes: Floats, ends: Floats, warp: Floats
+) -> None:
+    """Both ends (2, n, 2) and the warps of `LinePieces`.
+
+    `depths` (n, 4) are the changes of the inverse depth to both ends and by x and y of the ray; `axes` (3, 3) are those
+    of a point by x, y and the inverse depth.
+    """
+    for i in range(len(seen)):
+        for axis in range(2):
+            along = _move(seen, lens, i, axis, axes, 2)
+            by_x = _move(seen, lens, i, axis, axes, 0) + along * depths[i, 2]
+            by_y = _move(seen, lens, i, axis, axes, 1) + along * depths[i, 3]
+            for k in range(2):
+                ends[k, i, axis] = along * depths[i, k] / max(1.0 + depths[i, k] * axes[2, 2] / seen[i, 2], 0.2)
+                warp[i, axis, k] = by_x * by_pixel[i, 0, k] + by_y * by_pixel[i, 1, k]
 
 
 @compiled

@@ -15,11 +15,11 @@ from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
 from pipeline.geometry.tracks import distinct_pixels
 
 CONTRADICTED = "a third photo gives another depth"
-NO_PARALLAX = "less than a pixel of parallax; it may move with the camera"
+NO_PARALLAX = "less than two pixels of parallax; it may move with the camera"
 UNCONFIRMED = "the depth jumps here, and no third photo confirms it"
 # Neighbours that are further from a plane, as a share of the depth, lie on two surfaces, or one of them moves.
 JUMP = 0.2
-_LEAST_PARALLAX_PX = 1.0
+_LEAST_PARALLAX_PX = 2.0
 # Two depths of a pixel contradict each other beyond so many sigmas of their matches. Errors of the poses widen this
 # limit, by up to the second factor.
 _CONTRADICTION_SIGMAS, _WIDEST = 6.0, 5.0

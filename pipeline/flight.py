@@ -170,6 +170,11 @@ class Flight:
         by_frame = {name: numpy_columns(rows, ("u", "v", "depth_m")) for name, rows in _split(points, "frame_id")}
         return replace(self, first_poses=first, tie_points=by_frame)
 
+    def with_barometric_heights(self, origin_m: float) -> Flight:
+        """The flight whose heights are those above take-off, with the origin of its frame at this height."""
+        poses = {name: replace(one, barometric_m=origin_m + one.centre[2]) for name, one in self.logged_poses.items()}
+        return replace(self, logged_poses=poses)
+
     def at_start(self) -> Flight:
         """The flight with first poses and lenses in place of the logged ones, to guide a search."""
         poses, cameras = dict(self.logged_poses), dict(self.cameras)

@@ -16,6 +16,7 @@ from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, select
 from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import MapDatum
+from pipeline.geodesy.vertical_datums import TAKEOFF
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
     expected_map_facts,
@@ -47,6 +48,8 @@ from stages.settings import RefineConfig
 def run(config: RefineConfig, context: Context) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
     log = Flight.load(context, "cameras", "pairs").with_orientation(context)
+    if (ingested := context.facts("ingest"))["height_datum"] == TAKEOFF and ingested["origin"]:
+        log = log.with_barometric_heights(ingested["origin"]["height_m"])
     near = covisible_pairs(log)
     parts = match_parts(log, parquet_files(context.input_path("matches")))
     surveyed: list[GroundControlPoint] = []
@@ -57,7 +60,7 @@ def run(config: RefineConfig, context: Context) -> str:
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
     start = log.at_start()
     _, shifted = shift_to_control(log, control, start.logged_poses, start.cameras)
-    scale_sigma = config.trajectory_scale_sigma if context.facts("ingest").get("world") == LOCAL_WORLD else 0.0
+    scale_sigma = config.trajectory_scale_sigma if ingested.get("world") == LOCAL_WORLD else 0.0
     linked, flight = FlightTracks.build(list(log.logged_poses), parts, context.scratch, context.map_each), None
     tracks = linked.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     if config.mode == FLIGHT:

@@ -47,6 +47,7 @@ class MeasuredPose(CameraPose):
     time_s: float = np.nan  # Of the exposure; without it, no part of the common error drifts
     # Sigmas of a constant offset to the datum of the map: east, north, up. Only the adjustment of a flight uses them.
     datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
+    barometric_m: float = 0.0  # Height above take-off, if `centre` has its height from there; also for the adjustment
 
     @property
     def error_axes(self) -> Floats:

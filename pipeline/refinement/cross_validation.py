@@ -18,7 +18,7 @@ from pipeline.refinement.feature_tracks import load_stored
 from pipeline.refinement.gcp_solver import GcpError, PixelRays, point_gain
 from pipeline.refinement.schur_complement import Covariances
 from pipeline.refinement.self_check import Difference, SelfCheck
-from pipeline.refinement.systematic_errors import POSITION
+from pipeline.refinement.systematic_errors import BAROMETER, POSITION
 
 # A camera with fewer photos has no halves that could calibrate it.
 _FEWEST_PHOTOS = 12
@@ -32,7 +32,7 @@ _CLEARLY_BETTER = 9.0
 _MISTAKE_SIGMAS = 5.0
 # Median length of three independent errors, in sigmas.
 _USUAL_LENGTH = 1.54
-_FIXED_M = 1e-4
+_FIXED = 1e-4
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,10 +101,11 @@ def _is_checked(problem: BundleProblem, half: Ints) -> Bools:
 
 def _adjust_halves(problem: BundleProblem, state: AdjustmentState, half: Ints) -> list[_Half]:
     """Both halves, without control points and without the pairs between them; empty if one is not determined."""
-    # Both have the same offset of the receiver. Its sigma would hide their difference.
-    shared = replace(
-        problem.shared, sigma=np.where(np.isin(problem.shared.names, POSITION), _FIXED_M, problem.shared.sigma)
-    )
+    # Both have the same receiver and barometer. The sigmas of these would hide their difference.
+    common, constant = np.isin(problem.shared.names, (*POSITION, BAROMETER)), state.constant
+    shared = replace(problem.shared, sigma=np.where(common, _FIXED, problem.shared.sigma))
+    problem = replace(problem, logged=problem.logged.perturb(shared.jacobian @ (common * constant)))
+    state = replace(state, constant=~common * constant)
     links, halves = _links(problem), []
     for frames in (half == 0, half == 1):
         shards = [i for i, shard in enumerate(problem.tracks) if any(frames[one[0]] for one in shard.frames)]

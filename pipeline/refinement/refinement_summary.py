@@ -31,6 +31,7 @@ _PARAMETER_LABELS = {
     "lever_right_m": ("lever arm right", "m"),
     "lever_down_m": ("lever arm down", "m"),
     **{f"position_{axis}_m": (f"position {axis}", "m") for axis in ("east", "north", "up")},
+    "barometer_scale": ("scale of the barometer", "%"),
     "focal": ("focal length", "%"),
     "aspect": ("fy / fx", "%"),
     "cx": ("principal point, column", "px"),

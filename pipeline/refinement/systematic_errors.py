@@ -1,4 +1,4 @@
-"""Models the errors that all frames share: boresight, clock, lever arm and GNSS bias."""
+"""Models the errors that all frames share: boresight, clock, lever arm, GNSS bias and the scale of a barometer."""
 
 from __future__ import annotations
 
@@ -14,6 +14,13 @@ BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
 CLOCK = "clock_s"
 LEVER = ("lever_forward_m", "lever_right_m", "lever_down_m")
 POSITION = ("position_east_m", "position_north_m", "position_up_m")
+BAROMETER = "barometer_scale"
+# A barometer assumes a temperature of the air. Each 3 K of difference make its heights 1 % wrong.
+_BAROMETER_SIGMA = 0.03
+# Smaller differences in height are mostly noise and drift, which would pass for a scale.
+_LEAST_CLIMB_M = 10.0
+# No weather explains a larger share: the height is wrong, or that of another take-off.
+_SAME_CLIMB = 0.25
 _CLOCK_SIGMA_S = 0.3
 _LEVER_SIGMA_M = 0.1
 # Largest shares of clock and lever arm in the log's common level sigma.
@@ -82,7 +89,9 @@ def model_systematic_errors(
         drift_m = np.maximum(drift_m, _find_drift((off_m - delay_s * velocity)[np.argsort(time_s, kind="stable")])) * (
             drift_m > _NONE
         )
-    names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION])
+    by_scale = np.outer(_barometric_heights(poses, first_m), np.eye(6)[5])
+    effect, sigma = np.dstack([effect, by_scale]), np.append(sigma, _BAROMETER_SIGMA * by_scale.any())
+    names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION, BAROMETER])
     used = sigma > _NONE
     knot_s = _knots(time_s)
     before, share = _locate_knots(time_s, knot_s)
@@ -97,6 +106,15 @@ def model_systematic_errors(
         clock_s * rest,
         DRIFT_SHARE * common_m,
     )
+
+
+def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None) -> Floats:
+    """(n,) the usual height above take-off, and the climbs from there that log and photos both show."""
+    logged = np.array([pose.barometric_m for pose in poses])
+    climb = logged - np.median(logged)
+    seen = climb if first_m is None else first_m[:, 2] - np.median(first_m[:, 2])
+    is_real = (np.abs(climb) > _LEAST_CLIMB_M) & (np.abs(seen - climb) < _SAME_CLIMB * np.abs(climb))
+    return np.median(logged) + climb * is_real
 
 
 def _find_delay(off_m: Floats, velocity: Floats) -> float:

@@ -2,14 +2,14 @@
 
 usage: python benchmarks/flight_accuracy.py RUNS
 
-Prints each flight's own check, `swindale` with several choices of checkpoints, and the lens of `sheffield` as COLMAP's
-adjustment finds it with different parameters free.
+Prints each flight's own check, the take-off point of `chia`, `swindale` with several choices of checkpoints, and the
+lens of `sheffield` as COLMAP's adjustment finds it with different parameters free. It also maps `mirafiori_rtk_strips`
+if the shared folder has it.
 """
 
 from __future__ import annotations
 
 import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -19,10 +19,15 @@ import pandas as pd
 import pycolmap
 from flight_data import CACHE
 from map_scores import read_views, stage_facts
+from match_sets import epitransfer, shared_folder
+from pyproj import Transformer
 from scipy.spatial import cKDTree
 
+from pipeline.geometry.arrays import Floats
+from pipeline.points.geoparquet import PointDataset
+
 # More points only take longer.
-_POINTS = 7000
+_POINTS, _RANDOM_HALVES = 7000, 10
 _LENSES = {
     "principal point fixed": ("RADIAL", False),
     "principal point free": ("RADIAL", True),
@@ -49,29 +54,51 @@ def print_checkpoints(run: Path, listed: Path) -> None:
     rows = [line.split() for line in lines]
     marked = [row[6] for row in rows]
     names = [name for name in dict.fromkeys(marked) if marked.count(name) >= 3]
-    choices = {
-        "the 1st, 3rd, ...": (names[::2], 9),
-        "a random half": (np.random.default_rng(0).permutation(names)[::2].tolist(), 9),
-        "the 2nd, 4th, ..., without stated accuracies": (names[1::2], 7),
-    }
     print("\n| checkpoints | number | across | up | error / sigma |\n|---|---|---|---|---|")
     facts = stage_facts(run, "refine")
-    _print_errors("the 2nd, 4th, ...", facts["checkpoints"]["points"])
-    _print_errors("each control point, left out", [*facts["control_points"]["left_out"].values()])
+    _print_errors("the 2nd, 4th, ...", _errors(facts["checkpoints"]["points"]))
+    _print_errors("each control point, left out", _errors([*facts["control_points"]["left_out"].values()]))
     with tempfile.TemporaryDirectory() as scratch:
         copy, file = shutil.copytree(run, Path(scratch, "run")), Path(scratch, "gcp_list.txt")
-        for label, (chosen, columns) in choices.items():
+
+        def check(chosen: list[str], columns: int = 9) -> Floats:
             table = [header.split(), *([*row[:6], "CHK-" * (row[6] in chosen) + row[6], *row[7:]] for row in rows)]
             file.write_text("\n".join([crs, *(" ".join(row[:columns]) for row in table), ""]), encoding="utf-8")
-            command = [Path(sys.executable).with_name("epitransfer"), "refine", copy, "--jobs", "1"]
-            subprocess.run([*command, "--set", f"refine.control_points={file}"], check=True, capture_output=True)
-            _print_errors(label, stage_facts(copy, "refine")["checkpoints"]["points"])
+            epitransfer("refine", copy, "--set", f"refine.control_points={file}")
+            return _errors(stage_facts(copy, "refine")["checkpoints"]["points"])
+
+        _print_errors("the 1st, 3rd, ...", check(names[::2]))
+        _print_errors("the 2nd, 4th, ..., without stated accuracies", check(names[1::2], 7))
+        rng = np.random.default_rng(0)
+        halves = np.array([check(rng.permutation(names)[::2].tolist()) for _ in range(_RANDOM_HALVES)])
+    for label, summary in (("median", np.median), ("smallest", np.min), ("largest", np.max)):
+        _print_errors(f"{len(halves)} random halves: {label}", summary(halves, axis=0))
+    print("\nup, of each random half:", ", ".join(f"{up:.3f}" for up in np.sort(halves[:, 2])))
 
 
-def _print_errors(label: str, points: list[dict[str, list[float]]]) -> None:
+def _errors(points: list[dict[str, list[float]]]) -> Floats:
+    """Number of points, RMSE across and up, and that of error / sigma."""
     error, sigma = (np.array([point[key] for point in points]) for key in ("error_m", "sigma_m"))
-    (east, north, up), ratio = np.sqrt(np.mean(error**2, axis=0)), np.sqrt(np.mean((error / sigma) ** 2))
-    print(f"| {label} | {len(points)} | {np.hypot(east, north):.3f} m | {up:.3f} m | {ratio:.2f} |", flush=True)
+    east, north, up = np.sqrt(np.mean(error**2, axis=0))
+    return np.array([len(points), np.hypot(east, north), up, np.sqrt(np.mean((error / sigma) ** 2))])
+
+
+def _print_errors(label: str, errors: Floats) -> None:
+    print("| {} | {:.0f} | {:.3f} m | {:.3f} m | {:.2f} |".format(label, *errors), flush=True)
+
+
+def print_takeoff(run: Path) -> None:
+    """The map where the drone took photos before it rose; its height above take-off should be 0."""
+    stood = pd.read_parquet(run / "frames.parquet").query("abs(height_m) < 0.5")
+    points = pd.read_parquet(run / "points", columns=["x", "y", "z", "sigma_z_m"])
+    to_map = Transformer.from_crs(4326, PointDataset(run / "points").crs, always_xy=True)
+    x, y = to_map.transform(stood.longitude_deg.median(), stood.latitude_deg.median())
+    near = points[np.hypot(points.x - x, points.y - y) < 4.0].median()
+    scale = stage_facts(run, "refine")["shared_errors"]["scale of the barometer"]
+    print(
+        f"\n`{run.name}`: take-off point at {near.z:+.2f} ± {near.sigma_z_m:.2f} m; "
+        f"scale of the barometer {scale['correction']:+.1f} ± {scale['sigma']:.1f} %"
+    )
 
 
 def print_lenses(run: Path, models: Path) -> None:
@@ -138,7 +165,11 @@ if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     folder = Path(sys.argv[1])
+    if (shared := shared_folder()) and (strips := shared / "data" / "flights" / "mirafiori_rtk_strips").is_dir():
+        epitransfer("run", "--photos", strips, "--out", folder / strips.name)
     print_self_checks(folder)
+    if (folder / "chia").is_dir():
+        print_takeoff(folder / "chia")
     if (folder / "sheffield").is_dir():
         print_lenses(folder / "sheffield", CACHE / "sheffield" / "colmap" / "models")
     if (folder / "swindale").is_dir():

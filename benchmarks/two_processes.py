@@ -1,5 +1,7 @@
 """How much faster two processes are than one, by stage and for the whole command. Run it on an idle machine.
 
+The cores in use are CPU time over wall time. Unlike the ratio, they hardly depend on a change of the machine's speed.
+
 usage: python benchmarks/two_processes.py ARGUMENTS OF RUN      for example: workflows/weedon.toml --to fuse
 """
 
@@ -19,10 +21,11 @@ def seconds(arguments: list[str], jobs: int) -> dict[str, float]:
     with TemporaryDirectory() as folder:
         run = Path(folder, "run")
         command = [sys.executable, "-m", "epitransfer", "run", *arguments, "--out", run, "--jobs", str(jobs)]
-        whole_s = measured(command, run.with_suffix(".log")).wall_s
+        cost = measured(command, run.with_suffix(".log"))
         records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
     stages = {name: record["seconds"] for name, record in records.items()}
-    return {**stages, "start, hashes": whole_s - sum(stages.values()), "whole command": whole_s}
+    print(f"--jobs {jobs}: {cost.cpu_s:.0f} s of CPU time, {cost.cpu_s / cost.wall_s:.2f} cores in use")
+    return {**stages, "start, hashes": cost.wall_s - sum(stages.values()), "whole command": cost.wall_s}
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ from scipy.sparse.csgraph import connected_components
 from scipy.spatial import cKDTree
 
 from pipeline.geometry.groups import argmin_by_group, label_components
-from pipeline.geometry.tracks import nearest_pixels
+from pipeline.geometry.tracks import join_tracks, nearest_pixels
 
 
 @pytest.mark.parametrize("links", [0, 150, 400])
@@ -15,6 +15,14 @@ def test_components_are_those_of_scipy(links):
     ends = np.random.default_rng(0).integers(0, 300, (links, 2))
     graph = coo_array((np.ones(links), ends.T), shape=(300, 300))
     np.testing.assert_array_equal(label_components(ends, 300), connected_components(graph, directed=False)[1])
+
+
+@pytest.mark.parametrize("pieces", [1, 7])
+def test_links_in_pieces_give_the_components_of_scipy(pieces):
+    ends = np.random.default_rng(0).integers(0, 300, (200, 2))
+    label = connected_components(coo_array((np.ones(200), ends.T), shape=(300, 300)), directed=False)[1]
+    first = np.unique(label, return_index=True)[1]
+    np.testing.assert_array_equal(join_tracks(300, np.array_split(ends, pieces)), first[label])
 
 
 @pytest.mark.parametrize("step", [1, -3, 10**12])

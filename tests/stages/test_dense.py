@@ -66,6 +66,18 @@ def test_two_processes_write_the_same_bytes(dense_run, small_run, tmp_path):
     assert outputs(run_dense(copied(small_run, tmp_path / "run"), "--jobs", 2)) == outputs(dense_run)
 
 
+def test_a_cluster_writes_the_same_bytes_and_exports(dense_run, small_run, tmp_path):
+    distributed, run = pytest.importorskip("distributed"), copied(small_run, tmp_path / "run")
+    options = {"n_workers": 2, "threads_per_worker": 1, "host": "127.0.0.1", "dashboard_address": None}
+    with distributed.LocalCluster(**options) as cluster:
+        remote = "--scheduler", cluster.scheduler_address
+        assert outputs(run_dense(run, *remote)) == outputs(dense_run)
+        for name, where in (("there.tif", remote), ("here.tif", ("--jobs", 1))):
+            done = epitransfer("export", run, "--product", "orthophoto", "--to", tmp_path / name, *where)
+            assert done.returncode == 0, done.stderr
+    assert (tmp_path / "there.tif").read_bytes() == (tmp_path / "here.tif").read_bytes()
+
+
 def test_an_interrupted_stage_repeats_no_search(dense_run, small_run, tmp_path, monkeypatch):
     run, calls, search = copied(small_run, tmp_path / "run"), [], dense_photos.search_depths
 

@@ -152,9 +152,10 @@ def epipolar_residuals(
     on src's image plane; `shift_m` (n, 3) moves the src centre for each match, because of a rolling shutter.
     """
     centre, found = pose.centre, AngularResiduals(*np.empty((2, len(ref_rays))))
-    matches = ref_rays, src_rays, np.transpose(noise), centre[None] if shift_m is None else centre + shift_m
+    centres = plain(centre[None] if shift_m is None else centre + shift_m)
+    matches = plain(ref_rays), plain(src_rays), plain(np.transpose(noise))
     of_pose = float(np.linalg.norm(centre)), plain(pose.rotation), plain(pose.covariance)
-    fill_residuals(*map(plain, matches), *of_pose, found.angle_rad, found.sigma_rad)
+    fill_residuals(*matches, centres, *of_pose, found.angle_rad, found.sigma_rad)
     return found
 
 

@@ -48,7 +48,7 @@ from stages.settings import RefineConfig
 def run(config: RefineConfig, context: Context) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
     log = Flight.load(context, "cameras", "pairs").with_orientation(context)
-    if (ingested := context.facts("ingest"))["height_datum"] == TAKEOFF and ingested["origin"]:
+    if (ingested := context.facts("ingest")).get("height_datum") == TAKEOFF and ingested["origin"]:
         log = log.with_barometric_heights(ingested["origin"]["height_m"])
     near = covisible_pairs(log)
     parts = match_parts(log, parquet_files(context.input_path("matches")))

@@ -6,25 +6,27 @@ import operator
 import shutil
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import DENSE_POINTS
 from pipeline.engine.stage import Context, apply_to_one
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import is_url
-from pipeline.report.map_layers import build_map_layers
-from pipeline.report.page import Section, build_map_section, build_other_sections, render_page
-from pipeline.report.qgis_project import write_qgis_project
 from pipeline.report.run_data import RunData
-from pipeline.report.summary import default_title, report_numbers
 from stages.archived_runs import describe_earlier_points
 from stages.results import has_dense_points
 from stages.settings import ReportConfig
 
+if TYPE_CHECKING:
+    from pipeline.report.page import Section
+
 
 def run(config: ReportConfig, context: Context) -> str:
     """Writes `report/index.html` and the QGIS project `report/map.qgs`."""
+    # Slow to import, and no other stage needs them.
+    from pipeline.report.page import render_page  # noqa: PLC0415
+
     paths = {name: context.input_path(name) for name in context.stage.inputs}
     records = dict(context.records())
     if differences := describe_earlier_points(records):
@@ -44,6 +46,11 @@ def run(config: ReportConfig, context: Context) -> str:
 
 def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
     """Writes the QGIS project; returns the map of the page."""
+    from pipeline.report.map_layers import build_map_layers  # noqa: PLC0415
+    from pipeline.report.page import build_map_section  # noqa: PLC0415
+    from pipeline.report.qgis_project import write_qgis_project  # noqa: PLC0415
+    from pipeline.report.summary import default_title  # noqa: PLC0415
+
     dense = run_data.paths.get("dense")
     points = PointDataset(dense / DENSE_POINTS) if dense and has_dense_points(dense.parent) else None
     layers = build_map_layers(run_data, points)
@@ -52,6 +59,9 @@ def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
 
 
 def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], list[Section]]:
+    from pipeline.report.page import build_other_sections  # noqa: PLC0415
+    from pipeline.report.summary import report_numbers  # noqa: PLC0415
+
     return report_numbers(run_data, title), build_other_sections(run_data)
 
 

@@ -172,7 +172,7 @@ def run_stages(
             if record and name != forced and stage_state(stage, folder, configuration).status == "fresh":
                 reporter.print_message(f"{name:<12}up to date: {record['summary']}")
             else:
-                executor.prepare("stages.report" if name == "report" else "stages.workers")
+                executor.prepare("pipeline.report.page" if name == "report" else "stages.workers")
                 record = run_stage(stage, folder, configuration, executor, reporter, check)
                 reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
             records[name] = record

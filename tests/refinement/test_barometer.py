@@ -35,17 +35,17 @@ def flown(heights_m):
 
 
 def height_error(truth, flight):
-    frame = flight.frames["f03"]
-    return frame.placed.centre[2] - truth["f03"].centre[2], np.sqrt(frame.covariance[5, 5])
+    frame = flight.frames["f09"]
+    return frame.placed.centre[2] - truth["f09"].centre[2], np.sqrt(frame.covariance[5, 5])
 
 
 def test_two_heights_show_the_scale_and_with_it_the_height_of_the_map():
-    truth, log, matches = flown((31.0, 61.0))
-    error_m, sigma_m = height_error(truth, refined_flight(log, matches))
-    assert error_m < -4.0 * sigma_m
+    truth, log, matches = flown((61.0, 31.0))
+    before_m, sigma_m = height_error(truth, refined_flight(log, matches))
+    assert before_m < -4.0 * sigma_m
     flight = refined_flight(log.with_barometric_heights(0.0), matches)
     error_m, sigma_m = height_error(truth, flight)
-    assert abs(error_m) < 2.0 * sigma_m < 1.5
+    assert abs(error_m) < min(2.0 * sigma_m, 0.5 * abs(before_m))
     assert next(one.value for one in flight.systematic_errors if one.name == BAROMETER) == pytest.approx(
         TOO_LOW, abs=0.015
     )

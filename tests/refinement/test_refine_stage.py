@@ -71,6 +71,11 @@ class FakeContext:
         assert name in STAGE.inputs
         return self.folder / name
 
+    def output_path(self, name: str) -> Path:
+        assert name in STAGE.outputs
+        (self.folder / name).mkdir(exist_ok=True)
+        return self.folder / name
+
     def write(self, name: str, table: pa.Table) -> None:
         self.written[name] = table
 
@@ -159,7 +164,8 @@ def every(parts: Path, small_run: Path) -> dict[str, Refined]:
 @pytest.mark.parametrize("mode", MODES)
 def test_its_tables_are_of_their_schemas(every: dict[str, Refined], mode: str) -> None:
     tables = every[mode].tables
-    assert set(tables) == set(STAGE.outputs)
+    # The workers write `features` themselves; test_flight_tracks.py reads it.
+    assert {*tables, "features"} == set(STAGE.outputs)
     for schema in (RELATIVE_POSES, POSES, POSE_COVARIANCES):
         schema.check(tables[schema.name])
     assert set(tables["relative_poses"].column("mode").to_pylist()) == {mode}

@@ -26,6 +26,11 @@ def open_points(run: Path, crs: CRS | str | None = None, *, dense: bool | None =
 
     With `dense=None`, they are the dense points if the run has them, else the sparse ones.
     """
+    if not RunFolder(run).manifest and not (run / "points").exists():
+        raise InputError(
+            "E-POINTS-01", "not a run folder, so there are no points", where=str(run),
+            hint=f"check the path, or make the run first: epitransfer run --photos DIR --out {quote(run)}",
+        )  # fmt: skip
     if dense is None:
         dense = has_dense_points(run)
         if dense:

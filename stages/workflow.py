@@ -30,7 +30,7 @@ def stored_sections(folder: RunFolder) -> Sections:
             "not a run folder",
             where=str(folder.root),
             expected="a folder that EpiTransfer created",
-            hint="to create one: epitransfer run WORKFLOW.toml --out RUN",
+            hint="check the path, or create one: epitransfer run --photos DIR --out RUN",
         )
     if folder.manifest["schema"] == 1 and (file := folder.root / _FORMAT_1_WORKFLOW).is_file():
         return load_workflow(file, CONFIG_MODELS)

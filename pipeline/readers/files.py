@@ -24,6 +24,7 @@ import yaml
 from pipeline.engine.digests import common_folder
 from pipeline.engine.errors import InputError, ResourceError, remote_errors
 from pipeline.engine.extras import missing_package_error
+from pipeline.engine.run_folder import STATE_FOLDER
 from pipeline.engine.storage import find_filesystem, open_file
 
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".tif", ".tiff", ".png")
@@ -115,7 +116,7 @@ def find_images(photos: str | Sequence[str]) -> list[str]:
 def find_files(name: str, suffixes: Sequence[str]) -> list[str]:
     """Files with one of the suffixes in a folder, glob or URL; a path to a single file may have any suffix.
 
-    Hidden files are ignored, such as "._DJI_0001.JPG" from macOS.
+    Hidden files are ignored, such as "._DJI_0001.JPG" from macOS. So are run folders within a local folder.
     """
     if is_url(name):
         return _find_remote(name, suffixes)
@@ -202,7 +203,7 @@ def _walk(folder: Path) -> Iterator[Path]:
     """All files below a folder. Unlike Path.rglob, raises an error for unreadable folders."""
     for entry in _list_folder(folder):
         if entry.is_dir() and not entry.is_symlink():
-            if not entry.name.startswith("."):
+            if not entry.name.startswith(".") and not os.path.lexists(entry / STATE_FOLDER):
                 yield from _walk(entry)
         elif entry.is_file():
             yield entry

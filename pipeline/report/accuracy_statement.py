@@ -94,7 +94,8 @@ def _sentences(records: Mapping[str, Mapping[str, Any]], expected: Mapping[str, 
     elif not measured and shared_m > MUCH * within_m:
         yield f"The height of the whole map should be right to {format_length(shared_m)}."
     if expected["worst_share"] > 0.0:
-        yield f"{_percent(expected['worst_share'])} of the points are uncertain: leave out those with quality 4."
+        points = "sparse points" if "dense" in records else "points"
+        yield f"{_percent(expected['worst_share'])} of the {points} are uncertain: leave out those with quality 4."
     if not tied and shared_m > MUCH * within_m:
         yield "To place the map more accurately, measure some control points and set refine.control_points."
 

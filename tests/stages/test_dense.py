@@ -1,6 +1,7 @@
 """The stage dense on the small example flight."""
 
 import json
+import shutil
 
 import cv2
 import numpy as np
@@ -12,6 +13,7 @@ from scipy.spatial import cKDTree
 from pipeline.flight import numpy_columns
 from pipeline.points import dense_photos, dense_tiles
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.readers.files import find_images
 from tests.support.flights import SMALL, copied, epitransfer, outputs
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")]
@@ -60,6 +62,26 @@ def test_each_place_comes_from_one_photo(dense_run):
     xyz, pixel_m = coordinates(points), points["depth_m"].to_numpy() / SMALL.resize(320, 240).focal_px
     # The points of one photo are two pixels apart.
     assert np.mean(cKDTree(xyz).query(xyz, 2)[0][:, 1] < pixel_m) < 0.02
+
+
+def test_a_run_beside_the_photos_adds_no_photos(dense_run, small_flight, tmp_path):
+    folder = shutil.copytree(small_flight / "photos", tmp_path / "flight")
+    photos = find_images(str(folder))
+    assert list(copied(dense_run, folder / "runs" / "mine").rglob("*.tif"))
+    assert find_images(str(folder)) == photos
+
+
+def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
+    run = copied(dense_run, tmp_path / "run")
+    assert epitransfer("report", run).returncode == 0
+    assert "sparse points<" in (run / "report" / "index.html").read_text(encoding="utf-8")
+    assert "of the sparse points are uncertain" in epitransfer("status", run).stdout
+
+
+def test_an_export_before_the_run_says_how_to_make_it(tmp_path):
+    done = epitransfer("export", tmp_path / "new", "--product", "orthophoto", "--to", tmp_path / "ortho.tif")
+    assert done.returncode == 3
+    assert f"epitransfer run --photos DIR --out {tmp_path / 'new'}" in done.stderr
 
 
 def test_two_processes_write_the_same_bytes(dense_run, small_run, tmp_path):

@@ -92,7 +92,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        14,
+        15,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),

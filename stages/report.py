@@ -29,6 +29,8 @@ def run(config: ReportConfig, context: Context) -> str:
 
     paths = {name: context.input_path(name) for name in context.stage.inputs}
     records = dict(context.records())
+    if not has_dense_points(context.folder.root):
+        records.pop("dense", None)
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     run_data = RunData({name: path for name, path in paths.items() if path.exists()}, records)

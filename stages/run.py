@@ -18,7 +18,14 @@ from pipeline.report.accuracy_statement import describe_accuracy
 from stages.earlier_settings import translate_settings
 from stages.export import Export, check_exports, run_exports
 from stages.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
-from stages.workflow import resolve_settings, run_stages, select_stages, store_configuration, stored_sections
+from stages.workflow import (
+    resolve_settings,
+    run_stages,
+    select_stages,
+    stage_states,
+    store_configuration,
+    stored_sections,
+)
 
 Run = Annotated[Path, typer.Argument(help="Run folder.")]
 Overrides = Annotated[
@@ -291,6 +298,9 @@ def _run_stage(
 ) -> None:
     configuration = resolve_settings(layers)
     records = run_stages(folder, configuration, [name], jobs=jobs or default_jobs(), scheduler=scheduler)
+    feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
+    if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
+        typer.echo(f"note: the report is out of date; update it: epitransfer run --out {quote(folder.root)}", err=True)
     typer.echo(json.dumps(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
 
 

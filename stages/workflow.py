@@ -62,6 +62,22 @@ def stored_configuration(folder: RunFolder) -> Configuration:
 
 
 def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
+    """The state of each stage that is configured, or whose results a later workflow left in place."""
+    states = _configured_states(folder, configuration)
+    for name in STAGES.keys() - states.keys():
+        if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
+            states[name] = _configured_states(folder, _add_stage(configuration, name, record))[name]
+    return {name: states[name] for name in STAGES if name in states}
+
+
+def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any]) -> Configuration:
+    """The configuration with one more stage, set as when it ran."""
+    used = {key: entry["value"] for key, entry in record["config"].items()}
+    sections = {other: dict(section) for other, section in configuration.overrides.items()} | {name: used}
+    return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
+
+
+def _configured_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
     """The state of each configured stage; every stage after a stale one is stale."""
     states: dict[str, StageState] = {}
     waits_for = ""
@@ -99,11 +115,9 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
     configuration, update = stored_configuration(folder), f"epitransfer run --out {quote(folder.root)}"
     if stage not in configuration.sections:
         # A later workflow left the stage out, but its results are still there.
-        used = {key: entry["value"] for key, entry in record["config"].items()}
-        sections = {name: dict(section) for name, section in configuration.overrides.items()} | {stage: used}
-        configuration = resolve_configuration([("run folder", sections)], CONFIG_MODELS)
+        configuration = _add_stage(configuration, stage, record)
         update = f"epitransfer {stage} {quote(folder.root)}"
-    state = stage_states(folder, configuration)[stage]
+    state = _configured_states(folder, configuration)[stage]
     if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
         return ""
     return f"the {table} are out of date ({state.reason}); update them: {update}"

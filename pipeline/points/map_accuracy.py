@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from pipeline.engine.tables import count_rows, read_columns
+from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.points.depth_observations import DepthObservations
 from pipeline.points.point_covariances import (
@@ -28,18 +29,19 @@ _MOST_POINTS = 1_000_000
 def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovariances, points: Path) -> dict[str, float]:
     """One sigma of heights, m: beside their neighbours, within the map, and of the whole map; and the worst share.
 
-    `spread` comes from `spread_places`.
+    `shared_h_m` is the horizontal sigma of the whole map. `spread` comes from `spread_places`.
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
     columns = (read_columns(file, ["sigma_local_m"]).column(0) for file in files)
     local_m = float(np.median(np.concatenate([column.to_numpy()[::step] for column in columns])))
     quality = count_rows(points, ["quality"])
-    bent_m, shared_m = _map_errors(spread, errors)
+    (_, east_m), (_, north_m), (bent_m, shared_m) = _map_errors(spread, errors)
     return {
         "local_m": local_m,
         "within_m": float(np.hypot(local_m, bent_m)),
         "shared_m": shared_m,
+        "shared_h_m": float(np.hypot(east_m, north_m)),
         "worst_share": quality[WORST_QUALITY,] / quality.total(),
     }
 
@@ -53,15 +55,20 @@ def spread_places(observed: Iterable[DepthObservations], pairs: Collection[int])
     ]
 
 
-def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> tuple[float, float]:
-    """One sigma of the heights relative to their mean, and of this mean, from the errors of poses and lenses, m."""
+def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> list[tuple[float, float]]:
+    """`_split_error` of east, north and up, from the errors of poses and lenses."""
     if not spread:
-        return 0.0, 0.0
-    of_height = np.concatenate([error_factors(some.jacobian)[:, :, 2] for some in spread]).reshape(-1, 6)
+        return [(0.0, 0.0)] * 3
+    factors = np.concatenate([error_factors(some.jacobian) for some in spread])
     source = np.concatenate([error_sources(some, errors) for some in spread]).ravel()
     blocks, _ = errors.covariance_blocks(*np.broadcast_arrays(source[:, None], source[None]))
-    covariance = np.einsum("ia,ijab,jb->ij", of_height, blocks, of_height)
-    covariance = covariance.reshape(len(source) // 3, 3, -1, 3).sum(axis=(1, 3))
+    by_axis = (factors[:, :, axis].reshape(-1, 6) for axis in range(3))
+    by_source = (np.einsum("ia,ijab,jb->ij", factor, blocks, factor) for factor in by_axis)
+    return [_split_error(one.reshape(len(source) // 3, 3, -1, 3).sum(axis=(1, 3))) for one in by_source]
+
+
+def _split_error(covariance: Floats) -> tuple[float, float]:
+    """One sigma of places relative to their mean, and of this mean, from the covariance (n, n) of one coordinate."""
     # A few photos that only the log holds would dominate the mean square.
     variance = np.diag(covariance)
     from_others = np.median(np.abs(variance[:, None] + variance - 2.0 * covariance), axis=1)

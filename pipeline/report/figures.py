@@ -58,7 +58,8 @@ def map_layout(axes: Sequence[str]) -> dict[str, Any]:
     look = {"tickformat": ",.3~f", "zeroline": False}
     return {
         "xaxis": axis(axes[0], **look),
-        "yaxis": axis(axes[1], scaleanchor="x", **look),
+        # Northings have long labels.
+        "yaxis": {"title": {"text": axes[1], "standoff": 14}, "scaleanchor": "x", **look},
         "margin": {"t": 56},
         "modebar": {"remove": ["select2d", "lasso2d"]},
     }

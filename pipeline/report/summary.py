@@ -113,6 +113,8 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
     for name, key in (("horizontal", "sigma_h_m"), ("height", "sigma_z_m")):
         text = f"{_format_metres(points[key])} (median), 95 % of the points below {_format_metres(points[key], 'p95')}"
         yield f"Predicted {name} error (sigma)", text
+    if dense := came.get("dense"):
+        yield "Dense points", f"{dense['points']:,}, {dense['spacing_m']:.2g} m apart, from {dense['maps']} depth maps"
 
 
 def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
@@ -231,6 +233,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     came_out["points"] = {"n": n, "area_m2": area_m2, "per_m2": n / area_m2 if area_m2 else None, **sigmas}
     if "dense" in run.records:
         came_out["points"]["beside_dense"] = True
+        came_out["dense"] = run.facts("dense")
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,

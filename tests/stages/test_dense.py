@@ -74,8 +74,24 @@ def test_a_run_beside_the_photos_adds_no_photos(dense_run, small_flight, tmp_pat
 def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
     run = copied(dense_run, tmp_path / "run")
     assert epitransfer("report", run).returncode == 0
-    assert "sparse points<" in (run / "report" / "index.html").read_text(encoding="utf-8")
+    page = (run / "report" / "index.html").read_text(encoding="utf-8")
+    assert "sparse points<" in page
+    assert f"{pq.read_table(run / 'dense' / 'points').num_rows:,}, " in page
     assert "of the sparse points are uncertain" in epitransfer("status", run).stdout
+
+
+def test_dense_alone_says_how_to_update_the_report(dense_run, tmp_path):
+    run = copied(dense_run, tmp_path / "run")
+    assert f"update it: epitransfer run --out {run}" in epitransfer("dense", run).stderr
+    assert epitransfer("run", "--out", run).returncode == 0
+    assert "update it" not in epitransfer("dense", run).stderr
+
+
+def test_status_shows_dense_points_that_a_later_workflow_left_out(dense_run, small_flight, tmp_path):
+    run = copied(dense_run, tmp_path / "run")
+    for settings, expected in (((), "fresh"), (("--set", "fuse.tile_m=77"), "stale")):
+        assert epitransfer("configure", run, "--workflow", small_flight / "workflow.toml", *settings).returncode == 0
+        assert json.loads(epitransfer("status", run, "--json").stdout)["stages"]["dense"]["status"] == expected
 
 
 def test_an_export_before_the_run_says_how_to_make_it(tmp_path):

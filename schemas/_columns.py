@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import cache
 
 import pyarrow as pa
 
@@ -45,10 +46,7 @@ class TableSchema:
 
     def arrow_schema(self) -> pa.Schema:
         """The Arrow schema, with name and version of the table as metadata."""
-        return pa.schema(
-            [column.arrow_field() for column in self.columns],
-            metadata={"epitransfer:table": self.name, "epitransfer:version": str(self.version)},
-        )
+        return _arrow_schema(self)
 
     def empty_table(self) -> pa.Table:
         """A table without rows."""
@@ -77,6 +75,8 @@ class TableSchema:
     def check_schema(self, found: pa.Schema) -> None:
         """Checks names, types, units and version."""
         expected = self.arrow_schema()
+        if found.equals(expected, check_metadata=True):
+            return
         if found.names != expected.names:
             missing = [name for name in expected.names if name not in found.names]
             extra = [name for name in found.names if name not in expected.names]
@@ -101,6 +101,12 @@ class TableSchema:
         for column in self.columns:
             if not column.nullable and table.column(column.name).null_count:
                 raise SchemaError(f"column {column.name} has empty cells, but needs a value in every row")
+
+
+@cache
+def _arrow_schema(table: TableSchema) -> pa.Schema:
+    metadata = {"epitransfer:table": table.name, "epitransfer:version": str(table.version)}
+    return pa.schema([column.arrow_field() for column in table.columns], metadata=metadata)
 
 
 def text(name: str, meaning: str, *, nullable: bool = False) -> Column:

@@ -93,6 +93,11 @@ def _fit_block(
     return distance[:, 0], signed, normal, sound
 
 
+def _build_tree(returns: Floats) -> cKDTree:
+    """Returns far outnumber the points that search them, so a quick build matters most."""
+    return cKDTree(returns, balanced_tree=False, compact_nodes=False)
+
+
 def is_planar(spread_m: Floats, extent_m: Floats) -> Bools:
     """(n,) whether returns form a plane, from their RMS distance from it and their shortest RMS extent along it."""
     return spread_m <= np.maximum(_LARGEST_SPREAD * extent_m, _NOISE_M)
@@ -219,7 +224,7 @@ def m3c2_distances(
     if len(reference.p_in_enu_m) < NEIGHBOURS or not len(points.p_in_enu_m) or not np.isfinite(spacing_m):
         nothing = np.zeros(0, np.uint64)
         return RandomSample.draw(nothing, nothing, np.zeros((0, 2)))
-    tree = cKDTree(reference.p_in_enu_m)
+    tree = _build_tree(reference.p_in_enu_m)
     surface = fit_surfaces(points.p_in_enu_m, reference.p_in_enu_m, tree, spacing_m)
     # Skip walls without returns; they would be averaged with the ground below.
     points, own, normal = points.select(surface.is_surface), own[surface.is_surface], surface.normal[surface.is_surface]
@@ -390,7 +395,7 @@ def _distance_to_reference(points: Floats, returns: Floats, spacing: float, from
     """Distance of each point to the reference, and whether the reference covers the point."""
     if len(returns) < NEIGHBOURS or not np.isfinite(spacing):
         return np.full(len(points), np.nan), np.zeros(len(points), np.bool_)
-    surface = fit_surfaces(points, returns, cKDTree(returns), spacing)
+    surface = fit_surfaces(points, returns, _build_tree(returns), spacing)
     close_m = _CLOSE_SPACINGS * spacing
     near = surface.nearest_m <= close_m
     if not from_above:
@@ -399,7 +404,7 @@ def _distance_to_reference(points: Floats, returns: Floats, spacing: float, from
     rest = np.flatnonzero(~observed)
     if len(rest):
         # The space above and below all returns of a column is known too.
-        found = cKDTree(returns[:, :2]).query(points[rest, :2], k=_IN_COLUMN)
+        found = _build_tree(returns[:, :2]).query(points[rest, :2], k=_IN_COLUMN)
         distance, rows = (np.asarray(part) for part in found)
         up, own_up = returns[rows, 2], points[rest, 2]
         observed[rest] = (distance[:, 0] <= close_m) & ((own_up > up.max(axis=1)) | (own_up < up.min(axis=1)))

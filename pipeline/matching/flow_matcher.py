@@ -10,7 +10,7 @@ from typing import Protocol
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles
+from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles, plain
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import RelativePose
@@ -102,19 +102,10 @@ def project_at_inverse_depth(rays: Floats, pose: RelativePose, inverse_m: float,
 
 def sample_bilinear(field: Singles | Floats, pixels: Floats) -> Floats:
     """Samples a field (h, w, k) at pixels (..., 2); constant beyond the edge, NaN for NaN pixels."""
-    height, width = field.shape[:2]
+    from pipeline.matching.flow_kernels import interpolate  # noqa: PLC0415 - numba is slow to import
+
     # OpenCV's remap rounds positions to 1/32 px.
-    place = np.clip(pixels, 0.0, (width - 1, height - 1))
-    known: Bools = np.isfinite(place[..., 0]) & np.isfinite(place[..., 1])
-    place = np.where(known[..., None], place, 0.0)
-    low = np.minimum(place.astype(np.int64), np.maximum(0, np.array([width - 2, height - 2])))
-    share = place - low
-    u, v = low[..., 0], low[..., 1]
-    right, below = np.minimum(u + 1, width - 1), np.minimum(v + 1, height - 1)
-    a, b = share[..., :1], share[..., 1:]
-    upper = (1.0 - a) * field[v, u] + a * field[v, right]
-    lower = (1.0 - a) * field[below, u] + a * field[below, right]
-    return np.where(known[..., None], (1.0 - b) * upper + b * lower, np.nan)
+    return interpolate(plain(field), plain(pixels.reshape(-1, 2))).reshape(*pixels.shape[:-1], field.shape[2])
 
 
 def pixel_grid(width: int, height: int) -> Floats:
@@ -127,8 +118,9 @@ def warp_src_to_ref(src: Bytes, places: Floats, inside: Bools, ref: Bytes) -> By
     """Resamples src to ref's pixels, which lie at `places` (h, w, 2); copies ref where src does not see them."""
     if not inside.any():
         return ref.copy()
-    low = np.maximum(np.floor(places[inside].min(axis=0)).astype(int) - 2, 0)
-    high = np.ceil(places[inside].max(axis=0)).astype(int) + 3
+    # Along the first of two axes, numpy is many times slower.
+    ends = np.array([(values.min(), values.max()) for values in (places[..., 0][inside], places[..., 1][inside])])
+    low, high = np.maximum(np.floor(ends[:, 0]).astype(int) - 2, 0), np.ceil(ends[:, 1]).astype(int) + 3
     piece = np.ascontiguousarray(src[low[1] : high[1], low[0] : high[0]])
     seen = _remap(piece, np.where(inside[..., None], places - low, 0.0))
     # An empty area would disturb the flow near it and the statistics that networks normalise by.

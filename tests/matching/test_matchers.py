@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 from dataclasses import replace
 from functools import cache
+from types import SimpleNamespace
 from typing import ClassVar
 
 import numpy as np
@@ -51,15 +52,27 @@ def halved(setting: MatcherOptions) -> MatcherOptions:
     return replace(setting, max_image_px=setting.max_image_px // 2)
 
 
-def matched(setting: MatcherOptions, *, unequal: bool = False, subpixel: bool = True) -> Matches:
+def matched(setting: MatcherOptions, *, unequal: bool = False) -> Matches:
     of, logged = photos(unequal=unequal)
     matcher = setting.build([])
     ref, src = views(matcher, of.images, of.cameras)
-    return match_pair(matcher, ref, src, logged, limits(setting), up_in_ref=of.poses[0].rotation[2], subpixel=subpixel)
+    return match_pair(matcher, ref, src, logged, limits(setting), up_in_ref=of.poses[0].rotation[2])
 
 
-# A network takes its time, and several tests look at one result.
-found_by = cache(matched)
+@cache
+def candidates(setting: MatcherOptions) -> Matches:
+    """A network takes its time, and several tests look at one result."""
+    (of, logged), matcher = photos(), setting.build([])
+    return matcher.find_matches(*views(matcher, of.images, of.cameras), logged, limits(setting))
+
+
+@cache
+def found_by(setting: MatcherOptions, *, subpixel: bool = True) -> Matches:
+    """As `matched`, from the candidates that are known."""
+    of, logged = photos()
+    known = SimpleNamespace(find_matches=lambda *_: candidates(setting))
+    ref, src = (PairImage(*parts) for parts in zip(of.cameras, of.images, strict=True))
+    return match_pair(known, ref, src, logged, limits(setting), up_in_ref=of.poses[0].rotation[2], subpixel=subpixel)
 
 
 class MatcherSuite:
@@ -108,7 +121,7 @@ class MatcherSuite:
     def test_none_is_made_out_of_reach(self, setting: MatcherOptions) -> None:
         (of, logged), matcher = photos(), setting.build([])
         ref, src = views(matcher, of.images, of.cameras)
-        made = matcher.find_matches(ref, src, logged, limits(setting))
+        made = candidates(setting)
         each = np.arange(len(made.score))
         reach = limits(setting).epipolar_band(made.ref_px, ref.camera, made.src_px, src.camera, logged)
         assert reach.allows(each, each).all()
@@ -140,7 +153,7 @@ class MatcherSuite:
             assert getattr(first, name).tobytes() == getattr(again, name).tobytes()
 
     def test_images_of_unequal_size(self, setting: MatcherOptions) -> None:
-        found, (of, _) = found_by(setting, unequal=True), photos(unequal=True)
+        found, (of, _) = matched(setting, unequal=True), photos(unequal=True)
         error = np.linalg.norm(of.errors(found.ref_px, found.src_px), axis=1)[found.inlier]
         assert len(error) > 0.5 * self.fewest
         assert np.mean(error < self.pixel) > 0.95

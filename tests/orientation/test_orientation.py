@@ -156,9 +156,8 @@ def test_positions_of_other_photos_are_refused(
 
 
 @pytest.mark.parametrize("damage", [None, "yaw"])
-def test_a_hover_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], damage: str | None) -> None:
-    (tmp_path / "rendered").mkdir()
-    photos, _ = write_survey(tmp_path / "rendered", size=0.002)
+def test_a_hover_is_refused(build_once, tmp_path: Path, capsys: pytest.CaptureFixture[str], damage: str | None) -> None:
+    photos = build_once("hover", lambda folder: write_survey(folder, size=0.002))
     assert run(write_damaged(photos, tmp_path / "photos", damage) if damage else photos, tmp_path / "run") == 5
     assert "the camera must move between photos" in capsys.readouterr().err
 

@@ -32,7 +32,7 @@ from schemas import MATCHES, POSE_COVARIANCES, POSES, RELATIVE_POSES
 from stages.app import run as command_line
 from stages.registry import STAGES as REGISTRY
 from stages.settings import RefineConfig
-from tests.support.flights import STAGES, copied, outputs
+from tests.support.flights import STAGES, copied, outputs, preloaded_workers
 
 STAGE = REGISTRY["refine"]
 MODES = ("none", "pair", "flight")
@@ -303,7 +303,7 @@ def test_facts_and_words(every: dict[str, Refined]) -> None:
 
 @pytest.mark.parametrize("mode", ["pair", "flight"])
 def test_two_processes_write_the_same(every: dict[str, Refined], parts: Path, small_run: Path, mode: str) -> None:
-    with ProcessExecutor(2) as executor:
+    with preloaded_workers(), ProcessExecutor(2) as executor:
         found = refined(parts, of_run(small_run), mode, executor)
     for name, table in every[mode].tables.items():
         assert found.tables[name].equals(table), name
@@ -394,7 +394,8 @@ def test_a_mode_nobody_knows() -> None:
 def did(capsys: pytest.CaptureFixture[str], flight: Path, run: Path, *arguments: str) -> list[str]:
     """The stages that ran."""
     capsys.readouterr()
-    code = command_line(["run", str(flight / "workflow.toml"), "--out", str(run), *arguments])
+    with preloaded_workers():
+        code = command_line(["run", str(flight / "workflow.toml"), "--out", str(run), *arguments])
     told = capsys.readouterr().err
     assert code == 0, told
     words = [line.split(" ")[0] for line in told.splitlines() if "up to date" not in line]

@@ -14,7 +14,7 @@ from pipeline.flight import numpy_columns
 from pipeline.points import dense_photos, dense_tiles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.readers.files import find_images
-from tests.support.flights import SMALL, copied, epitransfer, outputs
+from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")]
 SIZE = ("--set", "dense.max_image_px=320")
@@ -82,6 +82,7 @@ def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
 
 def test_dense_alone_says_how_to_update_the_report(dense_run, tmp_path):
     run = copied(dense_run, tmp_path / "run")
+    change_manifest(run, lambda manifest: manifest["workflow"].pop("score"))
     assert f"update it: epitransfer run --out {run}" in epitransfer("dense", run).stderr
     assert epitransfer("run", "--out", run).returncode == 0
     assert "update it" not in epitransfer("dense", run).stderr

@@ -49,7 +49,7 @@ def write_small_flight(
 
 
 @contextmanager
-def _preloaded_workers() -> Iterator[None]:
+def preloaded_workers() -> Iterator[None]:
     """Takes workers from one fork server. Tests leave threads behind, so each worker would import the program anew."""
     create, method = ProcessExecutor._create_pool, "forkserver" if sys.platform == "linux" else "spawn"
     with mock.patch.object(ProcessExecutor, "_create_pool", lambda executor, _: create(executor, method)):
@@ -59,7 +59,7 @@ def _preloaded_workers() -> Iterator[None]:
 def epitransfer(*arguments: object, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Runs the command line in this process."""
     words, out, err = [str(argument) for argument in arguments], io.StringIO(), io.StringIO()
-    with _preloaded_workers(), chdir(cwd or "."), redirect_stdout(out), redirect_stderr(err):
+    with preloaded_workers(), chdir(cwd or "."), redirect_stdout(out), redirect_stderr(err):
         code = command_line(words)
     return subprocess.CompletedProcess(words, code, out.getvalue(), err.getvalue())
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from stages.app import run as command_line
+from tests.support.flights import preloaded_workers
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 
@@ -27,6 +28,7 @@ def compared(name: str, text: str, **hidden: object) -> None:
 def spoken(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str, str]:
     """Exit code, stdout and stderr of a command line run in this process."""
     capsys.readouterr()
-    code = command_line([str(argument) for argument in arguments])
+    with preloaded_workers():
+        code = command_line([str(argument) for argument in arguments])
     captured = capsys.readouterr()
     return code, captured.out, captured.err

@@ -29,19 +29,19 @@ _MOST_POINTS = 1_000_000
 def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovariances, points: Path) -> dict[str, float]:
     """One sigma of heights, m: beside their neighbours, within the map, and of the whole map; and the worst share.
 
-    `shared_h_m` is the horizontal sigma of the whole map. `spread` comes from `spread_places`.
+    `horizontal_m` is what poses and lenses give a typical place. `spread` comes from `spread_places`.
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
     columns = (read_columns(file, ["sigma_local_m"]).column(0) for file in files)
     local_m = float(np.median(np.concatenate([column.to_numpy()[::step] for column in columns])))
     quality = count_rows(points, ["quality"])
-    (_, east_m), (_, north_m), (bent_m, shared_m) = _map_errors(spread, errors)
+    east_m, north_m, (bent_m, shared_m) = _map_errors(spread, errors)
     return {
         "local_m": local_m,
         "within_m": float(np.hypot(local_m, bent_m)),
         "shared_m": shared_m,
-        "shared_h_m": float(np.hypot(east_m, north_m)),
+        "horizontal_m": float(np.linalg.norm([*east_m, *north_m])),
         "worst_share": quality[WORST_QUALITY,] / quality.total(),
     }
 

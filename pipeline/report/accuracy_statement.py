@@ -93,8 +93,8 @@ def _sentences(records: Mapping[str, Mapping[str, Any]], expected: Mapping[str, 
         yield "Heights are as logged: their datum is unknown, so the whole map may be tens of metres too high or low."
     elif not measured and shared_m > MUCH * within_m:
         yield f"The height of the whole map should be right to {format_length(shared_m)}."
-    if not checked and "shared_h_m" in expected:
-        yield f"Horizontally, the whole map should be right to {format_length(expected['shared_h_m'])}."
+    if not checked and "horizontal_m" in expected:
+        yield f"Horizontal positions should be right to {format_length(expected['horizontal_m'])}."
     if expected["worst_share"] > 0.0:
         points = "sparse points" if "dense" in records else "points"
         yield f"{_percent(expected['worst_share'])} of the {points} are uncertain: leave out those with quality 4."

@@ -54,7 +54,8 @@ def pack_corners(grey: AnyArray) -> AnyArray:
     packed = np.zeros(grey.shape, np.uint32)
     for y in range(grey.shape[0] - 1):
         for x in range(grey.shape[1] - 1):
-            a, b, c, d = grey[y, x], grey[y, x + 1], grey[y + 1, x], grey[y + 1, x + 1]
+            a, b = np.uint32(grey[y, x]), np.uint32(grey[y, x + 1])
+            c, d = np.uint32(grey[y + 1, x]), np.uint32(grey[y + 1, x + 1])
             packed[y, x] = a | b << 8 | c << 16 | d << 24 if min(a, b, c, d) else 0
     return packed
 

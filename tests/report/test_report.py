@@ -646,14 +646,14 @@ def test_the_errors_within_the_map_and_of_the_map_add_up_to_those_of_the_points(
     assert told["local_m"] < told["within_m"] < told["shared_m"]
 
 
-def test_the_answer_has_the_horizontal_error_that_all_points_share(small_run: Path) -> None:
+def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path) -> None:
     records = RunFolder(small_run).manifest["stages"]
-    told_m = records["fuse"]["facts"]["accuracy"]["shared_h_m"]
+    told_m = records["fuse"]["facts"]["accuracy"]["horizontal_m"]
     tables = PointDataset(small_run / "points").tables()
     sigma_m = np.concatenate([np.hypot(table["sigma_x_m"], table["sigma_y_m"]) for table in tables])
-    assert 0.8 * np.median(sigma_m) < told_m < np.median(sigma_m)
-    facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "shared_h_m": 1.234}}
-    assert "Horizontally, the whole map should be right to 1.2 m." in describe_accuracy({"fuse": {"facts": facts}})
+    assert told_m == pytest.approx(np.median(sigma_m), rel=0.15)
+    facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "horizontal_m": 1.234}}
+    assert "Horizontal positions should be right to 1.2 m." in describe_accuracy({"fuse": {"facts": facts}})
 
 
 def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:

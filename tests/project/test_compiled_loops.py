@@ -1,0 +1,116 @@
+"""Compiled loops check no index and may reorder sums. Python runs their source on the same arguments, as an oracle."""
+
+import copy
+import sys
+from collections import defaultdict
+from dataclasses import replace
+from functools import partial
+
+import cv2
+import numpy as np
+import pytest
+from numba.core.dispatcher import Dispatcher
+
+from pipeline.geometry.cameras import Camera, ray_derivatives
+from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
+from pipeline.matching.flow_matcher import sample_bilinear
+from pipeline.matching.tracker import Tracker
+from pipeline.orientation.quick_sift import detect_features
+from pipeline.points import flight_fusion
+from pipeline.stereo.consistency import RawDepths, check_depths, resample_to_photo
+from pipeline.stereo.sweep import GreyView, search_depths
+from pipeline.stereo.views import PinholeView
+from tests.support.refinement_scenes import Errors, chained, log_of, logged, matches_by_pair, refined_flight, straight
+
+DEPTH_M = 20.0
+CALLS_PER_LOOP = 3
+
+
+def photos_of_a_wall(width, height):
+    """Two photos 1 m apart, and their camera."""
+    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(height, 2 * width)), (0, 0), 1.6)
+    wall = (128.0 + 40.0 * noise / noise.std()).clip(0, 255).astype(np.uint8)
+    camera = Camera("pinhole", width, height, 86.0, 86.0, 0.5 * width, 0.5 * height)
+    moved = np.array([[1.0, 0.0, -camera.fx / DEPTH_M], [0.0, 1.0, 0.0]])
+    return (wall[:, :width].copy(), cv2.warpAffine(wall, moved, (width, height))), camera
+
+
+def match():
+    images, camera = photos_of_a_wall(112, 84)
+    sigmas = PoseSigmas(np.full(3, 0.01), np.full(3, 0.001))
+    tracker = Tracker(112, 16.0, True, 4.0, DEPTH_M, None)
+    ref, src = (
+        tracker.prepare(image, camera, MeasuredPose(np.eye(3), np.array([x, 0.0, 0.0]), sigmas, sigmas))
+        for x, image in enumerate(images)
+    )
+    assert tracker.match(replace(ref, tie_points=np.array([[50.0, 40.0, DEPTH_M]])), src).inlier.sum() > 12
+    tracker.match(ref, src)
+    detect_features(images[0][:56, :56].copy(), 10)
+    sample_bilinear(np.dstack(images).astype(float), np.array([[3.3, 4.7], [-5.0, 500.0], [np.nan, 0.0]]))
+
+
+def refine_and_fuse():
+    truth = straight(4)
+    pairs = chained(list(truth))
+    refined_flight(
+        log_of(logged(truth, Errors.none(4)), pairs), matches_by_pair(truth, pairs, np.random.default_rng(0), 30)
+    )
+    flight_fusion.compile_kernels()
+
+
+def search_densely():
+    images, camera = photos_of_a_wall(40, 32)
+    views = [
+        PinholeView.from_camera(camera, CameraPose(np.eye(3), np.array([x, 0.0, 0.0])), np.zeros(3), 1)
+        for x in (0.0, 1.0)
+    ]
+    ref, src = (GreyView(view, view.undistort(image, image)[0]) for view, image in zip(views, images, strict=True))
+    seeds = np.random.default_rng(0).uniform((-2.0, -2.0, DEPTH_M - 1.0), (2.0, 2.0, DEPTH_M + 1.0), (20, 3))
+    raw, other = (RawDepths.from_search(search_depths(one, [two], seeds, 1)) for one, two in ((ref, src), (src, ref)))
+    checked = check_depths(views[0], raw, [(views[1], other)], 200.0)
+    resample_to_photo(views[0], raw, checked, np.zeros_like(checked.sigma))
+
+
+def use_lenses():
+    fisheye = Camera("fisheye", 320, 240, 175.0, 175.0, 160.0, 120.0, (0.02, -0.01, 0.0, 0.0))
+    folded = replace(fisheye, model="brown", distortion=(-0.4, 0.0, 0.002, -0.001, 0.0), turn_rad=(0.01, -0.015, 0.01))
+    rational = replace(folded, model="rational", distortion=(0.1, 0.0, 0.0, 0.0, 0.0, 0.2, 0.01, 0.0))
+    for camera in (fisheye, folded, rational):
+        rays = camera.rays(np.random.default_rng(0).uniform(0.0, 240.0, (20, 2)))
+        camera.project(rays)
+        ray_derivatives(camera, rays)
+
+
+def arrays_in(value):
+    if isinstance(value, tuple):
+        return [array for part in value for array in arrays_in(part)]
+    return [] if value is None else [np.asarray(value, float)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses])
+def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
+    # Loops that call others can be compiled only before these are replaced.
+    work()
+    modules = [module for name, module in sys.modules.items() if name.startswith("pipeline.")]
+    loops = [(module, *item) for module in modules for item in vars(module).items() if isinstance(item[1], Dispatcher)]
+    calls = defaultdict(list)
+
+    def recorded(loop, *arguments):
+        before, result = copy.deepcopy(arguments), loop(*arguments)
+        calls[loop].append((before, copy.deepcopy((result, arguments))))
+        return result
+
+    for module, name, loop in loops:
+        monkeypatch.setattr(module, name, partial(recorded, loop))
+    work()
+    for module, name, loop in loops:
+        monkeypatch.setattr(module, name, loop.py_func)
+    assert calls
+    for loop, made in calls.items():
+        for arguments, expected in made[:CALLS_PER_LOOP]:
+            with np.errstate(all="ignore"):
+                found = loop.py_func(*arguments), arguments
+            for ours, theirs in zip(arrays_in(found), arrays_in(expected), strict=True):
+                size = np.abs(theirs[np.isfinite(theirs)]).max(initial=0.0)
+                np.testing.assert_allclose(ours, theirs, rtol=1e-3, atol=1e-4 * size, err_msg=loop.__name__)

@@ -55,6 +55,12 @@ def keep_freed_memory() -> None:
         libc.mallopt(mmap_threshold, 32 << 20)
 
 
+def release_freed_memory() -> None:
+    """Returns what `keep_freed_memory` holds back. Other threads and other sizes could not reuse it."""
+    if platform.libc_ver()[0] == "glibc":
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 import numpy as np
 
+from pipeline.engine.executors import release_freed_memory
 from pipeline.engine.progress import count_item
 from pipeline.flight import ImageFile
 from pipeline.geometry.matches import Matches
@@ -95,7 +96,10 @@ class TrackMatcher:
         for pair, (ref, src) in zip(pairs, photos, strict=True):
             found = [(self.tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose)), TRACK)]
             if pair.is_needed and self.tracker.is_lost(ref, found[0][0]):
+                # SIFT's pyramid takes as much memory as all the rest of a run.
+                release_freed_memory()
                 found += self.fallback.match([pair])
+                release_freed_memory()
             else:
                 count_item()
             yield max(found, key=lambda one: np.count_nonzero(one[0].inlier))

@@ -60,7 +60,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        12,
+        13,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -92,7 +92,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        15,
+        16,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -117,7 +117,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        11,
+        12,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

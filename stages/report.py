@@ -53,8 +53,7 @@ def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
     from pipeline.report.qgis_project import write_qgis_project  # noqa: PLC0415
     from pipeline.report.summary import default_title  # noqa: PLC0415
 
-    dense = run_data.paths.get("dense")
-    points = PointDataset(dense / DENSE_POINTS) if dense and has_dense_points(dense.parent) else None
+    points = PointDataset(run_data.paths["dense"] / DENSE_POINTS) if "dense" in run_data.records else None
     layers = build_map_layers(run_data, points)
     write_qgis_project(run_data, folder, title or default_title(run_data), layers)
     return build_map_section(run_data, layers)

@@ -1,4 +1,4 @@
-"""How accurate the heights of a map are: of single points, all over the map, and of the map as a whole."""
+"""How accurate a map is: of single points, all over the map, and of the map as a whole."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from pipeline.engine.tables import count_rows, read_columns
-from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.points.depth_observations import DepthObservations
 from pipeline.points.point_covariances import (
@@ -29,19 +28,21 @@ _MOST_POINTS = 1_000_000
 def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovariances, points: Path) -> dict[str, float]:
     """One sigma of heights, m: beside their neighbours, within the map, and of the whole map; and the worst share.
 
-    `horizontal_m` is what poses and lenses give a typical place. `spread` comes from `spread_places`.
+    `horizontal_m` is the whole horizontal sigma of the median point. `spread` comes from `spread_places`.
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
-    columns = (read_columns(file, ["sigma_local_m"]).column(0) for file in files)
-    local_m = float(np.median(np.concatenate([column.to_numpy()[::step] for column in columns])))
+    names = ["sigma_local_m", "sigma_x_m", "sigma_y_m"]
+    tables = (read_columns(file, names) for file in files)
+    local, east, north = np.hstack([np.array([table[name].to_numpy()[::step] for name in names]) for table in tables])
+    local_m = float(np.median(local))
     quality = count_rows(points, ["quality"])
-    east_m, north_m, (bent_m, shared_m) = _map_errors(spread, errors)
+    bent_m, shared_m = _map_errors(spread, errors)
     return {
         "local_m": local_m,
         "within_m": float(np.hypot(local_m, bent_m)),
         "shared_m": shared_m,
-        "horizontal_m": float(np.linalg.norm([*east_m, *north_m])),
+        "horizontal_m": float(np.median(np.hypot(east, north))),
         "worst_share": quality[WORST_QUALITY,] / quality.total(),
     }
 
@@ -55,20 +56,15 @@ def spread_places(observed: Iterable[DepthObservations], pairs: Collection[int])
     ]
 
 
-def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> list[tuple[float, float]]:
-    """`_split_error` of east, north and up, from the errors of poses and lenses."""
+def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> tuple[float, float]:
+    """One sigma of the heights relative to their mean, and of this mean, from the errors of poses and lenses, m."""
     if not spread:
-        return [(0.0, 0.0)] * 3
-    factors = np.concatenate([error_factors(some.jacobian) for some in spread])
+        return 0.0, 0.0
+    of_height = np.concatenate([error_factors(some.jacobian)[:, :, 2] for some in spread]).reshape(-1, 6)
     source = np.concatenate([error_sources(some, errors) for some in spread]).ravel()
     blocks, _ = errors.covariance_blocks(*np.broadcast_arrays(source[:, None], source[None]))
-    by_axis = (factors[:, :, axis].reshape(-1, 6) for axis in range(3))
-    by_source = (np.einsum("ia,ijab,jb->ij", factor, blocks, factor) for factor in by_axis)
-    return [_split_error(one.reshape(len(source) // 3, 3, -1, 3).sum(axis=(1, 3))) for one in by_source]
-
-
-def _split_error(covariance: Floats) -> tuple[float, float]:
-    """One sigma of places relative to their mean, and of this mean, from the covariance (n, n) of one coordinate."""
+    covariance = np.einsum("ia,ijab,jb->ij", of_height, blocks, of_height)
+    covariance = covariance.reshape(len(source) // 3, 3, -1, 3).sum(axis=(1, 3))
     # A few photos that only the log holds would dominate the mean square.
     variance = np.diag(covariance)
     from_others = np.median(np.abs(variance[:, None] + variance - 2.0 * covariance), axis=1)

@@ -47,7 +47,7 @@ def headline(numbers: Numbers) -> list[Card]:
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
         Card(f"{n} / {flown['frames']}", what, f"{_area(points['area_m2'])} covered"),
-        Card(format_number(points["n"]), "sparse points" if points.get("beside_dense") else "points", density),
+        Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
     checked, at_checkpoints = numbers["checkpoints"], list[Card]()
     if checked:
@@ -232,7 +232,6 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     sigmas = {name: quantiles.pop(name) for name in ("sigma_h_m", "sigma_z_m")}
     came_out["points"] = {"n": n, "area_m2": area_m2, "per_m2": n / area_m2 if area_m2 else None, **sigmas}
     if "dense" in run.records:
-        came_out["points"]["beside_dense"] = True
         came_out["dense"] = run.facts("dense")
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {

@@ -651,7 +651,7 @@ def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path)
     told_m = records["fuse"]["facts"]["accuracy"]["horizontal_m"]
     tables = PointDataset(small_run / "points").tables()
     sigma_m = np.concatenate([np.hypot(table["sigma_x_m"], table["sigma_y_m"]) for table in tables])
-    assert told_m == pytest.approx(np.median(sigma_m), rel=0.15)
+    assert told_m == pytest.approx(np.median(sigma_m), rel=1e-6)
     facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "horizontal_m": 1.234}}
     assert "Horizontal positions should be right to 1.2 m." in describe_accuracy({"fuse": {"facts": facts}})
 

@@ -85,7 +85,7 @@ def test_errors_are_ours(small_run: Path, tmp_path: Path) -> None:
     with pytest.raises(epitransfer.InputError, match="no dense points"):
         run.points(dense=True)
     with pytest.raises(epitransfer.ResourceError, match="exit code 9"):
-        call_in_child(partial(os._exit, 9), print)
+        call_in_child(partial(exec, "import os; os._exit(9)"), print)
 
 
 def test_an_interrupt_ends_the_work() -> None:

@@ -42,7 +42,7 @@ help:
 $(CORE): pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
-	$(BIN)/python -c 'import stages.workers'
+	$(BIN)/python -c 'import stages.commands.workers'
 	touch $@
 
 $(READY): $(CORE)
@@ -54,7 +54,7 @@ example/workflow.toml: | $(CORE)
 
 example: example/workflow.toml
 	$(BIN)/epitransfer run example/workflow.toml --out runs/example --jobs $(JOBS)
-	$(BIN)/python benchmarks/example_truth.py example runs/example --verdict
+	$(BIN)/python -m benchmarks.simulated.example_truth example runs/example --verdict
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
@@ -62,7 +62,7 @@ run: $(CORE)
 	$(BIN)/epitransfer run --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
 data: $(CORE)
-	$(BIN)/python benchmarks/flight_data.py $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
+	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 test: $(READY)
 	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal
@@ -93,40 +93,40 @@ lint: $(READY)
 
 # Takes some minutes. Networks need weights (`epitransfer models fetch`). Real photo sets are read from $EPITRANSFER_SHARED or ../shared.
 bench: $(READY) example/workflow.toml
-	$(BIN)/python benchmarks/kernels.py
-	$(BIN)/python benchmarks/sfm.py example
-	$(BIN)/python benchmarks/match_errors.py example
+	$(BIN)/python -m benchmarks.speed.kernels
+	$(BIN)/python -m benchmarks.simulated.sfm example
+	$(BIN)/python -m benchmarks.simulated.match_errors example
 
 # Refinement with known pose errors, and on real photos.
 bench-poses: $(READY) example/workflow.toml
 	rm -rf runs/planted runs/real
-	$(BIN)/python benchmarks/refined.py example runs/planted
-	$(BIN)/python benchmarks/real_refined.py runs/real
-	$(BIN)/python benchmarks/big_flight.py
+	$(BIN)/python -m benchmarks.simulated.refined example runs/planted
+	$(BIN)/python -m benchmarks.flights.real_refined runs/real
+	$(BIN)/python -m benchmarks.speed.big_flight
 
 # The example flight from every kind of log, compared with the one from tagged photos. Takes some minutes.
 bench-logs: $(READY) example
-	$(BIN)/python benchmarks/logs_truth.py example runs/example runs/logs
+	$(BIN)/python -m benchmarks.simulated.logs_truth example runs/example runs/logs
 
 # Wrong lens, mount, datum or clock, mixed or changed photos. Takes some minutes.
 bench-careless: $(READY)
-	$(BIN)/python benchmarks/careless_inputs.py runs/careless
+	$(BIN)/python -m benchmarks.simulated.careless_inputs runs/careless
 
 bench-limits: $(READY)
-	$(BIN)/python benchmarks/input_limits.py
+	$(BIN)/python -m benchmarks.speed.input_limits
 
 # COLMAP runs only the first time. OPTIONS=--help lists the options of these two.
 bench-flights: $(READY) data
-	$(BIN)/python benchmarks/flights_table.py $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/flights}" $(OPTIONS)
+	$(BIN)/python -m benchmarks.flights.flights_table $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/flights}" $(OPTIONS)
 
 # Reads the runs of bench-flights.
 bench-accuracy: $(READY)
-	$(BIN)/python benchmarks/flight_accuracy.py "$${OUT:-runs/flights}"
-	$(BIN)/python benchmarks/wrong_priors.py
+	$(BIN)/python -m benchmarks.flights.flight_accuracy "$${OUT:-runs/flights}"
+	$(BIN)/python -m benchmarks.simulated.wrong_priors
 
 bench-damaged: $(READY)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'
-	$(BIN)/python benchmarks/damaged_tags.py $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
+	$(BIN)/python -m benchmarks.flights.damaged_tags $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
 
 docs: $(READY)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[docs]'
@@ -134,7 +134,7 @@ docs: $(READY)
 	@echo "open docs/site/index.html"
 
 wheels: $(CORE)
-	$(BIN)/python benchmarks/wheels.py
+	$(BIN)/python -m benchmarks.support.wheels
 
 pictures: $(READY)
 	$(MAKE) data FLIGHTS=sheffield
@@ -148,9 +148,9 @@ room/workflow.toml: | $(READY)
 results: $(READY) example room/workflow.toml
 	$(BIN)/epitransfer run room/workflow.toml --out runs/room --jobs $(JOBS)
 	$(MAKE) data FLIGHTS=kitti
-	$(BIN)/python benchmarks/real_depths.py "$${OUT:-runs/results}" $(OPTIONS)
+	$(BIN)/python -m benchmarks.flights.real_depths "$${OUT:-runs/results}" $(OPTIONS)
 	$(BIN)/python docs/results.py docs/results.md "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
-	! command -v chromium >/dev/null || $(BIN)/python benchmarks/report_browser.py runs/example --pictures runs/example-report
+	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:
 	rm -rf example room $(addprefix runs/,example room planted real logs careless flights damaged results windows coverage) $(VENV)

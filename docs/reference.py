@@ -11,8 +11,8 @@ from io import StringIO
 from pathlib import Path
 
 from schemas import TABLES
-from stages.app import _OS_ERRORS
-from stages.schema import config
+from stages.commands.app import _OS_ERRORS
+from stages.commands.schema import config
 
 PROJECT = Path(__file__).resolve().parents[1]
 

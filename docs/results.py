@@ -1,7 +1,7 @@
 """Writes the accuracy tables of docs/results.md, between their marks.
 
 Each run becomes a table in the layout of the paper: metrics as rows, methods as columns, on the pixels that all methods
-keep. The tables of real data come from the folder that benchmarks/real_depths.py wrote.
+keep. The tables of real data come from the folder that benchmarks/flights/real_depths.py wrote.
 """
 
 from __future__ import annotations

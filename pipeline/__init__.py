@@ -1,1 +1,5 @@
-"""The library the stages are made of: geometry, geodesy, sources, matching, fusion, scoring. Never imports stages."""
+"""The library the stages are made of, one kind of data in each room. Never imports stages."""
+
+from pipeline._released import finder
+
+finder.install()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
-from pathlib import Path
 from typing import TypeVar
 
 import numpy as np
@@ -26,7 +25,7 @@ from pipeline.geometry.poses import (
     velocities,
 )
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation, rotation_from_quaternion
-from pipeline.readers.remote_copies import find_copy
+from pipeline.images.image_files import ImageFile, image_files
 from schemas import PAIRS, POSE_COVARIANCES, POSES
 
 _POSITION = ("east_m", "north_m", "up_m")
@@ -37,17 +36,7 @@ _TURN_RATE = ("turn_east_deg_s", "turn_north_deg_s", "turn_up_deg_s")
 TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _SIGMA_GIMBAL = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
-# Images that ingest extracted from a bag or video are in the run folder and have this prefix.
-RUN_IMAGES = "run://images/"
 Value = TypeVar("Value")
-
-
-@dataclass(frozen=True, slots=True)
-class ImageFile:
-    """The image of a frame."""
-
-    location: str  # Path or URL
-    sha256: str  # Checksum at ingest
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +174,7 @@ class Flight:
             cameras[name] = first.camera
         return replace(self, logged_poses=poses, cameras=cameras)
 
-    def part(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> Flight:
+    def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> Flight:
         """Some frames and pairs. Workers get only those of their shard, so that their memory is limited."""
         names = list(frames)
         by_frame = {
@@ -194,7 +183,7 @@ class Flight:
             if name not in ("pairs", "pose_covariances")
         }
         of_pairs = {pair.pair_id: pair for pair in pairs}
-        return replace(self, pose_covariances=self.pose_covariances.part(names), pairs=of_pairs, **by_frame)
+        return replace(self, pose_covariances=self.pose_covariances.subset(names), pairs=of_pairs, **by_frame)
 
     def lenses(self) -> dict[str, SeenLens]:
         """The lenses of all frames."""
@@ -367,9 +356,9 @@ def pose_covariances_from_table(table: pa.Table) -> PoseCovariances:
     """The covariances in `pose_covariances`."""
     frames = pc.unique(table.column("frame_id"))
     ends = (pc.index_in(table.column(name), frames).to_numpy() for name in ("frame_id", "other_frame_id"))
-    couples = np.stack([*ends], axis=1).astype(np.int64)
+    pairs = np.stack([*ends], axis=1).astype(np.int64)
     blocks = np.asarray(table.column("cov").combine_chunks().flatten()).reshape(-1, 6, 6)
-    return PoseCovariances.from_arrays(frames.to_pylist(), (couples, blocks))
+    return PoseCovariances.from_arrays(frames.to_pylist(), (pairs, blocks))
 
 
 def selected_pairs(table: pa.Table) -> list[FramePair]:
@@ -413,22 +402,3 @@ def relative_poses_from_table(table: pa.Table) -> dict[str, RelativePose]:
     by_lens = [None if one is None else np.array(one).reshape(6, 6) for one in table.column("cov_lens").to_pylist()]
     rows = (RelativePose(*row) for row in zip(rotation, translation, covariance, by_lens, strict=True))
     return dict(zip(table.column("pair_id").to_pylist(), rows, strict=True))
-
-
-def image_files(frames: pa.Table, photo_root: str, run_images: Path, cache: Path) -> dict[str, ImageFile]:
-    """The image of every usable frame, by frame_id.
-
-    `run_images` is the folder `images` of the run, and `cache` its cache, which has the copies of URLs.
-    """
-    usable = frames.filter(frames.column("usable"))
-    rows = (usable.column(name).to_pylist() for name in ("frame_id", "image", "image_sha256"))
-    prefix = f"{photo_root}/" if photo_root else ""
-    return {
-        frame: ImageFile(
-            f"{run_images}/{image.removeprefix(RUN_IMAGES)}"
-            if image.startswith(RUN_IMAGES)
-            else find_copy(prefix + image, cache),
-            sha256,
-        )
-        for frame, image, sha256 in zip(*rows, strict=True)
-    }

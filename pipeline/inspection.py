@@ -40,11 +40,11 @@ from pipeline.readers.files import (
     is_url,
     open_source,
 )
-from pipeline.readers.lidar_tiles import read_header, tile_crs
+from pipeline.readers.lidar.tiles import read_header, tile_crs
 from pipeline.readers.log_formats import is_known_format, read_log
-from pipeline.readers.mrk import read_marks
-from pipeline.readers.photos import PhotoRecord, group_notes, read_photo, unify_cameras
-from pipeline.readers.video import describe_video
+from pipeline.readers.photos.mrk import read_marks
+from pipeline.readers.photos.photo_records import PhotoRecord, group_notes, read_photo, unify_cameras
+from pipeline.readers.photos.video import describe_video
 
 # For a pair.
 _LEAST_PHOTOS = 2
@@ -234,11 +234,6 @@ def _accept_missing_attitudes(records: Sequence[PhotoRecord]) -> list[PhotoRecor
     """Makes photos with only a position usable, if there are enough to find the attitudes from them."""
     enough = sum(not r.image_problem and r.position is not None for r in records) >= _LEAST_TO_ORIENT
     return [replace(r, pose_problem="") if enough and r.position and r.attitude is None else r for r in records]
-
-
-def next_step(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> str:
-    """The command that processes described sources, or what is missing; empty for other files."""
-    return "".join(advise(found, read)[-1:])
 
 
 def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> list[str]:

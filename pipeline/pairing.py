@@ -354,8 +354,8 @@ def add_connecting_pairs(
     for ref, src in zip(tried.ref[chosen].tolist(), tried.src[chosen].tolist(), strict=True):
         if not linked[ref] & linked[src]:
             # One pair alone does not pass the scale on. Poses now let the neighbours of its photos be matched too.
-            couples = {(max(a, b), min(a, b)) for a, b in product(linked[ref], linked[src]) if b not in linked[a]}
-            beside = _evaluate_pairs(frames, np.array(sorted(couples), np.int64).reshape(-1, 2), rules)
+            pairs = {(max(a, b), min(a, b)) for a, b in product(linked[ref], linked[src]) if b not in linked[a]}
+            beside = _evaluate_pairs(frames, np.array(sorted(pairs), np.int64).reshape(-1, 2), rules)
             good = np.flatnonzero((beside.reason == "") & (beside.overlap >= LEAST_OVERLAP))
             blocks.append((beside, good[np.argsort(-beside.overlap[good], kind="stable")[:_BESIDE]]))
     blocks.append((found, np.arange(len(found.ref))))

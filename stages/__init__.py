@@ -1,1 +1,3 @@
-"""The steps of the pipeline, one module each, and the command line that lists them."""
+"""The ten stages, one module each. `commands` has what users call, and `runs` what all of them share."""
+
+import pipeline  # noqa: F401 - lets `import` find the modules that have moved

@@ -23,13 +23,13 @@ from pipeline.geodesy.conversion_record import CONVERSION, check_same_conversion
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.map_datum import MAP_DATUM, map_facts, map_geoid
 from pipeline.geometry.arrays import Floats
-from pipeline.matching.images import shrunk_size
-from pipeline.points.dense_photos import DenseJob, PhotoYield
-from pipeline.points.dense_tiles import TileShare, write_tile
+from pipeline.images.reading import shrunk_size
 from pipeline.points.reprojection import run_transform
+from pipeline.stereo.dense_photos import DenseJob, PhotoYield
+from pipeline.stereo.dense_tiles import TileShare, write_tile
 from pipeline.stereo.view_selection import ViewPlan, plan_views
 from pipeline.stereo.views import PinholeView, count_levels
-from stages.settings import DenseConfig
+from stages.runs.settings import DenseConfig
 
 Result = TypeVar("Result")
 _SHARD = 4
@@ -111,7 +111,7 @@ def _for_each_photo(
     context: Context, step: Callable[[DenseJob, ViewPlan], Result], job: DenseJob, plans: list[ViewPlan], label: str
 ) -> list[Result]:
     shards = (plans[start : start + _SHARD] for start in range(0, len(plans), _SHARD))
-    items = (item for shard in shards for item in zip([job.part(shard)] * len(shard), shard, strict=True))
+    items = (item for shard in shards for item in zip([job.subset(shard)] * len(shard), shard, strict=True))
     done = context.map(partial(_run_step, step), items, shard=_SHARD, label=label, total=len(plans))
     return [result for results in done for result in results]
 

@@ -6,19 +6,15 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.depth import DepthLimits, measure_parts
-from pipeline.depth_tables import DepthInputs, estimate_parts
+from pipeline.depth.estimation import DepthLimits, measure_parts
+from pipeline.depth.tables import DepthInputs, estimate_shards
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import count_rows, parquet_files
-from pipeline.flight import (
-    Flight,
-    numpy_column,
-    relative_poses_from_table,
-)
+from pipeline.flight import Flight, numpy_column, relative_poses_from_table
 from pipeline.geometry.transfer import VirtualView
-from pipeline.refinement.refined_flight import FLIGHT
-from stages.settings import DepthConfig
+from pipeline.refinement.pair.refined_pair import FLIGHT
+from stages.runs.settings import DepthConfig
 
 
 def run(config: DepthConfig, context: Context) -> str:
@@ -38,8 +34,8 @@ def run(config: DepthConfig, context: Context) -> str:
         dict(zip(numpy_column(relative, "pair_id"), errors_px, strict=True)),
         FLIGHT in numpy_column(relative, "mode"),
     )
-    parts = [inputs.part(file) for file in parquet_files(context.input_path("matches"))]
-    context.map_to_dataset("depths", estimate_parts, parts, shard=1, label="parts")
+    shards = [inputs.subset(file) for file in parquet_files(context.input_path("matches"))]
+    context.map_to_dataset("depths", estimate_shards, shards, shard=1, label="shards")
     summary = _summary(context.output_path("depths"), config)
     _record_facts(context, flight, config.methods[0])
     return summary

@@ -13,6 +13,10 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context, apply_to_one
 from pipeline.engine.tables import distinct_texts, parquet_files
 from pipeline.flight import Flight, pair_poses_from_table
+from pipeline.fusion.flight_fusion import FusionFolders, fuse_flight
+from pipeline.fusion.map_accuracy import summarize_accuracy
+from pipeline.fusion.observations import FusionInputs
+from pipeline.fusion.tile_fusion import FusionLimits
 from pipeline.geodesy.conversion_record import (
     CONVERSION,
     check_same_conversion,
@@ -24,13 +28,9 @@ from pipeline.geodesy.crs import CrsTransform, FrameTransform, MetricTransform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD
 from pipeline.geodesy.map_datum import MAP_DATUM, map_facts, map_geoid
 from pipeline.georeferencing.control_points import expected_map_facts
-from pipeline.points.flight_fusion import FusionFolders, fuse_flight
-from pipeline.points.fusion import FusionLimits
-from pipeline.points.map_accuracy import summarize_accuracy
-from pipeline.points.observations import FusionInputs
 from pipeline.points.reprojection import run_transform
 from pipeline.points.stac import build_stac_item
-from stages.settings import FuseConfig
+from stages.runs.settings import FuseConfig
 
 _STAC_ITEM = "points.stac.json"
 

@@ -13,17 +13,20 @@ from pipeline.geodesy.conversion_record import CONVERSION
 from pipeline.georeferencing import ingest
 from pipeline.georeferencing.constant_attitudes import check_attitudes_known, drop_unmeasured_attitudes
 from pipeline.georeferencing.exposure_marks import assign_marks
+from pipeline.georeferencing.ingest_findings import record_facts, report_warnings, summary
 from pipeline.georeferencing.ingest_tables import build_tables, clock_row, track_tables
+from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
+from pipeline.georeferencing.stream_extraction import extract_images, find_calibration, write_lidar_sweeps
 from pipeline.orientation.clock import correct_clock_offset
 from pipeline.orientation.log_checks import suggest_mount
 from pipeline.orientation.oriented_tables import admit_without_attitude, orient_frames
-from pipeline.readers.camera_intrinsics import read_calibration
 from pipeline.readers.files import as_list, find_logs, find_videos
 from pipeline.readers.log_formats import read_log
-from pipeline.readers.pose_accuracy import local_sigmas
-from stages.settings import IngestConfig, MountConfig
+from pipeline.readers.photos.camera_intrinsics import read_calibration
+from pipeline.readers.photos.pose_accuracy import local_sigmas
+from stages.runs.settings import IngestConfig, MountConfig
 
 
 def run(config: IngestConfig, context: Context) -> str:
@@ -42,12 +45,10 @@ def run(config: IngestConfig, context: Context) -> str:
         position_datum=config.position_datum,
         position_epoch=config.position_epoch,
     )
-    sources = ingest.read_sources(
-        context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader
-    )
+    sources = read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader)
     lines = [source.streams for source in sources]
-    images = ingest.extract_images(context, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0)
-    logged = [ingest.find_calibration(source.streams.log, "") for source in sources if not source.images]
+    images = extract_images(context, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0)
+    logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
     records = ingest.read_photos(context, photos, calibration or next(filter(None, logged), None))
     marks, unread = ingest.read_exposure_marks(photos)
     assignment = assign_marks(records, marks, clock_offset_s or 0.0)
@@ -75,9 +76,9 @@ def run(config: IngestConfig, context: Context) -> str:
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
     context.write("clocks", found.clocks)
     lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-    written = ingest.write_lidar_sweeps(context, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
+    written = write_lidar_sweeps(context, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
     context.record_fact("sweep_points", written)
-    ingest.record_facts(context, found, placed, root)
+    record_facts(context, found, placed, root)
     for line in lines:
         if CONVERSION in line.log.metadata:
             context.record_fact(CONVERSION, line.log.metadata[CONVERSION])
@@ -93,9 +94,9 @@ def run(config: IngestConfig, context: Context) -> str:
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
     found = replace(found, frames=oriented.tables["frames"], cameras=oriented.tables["cameras"])
-    ingest.report_warnings(context, found, placed, lines, unread, stated=clock_offset_s is not None)
+    report_warnings(context, found, placed, lines, unread, stated=clock_offset_s is not None)
     replaced = oriented.facts["orientation"]["attitudes_from_photos"]
-    return ingest.summary(found) + (f", {replaced} with attitudes from the photos" if replaced else "")
+    return summary(found) + (f", {replaced} with attitudes from the photos" if replaced else "")
 
 
 def _mount(config: MountConfig) -> Mount:

@@ -17,24 +17,16 @@ from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import count_rows
 from pipeline.flight import Flight, places_from_table, remove_geoid_slope
 from pipeline.geometry.epipolar import EpipolarTolerance
+from pipeline.images.cache import remove_working_copies
 from pipeline.matching.earlier_matches import EarlierMatches, add_keys
 from pipeline.matching.guides import GuidedPair, guide_pairs
-from pipeline.matching.image_cache import remove_working_copies
 from pipeline.matching.matcher import SearchLimits
-from pipeline.matching.matcher_factory import (
-    DENSE_MATCHERS,
-    MatcherOptions,
-    choose_matcher_device,
-)
-from pipeline.matching.pair_matchers import DENSE_SHARD as DENSE_SHARD
+from pipeline.matching.matcher_factory import DENSE_MATCHERS, MatcherOptions, choose_matcher_device
+from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.matching.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
-from pipeline.matching.pair_matchers import PAIR_SHARD as PAIR_SHARD
-from pipeline.matching.pair_matchers import TRACKED_PHOTOS as TRACKED_PHOTOS
-from pipeline.matching.pair_matchers import TRACKER_SHARD as TRACKER_SHARD
 from pipeline.matching.pair_matching import matches_table
-from pipeline.matching.weights import find_matcher_weights
 from pipeline.pairing import round_coarsely
-from stages.settings import MatchConfig
+from stages.runs.settings import MatchConfig
 
 
 def run(config: MatchConfig, context: Context) -> str:

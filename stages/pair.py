@@ -37,7 +37,7 @@ from pipeline.pairing import (
     suggest_limits,
 )
 from schemas import PAIRS
-from stages.settings import PairConfig
+from stages.runs.settings import PairConfig
 
 
 def run(config: PairConfig, context: Context) -> str:

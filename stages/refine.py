@@ -24,25 +24,18 @@ from pipeline.georeferencing.control_points import (
     is_checkpoint,
     load_surveyed_points,
 )
-from pipeline.refinement.bundle_adjustment import logged_flight, refine_flight
-from pipeline.refinement.datum_shift import check_shift, shift_to_control
+from pipeline.refinement.control.datum_shift import check_shift, shift_to_control
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.flight_tracks import TRACK_SHARD as TRACK_SHARD
+from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
+from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
+from pipeline.refinement.flight.survey_checks import check_gcps, checkpoint_errors, warn_of_checkpoints
 from pipeline.refinement.flight_tracks import FlightTracks
-from pipeline.refinement.match_parts import MatchPart, PairRefiner, match_parts
-from pipeline.refinement.refined_flight import (
-    FLIGHT,
-    PAIR,
-    RefinedFlight,
-    RefinedFrame,
-    RefinedPair,
-    covisible_pairs,
-)
+from pipeline.refinement.match_shards import MatchShard, PairRefiner, match_shards
+from pipeline.refinement.pair.refined_pair import FLIGHT, PAIR, RefinedFrame, RefinedPair
+from pipeline.refinement.pair.relative_pose import best_frame_poses
 from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
 from pipeline.refinement.refinement_summary import STATISTICS, format_summary, list_warnings, refinement_statistics
-from pipeline.refinement.relative_pose import best_frame_poses
-from pipeline.refinement.survey_checks import check_gcps, checkpoint_errors, warn_of_checkpoints
-from stages.settings import RefineConfig
+from stages.runs.settings import RefineConfig
 
 
 def run(config: RefineConfig, context: Context) -> str:
@@ -51,7 +44,7 @@ def run(config: RefineConfig, context: Context) -> str:
     if (ingested := context.facts("ingest")).get("height_datum") == TAKEOFF and ingested["origin"]:
         log = log.with_barometric_heights(ingested["origin"]["height_m"])
     near = covisible_pairs(log)
-    parts = match_parts(log, parquet_files(context.input_path("matches")))
+    shards = match_shards(log, parquet_files(context.input_path("matches")))
     surveyed: list[GroundControlPoint] = []
     if (named := config.control_points) is not None:
         datum, sigma_m = config.control_height_datum, config.control_sigma_m
@@ -61,13 +54,13 @@ def run(config: RefineConfig, context: Context) -> str:
     start = log.at_start()
     _, shifted = shift_to_control(log, control, start.logged_poses, start.cameras)
     scale_sigma = config.trajectory_scale_sigma if ingested.get("world") == LOCAL_WORLD else 0.0
-    linked, flight = FlightTracks.build(list(log.logged_poses), parts, context.scratch, context.map_each), None
-    tracks = linked.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
+    joined, flight = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each), None
+    tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     if config.mode == FLIGHT:
         flight = refine_flight(shifted, tracks, near, control=control, run=context.map_each, scale_sigma=scale_sigma)
-        flight = replace(flight, rejected_pairs=linked.rejected)
+        flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
-    statistics, frames = _write_pairs(context, config.mode, log, final, parts)
+    statistics, frames = _write_pairs(context, config.mode, log, final, shards)
     context.write("pose_covariances", covariances_table(final.errors))
     context.write("poses", poses_table(frames, final.cameras))
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
@@ -98,27 +91,27 @@ def _checkpoint_facts(
 
 
 def _write_pairs(
-    context: Context, mode: str, log: Flight, final: RefinedFlight, parts: Sequence[MatchPart]
+    context: Context, mode: str, log: Flight, final: RefinedFlight, shards: Sequence[MatchShard]
 ) -> tuple[pa.Table, Mapping[str, RefinedFrame]]:
     """Writes `relative_poses`; returns its columns STATISTICS, and the final pose of each frame."""
     lenses = {}
     if mode == PAIR:
         lenses = replace(log, lens_errors={name: one.main for name, one in final.lens_errors.items()}).lenses()
 
-    def refiner(part: MatchPart) -> PairRefiner:
-        frames = part.log.logged_poses
-        return PairRefiner(part, mode, final.part(frames) if mode == FLIGHT else None, select(lenses, frames))
+    def refiner(shard: MatchShard) -> PairRefiner:
+        frames = shard.log.logged_poses
+        return PairRefiner(shard, mode, final.subset(frames) if mode == FLIGHT else None, select(lenses, frames))
 
     statistics: list[pa.Table] = []
     pairs: list[tuple[PairInliers, RefinedPair]] = []
 
     def rows() -> Iterator[pa.Table]:
         for some, refined in context.map(
-            partial(apply_to_one, PairRefiner.refine_part),
-            map(refiner, parts),
+            partial(apply_to_one, PairRefiner.refine_shard),
+            map(refiner, shards),
             shard=1,
-            label="parts",
-            total=len(parts),
+            label="shards",
+            total=len(shards),
         ):
             statistics.append(some.select(STATISTICS))
             pairs.extend(refined)

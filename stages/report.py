@@ -14,9 +14,9 @@ from pipeline.engine.stage import Context, apply_to_one
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import is_url
 from pipeline.report.run_data import RunData
-from stages.archived_runs import describe_earlier_points
-from stages.results import has_dense_points
-from stages.settings import ReportConfig
+from stages.runs.archived_runs import describe_earlier_points
+from stages.runs.results import has_dense_points
+from stages.runs.settings import ReportConfig
 
 if TYPE_CHECKING:
     from pipeline.report.page import Section

@@ -40,10 +40,10 @@ from pipeline.evaluation.scoring import (
 )
 from pipeline.flight import Flight
 from pipeline.georeferencing.control_points import expected_map_facts, load_surveyed_points
-from pipeline.matching.weights import find_matcher_weights
+from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
-from stages.results import has_dense_points
-from stages.settings import ScoreConfig
+from stages.runs.results import has_dense_points
+from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the LiDAR around them. Slow frames get small shards, so that progress is shown.
 _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 4, 20, 8, 2

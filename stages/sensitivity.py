@@ -23,7 +23,7 @@ from pipeline.evaluation.sensitivity import (
     summarize_tolerance,
 )
 from pipeline.flight import Flight, pair_poses_from_table
-from stages.settings import SensitivityConfig
+from stages.runs.settings import SensitivityConfig
 
 _PAIRS_PER_SHARD = 2
 

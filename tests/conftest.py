@@ -21,7 +21,7 @@ from pipeline.engine import executors, machine
 executors.limit_threads()
 # Commands without --jobs stay in this process, for the same reason.
 machine.usable_cores = lambda: 1
-multiprocessing.set_forkserver_preload(["stages.workers"])
+multiprocessing.set_forkserver_preload(["stages.commands.workers"])
 pytest.register_assert_rewrite("tests.support")
 
 from filelock import FileLock
@@ -31,7 +31,7 @@ from pipeline.simulation.flight import NO_ERRORS, Trajectory
 from tests.support import fuzzing
 from tests.support.flights import BuildOnce, run_flight, write_small_flight
 from tests.support.real_data import shared_folder
-from tests.support.survey_photos import survey_poses, write_survey
+from tests.support.scenes.survey_photos import survey_poses, write_survey
 
 # The tests start the program many times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -42,8 +42,8 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 PROJECT = Path(__file__).resolve().parents[1]
 
-# A time limit per example fails on a busy machine and says nothing about the code.
-settings.register_profile("project", deadline=None)
+# A time limit per example fails on a busy machine and says nothing about the code. The seed is fixed.
+settings.register_profile("project", deadline=None, derandomize=True)
 settings.load_profile("project")
 
 # Code that uses one of these names starts a process, runs stages or renders a flight.
@@ -72,7 +72,7 @@ def _names_used(function: object, seen: set[object]) -> set[str]:
         return set()
     seen.add(function)
     if not function.__code__.co_filename.startswith(_TEST_CODE):
-        return {function.__module__} & {"stages.app"}
+        return {function.__module__} & {"stages.commands.app"}
     names = _names_in(function.__code__)
     return names.union(*(_names_used(function.__globals__.get(name), seen) for name in names))
 
@@ -96,7 +96,7 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     for item in items:
         fixtures = [definitions[-1].func for definitions in item._fixtureinfo.name2fixturedefs.values()]
         names = set().union(*map(names_used, (item.function, *fixtures)))
-        if item.path.stem.removeprefix("test_") in _SLOW_MODULES or names & {*_SLOW_NAMES, "stages.app"}:
+        if item.path.stem.removeprefix("test_") in _SLOW_MODULES or names & {*_SLOW_NAMES, "stages.commands.app"}:
             item.add_marker(pytest.mark.slow)
         if "shared" in item.fixturenames:
             item.add_marker(pytest.mark.real)

@@ -15,9 +15,9 @@ from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
 
 from pipeline.engine.errors import InputError, UsageError
+from pipeline.engine.limits import WORKFLOW_BYTES, check_limit
+from pipeline.engine.text_encodings import decode_text
 from pipeline.engine.workflow_text import parse_toml
-from pipeline.readers.limits import WORKFLOW_BYTES, check_limit
-from pipeline.readers.typed_text import decode_text
 
 Sections = dict[str, dict[str, Any]]
 ConfigModels = Mapping[str, type[BaseModel]]

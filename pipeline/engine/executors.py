@@ -27,8 +27,6 @@ from typing import Any, Protocol, Self, TypeVar
 
 from pipeline.engine.errors import MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
-from pipeline.engine.machine import default_jobs as default_jobs
-from pipeline.engine.machine import usable_cores as usable_cores
 from pipeline.engine.versions import source_digest
 
 # Shards already use all cores, and the number of BLAS threads would change the last digits of results.
@@ -206,7 +204,7 @@ class DaskExecutor:
         folder: The run folder; every worker must be able to read it.
 
     Raises:
-        MissingPartError: Dask is not installed.
+        MissingDependencyError: Dask is not installed.
         UsageError: The address is invalid.
         ResourceError: The scheduler does not answer, has no workers, or a worker cannot read the folder.
     """

@@ -223,7 +223,7 @@ class Context:
 
         Parts finished by an interrupted run are kept.
         """
-        job = partial(_write_part, self.output_path(name), name, function, shard)
+        job = partial(_write_shard, self.output_path(name), name, function, shard)
         for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
             pass
 
@@ -262,7 +262,7 @@ def _checked(name: str, table: pa.Table) -> pa.Table:
     return table
 
 
-def _write_part(
+def _write_shard(
     folder: Path, name: str, function: Callable[[Sequence[Item]], pa.Table], shard: int, items: list[tuple[int, Item]]
 ) -> None:
     path = folder / f"part-{items[0][0] // shard:05d}.parquet"

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Any
 
 from pipeline.engine.errors import UsageError
-from pipeline.readers.limits import NESTING, check_limit
+from pipeline.engine.limits import NESTING, check_limit
 
 # A text that is not closed is one piece too, so that the time stays linear.
 _TOKEN = re.compile(

@@ -12,7 +12,7 @@ from typing import Any
 from pipeline.engine.digests import digest_file
 from pipeline.engine.errors import InputError, MissingDependencyError, ResourceError, UsageError
 from pipeline.engine.extras import install_command
-from pipeline.matching.weights import weights_locations
+from pipeline.matching.networks.weights import weights_locations
 
 CONFIG, PROCESSOR, WEIGHTS = "config.json", "preprocessor_config.json", "model.safetensors"
 MODELS_KEY = "score.models"
@@ -101,7 +101,7 @@ class BaselineOptions:
             return cls()
         models = find_models(names, folder)
         # Importing torch is slow.
-        from pipeline.matching.devices import choose_device  # noqa: PLC0415
+        from pipeline.matching.networks.devices import choose_device  # noqa: PLC0415
 
         return cls(tuple(names), models, choose_device(device))
 

@@ -16,10 +16,10 @@ from scipy.ndimage import map_coordinates
 
 from pipeline.engine.errors import InputError
 from pipeline.evaluation.baseline_models import BaselineOptions, FoundModel
-from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats, Singles
-from pipeline.matching.devices import run_in_batches
-from pipeline.matching.images import read_colour
+from pipeline.images.image_files import ImageFile
+from pipeline.images.reading import read_colour
+from pipeline.matching.networks.devices import run_in_batches
 
 
 def predict_depth_maps(options: BaselineOptions, image: ImageFile | Path | str) -> dict[str, Singles]:

@@ -21,7 +21,7 @@ from pipeline.georeferencing.control_points import (
     is_checkpoint,
     load_surveyed_points,
 )
-from pipeline.refinement.gcp_solver import (
+from pipeline.refinement.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
     GcpResiduals,

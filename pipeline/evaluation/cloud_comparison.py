@@ -24,8 +24,8 @@ from pipeline.flight import numpy_column
 from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
-from pipeline.readers.lidar_decoding import run_decoder, sample_covariances
-from pipeline.readers.lidar_tiles import LidarTile
+from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
+from pipeline.readers.lidar.tiles import LidarTile
 from schemas.points import GEOMETRY
 
 NEIGHBOURS = 16

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.depth import DepthLimits, MethodDepths, estimate_depths
+from pipeline.depth.estimation import DepthLimits, MethodDepths, estimate_depths
 from pipeline.engine.errors import InputError
 from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import open_dataset, table_errors
@@ -24,12 +24,12 @@ from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.matches import MatchRays, SeenLens
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView
+from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.flow_matcher import DenseMatcher
-from pipeline.matching.images import read_colour, read_grey
 from pipeline.matching.matcher import PairImage, SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
+from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.matching.pair_matching import match_pair
-from pipeline.matching.weights import find_matcher_weights
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geodesy.map_datum import map_facts, map_geoid
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
-from pipeline.readers.lidar_decoding import (
+from pipeline.readers.lidar.decoding import (
     ReturnCounts,
     TilePiece,
     read_piece,
@@ -28,7 +28,7 @@ from pipeline.readers.lidar_decoding import (
     run_decoder_in_subprocess,
     split_tile,
 )
-from pipeline.readers.lidar_tiles import NOISE_CLASSES, LidarTile
+from pipeline.readers.lidar.tiles import NOISE_CLASSES, LidarTile
 
 # Cells of the coverage mask per range, and their largest number along an axis.
 _CELLS_PER_REACH, _MOST_CELLS = 12.0, 1_000

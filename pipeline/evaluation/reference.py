@@ -45,9 +45,9 @@ from pipeline.geodesy.vertical_datums import (
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.readers.depth_images import find_depth_images, read_depth_image
 from pipeline.readers.files import find_remote_tiles, find_tiles
-from pipeline.readers.lidar_tiles import read_tile
+from pipeline.readers.lidar.depth_images import find_depth_images, read_depth_image
+from pipeline.readers.lidar.tiles import read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 
 

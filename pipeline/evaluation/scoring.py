@@ -42,8 +42,8 @@ from pipeline.evaluation.reference import (
     NearbyReturns,
 )
 from pipeline.evaluation.reference_error import ReferenceAccuracy
-from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.images.image_files import ImageFile
 from schemas import SCORES
 
 # The pixels that a method keeps, and those that every method keeps: the second axis of the sums below.

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.depth import NO_DEPTH
+from pipeline.depth.estimation import NO_DEPTH
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.depth_samples import DepthOptions, distinct_values, evenly_spaced_rows
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns
@@ -29,8 +29,8 @@ from pipeline.geometry.poses import (
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.pairing import epipoles
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.refined_poses import RefinedPair, keep_logged_pose
-from pipeline.refinement.relative_pose import refine_pair
+from pipeline.refinement.pair.refined_pair import RefinedPair, keep_logged_pose
+from pipeline.refinement.pair.relative_pose import refine_pair
 
 ALONG, ACROSS, UP = "translation_along", "translation_across", "translation_up"
 # In the order of `MeasuredPose.error_axes`.

@@ -14,7 +14,6 @@ import numpy as np
 
 from pipeline.geometry.arrays import Bools, Floats, plain
 from pipeline.geometry.lens_residual import residual_polynomial
-from pipeline.geometry.rotations import cross
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,12 +140,6 @@ def _slopes(camera: Camera, rays: Floats, *, by_lens: bool = False) -> tuple[Flo
     return xy, slope, change
 
 
-def rotate_slightly(vectors: Floats, angles: Floats) -> Floats:
-    """Rotates vectors (..., 3) by rotation vectors (..., 3) of up to a few degrees."""
-    across = cross(angles, vectors)
-    return vectors + across + 0.5 * cross(angles, across)
-
-
 def _first_root(polynomial: np.polynomial.Polynomial) -> float:
     """The smallest positive real root; infinite if there is none."""
     # A tiny leading coefficient only adds roots near infinity, and overflows.
@@ -237,18 +230,6 @@ def lens_change(camera: Camera, changed: Camera) -> Floats:
     return change
 
 
-def lens_derivatives(camera: Camera, xy: Floats) -> Floats:
-    """Derivatives (n, 2, 9) of the pixels of rays xy (n, 2) by the parameters, without the readout."""
-    _, slope, of_rays = _slopes(camera, xy, by_lens=True)
-    return -slope @ of_rays
-
-
 def ray_derivatives(camera: Camera, rays: Floats) -> Floats:
     """Derivatives (n, 2, 9) of the rays (n, 3) of fixed pixels by the parameters, without the readout."""
     return _slopes(camera, rays, by_lens=True)[2]
-
-
-def ray_turns(rays: Floats, turn: Floats) -> Floats:
-    """Change (n, 2) of rays (n, 3) with z = 1 per unit of a rotation vector (3,) or (n, 3)."""
-    moved = cross(turn, rays)
-    return moved[:, :2] - moved[:, 2:] * rays[:, :2]

@@ -22,11 +22,6 @@ def residual_terms(pixels: Floats, width: int, height: int) -> Floats:
     return (powers @ _weights(width, height).reshape(powers.shape[-1], -1)).reshape(*pixels.shape, RESIDUAL_TERMS)
 
 
-def residual_shifts(pixels: Floats, width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
-    """Shifts (..., 2) from pixels (..., 2) of the photo to those of the lens model, px."""
-    return _powers(pixels, width, height) @ residual_polynomial(width, height, coefficients)
-
-
 @lru_cache(maxsize=32)
 def residual_polynomial(width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
     """(19, 2) factors of `_powers` in the shifts; empty without coefficients."""

@@ -177,18 +177,18 @@ class PoseCovariances:
         """Builds the covariances from blocks by frame names, also of each frame with itself."""
         number = {name: i for i, name in enumerate(frames)}
         listed = [(number[one], number[other], block) for one, other, block in known]
-        couples = np.array([couple for *couple, _ in listed], np.int64).reshape(-1, 2)
-        return cls.from_arrays(frames, (couples, np.array([block for *_, block in listed]).reshape(-1, 6, 6)))
+        pairs = np.array([pair for *pair, _ in listed], np.int64).reshape(-1, 2)
+        return cls.from_arrays(frames, (pairs, np.array([block for *_, block in listed]).reshape(-1, 6, 6)))
 
     @classmethod
     def from_arrays(cls, frames: Sequence[str], *known: tuple[Ints, Floats]) -> PoseCovariances:
         """Builds the covariances from pairs of frame indices (m, 2) and their blocks (m, 6, 6)."""
-        one, other = np.concatenate([couples for couples, _ in known]).T
+        one, other = np.concatenate([pairs for pairs, _ in known]).T
         key = np.minimum(one, other) * len(frames) + np.maximum(one, other)
         order = np.argsort(key, kind="stable")
         # A large flight has hundreds of megabytes of them, so copy them only once.
         sorted_blocks = np.empty((len(key), 6, 6))
-        places = np.split(np.argsort(order), np.cumsum([len(couples) for couples, _ in known])[:-1])
+        places = np.split(np.argsort(order), np.cumsum([len(pairs) for pairs, _ in known])[:-1])
         for place, (_, blocks) in zip(places, known, strict=True):
             sorted_blocks[place] = blocks
         turned = (one > other)[order]
@@ -217,7 +217,7 @@ class PoseCovariances:
             (np.full((1, 2), len(frames)), np.eye(6)[None]),
         )
 
-    def part(self, frames: Iterable[str]) -> PoseCovariances:
+    def subset(self, frames: Iterable[str]) -> PoseCovariances:
         """Only the covariances between these frames, and with the lens errors; the indices do not change."""
         wanted = np.zeros(len(self.index), np.bool_)
         wanted[[self.index[name] for name in (*frames, LENS) if name in self.index]] = True

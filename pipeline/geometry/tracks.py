@@ -1,8 +1,8 @@
 """Joins the matches of all pairs to tracks, across pairs and strips.
 
 A feature is a pixel of a ref frame; its matches in all pairs of that frame show exactly the same point. A match that
-ends beside a feature of its src frame, or beside the end of another frame's match, links the two features. A track is
-all that links connect.
+ends beside a feature of its src frame, or beside the end of another frame's match, connects the two features. A track
+is all that is connected.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pipeline.geometry.arrays import AnyArray, Floats, Ints, plain
 from pipeline.geometry.compiled import compiled
 from pipeline.geometry.groups import argmin_by_group, label_components, number_groups, rows_by_group
 
-MAX_LINK_PX = 1.5
+SAME_POINT_PX = 1.5
 """Largest distance between a matched pixel and the feature of the same point."""
 # Pixels are found through a grid whose rows and columns repeat.
 _CELL_PX = 4.0
@@ -77,7 +77,7 @@ def number_features(ref: Ints, ref_px: Floats) -> Ints:
     return feature
 
 
-def link_features(
+def connect_features(
     frames: Ints, ref_px: Floats, src_px: Floats, feature: Ints, photos: Container[int] | None = None
 ) -> Ints:
     """(m, 2) features that meet in a photo, from matches with the indices (n, 2) of ref and src.
@@ -86,27 +86,27 @@ def link_features(
     may have several numbers.
     """
     ref, src = frames.T
-    begin, end, links = rows_by_group(ref), rows_by_group(src), [np.zeros((0, 2), np.int64)]
+    begin, end, connections = rows_by_group(ref), rows_by_group(src), [np.zeros((0, 2), np.int64)]
     for photo in (photo for photo in {*begin, *end} if photos is None or photo in photos):
         own, ends = begin.get(photo, ref[:0]), end.get(photo, ref[:0])
         own = own[np.unique(feature[own], return_index=True)[1]]
         own_px = ref_px.take(own, 0)
-        links.append(np.column_stack([feature[own], feature[own[nearest_pixels(own_px, own_px, 0.0)[0]]]]))
-        near, distance = nearest_pixels(own_px, src_px.take(ends, 0), MAX_LINK_PX)
-        linked, free = np.append(feature[own], -1)[near], np.flatnonzero(near < 0)
+        connections.append(np.column_stack([feature[own], feature[own[nearest_pixels(own_px, own_px, 0.0)[0]]]]))
+        near, distance = nearest_pixels(own_px, src_px.take(ends, 0), SAME_POINT_PX)
+        met, free = np.append(feature[own], -1)[near], np.flatnonzero(near < 0)
         free_px = src_px.take(ends[free], 0)
-        near, distance[free] = nearest_pixels(free_px, free_px, MAX_LINK_PX, ref[ends[free]])
-        linked[free] = np.append(feature[ends[free]], -1)[near]
-        rows = np.flatnonzero(linked >= 0)
-        # Features of one frame are different points, so only the nearest of them links to the same feature.
-        rows = rows[argmin_by_group(distance[rows], ref[ends[rows]] << 40 | linked[rows])]
-        links.append(np.column_stack([feature[ends[rows]], linked[rows]]))
-    found = np.concatenate(links)
+        near, distance[free] = nearest_pixels(free_px, free_px, SAME_POINT_PX, ref[ends[free]])
+        met[free] = np.append(feature[ends[free]], -1)[near]
+        rows = np.flatnonzero(met >= 0)
+        # Features of one frame are different points, so only the nearest of them connects to the same feature.
+        rows = rows[argmin_by_group(distance[rows], ref[ends[rows]] << 40 | met[rows])]
+        connections.append(np.column_stack([feature[ends[rows]], met[rows]]))
+    found = np.concatenate(connections)
     return found[found[:, 0] != found[:, 1]]
 
 
 def join_tracks(n_features: int, links: Iterable[Ints]) -> Ints:
-    """(n,) the track of each feature: the first feature that it is connected with. Links (m, 2) may come in pieces."""
+    """(n,) the track of each feature: the first feature that `links` (m, 2) connect it with, in any pieces."""
     first = np.arange(n_features)
 
     def follow(features: Ints) -> Ints:
@@ -126,4 +126,4 @@ def join_tracks(n_features: int, links: Iterable[Ints]) -> Ints:
 def find_tracks(frames: Ints, ref_px: Floats, src_px: Floats) -> Ints:
     """(n,) the tracks of matches that fit into memory; `frames` (n, 2) are the indices of ref and src."""
     feature = number_features(frames[:, 0], ref_px)
-    return join_tracks(len(feature), [link_features(frames, ref_px, src_px, feature)])[feature]
+    return join_tracks(len(feature), [connect_features(frames, ref_px, src_px, feature)])[feature]

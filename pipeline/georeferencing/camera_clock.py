@@ -12,11 +12,12 @@ import numpy as np
 
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.georeferencing.camera_pose import LoggedTrack, find_brackets, interpolate
+from pipeline.georeferencing.camera_pose import LoggedTrack
 from pipeline.georeferencing.exposure_alignment import COARSE_TICK_S, FEWEST_MATCHES, align_photos_to_events
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.flight_log import UNIX_EPOCH, ExposureStream, Nanoseconds, nearest_index
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.interpolation import find_brackets, interpolate
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 # Time tags that are UTC. The others are local times without a zone.
 UTC_TIME_SOURCES = frozenset({"utc_at_exposure", "gps", "exif+offset", "exif+gps zone", "file name", "mrk"})

@@ -23,12 +23,9 @@ from pipeline.geometry.rotations import (
 )
 from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.sensor_frames import FRD_FROM_FLU, place_sensor
-from pipeline.readers.dji_tags import PhotoAttitude
 from pipeline.readers.flight_log import AttitudeStream, Frame, LocalPoseStream, Nanoseconds, PositionStream, SweepStream
-from pipeline.readers.interpolation import Bracket, rotations_at
-from pipeline.readers.interpolation import find_brackets as find_brackets
-from pipeline.readers.interpolation import interpolate as interpolate
-from pipeline.readers.interpolation import slerp as slerp
+from pipeline.readers.interpolation import Bracket, find_brackets, interpolate, rotations_at
+from pipeline.readers.photos.dji_tags import PhotoAttitude
 
 # A larger angle between gimbal and stated mount is a contradiction; flexing and levelling stay below it.
 LARGEST_MOUNT_ERROR_DEG = 5.0

@@ -9,7 +9,7 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.arrays import Floats
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 # A drone may fly sideways and hold its heading. So without headings in the tags, more photos must have the same values.
 _FEWEST_WITH_HEADING, _FEWEST_WITHOUT_HEADING = 3, 8

@@ -18,20 +18,11 @@ from pipeline.geodesy.conversion_record import CONVERSION, conversion_warnings, 
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
-from pipeline.geodesy.vertical_datums import (
-    CONTROL,
-    DATUMS,
-    ELLIPSOIDAL,
-    UNKNOWN,
-    GeoidSetting,
-    is_orthometric,
-    label_heights,
-    parse_height_datum,
-)
+from pipeline.geodesy.vertical_datums import CONTROL, DATUMS, UNKNOWN, GeoidSetting, label_heights, parse_height_datum
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
-from pipeline.readers.control_points import GcpImagePoint, GcpList, load_control_points
 from pipeline.readers.files import ImageNames
+from pipeline.readers.text.control_points import GcpImagePoint, GcpList, load_control_points
 
 # No camera sees further than this. Swapped axes or a wrong UTM zone give larger distances.
 _FARTHEST_M = 50_000.0
@@ -122,20 +113,6 @@ def expected_map_facts(setting: Callable[[str], Any], facts: Mapping[str, Any]) 
         return facts
     stated, geoid = setting("refine.control_height_datum"), setting("ingest.geoid")
     return map_facts(facts, control_datum_facts(location, stated, facts, geoid))
-
-
-def control_points_in_enu(
-    listed: GcpList, frame: EnuFrame, source_datum: str, geoid: float | str | None, stated: str | None, key: str
-) -> tuple[Floats, str]:
-    """Control points in the local frame, (n, 3) ENU m, and a note on how heights were converted.
-
-    `source_datum` is that of the photos, before ingest made orthometric heights ellipsoidal. `stated` is the points'
-    height datum if their CRS has none: one of `vertical_datums.DATUMS`, or the code of a vertical CRS, which also has
-    the unit. `key` is its configuration key, for errors.
-    """
-    flight_datum = ELLIPSOIDAL if is_orthometric(source_datum) else source_datum
-    places, transform = _places_in_enu(listed, frame, flight_datum, geoid, stated, key)
-    return places, transform.height_note
 
 
 def _places_in_enu(

@@ -10,15 +10,13 @@ from dataclasses import dataclass, replace
 from statistics import median
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
-from pipeline.georeferencing.camera_clock import (
-    UTC_TIME_SOURCES,
-)
+from pipeline.georeferencing.camera_clock import UTC_TIME_SOURCES
 from pipeline.georeferencing.photo_sets import distance_m
-from pipeline.readers.dji_tags import PhotoPosition, PositionAccuracy, PositionTrust
 from pipeline.readers.files import parent
 from pipeline.readers.gps_time import leap_seconds
-from pipeline.readers.mrk import ExposureMark
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.dji_tags import PhotoPosition, PositionAccuracy, PositionTrust
+from pipeline.readers.photos.mrk import ExposureMark
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 # DJI_0012, DJI_20220525101750_0012_MS_NIR, MAX_0012: the running number, then the sensor or the name of a waypoint.
 _RUNNING_NUMBER = re.compile(r"_(\d{3,5})(?:_[^\W\d].*)?$")

@@ -1,4 +1,4 @@
-"""Reads the photos of a flight and their exposure marks. The other steps of ingest can be imported from here too."""
+"""Reads the photos of a flight and their exposure marks."""
 
 from __future__ import annotations
 
@@ -10,30 +10,16 @@ from pathlib import Path
 import cv2
 import numpy as np
 
+from pipeline.engine import limits
 from pipeline.engine.stage import Context
 from pipeline.georeferencing.exposure_marks import MarkFile
-from pipeline.georeferencing.ingest_findings import record_facts as record_facts
-from pipeline.georeferencing.ingest_findings import report_warnings as report_warnings
-from pipeline.georeferencing.ingest_findings import summary as summary
-from pipeline.georeferencing.log_sources import LogSource as LogSource
-from pipeline.georeferencing.log_sources import read_sources as read_sources
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
-from pipeline.georeferencing.stream_extraction import extract_images as extract_images
-from pipeline.georeferencing.stream_extraction import find_calibration as find_calibration
-from pipeline.georeferencing.stream_extraction import select_by_spacing as select_by_spacing
-from pipeline.georeferencing.stream_extraction import write_lidar_sweeps as write_lidar_sweeps
-from pipeline.matching.image_cache import store_copies
-from pipeline.readers import limits
-from pipeline.readers.camera_intrinsics import CameraCalibration
-from pipeline.readers.files import (
-    MARK_SUFFIXES,
-    find_sibling_files,
-    open_source,
-    printable_location,
-)
-from pipeline.readers.image_decoding import decode_image
-from pipeline.readers.mrk import read_marks
-from pipeline.readers.photos import PhotoRecord, read_photo, unify_cameras
+from pipeline.images.cache import store_copies
+from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, open_source, printable_location
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
+from pipeline.readers.photos.image_decoding import decode_image
+from pipeline.readers.photos.mrk import read_marks
+from pipeline.readers.photos.photo_records import PhotoRecord, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
 
 _SHARD = 4

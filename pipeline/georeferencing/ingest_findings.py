@@ -13,8 +13,8 @@ from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
-from pipeline.readers.dji_tags import PositionTrust
-from pipeline.readers.photos import group_notes
+from pipeline.readers.photos.dji_tags import PositionTrust
+from pipeline.readers.photos.photo_records import group_notes
 
 
 def record_facts(context: Context, found: IngestTables, placed: GeoreferencedPhotos, root: str) -> None:

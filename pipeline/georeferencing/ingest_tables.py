@@ -17,12 +17,7 @@ from pipeline.engine.errors import EpiTransferError, UsageError
 from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import AUTO_DATUM, EARTH, LOCAL_WORLD, EnuFrame, ecef_from_geodetic
 from pipeline.geodesy.operations import is_wgs84, parse_position_datum
-from pipeline.geodesy.vertical_datums import (
-    ELLIPSOIDAL,
-    LOCAL,
-    TAKEOFF,
-    GeoidSetting,
-)
+from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, LOCAL, TAKEOFF, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.rotations import (
     ENU_FROM_NED,
@@ -35,15 +30,12 @@ from pipeline.geometry.rotations import (
 from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
 from pipeline.georeferencing.exposure_marks import MarkAssignment, MarkFile, apply_mark, assign_marks
 from pipeline.georeferencing.log_streams import ClockFit, LogStreams, clock_problem
-from pipeline.georeferencing.photo_heights import AUTO as AUTO
-from pipeline.georeferencing.photo_heights import PhotoHeights as PhotoHeights
-from pipeline.georeferencing.photo_heights import best_height_datum as best_height_datum
-from pipeline.georeferencing.photo_heights import choose_heights as choose_heights
-from pipeline.readers.dji_tags import PositionTrust
+from pipeline.georeferencing.photo_heights import PhotoHeights, best_height_datum, choose_heights
 from pipeline.readers.files import frame_ids, relative_to
 from pipeline.readers.flight_log import AttitudeStream, LocalPoseStream, PositionStream
-from pipeline.readers.photos import PhotoRecord
-from pipeline.readers.pose_accuracy import LoggedSigmas, add_timing_sigmas
+from pipeline.readers.photos.dji_tags import PositionTrust
+from pipeline.readers.photos.photo_records import PhotoRecord
+from pipeline.readers.photos.pose_accuracy import LoggedSigmas, add_timing_sigmas
 from schemas import CAMERAS, CLOCKS, FRAMES, TRACKS
 
 # Photo clocks are set by hand or by the last GPS fix.

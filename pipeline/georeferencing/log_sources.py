@@ -10,15 +10,10 @@ from pathlib import Path
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.stage import Context
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.readers.files import (
-    BAG_SUFFIXES,
-    LOG_SUFFIXES,
-    find_subtitles,
-    is_url,
-)
+from pipeline.readers.files import BAG_SUFFIXES, LOG_SUFFIXES, find_subtitles, is_url
 from pipeline.readers.flight_log import FlightLog, ImageStream
 from pipeline.readers.log_formats import read_log
-from pipeline.readers.video import describe_video
+from pipeline.readers.photos.video import describe_video
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from pipeline.georeferencing.sensor_frames import (
     place_sensor,
     vehicle_edges,
 )
+from pipeline.readers.bags.frame_tree import BODY_FRAME
 from pipeline.readers.flight_log import (
     UNIX_EPOCH,
     AttitudeStream,
@@ -36,7 +37,6 @@ from pipeline.readers.flight_log import (
     PositionStream,
     segment_numbers,
 )
-from pipeline.readers.frame_tree import BODY_FRAME
 from pipeline.readers.gps_time import LEAP_SECONDS_VALID_UNTIL
 
 # Shortest span over which drift can be separated from noise.
@@ -292,11 +292,6 @@ def _select_local_poses(log: FlightLog, pose_topic: str | None, frame: str) -> L
         or _longest(poses for poses in streams if poses.child in carriers)
         or _longest(streams)
     )
-
-
-def sensor_on_body(log: FlightLog, frame: str, local: LocalPoseStream | None) -> tuple[Floats, Floats] | None:
-    """Rotation and position of a sensor's frame on the body (FRD); None if it is unknown or moves."""
-    return _fixed_pose(place_sensor(log, frame, local))
 
 
 def _fixed_pose(placement: SensorPlacement | None) -> tuple[Floats, Floats] | None:

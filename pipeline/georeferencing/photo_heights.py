@@ -21,9 +21,9 @@ from pipeline.geodesy.vertical_datums import (
     is_orthometric,
     parse_height_datum,
 )
-from pipeline.readers.dji_tags import RTK_SINGLE, PositionTrust
-from pipeline.readers.photos import PhotoRecord
-from pipeline.readers.pose_accuracy import CONSUMER
+from pipeline.readers.photos.dji_tags import RTK_SINGLE, PositionTrust
+from pipeline.readers.photos.photo_records import PhotoRecord
+from pipeline.readers.photos.pose_accuracy import CONSUMER
 
 AUTO = "auto"
 _WHY = {

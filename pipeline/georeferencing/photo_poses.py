@@ -24,20 +24,15 @@ from pipeline.georeferencing.camera_clock import (
     photo_times,
 )
 from pipeline.georeferencing.camera_pose import CameraPoses, camera_poses, photo_attitude
-from pipeline.georeferencing.exposure_marks import MarkAssignment as MarkAssignment
-from pipeline.georeferencing.exposure_marks import MarkFile as MarkFile
-from pipeline.georeferencing.exposure_marks import MarkUse as MarkUse
-from pipeline.georeferencing.exposure_marks import apply_mark as apply_mark
-from pipeline.georeferencing.exposure_marks import assign_marks as assign_marks
-from pipeline.georeferencing.exposure_marks import running_number as running_number
+from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_sets import distance_m
-from pipeline.readers.dji_tags import RTK_FIXED, PhotoPosition, PositionAccuracy, PositionTrust
 from pipeline.readers.files import ImageNames
 from pipeline.readers.flight_log import Nanoseconds, PositionStream
-from pipeline.readers.mrk import ExposureMark
-from pipeline.readers.photos import PhotoRecord
-from pipeline.readers.pose_accuracy import LoggedSigmas
+from pipeline.readers.photos.dji_tags import RTK_FIXED, PhotoPosition, PositionAccuracy, PositionTrust
+from pipeline.readers.photos.mrk import ExposureMark
+from pipeline.readers.photos.photo_records import PhotoRecord
+from pipeline.readers.photos.pose_accuracy import LoggedSigmas
 
 # Images in a log have exact times on the clock of its poses.
 _STAMP_SIGMA_S = 0.001

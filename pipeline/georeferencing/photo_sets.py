@@ -10,9 +10,9 @@ import numpy as np
 
 from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import ecef_from_geodetic
-from pipeline.readers.dji_tags import PhotoPosition
-from pipeline.readers.makers import Band
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.dji_tags import PhotoPosition
+from pipeline.readers.photos.makers import Band
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 # The files of one exposure may be stamped in different seconds, each with the position of that moment.
 _SAME_EXPOSURE_S, _SAME_EXPOSURE_M = 1.5, 30.0

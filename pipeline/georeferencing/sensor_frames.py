@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from pipeline.engine.limits import NESTING, check_limit
 from pipeline.geometry.arrays import Floats
+from pipeline.readers.bags.frame_tree import BODY_FRAME, Edge, FrameChain, find_chain
 from pipeline.readers.flight_log import AttitudeStream, FlightLog, LocalPoseStream, Nanoseconds, PositionStream
-from pipeline.readers.frame_tree import BODY_FRAME, Edge, FrameChain, find_chain
-from pipeline.readers.limits import NESTING, check_limit
 
 # From forward-left-up (ROS, REP 103) to forward-right-down: half a turn about the forward axis.
 FRD_FROM_FLU: Floats = np.diag([1.0, -1.0, -1.0])

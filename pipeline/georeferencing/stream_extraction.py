@@ -12,7 +12,6 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
-from pipeline.flight import RUN_IMAGES
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
@@ -21,15 +20,14 @@ from pipeline.georeferencing.lidar_sweeps import shift_clock, write_sweeps
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.photo_poses import LogStamp
-from pipeline.matching.image_cache import store_copies
-from pipeline.readers.bag_sensor_data import read_images, read_sweeps
-from pipeline.readers.camera_intrinsics import CameraCalibration
-from pipeline.readers.files import (
-    frame_ids,
-)
+from pipeline.images.cache import store_copies
+from pipeline.images.image_files import RUN_IMAGES
+from pipeline.readers.bags.bag_sensor_data import read_images, read_sweeps
+from pipeline.readers.files import frame_ids
 from pipeline.readers.flight_log import FlightLog, ImageStream
-from pipeline.readers.photos import PhotoRecord, read_photo
-from pipeline.readers.video import read_frames
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
+from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
+from pipeline.readers.photos.video import read_frames
 
 # Parts of a stream are read in parallel. Each has enough images to make up for the seek.
 _IMAGES = 200

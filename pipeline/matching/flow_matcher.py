@@ -14,8 +14,8 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles, plain
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import RelativePose
+from pipeline.images.reading import resize_image, shrunk_size, to_full_pixels
 from pipeline.matching.features import ImageTile, split_into_tiles
-from pipeline.matching.images import resize_image, shrunk_size, to_full_pixels
 from pipeline.matching.matcher import PairImage, SearchLimits
 
 ImagePair = tuple[Bytes, Bytes]

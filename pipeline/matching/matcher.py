@@ -14,8 +14,8 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import EpipolarBand, EpipolarTolerance, rays_in_ref
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import RelativePose
+from pipeline.images.reading import resize_image, shrunk_size
 from pipeline.matching.features import Extractor, Features
-from pipeline.matching.images import resize_image, shrunk_size
 
 
 @dataclass(frozen=True, slots=True)

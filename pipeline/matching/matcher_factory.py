@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pipeline.matching.features import SiftExtractor, root_sift
 from pipeline.matching.flow_matcher import DenseMatcher, DisFlow
 from pipeline.matching.matcher import Matcher, NearestNeighbourMatcher
-from pipeline.matching.weights import NETWORKS_BY_MATCHER, WeightsFile, load_state
+from pipeline.matching.networks.weights import NETWORKS_BY_MATCHER, WeightsFile, load_state
 
 DENSE_MATCHERS = ("raft", "dis")
 # Largest ratio of best to second-best distance within the epipolar band.
@@ -39,12 +39,12 @@ class MatcherOptions:
         (weights,) = self.weights
         device = torch.device(self.device)
         if self.name == "raft":
-            from pipeline.matching.raft import RaftFlow, raft_from_state  # noqa: PLC0415
+            from pipeline.matching.networks.raft import RaftFlow, raft_from_state  # noqa: PLC0415
 
             network = raft_from_state(load_state(weights), weights)
             batch = 1 if device.type == "cpu" else _GPU_BATCH
             return DenseMatcher(RaftFlow(network, device, batch=batch, notes=notes), most)
-        from pipeline.matching.xfeat import XFeatExtractor, normalise_descriptors  # noqa: PLC0415
+        from pipeline.matching.networks.xfeat import XFeatExtractor, normalise_descriptors  # noqa: PLC0415
 
         extractor = XFeatExtractor(weights, device, notes, self.max_image_px, most)
         return NearestNeighbourMatcher(extractor, normalise_descriptors, _XFEAT_RATIO)
@@ -54,6 +54,6 @@ def choose_matcher_device(name: str, wanted: str) -> str:
     """The device type for a matcher."""
     if name not in NETWORKS_BY_MATCHER:
         return "cpu"
-    from pipeline.matching.devices import choose_device  # noqa: PLC0415
+    from pipeline.matching.networks.devices import choose_device  # noqa: PLC0415
 
     return choose_device(wanted)

@@ -13,15 +13,15 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.digests import digest_bytes
-from pipeline.flight import ImageFile
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import MeasuredPose, RelativePose
+from pipeline.images.image_files import ImageFile
+from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.features import Features, cached_features, prefetch
-from pipeline.matching.images import read_colour, read_grey
 from pipeline.matching.matcher import Matcher, PairImage, SearchLimits
 from pipeline.matching.subpixel import refine_subpixel
 from pipeline.matching.warps import predict_affines

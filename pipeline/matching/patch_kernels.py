@@ -12,7 +12,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
 from pipeline.geometry.compiled import compiled
-from pipeline.matching.subpixel import FitOptions, FitWindow
+from pipeline.matching.patch_options import FitOptions, FitWindow
 
 
 @compiled

@@ -5,52 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import cache
-from typing import NamedTuple
 
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
+from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.geometry.matches import Matches
-from pipeline.matching.images import resize_image, shrunk_size
-
-
-class FitWindow(NamedTuple):
-    """A square patch, row by row.
-
-    Each row has one more pixel without weight at both ends, so that one loop over all pixels reaches their neighbours.
-    """
-
-    half: int  # half its side, without the middle pixel
-    x: Singles  # (p,) columns, from -1 to 1
-    y: Singles  # (p,) rows, from -1 to 1
-    weights: Singles  # (p,) sum 1
-
-    @classmethod
-    @cache
-    def from_half_size(cls, half: int, sigma: float) -> FitWindow:
-        """A window with Gaussian weights; their sigma is in half sides."""
-        y, x = np.mgrid[-half : half + 1, -half - 1 : half + 2] / half
-        weights = np.where(np.abs(x) > 1.0, 0.0, np.exp(-(x * x + y * y) / (2.0 * sigma**2)))
-        parts = (x, y, weights / weights.sum())
-        return cls(half, *(np.ascontiguousarray(part, np.float32).ravel() for part in parts))
-
-
-class FitOptions(NamedTuple):
-    """Options of a fit."""
-
-    affine: bool  # whether to fit the warp too; without it there is no covariance
-    steps: int  # at most
-    reach_px: float  # largest distance from the predicted place
-    still_px: float  # the fit ends with a shorter step
-    prior: float  # weight that damps changes of the warp
-    # Patches whose squared gradients are below this share of their squared residuals show only noise in some direction;
-    # their fit fails.
-    noise_gradient: float = 0.0
-    # Least correlation of both patches' gradients in the direction in which they are weakest.
-    least_detail: float = 0.0
-
+from pipeline.images.reading import resize_image, shrunk_size
+from pipeline.matching.patch_options import FitOptions, FitWindow
 
 # Largest size ratio of neighbouring levels, so that a pixel of the coarser is in the capture range of the finer.
 _LEVEL_RATIO = 2.6

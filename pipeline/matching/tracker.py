@@ -21,14 +21,15 @@ from pipeline.geometry.epipolar import intersect_rays, linearise_epipolar
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import PairFit, fit_pair
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
+from pipeline.images.cache import read_working_copy
+from pipeline.images.reading import read_file
 from pipeline.matching.coarse_flow import CoarsePlaces, share_of_twins, surface_at_nodes
-from pipeline.matching.image_cache import read_working_copy
-from pipeline.matching.images import read_file
 from pipeline.matching.pair_matching import PosedImage
 from pipeline.matching.patch_kernels import is_compilation_needed, predict_patches, strongest_corners
-from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, FitOptions, PatchFits, PhotoLevel
+from pipeline.matching.patch_options import FitOptions
+from pipeline.matching.point_search import DepthIntervals, LinePieces, search_lines
+from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, PatchFits, PhotoLevel
 from pipeline.matching.warps import inverse_2x2
-from pipeline.stereo.point_search import DepthIntervals, LinePieces, search_lines
 
 # Longest side of the small images, in which the seeds are found; about.
 _SMALL_PX = 400

@@ -9,13 +9,13 @@ from functools import partial
 import numpy as np
 
 from pipeline.engine.stage import Context
-from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import epipolar_arc_distance
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.camera_clock import ClockMatch, PhotoTimes
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, link_photos
 from pipeline.readers.remote_copies import find_copy
 
@@ -48,12 +48,12 @@ def correct_clock_offset(context: Context, photos: PhotoTimes, streams: LogStrea
     chosen = np.unique(np.linspace(0, len(steps) - 1, min(len(steps), _MOST_PAIRS)).astype(int)).tolist()
     if len(chosen) < _FEWEST_PAIRS or not np.any(np.isfinite(camera_poses(streams, match.log_ns).rotation)):
         return match
-    couples = [(usable[ref], usable[src]) for ref, src in sorted(steps[k] for k in chosen)]
-    parts = context.map(partial(link_photos, context.cache, SMALL_FEATURES), couples, shard=_CLOCK_SHARD, label="clock")
+    tried = [(usable[ref], usable[src]) for ref, src in sorted(steps[k] for k in chosen)]
+    shards = context.map(partial(link_photos, context.cache, SMALL_FEATURES), tried, shard=_CLOCK_SHARD, label="clock")
     pairs = [
         (link.ref, link.src, *link.rays(usable[link.ref].camera, usable[link.src].camera))
-        for part in parts
-        for link in part
+        for shard in shards
+        for link in shard
     ]
     if len(pairs) < _FEWEST_PAIRS:
         return match

@@ -12,7 +12,7 @@ from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.geometry.rotations import look_straight_down
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
 from pipeline.orientation.model import Orientation
-from pipeline.readers.camera_intrinsics import GUESSED_FOCAL_SIGMA
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 
 Row = dict[str, Any]
 # A stated focal length is wrong beyond this factor.

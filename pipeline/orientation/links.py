@@ -15,22 +15,15 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import count_item
-from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_vector
-from pipeline.matching.features import (
-    Features,
-    SiftExtractor,
-    cached_features,
-    keep_features,
-    mutual_matches,
-    root_sift,
-)
-from pipeline.matching.image_cache import read_working_copy
-from pipeline.matching.images import resize_quickly, to_full_pixels
+from pipeline.images.cache import read_working_copy
+from pipeline.images.image_files import ImageFile
+from pipeline.images.reading import resize_quickly, to_full_pixels
+from pipeline.matching.features import Features, keep_features, mutual_matches, root_sift
 
 FEWEST_MATCHES = 15
 # More do not improve a first pose.
@@ -118,14 +111,6 @@ def pixel_size(camera: Camera) -> float:
     return max(1.0, max(camera.width, camera.height) / _SMALL_PX)
 
 
-def read_features(cache: Path, extractor: SiftExtractor, file: ImageFile) -> Features:
-    """The features of a photo; none if it cannot be decoded."""
-    try:
-        return cached_features(file, extractor, cache)
-    except InputError:
-        return Features.empty()
-
-
 def cache_features(cache: Path, extractor: LinkFeatures, photos: Sequence[LinkedPhoto]) -> dict[int, str]:
     """Finds the features of photos; returns why some cannot be decoded, by index."""
     problems = {}
@@ -141,8 +126,8 @@ def cache_features(cache: Path, extractor: LinkFeatures, photos: Sequence[Linked
 def link_photos(
     cache: Path, extractor: LinkFeatures, couples: Sequence[Sequence[LinkedPhoto]], *, rectify: bool = False
 ) -> list[Link]:
-    """The links of those couples of ref and src that overlap; with `rectify`, a few matches get a second look."""
-    photos = {photo.file: photo for couple in couples for photo in couple}
+    """The links of those pairs of ref and src that overlap; with `rectify`, a few matches get a second look."""
+    photos = {photo.file: photo for pair in couples for photo in pair}
 
     @lru_cache(maxsize=64)
     def load(file: ImageFile) -> _Described:

@@ -19,10 +19,10 @@ from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vecto
 from pipeline.orientation.pose_graph import fit_coarse_poses
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
 from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, scene_distance, split_parts
-from pipeline.readers.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from pipeline.refinement.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
-from pipeline.refinement.schur_complement import Covariances
+from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.sparse_cholesky import Covariances
 
 # The photos confirm the log if the rays of the usual link, and of one link of every photo, miss each other by less.
 _USUAL_MISS_RAD, _LARGEST_MISS_RAD = np.radians(0.4), np.radians(1.0)

@@ -12,13 +12,14 @@ import pyarrow.compute as pc
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
-from pipeline.flight import REPLACED, Flight, camera_pose_row, image_files, remove_geoid_slope
+from pipeline.flight import REPLACED, Flight, camera_pose_row, remove_geoid_slope
 from pipeline.geodesy.enu import EnuFrame
+from pipeline.images.image_files import image_files
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.scene_distance import combine_pairs
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.photo_records import PhotoRecord
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
 

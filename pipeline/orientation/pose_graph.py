@@ -17,7 +17,7 @@ from pipeline.geometry.rotations import cross, skew, vector_from_rotation
 from pipeline.orientation.alignment import align_baselines, level_directions
 from pipeline.orientation.links import Link
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
-from pipeline.refinement.schur_complement import LinearSystem, elimination_order
+from pipeline.refinement.sparse_cholesky import LinearSystem, elimination_order
 
 # Of a link's rotation and direction, with a lens that is not calibrated.
 _LINK_SIGMA_RAD = np.radians(2.0)

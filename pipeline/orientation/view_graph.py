@@ -24,16 +24,16 @@ from pipeline.orientation.links import (
     link_photos,
 )
 
-_PHOTO_SHARD, _COUPLE_SHARD = 4, 32
+_PHOTO_SHARD, _PAIR_SHARD = 4, 32
 # Each photo is tried with its nearest, and with the nearest in each direction, among so many.
 _NEAREST, _SECTORS, _AMONG = 4, 6, 64
 # One in so many photos checks the log between strips.
 _ACROSS_EVERY = 3
 # A photo with fewer links, or in a separate part, is tried with so many more neighbours.
 _ENOUGH_LINKS, _MORE = 3, 24
-# Couples per separate part for that.
+# Pairs per separate part for that.
 _PER_PART = 120
-# Large features take twenty times as long. Their couples: per photo of a part, per flight, and more per photo of it.
+# Large features take twenty times as long. Their pairs: per photo of a part, per flight, and more per photo of it.
 _LARGE_PER_PHOTO, _LARGE_PER_FLIGHT, _LARGE_SHARE = 4, 10, 0.1
 # Photos further apart than this many distances of the scene do not look alike.
 _REACH = 1.5
@@ -93,37 +93,37 @@ class ViewGraph:
         """Tries some photos with the nearest one that the drone reached by a detour."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         way_m = np.cumsum(np.linalg.norm(np.diff(centres, axis=0, prepend=centres[:1]), axis=1))
-        couples = []
+        pairs = []
         for k, (others, apart_m) in islice(enumerate(self._neighbours(centres)), 0, None, _ACROSS_EVERY):
-            couples += [(k, other) for other in others[np.abs(way_m[others] - way_m[k]) > 2.0 * apart_m][:1].tolist()]
-        self._try(SMALL_FEATURES, couples)
+            pairs += [(k, other) for other in others[np.abs(way_m[others] - way_m[k]) > 2.0 * apart_m][:1].tolist()]
+        self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:
         """Tries each photo with its neighbours; then weakly linked photos and separate parts with more effort."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         near = self._neighbours(centres)
-        couples = [(k, k - 2) for k in range(2, len(near))]
+        pairs = [(k, k - 2) for k in range(2, len(near))]
         for k, (others, _) in enumerate(near):
             east, north, _ = (centres[others] - centres[k]).T
             sector = np.floor(np.arctan2(north, east) * _SECTORS / (2.0 * np.pi))
             chosen = np.append(others[:_NEAREST], others[np.unique(sector, return_index=True)[1]])
-            couples += [(k, other) for other in chosen.tolist()]
-        self._try(SMALL_FEATURES, couples)
+            pairs += [(k, other) for other in chosen.tolist()]
+        self._try(SMALL_FEATURES, pairs)
         degree = np.bincount(link_ends(self.links.values()).ravel(), minlength=len(near))
-        couples = [
+        pairs = [
             (k, other) for k in np.flatnonzero(degree < _ENOUGH_LINKS).tolist() for other in near[k][0][:_MORE].tolist()
         ]
-        self._try(SMALL_FEATURES, chain(couples, *(some[:_PER_PART] for some in self._bridges(near, 2 * _MORE))))
+        self._try(SMALL_FEATURES, chain(pairs, *(some[:_PER_PART] for some in self._bridges(near, 2 * _MORE))))
         left = _LARGE_PER_FLIGHT + int(_LARGE_SHARE * len(near))
         while left > 0:
             untried = (
                 [one for one in some if (LARGE_FEATURES, one) not in self._tried]
                 for some in self._bridges(near, _LARGE_PER_PHOTO)
             )
-            if not (couples := list(dict.fromkeys(some[0] for some in untried if some))[:left]):
+            if not (pairs := list(dict.fromkeys(some[0] for some in untried if some))[:left]):
                 break
-            self._try(LARGE_FEATURES, couples)
-            left -= len(couples)
+            self._try(LARGE_FEATURES, pairs)
+            left -= len(pairs)
 
     def _neighbours(self, centres: Floats) -> list[tuple[Ints, Floats]]:
         """For each photo those that it may overlap, the most promising first, and their distances in m."""
@@ -142,7 +142,7 @@ class ViewGraph:
         return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
 
     def _bridges(self, near: Sequence[tuple[Ints, Floats]], per_photo: int) -> list[list[tuple[int, int]]]:
-        """For each part, large ones first, the couples that may join it to a larger one, the most promising first."""
+        """For each part, large ones first, the pairs that may join it to a larger one, the most promising first."""
         part = label_parts(self.links.values(), len(near))
         size, found = np.bincount(part)[part], dict[int, list[tuple[float, int, int]]]()
         for k in np.argsort(-size, kind="stable").tolist():
@@ -158,13 +158,13 @@ class ViewGraph:
         for problems in self.context.map(work, new, shard=_PHOTO_SHARD, label="features"):
             self.undecoded |= problems
 
-    def _try(self, extractor: LinkFeatures, couples: Iterable[tuple[int, int]]) -> None:
-        wanted = sorted({(max(couple), min(couple)) for couple in couples} - self.links.keys())
-        new = [couple for couple in wanted if (extractor, couple) not in self._tried]
-        self._tried.update((extractor, couple) for couple in new)
-        self._extract(extractor, sorted({k for couple in new for k in couple}))
+    def _try(self, extractor: LinkFeatures, pairs: Iterable[tuple[int, int]]) -> None:
+        wanted = sorted({(max(pair), min(pair)) for pair in pairs} - self.links.keys())
+        new = [pair for pair in wanted if (extractor, pair) not in self._tried]
+        self._tried.update((extractor, pair) for pair in new)
+        self._extract(extractor, sorted({k for pair in new for k in pair}))
         is_large = extractor == LARGE_FEATURES
         work = partial(link_photos, self.context.cache, extractor, rectify=is_large)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
-        for links in self.context.map(work, jobs, shard=1 if is_large else _COUPLE_SHARD, label="overlaps"):
+        for links in self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps"):
             self.links |= {(link.ref, link.src): link for link in links}

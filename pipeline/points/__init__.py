@@ -1,1 +1,1 @@
-"""World points with covariance, voxel merge, tiles, the GeoParquet dataset and other formats."""
+"""The dataset of points: GeoParquet tiles, their STAC item, and views of them."""

@@ -18,25 +18,9 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.tables import parquet_files
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats, covariances_from_columns
-from pipeline.points.stac import EXTENSIONS, PARQUET_MEDIA_TYPE, STAC_VERSION, TileFile, build_stac_item
-from pipeline.points.tiling import hilbert_index, hilbert_order, parse_tile_name, split_by_tile, tile_corners, tile_name
+from pipeline.points.stac import TileFile
 from schemas import POINTS, SchemaError, TableSchema
 from schemas.points import BBOX, GEOMETRY
-
-# Earlier releases had these names here.
-__all__ = [
-    "EXTENSIONS",
-    "PARQUET_MEDIA_TYPE",
-    "STAC_VERSION",
-    "TileFile",
-    "build_stac_item",
-    "hilbert_index",
-    "hilbert_order",
-    "parse_tile_name",
-    "split_by_tile",
-    "tile_corners",
-    "tile_name",
-]
 
 POINT_Z = 1001
 """The ISO type code of a point with z (OGC 06-103r4, 8.2.3)."""

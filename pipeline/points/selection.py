@@ -64,3 +64,7 @@ def select_quality(points: PointDataset, max_quality: int | None) -> PointDatase
 
 def _has_quality(max_quality: int, table: pa.Table) -> Bools:
     return table.column("quality").to_numpy() <= max_quality
+
+
+# The worst points would show as spikes.
+WORST_QUALITY = 4

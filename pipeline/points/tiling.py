@@ -27,18 +27,6 @@ def parse_tile_name(name: str) -> Ints:
     return np.array([int(part) for part in name.split("_")[1:]], np.int64)
 
 
-def split_by_tile(
-    points: Floats, tile_m: int, boxes: tuple[Floats, Floats] | None = None
-) -> Iterator[tuple[str, Ints]]:
-    """Yields the name of each tile and the rows (m,) of its points in `hilbert_order`.
-
-    With `boxes`, the lower-left and upper-right corners (n, 2) of a box around each point, a point belongs to each tile
-    that its box touches.
-    """
-    for name, rows in rows_by_tile(*(boxes or (points, points)), tile_m):
-        yield name, rows[hilbert_order(points[rows], parse_tile_name(name), tile_m)]
-
-
 def rows_by_tile(low: Floats, high: Floats, tile_m: int) -> Iterator[tuple[str, Ints]]:
     """Yields the name of each tile and the rows of the boxes that touch it, from their corners (n, 2)."""
     if not len(low):

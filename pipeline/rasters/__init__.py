@@ -1,1 +1,1 @@
-"""Orthophoto, terrain and contours, tile by tile."""
+"""Grids of heights and colours: surface, terrain, contours and the orthophoto."""

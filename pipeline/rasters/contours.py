@@ -1,11 +1,10 @@
-"""Contours of the terrain model, as GeoPackage or DXF."""
+"""Traces the contours of the terrain model."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 import contourpy
 import numpy as np
@@ -18,9 +17,8 @@ from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.progress import say
 from pipeline.engine.tile_work import TileWork
-from pipeline.geodesy.units import horizontal_part, metres_per_unit, unit_symbols
-from pipeline.points.exports import UNDATED, write_layer
-from pipeline.points.raster_grid import round_up
+from pipeline.geodesy.units import metres_per_unit, unit_symbols
+from pipeline.rasters.grid import round_up
 from pipeline.rasters.terrain import TerrainModel
 
 # 90 % of the heights must be right to half an interval (US National Map Accuracy Standards).
@@ -108,24 +106,3 @@ def _trace_level(
         for xy in map(np.asarray, tracer.lines(z))
         if (line := shapely.LineString(xy)).length >= _SHORTEST * cell
     ]
-
-
-def write_contours(contours: Contours, path: Path) -> None:
-    """Writes a GeoPackage, or a DXF drawing with the layers CONTOUR and CONTOUR_INDEX."""
-    import pyogrio  # noqa: PLC0415 - imports pandas, which takes a second
-
-    lines, kind = contours.lines, "LineString Z"
-    if path.suffix.lower() == ".gpkg":
-        write_layer(lines, path, "contours", kind, contours.crs, f"Contours every {contours.interval}", UNDATED)
-        return
-    layers = np.where(lines.column("is_index").to_numpy(), "CONTOUR_INDEX", "CONTOUR")
-    try:
-        pyogrio.raw.write(
-            path, lines.column("geometry").to_numpy(), [layers.astype(object)], ["Layer"], driver="DXF",
-            geometry_type=kind, crs=horizontal_part(contours.crs).to_wkt(),
-        )  # fmt: skip
-        complete = pyogrio.read_info(path, force_feature_count=True)["features"] == lines.num_rows
-    except RuntimeError as error:
-        raise OSError(str(error)) from error
-    if not complete:
-        raise OSError("a part of the drawing is missing; is the disk full?")

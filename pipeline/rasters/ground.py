@@ -23,8 +23,8 @@ from threadpoolctl import threadpool_limits
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset
-from pipeline.points.raster_grid import Grid
-from pipeline.points.surface import good_points
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.surface import good_points
 
 GROUND_M = 0.3
 """Anything lower than this counts as ground."""

@@ -18,18 +18,11 @@ from pipeline.engine.tile_work import TileWork
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.points.geotiff import Band, RasterTile, write_cog
-from pipeline.points.raster_grid import Grid, round_up
-from pipeline.points.surface import (
-    SIGMA_BAND,
-    TILE_CELLS,
-    WORST_QUALITY,
-    cell_size,
-    check_good_points,
-    covered_tiles,
-    fill_gaps,
-)
+from pipeline.points.selection import WORST_QUALITY
+from pipeline.rasters.geotiff import Band, RasterTile, write_cog
+from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.ground import GROUND_M, find_ground
+from pipeline.rasters.surface import SIGMA_BAND, TILE_CELLS, cell_size, check_good_points, covered_tiles, fill_gaps
 
 # Finer cells show grass, not terrain. A small site still gets so many cells across.
 _FINEST_M, _FEWEST_ACROSS = 0.5, 100

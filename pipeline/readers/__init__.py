@@ -1,1 +1,1 @@
-"""."""
+"""Reads the files of a flight. Only this room knows their formats."""

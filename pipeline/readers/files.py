@@ -12,7 +12,7 @@ import shutil
 import tempfile
 import unicodedata
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from itertools import takewhile
@@ -358,14 +358,6 @@ def load_yaml(text: str | bytes, loader: type[NoAliasLoader] = NoAliasLoader) ->
     except (yaml.YAMLError, ValueError, OverflowError, RecursionError) as error:
         text = str(error).replace('"<unicode string>", ', "").replace('"<byte string>", ', "")
         raise ValueError(" ".join(text.split())[:200] or type(error).__name__) from error
-
-
-def content_lines(lines: Iterable[str]) -> Iterator[tuple[int, str]]:
-    """Line numbers and lines, without comments and empty lines."""
-    for number, line in enumerate(lines, 1):
-        bare = line.strip(" \t\r\n\0\ufeff")
-        if bare and not bare.startswith("#"):
-            yield number, bare
 
 
 # Date and time of day, with any separators, and digits of a second that follow directly.

@@ -7,15 +7,18 @@ from pathlib import Path
 from typing import Any
 
 from pipeline.engine.errors import InputError
-from pipeline.readers import trajectory
+from pipeline.engine.text_encodings import decode_text
 from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, open_source
 from pipeline.readers.flight_log import FlightLog
-from pipeline.readers.positions_crs import PositionSettings
-from pipeline.readers.typed_text import decode_text
+from pipeline.readers.logs import trajectory
+from pipeline.readers.text.positions_crs import PositionSettings
 
 _HEAD_BYTES = 16_384
 # Modules with `is_format(head, name)` and `read(location)`; binary formats, which have a magic number, before text.
-_FORMATS = ("dataflash", "ulog", "bags", "tlog", "dji_srt", "dji_csv", "rtklib", "colmap", "trajectory")
+_FORMATS = (
+    "logs.dataflash", "logs.ulog", "bags.bag_log", "logs.tlog", "logs.dji_srt", "logs.dji_csv", "logs.rtklib",
+    "logs.colmap", "logs.trajectory",
+)  # fmt: skip
 
 
 def is_known_format(location: str) -> bool:

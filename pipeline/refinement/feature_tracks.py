@@ -17,7 +17,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
-from pipeline.geometry.tracks import MAX_LINK_PX, distinct_pixels, find_tracks
+from pipeline.geometry.tracks import SAME_POINT_PX, distinct_pixels, find_tracks
 
 Stored = TypeVar("Stored")
 
@@ -107,8 +107,8 @@ _CELLS = (12, 9)
 _GOLDEN = 0.618034
 # Error of moving a match to the feature beside it, as a share of the distance.
 _MOVE_SIGMA = 0.05
-# A track may return to a photo by two links.
-_LONGEST_MOVE_PX = 2.0 * MAX_LINK_PX
+# A track may return to a photo by two connections.
+_LONGEST_MOVE_PX = 2.0 * SAME_POINT_PX
 # For an affine map of the image.
 _LEAST_LINKS = 12
 
@@ -287,7 +287,7 @@ def _sqrt_information(noise: Floats) -> Floats:
     """(m, 2, 2) W with W^T W = C^-1 for covariances xx, xy, yy (m, 3)."""
     xx, xy, yy = noise.T
     out = np.zeros((len(noise), 2, 2))
-    # C^-1 = W^T W with W upper triangular: the Cholesky factor of C, inverted.
+    # C^-1 = W^T W with W lower triangular: the Cholesky factor of C, inverted.
     rest = np.sqrt(np.maximum(yy - xy * xy / xx, 1e-24))
     out[:, 0, 0] = 1.0 / np.sqrt(xx)
     out[:, 1, 0] = -xy / (xx * rest)

@@ -15,8 +15,7 @@ import pyarrow as pa
 from pipeline.engine.tables import write_table
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.groups import rows_by_group
-from pipeline.geometry.tracks import distinct_pixels, join_tracks, link_features, number_features
-from pipeline.refinement.bundle_problem import Map
+from pipeline.geometry.tracks import connect_features, distinct_pixels, join_tracks, number_features
 from pipeline.refinement.feature_tracks import (
     PairInliers,
     TrackShard,
@@ -25,9 +24,10 @@ from pipeline.refinement.feature_tracks import (
     tracks_by_ref,
     with_tracks,
 )
-from pipeline.refinement.match_parts import MatchPart
-from pipeline.refinement.refined_flight import NO_INLIER
-from pipeline.refinement.relative_pose import LEAST_MATCHES
+from pipeline.refinement.flight.bundle_problem import Map
+from pipeline.refinement.match_shards import MatchShard
+from pipeline.refinement.pair.refined_pair import NO_INLIER
+from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
 from schemas import FEATURES
 
 # Least and most frames in one shard.
@@ -35,8 +35,8 @@ TRACK_SHARD = 2, 32
 
 
 @dataclass(frozen=True, slots=True)
-class _StoredPart:
-    """The inliers of a file of `matches`. Their `track` is the number of their feature in this part."""
+class _StoredShard:
+    """The inliers of a file of `matches`. Their `track` is the number of their feature in this shard."""
 
     file: Path
     features: range  # Their numbers in the flight
@@ -54,28 +54,28 @@ class FlightTracks:
     """The inliers of a flight with their tracks, in a scratch folder."""
 
     number: Mapping[str, int]  # Index of each frame
-    parts_of: Mapping[str, Sequence[_StoredPart]]  # By frame, those with one of its pairs
+    parts_of: Mapping[str, Sequence[_StoredShard]]  # By frame, those with one of its pairs
     partners: Mapping[str, Sequence[str]]  # By ref frame, the src frames of its pairs
     file: Path  # With the track of every feature
     rejected: Mapping[str, str]  # Reason by pair whose matches are too few for the adjustment
 
     @classmethod
-    def build(cls, frames: Sequence[str], parts: Sequence[MatchPart], folder: Path, run: Map) -> FlightTracks:
-        """Links the features photo by photo; only one number per feature of the flight is in memory at once."""
-        files = [folder / f"{part.file.stem}.inliers" for part in parts]
+    def build(cls, frames: Sequence[str], parts: Sequence[MatchShard], folder: Path, run: Map) -> FlightTracks:
+        """Connects the features photo by photo; only one number per feature of the flight is in memory at once."""
+        files = [folder / f"{shard.file.stem}.inliers" for shard in parts]
         stored = list(run(_store_inliers, zip(parts, files, strict=True)))
         starts = [0, *accumulate(count for count, _ in stored)]
-        parts_of: dict[str, list[_StoredPart]] = {}
+        parts_of: dict[str, list[_StoredShard]] = {}
         partners: dict[str, list[str]] = {}
-        for k, part in enumerate(parts):
-            for frame in part.log.logged_poses:
-                parts_of.setdefault(frame, []).append(_StoredPart(files[k], range(*starts[k : k + 2])))
-            for pair in part.log.pairs.values():
+        for k, shard in enumerate(parts):
+            for frame in shard.log.logged_poses:
+                parts_of.setdefault(frame, []).append(_StoredShard(files[k], range(*starts[k : k + 2])))
+            for pair in shard.log.pairs.values():
                 partners.setdefault(pair.ref, []).append(pair.src)
         rejected = {pair_id: reason for _, reasons in stored for pair_id, reason in reasons.items()}
         found = cls({name: k for k, name in enumerate(frames)}, parts_of, partners, folder / "tracks.bin", rejected)
-        links = run(found._link, _shards([frame for frame in frames if frame in parts_of]))
-        join_tracks(starts[-1], links).tofile(found.file)
+        connected = run(found._connect, _shards([frame for frame in frames if frame in parts_of]))
+        join_tracks(starts[-1], connected).tofile(found.file)
         return found
 
     def write(self, features: Path, run: Map, *, for_adjustment: bool) -> list[TrackShard]:
@@ -84,12 +84,14 @@ class FlightTracks:
 
     def _load(self, frames: Iterable[str], tracks: Path | None = None) -> list[PairInliers]:
         wanted = frozenset(frames)
-        parts = sorted({part for frame in wanted for part in self.parts_of[frame]}, key=lambda part: part.file)
-        return [one for part in parts for one in part.load(wanted, tracks)]
+        stored = sorted({shard for frame in wanted for shard in self.parts_of[frame]}, key=lambda shard: shard.file)
+        return [one for shard in stored for one in shard.load(wanted, tracks)]
 
-    def _link(self, frames: Sequence[str]) -> Ints:
+    def _connect(self, frames: Sequence[str]) -> Ints:
         pairs = self._load(frames)
-        return link_features(*stack_matches(pairs, self.number), _tracks(pairs), {self.number[one] for one in frames})
+        return connect_features(
+            *stack_matches(pairs, self.number), _tracks(pairs), {self.number[one] for one in frames}
+        )
 
     def _write_shard(self, folder: Path, for_adjustment: bool, refs: Sequence[str]) -> TrackShard:
         pairs = self._load([*refs, *(src for ref in refs for src in self.partners[ref] if for_adjustment)], self.file)
@@ -105,11 +107,11 @@ class FlightTracks:
         return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
 
 
-def _store_inliers(job: tuple[MatchPart, Path]) -> tuple[int, dict[str, str]]:
-    """Writes a `_StoredPart`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
-    part, file = job
-    pairs = [one.without_rays() for one in replace(part, log=part.log.at_start()).load()]
-    frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(part.log.logged_poses)})
+def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
+    """Writes a `_StoredShard`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
+    shard, file = job
+    pairs = [one.without_rays() for one in replace(shard, log=shard.log.at_start()).load()]
+    frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(shard.log.logged_poses)})
     feature = number_features(frames[:, 0], pixels)
     file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))
     few = f"too few matches: fewer than {LEAST_MATCHES}"

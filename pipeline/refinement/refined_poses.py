@@ -8,66 +8,14 @@ from dataclasses import asdict, replace
 import numpy as np
 import pyarrow as pa
 
-from pipeline.flight import (
-    TURN,
-    camera_pose_row,
-    cameras_from_table,
-    numpy_column,
-    relative_pose_row,
-)
+from pipeline.flight import TURN, camera_pose_row, cameras_from_table, numpy_column, relative_pose_row
 from pipeline.geometry.cameras import Camera
-from pipeline.geometry.poses import (
-    PoseCovariances,
-    relative_jacobian,
-    relative_pose_with_covariance,
-)
+from pipeline.geometry.poses import PoseCovariances, relative_jacobian, relative_pose_with_covariance
 from pipeline.geometry.rotations import gimbal_error_axes
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.lens_calibration import LensErrors
-from pipeline.refinement.refined_flight import (
-    FLIGHT,
-    NO_INLIER,
-    NONE,
-    PAIR,
-    WRONG_PAIR,
-    EstimatedParameter,
-    RefinedFlight,
-    RefinedFrame,
-    RefinedPair,
-    ResidualStatistics,
-    covisible_pairs,
-    keep_logged_pose,
-)
-from pipeline.refinement.refinement_summary import STATISTICS, format_summary, list_warnings, refinement_statistics
-from pipeline.refinement.survey_checks import check_gcps, checkpoint_errors, warn_of_checkpoints
+from pipeline.refinement.flight.lens_calibration import LensErrors
+from pipeline.refinement.pair.refined_pair import PAIR, RefinedFrame, RefinedPair
 from schemas import POSE_COVARIANCES, POSES, REFINED_CAMERAS
-
-# With the names that earlier releases had here.
-__all__ = [
-    "FLIGHT",
-    "NONE",
-    "NO_INLIER",
-    "PAIR",
-    "STATISTICS",
-    "WRONG_PAIR",
-    "EstimatedParameter",
-    "RefinedFlight",
-    "RefinedFrame",
-    "RefinedPair",
-    "ResidualStatistics",
-    "cameras_table",
-    "check_gcps",
-    "checkpoint_errors",
-    "covariances_table",
-    "covisible_pairs",
-    "format_summary",
-    "keep_logged_pose",
-    "list_warnings",
-    "pair_row",
-    "poses_table",
-    "refinement_statistics",
-    "warn_of_checkpoints",
-]
 
 _SIGMAS = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _GIMBAL_SIGMAS = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")

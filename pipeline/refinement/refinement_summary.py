@@ -10,13 +10,8 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.progress import pluralize
-from pipeline.refinement.refined_flight import (
-    FLIGHT,
-    NONE,
-    WRONG_PAIR,
-    EstimatedParameter,
-    RefinedFlight,
-)
+from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
+from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 
 _WRONG_LENS_SIGMAS = 4.0
 # Report a parameter if the images at least halve its uncertainty.

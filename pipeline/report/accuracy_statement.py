@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from pipeline.engine.progress import pluralize
-from pipeline.refinement.self_check import describe_growth
+from pipeline.refinement.flight.self_check import describe_growth
 
 # An error of the whole map above this many times the usual one is worth a remark.
 MUCH = 3.0

@@ -10,15 +10,8 @@ import numpy as np
 from pyproj import CRS
 
 from pipeline.geodesy.units import unit_symbols
-from pipeline.points.surface_changes import SIGNIFICANT, SurfaceChanges
-from pipeline.report.figures import (
-    DIVERGING_COLORMAP,
-    Figure,
-    format_number,
-    format_signed,
-    heatmap,
-    map_layout,
-)
+from pipeline.measuring.changes import SIGNIFICANT, SurfaceChanges
+from pipeline.report.figures import DIVERGING_COLORMAP, Figure, format_number, format_signed, heatmap, map_layout
 from pipeline.report.page import ReportTable, Section, render
 from pipeline.report.quality_checks import QualityIssue
 from pipeline.report.summary import Card

@@ -10,18 +10,19 @@ import cv2
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.flight import ImageFile, numpy_column, numpy_columns
+from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bytes, Singles
-from pipeline.matching.image_cache import read_preview
+from pipeline.images.cache import read_preview
+from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
-from pipeline.points.raster_grid import Grid
-from pipeline.rasters.ortho_exposure import balance_exposure, sample_colours
-from pipeline.rasters.ortho_mosaic import render_mosaic
-from pipeline.rasters.ortho_surface import Drape, enclose, resample
-from pipeline.rasters.ortho_views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
-from pipeline.readers.image_decoding import halve_to
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.ortho.drape import Drape, enclose, resample
+from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
+from pipeline.rasters.ortho.mosaic import render_mosaic
+from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
+from pipeline.readers.photos.image_decoding import halve_to
 from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
 from pipeline.report.run_data import RunData
 
@@ -55,7 +56,7 @@ def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[M
     """The layers, the first of which is shown; none if the flight shows no ground."""
     if run.points is None:
         return ()
-    flight = replace(run.flight, images=run.images).part(run.mapped)
+    flight = replace(run.flight, images=run.images).subset(run.mapped)
     points = dense or run.points
     sample = sample_points(dense, (*SITE_COLUMNS, "sigma_z_m"), _MOST_DENSE_POINTS) if dense else run.point_sample
     try:

@@ -303,11 +303,6 @@ class Section:
     opens_page: bool = False  # whether its figures stand at the top, before the summary
 
 
-def build_sections(run: RunData, layers: Sequence[MapLayer] = ()) -> list[Section]:
-    """The sections beside the summary; empty ones are left out."""
-    return [build_map_section(run, layers), *build_other_sections(run)]
-
-
 def build_map_section(run: RunData, layers: Sequence[MapLayer]) -> Section:
     """The section that opens the page."""
     return Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True)

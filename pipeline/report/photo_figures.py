@@ -21,8 +21,8 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.tables import table_errors
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.matching.image_cache import read_preview
-from pipeline.matching.images import resize_quickly, shrunk_size
+from pipeline.images.cache import read_preview
+from pipeline.images.reading import resize_quickly, shrunk_size
 from pipeline.report.figures import (
     DEPTH_COLORMAP,
     DIVERGING_COLORMAP,

@@ -12,10 +12,10 @@ import pyarrow as pa
 from PIL import Image
 from pyarrow import csv
 
+from pipeline.exports.styles import height_renderer, quality_renderer, raster_renderer
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
-from pipeline.points.map_styles import height_renderer, quality_renderer, raster_renderer
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
 from pipeline.report.run_data import RunData, left_out_photos, thin_rows

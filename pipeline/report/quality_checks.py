@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from pipeline.engine.progress import pluralize
-from pipeline.refinement.refined_poses import list_warnings
+from pipeline.refinement.refinement_summary import list_warnings
 from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent

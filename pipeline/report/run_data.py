@@ -16,14 +16,15 @@ import pyarrow as pa
 
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
-from pipeline.flight import Flight, ImageFile, image_files, numpy_column, numpy_columns, selected_pairs
+from pipeline.flight import Flight, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.images.image_files import ImageFile, image_files
 from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.ortho_views import mapped_frames, sample_points
+from pipeline.rasters.ortho.views import mapped_frames, sample_points
 from schemas import POINTS
 
 

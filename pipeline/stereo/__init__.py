@@ -1,1 +1,1 @@
-"""Searches along epipolar lines under good poses: single points, and depth maps."""
+"""Depth maps, and the dense points made of them."""

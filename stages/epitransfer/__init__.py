@@ -19,11 +19,12 @@ __all__ = [
     "UsageError", "depth_from_pair", "open_run", "run",
 ]  # fmt: skip
 _HOMES = {
-    **dict.fromkeys(("Run", "StaleResultWarning", "open_run", "run"), "stages.api"),
-    **dict.fromkeys(("Camera", "CameraPose", "PairDepths", "depth_from_pair"), "pipeline.pair_depth"),
+    **dict.fromkeys(("Run", "StaleResultWarning", "open_run", "run"), "stages.commands.api"),
+    **dict.fromkeys(("Camera", "CameraPose", "PairDepths", "depth_from_pair"), "pipeline.depth.pair_depth"),
 }
 
 if TYPE_CHECKING:
+    from pipeline.depth.pair_depth import PairDepths, depth_from_pair
     from pipeline.engine.errors import (
         EmptyResultError,
         EpiTransferError,
@@ -36,8 +37,7 @@ if TYPE_CHECKING:
     )
     from pipeline.geometry.cameras import Camera
     from pipeline.geometry.poses import CameraPose
-    from pipeline.pair_depth import PairDepths, depth_from_pair
-    from stages.api import Run, StaleResultWarning, open_run, run
+    from stages.commands.api import Run, StaleResultWarning, open_run, run
 
     __version__: str
 else:

@@ -6,7 +6,7 @@ from ._search_path import prefer_our_packages
 def main() -> None:
     """Runs the command line with our own packages, whatever else is on the search path."""
     prefer_our_packages()
-    from stages import app  # noqa: PLC0415 - only now is it ours
+    from stages.commands import app  # noqa: PLC0415 - only now is it ours
 
     app.main()
 

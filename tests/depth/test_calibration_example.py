@@ -18,9 +18,9 @@ from pipeline.simulation.flight import NO_ERRORS, SIDEWAYS
 from pipeline.simulation.flight_truth import LEGS, FlightTruth, reprojection_errors, sampled
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import Site
-from stages.registry import CONFIG_MODELS
-from stages.workflow import run_stages, select_stages
-from tests.support.calibration import (
+from stages.runs.registry import CONFIG_MODELS
+from stages.runs.workflow import run_stages, select_stages
+from tests.support.truth.calibration import (
     MEDIAN_SQUARE,
     Outcome,
     PairTruth,
@@ -30,7 +30,7 @@ from tests.support.calibration import (
     pairs_with_truth,
     turned,
 )
-from tests.support.true_depths import Scored, clipped, scored
+from tests.support.truth.true_depths import Scored, clipped, scored
 
 FRAMES, SEED, REDRAWS, PER_PAIR = 7, 7, 200, 60
 # Points of a share: the band, five on either side of a Gaussian's.

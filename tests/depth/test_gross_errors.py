@@ -7,7 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from pipeline.depth_checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
+from pipeline.depth.checks import CONTRADICTED, NO_PARALLAX, find_gross_errors, fit_surface
 from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, PatchFits, PhotoLevel
 from pipeline.matching.tracker import _FINE_FIT
 

@@ -7,7 +7,7 @@ from pydantic import Field
 from pipeline.engine.config import load_workflow, parse_overrides, resolve_configuration
 from pipeline.engine.errors import InputError, UsageError
 from pipeline.engine.stage import StageConfig
-from stages.registry import CONFIG_MODELS as STAGE_MODELS
+from stages.runs.registry import CONFIG_MODELS as STAGE_MODELS
 
 
 class First(StageConfig):

@@ -16,8 +16,8 @@ from pipeline.engine import digests, executors, storage
 from pipeline.engine.errors import MissingDependencyError, ResourceError
 from pipeline.evaluation import baseline_models
 from pipeline.readers import files
-from stages import models
-from tests.support.object_storage import storage_with
+from stages.commands import models
+from tests.support.servers.object_storage import storage_with
 
 PROJECT = Path(__file__).parents[2]
 

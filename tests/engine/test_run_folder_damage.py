@@ -12,7 +12,7 @@ import pytest
 from pipeline.engine.run_folder import output_name
 from pipeline.engine.tables import parquet_files, read_table
 from schemas import TABLES
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
 from tests.support.flights import copied
 from tests.support.fuzzing import SLOWEST_S, anything, little_memory, mutations, mutations_wanted, survives
 

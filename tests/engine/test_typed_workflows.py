@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from pipeline.engine.config import absolute_paths, load_workflow, parse_overrides, resolve_configuration
 from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.limits import WORKFLOW_BYTES
 from pipeline.engine.workflow_text import parse_toml
 from pipeline.readers.files import find_images
-from pipeline.readers.limits import WORKFLOW_BYTES
-from stages.registry import CONFIG_MODELS
+from stages.runs.registry import CONFIG_MODELS
 
 
 def ingest(folder: Path, lines: str, encoding: str = "utf-8") -> Any:

@@ -34,14 +34,14 @@ from pipeline.evaluation.cloud_comparison import (
     voxel_indices,
 )
 from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.exports.las import write_las
 from pipeline.geodesy.crs import FrameTransform, local_output_transform, output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Bools, Floats
-from pipeline.points.exports import write_las
 from pipeline.points.geoparquet import PointDataset, tile_table, write_dataset
-from pipeline.readers.lidar_tiles import read_covariances
-from tests.support.point_files import synthetic_columns, write_points
+from pipeline.readers.lidar.tiles import read_covariances
+from tests.support.files.point_files import synthetic_columns, write_points
 
 SPACING_M = 0.4
 FRAME = EnuFrame(37.5, -78.3, 120.0)

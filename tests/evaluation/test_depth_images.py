@@ -12,7 +12,7 @@ from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.evaluation.reference import DepthImages, FrameView
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.readers.depth_images import find_depth_images, read_depth_image
+from pipeline.readers.lidar.depth_images import find_depth_images, read_depth_image
 
 CAMERA = Camera("brown", 160, 120, 150.0, 150.0, 79.5, 59.5, (-0.05, 0.01, 0.0, 0.0, 0.0))
 

@@ -31,13 +31,13 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.readers.files import find_tiles
-from pipeline.readers.lidar_decoding import ReturnCounts, read_piece, split_tile
-from pipeline.readers.lidar_tiles import LidarTile, has_heights, read_tile, tile_crs
+from pipeline.readers.lidar.decoding import ReturnCounts, read_piece, split_tile
+from pipeline.readers.lidar.tiles import LidarTile, has_heights, read_tile, tile_crs
 from pipeline.simulation import survey as simulation
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import CAMERA as LENS
 from pipeline.simulation.site import Site
-from tests.support.lidar_files import all_returns, in_turn, some_points, write_tile
+from tests.support.files.lidar_files import all_returns, in_turn, some_points, write_tile
 
 EVERYWHERE = np.full(2, -1e12), np.full(2, 1e12)
 CAMERA = Camera("pinhole", 800, 600, 700.0, 700.0, 399.5, 299.5)

@@ -14,8 +14,8 @@ from pipeline.engine.errors import EmptyResultError, InputError, ResourceError
 from pipeline.evaluation import lidar_store as module
 from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, build_return_store
 from pipeline.geodesy.enu import IdentityTransform
-from pipeline.readers.lidar_tiles import LidarTile, read_header, read_tile
-from tests.support.lidar_files import in_turn
+from pipeline.readers.lidar.tiles import LidarTile, read_header, read_tile
+from tests.support.files.lidar_files import in_turn
 
 CENTRES = np.array([[0.0, 0.0, 40.0], [30.0, 10.0, 40.0]])
 REACH_M = 60.0

@@ -27,7 +27,7 @@ from pipeline.evaluation.baselines import MonoDepth, predict_depth_maps, sample_
 from pipeline.geometry.arrays import Bytes, Floats
 
 # Its import takes seconds, so only the process that runs these tests does it.
-TINY_MODELS = "tests.support.tiny_monodepth"
+TINY_MODELS = "tests.support.files.tiny_monodepth"
 NAMES = tuple(baseline_models.BASELINES)
 HEIGHT, WIDTH = 150, 200
 

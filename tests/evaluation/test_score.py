@@ -18,9 +18,9 @@ from pipeline.engine.errors import EmptyResultError, EpiTransferError, InputErro
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
 from schemas import PAIRS, POSES, SCORES
-from stages.registry import STAGES
-from stages.settings import ScoreConfig
-from tests.support.score_scenes import (
+from stages.runs.registry import STAGES
+from stages.runs.settings import ScoreConfig
+from tests.support.scenes.score_scenes import (
     CAMERA,
     FRAMES_AT,
     HEIGHT_M,

@@ -53,7 +53,7 @@ def test_depth_images_are_a_truth_without_a_pose(small_flight: Path, small_run: 
 
 @pytest.mark.slow
 def test_networks_are_columns_of_the_same_tables(small_run: Path, tmp_path: Path) -> None:
-    tiny = pytest.importorskip("tests.support.tiny_monodepth")
+    tiny = pytest.importorskip("tests.support.files.tiny_monodepth")
     run, models = copied(small_run, tmp_path / "run"), tmp_path / "models"
     tiny.write_zoedepth(models / "zoedepth")
     tiny.write_depth_anything(models / "depth-anything-v2")

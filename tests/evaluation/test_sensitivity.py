@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 from pydantic import ValidationError
 
-from pipeline.depth import DepthLimits
+from pipeline.depth.estimation import DepthLimits
 from pipeline.evaluation.sensitivity import (
     ACROSS,
     ALONG,
@@ -44,11 +44,11 @@ from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.transfer import VirtualView
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.refined_poses import keep_logged_pose
-from stages.registry import OPTIONAL_STAGES
-from stages.settings import SensitivityConfig
+from pipeline.refinement.pair.refined_pair import keep_logged_pose
+from stages.runs.registry import OPTIONAL_STAGES
+from stages.runs.settings import SensitivityConfig
 from tests.support.flights import change_manifest, copied, epitransfer
-from tests.support.refinement_scenes import (
+from tests.support.scenes.refinement_scenes import (
     NONE,
     OWN,
     Errors,

@@ -13,7 +13,7 @@ from pipeline.engine.errors import InputError, MissingInformationError, UsageErr
 from pipeline.geodesy.crs import CrsTransform, output_transform, utm_or_ups_crs
 from pipeline.geodesy.enu import EnuFrame, ecef_from_geodetic, geodetic_from_ecef
 from pipeline.geodesy.vertical_datums import DATUMS, Geoid, height_datum_from_crs, parse_height_datum
-from tests.support.geoid_grids import write_gtx
+from tests.support.files.geoid_grids import write_gtx
 
 # Longitude -78.3 is 2.7 degrees east of zone 17's central meridian: 1.64 degrees of grid convergence.
 SITE = EnuFrame(37.5, -78.3, 120.0)

@@ -23,14 +23,15 @@ from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.georeferencing.control_points import GroundControlPoint, control_datum_facts, load_surveyed_points
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import run_transform
-from pipeline.refinement.bundle_adjustment import refine_flight
-from pipeline.refinement.datum_shift import check_shift, shift_pose, shift_to_control
+from pipeline.refinement.control.datum_shift import check_shift, shift_pose, shift_to_control
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
-from pipeline.refinement.refined_poses import check_gcps, covisible_pairs
-from stages.registry import CONFIG_MODELS, STAGES
-from stages.workflow import run_stages
+from pipeline.refinement.flight.bundle_adjustment import refine_flight
+from pipeline.refinement.flight.refined_flight import covisible_pairs
+from pipeline.refinement.flight.survey_checks import check_gcps
+from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs.workflow import run_stages
 from tests.support.flights import copied, epitransfer
-from tests.support.refinement_scenes import (
+from tests.support.scenes.refinement_scenes import (
     COMMON,
     OWN,
     Errors,

@@ -23,7 +23,7 @@ from pipeline.geodesy.grids import downloaded_grids
 from pipeline.geodesy.map_datum import MapDatum, map_facts
 from pipeline.geodesy.vertical_datums import Geoid
 from pipeline.points.reprojection import run_transform
-from stages.settings import IngestConfig
+from stages.runs.settings import IngestConfig
 
 ORIGIN = np.zeros(3)
 TP01, VIRGINIA, SYDNEY = (49.92226393730, -6.29977752014), (37.5, -78.3), (-33.9, 151.0)

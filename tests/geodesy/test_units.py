@@ -12,21 +12,21 @@ from laspy.vlrs.known import GeoKeyDirectoryVlr, GeoKeyEntryStruct
 from pyproj import CRS, Geod, Transformer
 from pyproj.crs import Datum
 
+from pipeline._released.functions import read_areas
 from pipeline.engine.errors import EmptyResultError, MissingInformationError
+from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.points.areas import read_areas
-from pipeline.points.exports import export_points
+from pipeline.measuring.changes import compare_surfaces
+from pipeline.measuring.volume import measure_each
 from pipeline.points.geoparquet import PointDataset, coordinates, in_crs_units, write_dataset
 from pipeline.points.reprojection import convert_points
-from pipeline.points.surface_changes import compare_surfaces
-from pipeline.points.volume import measure_each
-from pipeline.readers import lidar_decoding
-from pipeline.readers.lidar_tiles import tile_crs
-from stages import compare
-from tests.support.changed_hills import flown
-from tests.support.point_files import synthetic_columns, write_points
-from tests.support.volume_scenes import EXACT, areas, ring, site
+from pipeline.readers.lidar import decoding as lidar_decoding
+from pipeline.readers.lidar.tiles import tile_crs
+from stages.commands import compare
+from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.scenes.changed_hills import flown
+from tests.support.scenes.volume_scenes import EXACT, areas, ring, site
 
 FOOT = 1200 / 3937
 
@@ -142,7 +142,7 @@ def test_the_decoder_sets_no_memory_limit_on_macos(monkeypatch: pytest.MonkeyPat
 
 def test_compare_warns_of_both_runs_if_they_are_stale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked = []
-    monkeypatch.setattr("stages.results.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))
+    monkeypatch.setattr("stages.runs.results.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))
     flown(tmp_path / "a", 1)
     flown(tmp_path / "b", 2)
     compare.command(tmp_path / "a", tmp_path / "b", tmp_path / "out")

@@ -11,7 +11,7 @@ from scipy.stats import norm, qmc
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas, relative_pose
 from pipeline.geometry.transfer import VirtualView, dlt_depth, transfer_depths_with_sigma
-from tests.support.oracles import enu_from_gimbal
+from tests.support.truth.oracles import enu_from_gimbal
 
 DEG = np.pi / 180.0
 OWN = PoseSigmas(np.full(3, 0.053), np.array([0.25, 0.08, 0.08]) * DEG)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import rotation_from_vector
-from tests.support.pixel_noise import matrices, slanted
+from tests.support.scenes.pixel_noise import matrices, slanted
 
 WIDTH, HEIGHT = 4000, 3000
 DISTORTIONS = {

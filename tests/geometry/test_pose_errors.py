@@ -30,28 +30,20 @@ from pipeline.geometry.poses import (
     relative_pose,
     relative_pose_with_covariance,
 )
-from pipeline.geometry.rotations import (
-    gimbal_error_axes,
-    rotation_from_quaternion,
-    vector_from_rotation,
-)
+from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_quaternion, vector_from_rotation
 from pipeline.refinement.feature_tracks import PairInliers
-from pipeline.refinement.refined_poses import (
+from pipeline.refinement.pair.refined_pair import (
     FLIGHT,
     PAIR,
     RefinedFrame,
     RefinedPair,
     ResidualStatistics,
-    covariances_table,
     keep_logged_pose,
-    pair_row,
-    poses_table,
 )
-from pipeline.refinement.refined_poses import (
-    NONE as AS_LOGGED,
-)
+from pipeline.refinement.pair.refined_pair import NONE as AS_LOGGED
+from pipeline.refinement.refined_poses import covariances_table, pair_row, poses_table
 from schemas import MATCHES, RELATIVE_POSES
-from tests.support.refinement_scenes import (
+from tests.support.scenes.refinement_scenes import (
     CAMERA,
     COMMON,
     NONE,
@@ -202,7 +194,7 @@ def test_many_at_once_are_as_each_by_name(seed: int, n: int) -> None:
             np.testing.assert_array_equal(found, want)
             np.testing.assert_array_equal(errors.between(names[i], names[j]), want)
     some = rng.permutation(n)[: rng.integers(0, n + 1)]
-    blocks, kept_too = errors.part(names[i] for i in some).covariance_blocks(one, other)
+    blocks, kept_too = errors.subset(names[i] for i in some).covariance_blocks(one, other)
     both = np.isin(one, some) & np.isin(other, some)
     np.testing.assert_array_equal(kept_too, kept & both)
     np.testing.assert_array_equal(blocks[kept_too], errors.covariance_blocks(one, other)[0][kept_too])

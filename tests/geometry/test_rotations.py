@@ -21,7 +21,7 @@ from pipeline.geometry.rotations import (
     rotation_from_vector,
     skew,
 )
-from tests.support.oracles import enu_from_gimbal
+from tests.support.truth.oracles import enu_from_gimbal
 
 EAST, NORTH, UP = np.eye(3)
 RIGHT, DOWN_IN_IMAGE, AXIS = 0, 1, 2

@@ -25,7 +25,7 @@ from pipeline.geometry.transfer import (
     transfer_depths,
     transfer_depths_with_sigma,
 )
-from tests.support.oracles import (
+from tests.support.truth.oracles import (
     LATERAL,
     VERTICAL,
     best_plane,

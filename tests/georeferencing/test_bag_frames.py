@@ -10,11 +10,11 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import InputError
 from pipeline.georeferencing.camera_pose import camera_poses, sensor_poses
-from pipeline.georeferencing.ingest import find_calibration
 from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.readers.bags import read
+from pipeline.georeferencing.stream_extraction import find_calibration
+from pipeline.readers.bags.bag_log import read
 from pipeline.readers.flight_log import FlightLog, SweepStream
-from tests.support.bag_files import (
+from tests.support.files.bag_files import (
     BEGAN_NS,
     NS,
     Row,

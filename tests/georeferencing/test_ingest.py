@@ -13,18 +13,19 @@ from PIL.TiffImagePlugin import IFDRational
 from pydantic import ValidationError
 from typer.testing import CliRunner
 
+from pipeline._released.functions import next_step
 from pipeline.engine.errors import InputError
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_quaternion
-from pipeline.inspection import describe, next_step
-from pipeline.readers.dji_tags import PositionAccuracy
+from pipeline.inspection import describe
 from pipeline.readers.files import common_root, find_images, relative_to
-from pipeline.readers.pose_accuracy import pose_sigmas
-from stages.app import app
+from pipeline.readers.photos.dji_tags import PositionAccuracy
+from pipeline.readers.photos.pose_accuracy import pose_sigmas
+from stages.commands.app import app
 from stages.ingest import run
-from stages.settings import IngestConfig
+from stages.runs.settings import IngestConfig
+from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.ingesting import Recorder, flight, ingest
-from tests.support.photo_files import GIMBAL, exif_block, write_photo
 
 
 @pytest.mark.real

@@ -19,15 +19,15 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import enu_from_cam, gimbal_angles, quaternion_from_rotation, rotation_from_quaternion
 from pipeline.simulation.example import camera_yaml
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
 from stages.ingest import run
-from stages.settings import IngestConfig
-from tests.support import bag_files
-from tests.support.bag_files import NS, write_folder, write_mcap
+from stages.runs.settings import IngestConfig
+from tests.support.files import bag_files
+from tests.support.files.bag_files import NS, write_folder, write_mcap
+from tests.support.files.video_files import CODECS, HEIGHT, WIDTH, painted, told, write_video
 from tests.support.flights import SMALL, epitransfer
 from tests.support.ingesting import Recorder
 from tests.support.ingesting import ingest as ingest_photos
-from tests.support.video_files import CODECS, HEIGHT, WIDTH, painted, told, write_video
 
 HOME = EnuFrame(47.0, 8.0, 400.0)
 LENS = Camera("brown", WIDTH, HEIGHT, 110.0, 111.0, 63.0, 32.5, (-0.1, 0.02, 0.0, 0.0, 0.0))

@@ -16,16 +16,10 @@ from pipeline.geometry.rotations import (
     rotation_from_vector,
     vector_from_rotation,
 )
-from pipeline.georeferencing.camera_pose import (
-    find_brackets,
-    interpolate,
-    interpolation_error,
-    ned_from_gimbal,
-    rotation_interpolation_error,
-    slerp,
-)
+from pipeline.georeferencing.camera_pose import interpolation_error, ned_from_gimbal, rotation_interpolation_error
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.readers.flight_log import AttitudeStream
+from pipeline.readers.interpolation import find_brackets, interpolate, slerp
 
 NS = 1_000_000_000
 

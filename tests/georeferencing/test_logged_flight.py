@@ -12,7 +12,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.simulation.example import CLOCK_ERROR_S
 from pipeline.simulation.flight import LEVER_ARM_M
 from pipeline.simulation.site import UNDULATION_M
-from tests.support import flight_logs
+from tests.support.files import flight_logs
 from tests.support.ingesting import Recorder, ingest
 
 

@@ -11,9 +11,9 @@ import pytest
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.readers.files import time_in_name
-from pipeline.readers.photos import PhotoRecord, read_photo
+from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
+from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.ingesting import ingest
-from tests.support.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.real_data import optional
 
 PIX4D, SENSEFLY = "http://pix4d.com/camera/1.0/", "http://ns.sensefly.com/sensefly/1.0/"

@@ -22,7 +22,6 @@ from pipeline.geometry.rotations import (
 from pipeline.georeferencing.camera_pose import CameraPoses, camera_poses
 from pipeline.georeferencing.log_streams import FRD_FROM_FLU, Mount, select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, georeference
-from pipeline.readers.dji_tags import PhotoPosition
 from pipeline.readers.flight_log import (
     AttitudeStream,
     ExposureStream,
@@ -32,7 +31,8 @@ from pipeline.readers.flight_log import (
     PositionStream,
     TimeBase,
 )
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.dji_tags import PhotoPosition
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 NS = 1_000_000_000
 HOME = EnuFrame(47.0, 8.0, 400.0)

@@ -12,19 +12,13 @@ import pytest
 
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import rotation_from_quaternion, vector_from_rotation
-from pipeline.georeferencing.camera_pose import (
-    LoggedTrack,
-    find_brackets,
-    interpolate,
-    interpolation_error,
-    rotation_interpolation_error,
-    slerp,
-)
+from pipeline.georeferencing.camera_pose import LoggedTrack, interpolation_error, rotation_interpolation_error
 from pipeline.georeferencing.log_streams import LogStreams, Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
-from pipeline.readers.dji_tags import PhotoPosition
+from pipeline.readers.interpolation import find_brackets, interpolate, slerp
 from pipeline.readers.log_formats import read_log
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.photos.dji_tags import PhotoPosition
+from pipeline.readers.photos.photo_records import PhotoRecord
 from tests.support.real_data import optional
 
 pytestmark = pytest.mark.real

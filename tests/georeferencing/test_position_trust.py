@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from pipeline.engine.errors import InputError
+from tests.support.files.photo_files import GIMBAL, exif_block, vendor_packet, write_photo
 from tests.support.ingesting import Recorder, ingest
-from tests.support.photo_files import GIMBAL, exif_block, vendor_packet, write_photo
 
 NUMBERS = range(1, 7)
 # Each source is this many steps of 1e-6 deg north and east, and of 0.1 m up.

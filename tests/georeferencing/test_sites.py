@@ -13,12 +13,12 @@ import pytest
 from pyproj import CRS, Transformer
 
 from pipeline.engine.errors import UsageError
+from pipeline.exports.point_files import WRITERS, export_points
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.points.exports import WRITERS, export_points
 from pipeline.points.geoparquet import PointDataset
+from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.flights import epitransfer, moved
 from tests.support.ingesting import ingest
-from tests.support.photo_files import GIMBAL, exif_block, write_photo
 
 HOME = (37.5, -78.3)
 KM_NORTH = 1.0 / 111.0
@@ -74,7 +74,7 @@ def test_a_stray_photo_is_a_row_that_says_so(tmp_path: Path, place: tuple[float,
 
 def test_a_stray_photo_needs_no_geoid(tmp_path: Path) -> None:
     """A grid of the site ends before the place of the stray photo."""
-    from tests.support.geoid_grids import write_gtx  # noqa: PLC0415
+    from tests.support.files.geoid_grids import write_gtx  # noqa: PLC0415
 
     grid = write_gtx(tmp_path / "site.gtx", np.full((5, 5), -30.0), lat=37.0, lon=-79.0, step=0.5)
     folder = photos(tmp_path / "photos", [*line(0.2, 4), (0.0001, 0.0)])

@@ -18,13 +18,9 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.georeferencing import lidar_sweeps
 from pipeline.georeferencing import lidar_sweeps as module
-from pipeline.georeferencing.lidar_sweeps import (
-    deskew_sweep,
-    shift_clock,
-    write_sweeps,
-)
+from pipeline.georeferencing.lidar_sweeps import deskew_sweep, shift_clock, write_sweeps
 from pipeline.readers.flight_log import Nanoseconds, Sweep
-from pipeline.readers.lidar_tiles import read_tile
+from pipeline.readers.lidar.tiles import read_tile
 
 START_NS = 1_717_229_523_000_000_000
 TURN_RAD_S, SPEED_M_S = 1.5, np.array([3.0, -2.0, 0.5])

@@ -18,8 +18,9 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.digests import digest_bytes
 from pipeline.engine.errors import InputError
-from pipeline.flight import ImageFile
 from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.images.image_files import ImageFile
+from pipeline.images.reading import read_colour, read_grey, shrunk_size, to_full_pixels
 from pipeline.matching import features as module
 from pipeline.matching.features import (
     Features,
@@ -30,7 +31,6 @@ from pipeline.matching.features import (
     split_into_tiles,
     store_features,
 )
-from pipeline.matching.images import read_colour, read_grey, shrunk_size, to_full_pixels
 
 
 def blobs(rng: np.random.Generator, width: int, height: int, sigma: float) -> tuple[Bytes, Floats]:

@@ -24,6 +24,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.geometry.transfer import VirtualView, transfer_depths
+from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.flow_matcher import (
     DisFlow,
     FlowEstimator,
@@ -37,12 +38,11 @@ from pipeline.matching.flow_matcher import (
     sweep_inverse_depth,
     warp_src_to_ref,
 )
-from pipeline.matching.images import read_colour, read_grey
 from pipeline.matching.matcher import PairImage
-from pipeline.matching.raft import SMALL, Raft, RaftFlow, raft_from_state
-from pipeline.matching.weights import WeightsFile
-from tests.support.known_motion import HOMOGRAPHIES, endpoint_error, moved_by, noise_image
+from pipeline.matching.networks.raft import SMALL, Raft, RaftFlow, raft_from_state
+from pipeline.matching.networks.weights import WeightsFile
 from tests.support.real_data import optional
+from tests.support.scenes.known_motion import HOMOGRAPHIES, endpoint_error, moved_by, noise_image
 
 WEIGHTS = WeightsFile(Path("raft-small.pth"), "raft-small", "", None)
 LONGEST_PX, NEAREST_M = 1600, 5.0

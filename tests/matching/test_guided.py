@@ -10,16 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pipeline.geometry.arrays import Bools, Floats
-from pipeline.geometry.epipolar import (
-    EpipolarAngles,
-    EpipolarBand,
-    EpipolarTolerance,
-    epipolar_angles,
-    rays_in_ref,
-)
+from pipeline.geometry.epipolar import EpipolarAngles, EpipolarBand, EpipolarTolerance, epipolar_angles, rays_in_ref
 from pipeline.geometry.poses import RelativePose, relative_pose
 from pipeline.matching.matcher import match_guided
-from tests.support.feature_scenes import BAND, PLAIN, STRONG, pose
+from tests.support.scenes.feature_scenes import BAND, PLAIN, STRONG, pose
 
 
 def brute_angles(rays: Floats, centre: Floats) -> tuple[Floats, Floats]:

@@ -3,7 +3,7 @@
 import pytest
 
 from pipeline.matching.tracker import Tracker
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
 
 
 @pytest.mark.parametrize("photos", ["simulated", pytest.param("real", marks=pytest.mark.real)])

@@ -18,11 +18,11 @@ from pipeline.geometry.poses import RelativePose, relative_pose
 from pipeline.matching.features import Features, extract_features
 from pipeline.matching.matcher import Matcher, PairImage, SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions
+from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.matching.pair_matching import match_pair
-from pipeline.matching.weights import find_matcher_weights
-from tests.support.feature_scenes import BAND
-from tests.support.plane_photos import PLANE_CAMERA, PlanePhotos, plane_photos
 from tests.support.real_data import optional
+from tests.support.scenes.feature_scenes import BAND
+from tests.support.scenes.plane_photos import PLANE_CAMERA, PlanePhotos, plane_photos
 
 LARGER = Camera("pinhole", 1000, 760, 900.0, 902.0, 498.0, 381.0)
 
@@ -201,7 +201,7 @@ class TestRaft(MatcherSuite):
 
 def test_every_matcher_of_the_configuration_has_its_suite() -> None:
     """The tracker is no `Matcher`; test_tracker.py has its tests."""
-    from stages.settings import MatchConfig  # noqa: PLC0415
+    from stages.runs.settings import MatchConfig  # noqa: PLC0415
 
     named = {suite.name for suite in MatcherSuite.__subclasses__()}
     assert named | {"track"} == set(MatchConfig.model_fields["matcher"].annotation.__args__)

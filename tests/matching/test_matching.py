@@ -18,14 +18,10 @@ from pipeline.geometry.poses import RelativePose, relative_pose
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.matching.features import Features, SiftExtractor, extract_features, root_sift
 from pipeline.matching.matcher import NearestNeighbourMatcher, PairImage, SearchLimits
-from pipeline.matching.pair_matching import (
-    essential_matrix_inliers,
-    match_pair,
-    unique_match_mask,
-)
-from tests.support.feature_scenes import BAND, DEG, FLIGHTS, PLAIN, SMALL, STRONG, Scene, pose, scene
-from tests.support.pixel_noise import drawn, slanted
-from tests.support.plane_photos import plane_photos
+from pipeline.matching.pair_matching import essential_matrix_inliers, match_pair, unique_match_mask
+from tests.support.scenes.feature_scenes import BAND, DEG, FLIGHTS, PLAIN, SMALL, STRONG, Scene, pose, scene
+from tests.support.scenes.pixel_noise import drawn, slanted
+from tests.support.scenes.plane_photos import plane_photos
 
 LIMITS = SearchLimits(BAND, 1.5, 10**6)
 MATCHER = NearestNeighbourMatcher(SiftExtractor(10**6), root_sift, 0.85)

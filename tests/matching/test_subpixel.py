@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.matches import Matches
 from pipeline.geometry.poses import RelativePose
-from pipeline.matching.images import read_grey
+from pipeline.images.reading import read_grey
 from pipeline.matching.subpixel import level_sizes, refine_subpixel
 from pipeline.matching.warps import predict_affines
 from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors

@@ -19,9 +19,9 @@ from pipeline.geometry.poses import MeasuredPose
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.matching.patch_kernels import strongest_corners
 from pipeline.matching.tracker import Tracker
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
 from tests.support.flights import copied
-from tests.support.plane_photos import PLANE_CAMERA, PlanePhotos, plane_photos
+from tests.support.scenes.plane_photos import PLANE_CAMERA, PlanePhotos, plane_photos
 
 # Photos of a plane 30 m below, at height 0.
 TRACKER = Tracker(

@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from pipeline.flight import ImageFile
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
+from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import LinkedPhoto, fit_link
 
 CAMERA = Camera("pinhole", 640, 480, 450.0, 450.0, 319.5, 239.5)

@@ -14,20 +14,15 @@ import pytest
 
 from pipeline.flight import measured_poses_from_table
 from pipeline.geometry.arrays import Floats
-from pipeline.geometry.rotations import (
-    enu_from_cam,
-    gimbal_error_axes,
-    rotation_from_vector,
-    vector_from_rotation,
-)
+from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
 from pipeline.orientation.alignment import Alignment, Reconstruction, align
 from pipeline.simulation.flight import Trajectory, frame_id
 from pipeline.simulation.site import ORIGIN
+from tests.support.files.photo_files import exif_block, write_photo
 from tests.support.flights import epitransfer
 from tests.support.ingesting import ingest
-from tests.support.photo_files import exif_block, write_photo
 from tests.support.real_data import optional
-from tests.support.survey_photos import FRAMES
+from tests.support.scenes.survey_photos import FRAMES
 
 SITE = {"latitude": ORIGIN.latitude_deg, "longitude": ORIGIN.longitude_deg}
 

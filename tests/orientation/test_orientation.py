@@ -13,21 +13,22 @@ import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 
-from pipeline.flight import Flight, image_files
+from pipeline._released import neighbour_checks, photo_attitudes
+from pipeline.flight import Flight
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.coarse_depth import interpolate_inverse_depths
-from pipeline.georeferencing import neighbour_checks, photo_attitudes
 from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.readers.photos import PhotoRecord, read_photo
+from pipeline.images.image_files import image_files
+from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from pipeline.simulation.flight import Trajectory
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
+from tests.support.files.tag_damages import DAMAGES, write_damaged
 from tests.support.flights import SMALL, epitransfer, outputs
 from tests.support.ingesting import Recorder
-from tests.support.map_difference import compare_maps
 from tests.support.real_data import optional
-from tests.support.survey_photos import FRAMES, write_survey
-from tests.support.tag_damages import DAMAGES, write_damaged
+from tests.support.scenes.survey_photos import FRAMES, write_survey
+from tests.support.truth.map_difference import compare_maps
 
 Survey = tuple[Path, Trajectory]
 

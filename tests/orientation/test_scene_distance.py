@@ -19,15 +19,10 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation
-from pipeline.georeferencing.neighbour_checks import (
-    MatchedRays,
-    PairDistance,
-    combine_pairs,
-    measure_pair,
-)
+from pipeline.orientation.scene_distance import MatchedRays, PairDistance, combine_pairs, measure_pair
 from schemas import CAMERAS, FRAMES
 from stages.pair import run
-from stages.settings import PairConfig
+from stages.runs.settings import PairConfig
 from tests.support.flights import camera_row
 from tests.support.ingesting import ingest
 

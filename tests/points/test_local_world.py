@@ -26,20 +26,21 @@ from pipeline.engine.runner import run_stage, stage_state
 from pipeline.engine.stage import Context, Stage, StageConfig
 from pipeline.evaluation.lidar_depth import surface_spacing_m, visible_returns
 from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.exports.point_files import WRITERS, export_points
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.enu import LOCAL_CRS_WKT, IdentityTransform, is_engineering
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.lidar_sweeps import write_sweeps
-from pipeline.points.exports import WRITERS, export_points
-from pipeline.points.geoparquet import PointDataset, build_stac_item
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.stac import build_stac_item
 from pipeline.readers.flight_log import Sweep
-from pipeline.readers.lidar_tiles import read_tile
+from pipeline.readers.lidar.tiles import read_tile
 from schemas import CLOCKS
 from stages import fuse, score
-from stages.settings import FuseConfig, ScoreConfig
-from tests.support.point_files import synthetic_columns, write_points
-from tests.support.score_scenes import HEIGHT_M, FakeContext, make_context, scores
+from stages.runs.settings import FuseConfig, ScoreConfig
+from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.scenes.score_scenes import HEIGHT_M, FakeContext, make_context, scores
 
 LOCAL = CRS.from_wkt(LOCAL_CRS_WKT)
 FACTS: dict[str, Any] = {"world": "local", "origin": None, "height_datum": "local"}

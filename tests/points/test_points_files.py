@@ -25,9 +25,10 @@ from pipeline.engine.errors import InputError
 from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points import geoparquet
-from pipeline.points.geoparquet import ROW_GROUP, PointDataset, TileFile, tile_table
+from pipeline.points.geoparquet import ROW_GROUP, PointDataset, tile_table
+from pipeline.points.stac import TileFile
 from schemas import POINTS, SchemaError
-from tests.support.point_files import COMPOUND, COUNT, synthetic_columns, write_points
+from tests.support.files.point_files import COMPOUND, COUNT, synthetic_columns, write_points
 
 # A corner of one tile: 20 m by 20 m of 300 m by 250 m.
 WINDOW = (704_300.0, 4_152_010.0, 704_320.0, 4_152_030.0)

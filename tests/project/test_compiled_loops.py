@@ -11,16 +11,24 @@ import numpy as np
 import pytest
 from numba.core.dispatcher import Dispatcher
 
+from pipeline.fusion import flight_fusion
 from pipeline.geometry.cameras import Camera, ray_derivatives
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from pipeline.matching.flow_matcher import sample_bilinear
 from pipeline.matching.tracker import Tracker
 from pipeline.orientation.quick_sift import detect_features
-from pipeline.points import flight_fusion
 from pipeline.stereo.consistency import RawDepths, check_depths, resample_to_photo
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.views import PinholeView
-from tests.support.refinement_scenes import Errors, chained, log_of, logged, matches_by_pair, refined_flight, straight
+from tests.support.scenes.refinement_scenes import (
+    Errors,
+    chained,
+    log_of,
+    logged,
+    matches_by_pair,
+    refined_flight,
+    straight,
+)
 
 DEPTH_M = 20.0
 CALLS_PER_LOOP = 3

@@ -18,5 +18,5 @@ def imports(folder: str) -> Iterator[tuple[str, list[str]]]:
 
 def test_tests_import_neither_benchmarks_nor_each_other() -> None:
     # The empty name is that of a relative import.
-    forbidden = {"", "tests", "benchmarks", *(path.stem for path in (PROJECT / "benchmarks").glob("*.py"))}
+    forbidden = {"", "tests", "benchmarks"}
     assert [place for place, name in imports("tests") if name[0] in forbidden and name[1:2] != ["support"]] == []

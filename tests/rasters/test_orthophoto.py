@@ -17,8 +17,8 @@ from pipeline.geodesy.crs import FrameTransform, output_transform
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.poses import CameraPose
-from pipeline.rasters import orthophoto
-from tests.support.town_photos import (
+from pipeline.rasters.ortho import orthophoto
+from tests.support.scenes.town_photos import (
     ROTATION,
     Town,
     build_town,
@@ -82,7 +82,7 @@ def test_the_file_is_cloud_optimised_with_overviews_and_a_mask(tmp_path: Path) -
 
 def test_ground_that_no_photo_sees_stays_empty(tmp_path: Path) -> None:
     town = town_of(tmp_path)
-    xy, found = read(replace(town, flight=town.flight.part(["1_0"])).write())
+    xy, found = read(replace(town, flight=town.flight.subset(["1_0"])).write())
     assert np.isnan(found[np.hypot(*(xy - (28.9, 8.9)).T) < 0.5]).all()
     assert np.isfinite(found[np.hypot(*(xy - (18.0, 12.0)).T) < 3.0]).all()
 

@@ -13,14 +13,15 @@ from pyproj import CRS
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.tile_work import TileWork
-from pipeline.points import las
+from pipeline.exports import las
+from pipeline.exports.contours import write_contours
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters import terrain as terrain_module
-from pipeline.rasters.contours import trace_contours, write_contours
+from pipeline.rasters.contours import trace_contours
 from pipeline.rasters.terrain import TerrainModel, build_terrain
-from stages.export import export_product
-from tests.support.point_files import synthetic_columns, write_points
-from tests.support.terrain_scenes import CORNER, PILE, ground, hillside, houses, trees, write_heights
+from stages.commands.export import export_product
+from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.scenes.terrain_scenes import CORNER, PILE, ground, hillside, houses, trees, write_heights
 
 
 @pytest.fixture(scope="module")

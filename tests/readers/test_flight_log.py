@@ -27,7 +27,7 @@ from pipeline.readers.flight_log import (
     time_order,
     unix_us,
 )
-from pipeline.readers.tlog import yaw_frames
+from pipeline.readers.logs.tlog import yaw_frames
 
 
 def seconds(*values: float) -> Nanoseconds:

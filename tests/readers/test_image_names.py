@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from pipeline.engine.errors import InputError
 from pipeline.georeferencing.camera_clock import photo_times
-from pipeline.readers.depth_images import find_depth_images
 from pipeline.readers.files import ImageNames, frame_ids
-from pipeline.readers.photos import PhotoRecord
+from pipeline.readers.lidar.depth_images import find_depth_images
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 CARD = ("100MEDIA/DJI_0001.JPG", "100MEDIA/DJI_0999.JPG", "101MEDIA/DJI_0001.JPG")
 

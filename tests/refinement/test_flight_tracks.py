@@ -7,13 +7,13 @@ import pytest
 
 from pipeline.engine.tables import write_table
 from pipeline.flight import FramePair
+from pipeline.fusion import point_tracks
 from pipeline.geometry.matches import Matches
 from pipeline.matching.pair_matching import matches_table
-from pipeline.points import point_tracks
 from pipeline.refinement.flight_tracks import FlightTracks
-from pipeline.refinement.match_parts import match_parts
+from pipeline.refinement.match_shards import match_shards
 from tests.support.flights import copied, epitransfer
-from tests.support.refinement_scenes import Errors, log_of, logged, straight
+from tests.support.scenes.refinement_scenes import Errors, log_of, logged, straight
 
 FRAMES = 9
 GRID = np.mgrid[100:1500:60, 100:1100:200].reshape(2, -1).T.astype(float)
@@ -34,7 +34,7 @@ def test_the_features_of_a_point_have_one_track_across_files_and_shards(tmp_path
         ]
         files.append(tmp_path / f"part-{start:05d}.parquet")
         write_table(files[-1], pa.concat_tables(some))
-    parts = match_parts(log_of(logged(truth, Errors.none(FRAMES)), pairs), files)
+    parts = match_shards(log_of(logged(truth, Errors.none(FRAMES)), pairs), files)
     (tmp_path / "features").mkdir()
     shards = FlightTracks.build(names, parts, tmp_path, map).write(tmp_path / "features", map, for_adjustment=True)
 

@@ -29,9 +29,9 @@ from pipeline.flight import (
 )
 from pipeline.geometry.poses import LENS, joint_covariance, relative_jacobian, relative_pose
 from schemas import MATCHES, POSE_COVARIANCES, POSES, RELATIVE_POSES
-from stages.app import run as command_line
-from stages.registry import STAGES as REGISTRY
-from stages.settings import RefineConfig
+from stages.commands.app import run as command_line
+from stages.runs.registry import STAGES as REGISTRY
+from stages.runs.settings import RefineConfig
 from tests.support.flights import STAGES, copied, outputs, preloaded_workers
 
 STAGE = REGISTRY["refine"]
@@ -195,7 +195,7 @@ def test_a_part_of_a_flight_has_only_its_frames(every: dict[str, Refined], small
     flight = Flight.from_tables(of_run(small_run) | every["flight"].tables)
     pairs = list(flight.pairs.values())[:1]
     frames = frames_of_pairs(pairs)
-    part = flight.part(frames, pairs)
+    part = flight.subset(frames, pairs)
     assert len(frames) == 2 < len(flight.cameras)
     assert part.pairs == {pairs[0].pair_id: pairs[0]}
     for name in ("time_ns", "cameras", "logged_poses", "refined_poses", "lens_errors", "turn_rad_s"):

@@ -17,7 +17,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pipeline.depth import measure_parts
+from pipeline._released.functions import build_sections
+from pipeline.depth.estimation import measure_parts
 from pipeline.engine.digests import digest_json
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import stage_state
@@ -29,7 +30,6 @@ from pipeline.report.figures import Figure
 from pipeline.report.page import (
     Section,
     accuracy_tables,
-    build_sections,
     checkpoint_table,
     cloud_table,
     control_table,
@@ -42,8 +42,8 @@ from pipeline.report.page import (
 from pipeline.report.quality_checks import BIN_TIMES, MASKED_SHARE, RANKS, find_issues
 from pipeline.report.run_data import RunData, rejection_rule
 from pipeline.report.summary import accuracy_lines, headline, report_numbers
-from stages.registry import STAGES
-from stages.workflow import stored_configuration
+from stages.runs.registry import STAGES
+from stages.runs.workflow import stored_configuration
 from tests.support.flights import change_manifest, copied, epitransfer
 from tests.support.report_figures import axis_titles
 

@@ -43,7 +43,7 @@ from pipeline.report.map_figures import subsample_points
 from pipeline.report.map_layers import build_map_layers
 from pipeline.report.photo_figures import WIDEST_PX, darkened_photo, data_uri, draw_dots, image_panel, shrink_photo
 from pipeline.report.run_data import RunData, map_frame
-from stages.registry import STAGES
+from stages.runs.registry import STAGES
 from tests.support.report_figures import axis_titles
 
 RED = np.array([[255, 0, 0]], np.uint8)

@@ -27,8 +27,8 @@ from pipeline.simulation.flight import (
 )
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import Site
+from tests.support.files.simulated_bags import write_foxglove, write_ros2
 from tests.support.fuzzing import check
-from tests.support.simulated_bags import write_foxglove, write_ros2
 
 ENU_FROM_NED = np.array([[0, 1, 0], [1, 0, 0], [0, 0, -1.0]])
 FLU_FROM_FRD = np.diag([1.0, -1.0, -1.0])

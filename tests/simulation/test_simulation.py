@@ -20,8 +20,9 @@ from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import enu_from_cam, gimbal_angles, skew
-from pipeline.readers.camera_intrinsics import parse_dewarp_data
-from pipeline.readers.dji_tags import exposure_time, read_attitude, read_exif, read_position, read_xmp
+from pipeline.readers.photos.camera_intrinsics import parse_dewarp_data
+from pipeline.readers.photos.dji_tags import exposure_time, read_attitude, read_position
+from pipeline.readers.photos.photo_tags import read_exif, read_xmp
 from pipeline.simulation import example
 from pipeline.simulation.flight import (
     CONSUMER_DRONE,

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from pipeline.geometry.arrays import Floats
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import CAMERA, Renderer, Shader, camera_rays
-from tests.support.lawn import Crown, lawn_site
+from tests.support.scenes.lawn import Crown, lawn_site
 
 
 @settings(max_examples=25, deadline=None)

@@ -11,9 +11,9 @@ import rasterio
 from scipy.spatial import cKDTree
 
 from pipeline.flight import numpy_columns
-from pipeline.points import dense_photos, dense_tiles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.readers.files import find_images
+from pipeline.stereo import dense_photos, dense_tiles
 from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")]

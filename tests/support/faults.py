@@ -20,13 +20,20 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import stages.app
+import stages.commands.app
 from tests.support.flights import STAGES, copied, outputs
 
 ERRORS = (errno.ENOSPC, errno.EIO, errno.EACCES)
 # What the program says of these errors.
 EXIT_CODES = {0, 3, 6}
-_SLOW_IMPORTS = ("pyarrow.dataset", "stages.workers", "stages.run", "pipeline.report.page", "scipy.spatial", "pyogrio")
+_SLOW_IMPORTS = (
+    "pyarrow.dataset",
+    "stages.commands.workers",
+    "stages.commands.run",
+    "pipeline.report.page",
+    "scipy.spatial",
+    "pyogrio",
+)
 NOTES = "notes of the user"
 
 
@@ -43,7 +50,7 @@ def attempt(arguments: list[str], log: Path, below: Path, nth: int, number: int)
             library = ctypes.CDLL(None)
             library.faults_counted.restype = ctypes.c_long
             library.faults_arm(os.fsencode(below), ctypes.c_long(nth), number, number == errno.ENOSPC)
-            code = stages.app.run(arguments)
+            code = stages.commands.app.run(arguments)
             sys.stdout.flush()
             sys.stderr.flush()
             calls = library.faults_counted()

@@ -29,11 +29,11 @@ from pipeline.simulation.example import write_example
 from pipeline.simulation.flight import ALL_ERRORS, FlightErrors
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import ORIGIN
-from stages.app import run as command_line
+from stages.commands.app import run as command_line
 
 # The example's camera at a third of its size: the same lens, a flight in seconds.
 SMALL = CAMERA.resize(480, 360)
-PROGRAM = (sys.executable, "-c", "from stages.app import main; main()")
+PROGRAM = (sys.executable, "-c", "from stages.commands.app import main; main()")
 # The fixture `build_once`: from a name and a function that writes a new folder, to that folder.
 BuildOnce = Callable[[str, Callable[[Path], object]], Path]
 _PLACE = ("Latitude", "Longitude")

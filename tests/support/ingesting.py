@@ -10,8 +10,8 @@ import pyarrow as pa
 
 from schemas import TABLES
 from stages.ingest import run
-from stages.settings import IngestConfig
-from tests.support.photo_files import GIMBAL, exif_block, write_photo
+from stages.runs.settings import IngestConfig
+from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 
 
 class Recorder:

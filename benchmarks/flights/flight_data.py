@@ -1,0 +1,234 @@
+"""Lays out eight public flights in a cache, from pinned commits of their repositories.
+
+Each flight gets NAME/photos, and its other inputs in the formats that EpiTransfer reads. Only files below 4 MiB are
+taken. A flight that is already there is kept.
+"""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import io
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+import numpy as np
+import yaml
+from PIL import Image
+from scipy.spatial.transform import Rotation
+
+from benchmarks.flights.kitti_scans import write_kitti_reference
+
+PROJECT = Path(__file__).resolve().parents[2]
+CACHE = PROJECT / "flights"
+SIZE_LIMIT_BYTES = 4 << 20
+_SERVER = "https://github.com"
+_KITTI = "KITTI_SAMPLE/ODOMETRY"
+
+
+class FlightDataError(Exception):
+    """A flight cannot be laid out."""
+
+
+@dataclass(frozen=True, slots=True)
+class PublicFlight:
+    """Where a flight comes from."""
+
+    repository: str  # OWNER/NAME
+    commit: str
+    folder: str  # Of the photos, in the repository
+    photos: int
+    # Writes the other inputs. It gets a reader of the repository's text files, and the flight's folder.
+    convert: Callable[[Callable[[str], str], Path], None] | None = None
+    # Writes NAME/reference, for `score`. It gets a reader of the repository's files, the photos and that folder.
+    reference: Callable[[Callable[[str], bytes], Path, Path], None] | None = None
+
+
+def convert_swindale(read: Callable[[str], str], out: Path) -> None:
+    """Copies ImageGeolocation.csv, and writes gcp_list.txt for the photos that are present."""
+
+    def rows(path: str) -> list[dict[str, str]]:
+        return list(csv.DictReader(read(path).splitlines()))
+
+    names = {photo.stem: photo.name for photo in (out / "photos").iterdir()}
+    (out / "ImageGeolocation.csv").write_bytes(read("2_ImageGeolocations/ImageGeolocation.csv").encode())
+    targets = {row["Label"]: row for row in rows("3_TargetCoordinates/TargetCoordinates_wAccuracy.csv")}
+    marks: dict[str, list[str]] = {}
+    for row in rows("3_TargetCoordinates/ImageTargets.csv"):
+        if row["img_name"] in names and row["target_name"] in targets:
+            mark = f"{row['image_x']} {row['image_y']} {names[row['img_name']]}"
+            marks.setdefault(row["target_name"], []).append(mark)
+    checkpoints = [name for name in marks if len(marks[name]) >= 3][1::2]
+    # The source names the grid only. Its usual heights (ODN) are assumed.
+    lines = ["EPSG:27700+5701", "x y z column row image name sigma_horizontal_m sigma_vertical_m"]
+    for name, seen in marks.items():
+        position = " ".join(targets[name][axis] for axis in ("Easting", "Northing", "Height"))
+        sigmas = f"{targets[name]['Accuracy_Horizontal']} {targets[name]['Accuracy_Vertical']}"
+        lines += [f"{position} {mark} {'CHK-' if name in checkpoints else ''}{name} {sigmas}" for mark in seen]
+    (out / "gcp_list.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
+
+
+def convert_kitti(read: Callable[[str], str], out: Path) -> None:
+    """Writes camera.yaml and poses.csv of camera 2; x is right, y forward and z up at the first pose of camera 0."""
+    photos = sorted((out / "photos").iterdir())
+    calibration = dict(line.split(":") for line in read(f"{_KITTI}/sequences/04/calib.txt").strip().splitlines())
+    projection = np.array(calibration["P2"].split(), float).reshape(3, 4)
+    with Image.open(photos[0]) as image:
+        width, height = image.size
+    camera = {
+        "image_width": width,
+        "image_height": height,
+        "camera_matrix": {"rows": 3, "cols": 3, "data": projection[:, :3].ravel().tolist()},
+        "distortion_model": "plumb_bob",
+        "distortion_coefficients": {"rows": 1, "cols": 5, "data": [0.0] * 5},
+    }
+    (out / "camera.yaml").write_text(yaml.safe_dump(camera, default_flow_style=None), encoding="utf-8")
+    # P2 = K [I | t]: camera 2 has the axes of camera 0, and its centre is at -t.
+    centre_in_cam0 = np.append(-np.linalg.solve(projection[:, :3], projection[:, 3]), 1.0)
+    world_from_start = np.array([[1.0, 0.0, 0.0], [0.0, 0.0, 1.0], [0.0, -1.0, 0.0]])
+    start_from_cam0 = np.loadtxt(io.StringIO(read(f"{_KITTI}/poses/04.txt"))).reshape(-1, 3, 4)
+    rows = []
+    for photo in photos:
+        world_from_cam0 = world_from_start @ start_from_cam0[int(photo.stem)]
+        pose = (*(world_from_cam0 @ centre_in_cam0), *Rotation.from_matrix(world_from_cam0[:, :3]).as_quat())
+        rows.append((photo.name, *(f"{value:.9f}" for value in pose)))
+    _write_csv(out / "poses.csv", ("image", "x_m", "y_m", "z_m", "qx", "qy", "qz", "qw"), rows)
+
+
+def _write_csv(path: Path, header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    with path.open("w", encoding="utf-8", newline="") as stream:
+        csv.writer(stream, lineterminator="\n").writerows([header, *rows])
+
+
+FLIGHTS = {
+    "weedon": PublicFlight("pierotofy/drone_dataset_weedon", "8019bf0fb843d50aeb928a415c130913dfb477fd", "", 20),
+    "h20t": PublicFlight(
+        "tejakattenborn/dji_h20t_rpeg_to_tif", "31c434d36766b9734f10b691420a80d3a08f5145", "sample_data", 64
+    ),
+    "chia": PublicFlight(
+        "angoca/Aqua-Residencial-La-Primavera-Chia-Cundinamarca",
+        "ddc949eb48009bd65c02eccb17a56d180ced39aa",
+        "Drone/Fotos",
+        69,
+    ),
+    "lewis": PublicFlight("OpenDroneMap/odm_data_lewis", "e3ffe160708611575dcb171a1537ef2b6e8ca68b", "images", 55),
+    "sheffield": PublicFlight("testerarm/images", "9ac990e66c617795eb944de8e696def333d747e6", "", 172),
+    "seneca": PublicFlight("OpenDroneMap/odm_data_seneca", "9220acfdca75cc5e2dd6d27fe48550c5ae0877f2", "images", 167),
+    "swindale": PublicFlight(
+        "vesnikos/Swindale-UAV-Images", "a5e0e765417f309ec2575fbd651686f1eaf9f8af", "1_Photos", 123, convert_swindale
+    ),
+    "kitti": PublicFlight(
+        "BenjaminG101/coloredPoints",
+        "e5d627b86860cf47c8b453b50d76faeb7608da76",
+        f"{_KITTI}/sequences/04/image_2",
+        51,
+        convert_kitti,
+        write_kitti_reference,
+    ),
+}
+
+
+def flight_name(text: str) -> str:
+    """Checks the name of a flight on the command line."""
+    if text not in FLIGHTS:
+        raise argparse.ArgumentTypeError(f"unknown flight {text}; choose from {', '.join(FLIGHTS)}")
+    return text
+
+
+def _git(clone: Path, *arguments: str) -> bytes:
+    command = ["git", "-C", str(clone), *arguments]
+    done = subprocess.run(command, capture_output=True, check=False)
+    if done.returncode:
+        raise FlightDataError(f"`{' '.join(command)}` failed: {done.stderr.decode(errors='replace').strip()}")
+    return done.stdout
+
+
+def _find_clone(flight: PublicFlight, clones: Path) -> Path:
+    owner, name = flight.repository.split("/")
+    places = (f"{owner}/{name}", f"{owner}+{name}", f"{owner}+{name}/repo", name)
+    for place in places:
+        if (clones / place / ".git").exists() or (clones / place / "HEAD").is_file():
+            return clones / place
+    raise FlightDataError(f"no clone of {flight.repository} in {clones}; expected one of {', '.join(places)}")
+
+
+def _download(flight: PublicFlight, server: str, clone: Path) -> Path:
+    clone.mkdir()
+    _git(clone, "init", "--bare")
+    _git(clone, "remote", "add", "origin", f"{server}/{flight.repository}")
+    _git(clone, "fetch", "--depth=1", f"--filter=blob:limit={SIZE_LIMIT_BYTES}", "origin", flight.commit)
+    return clone
+
+
+def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
+    """The blob of each photo by its name."""
+    # `ls-tree --long` would download the large files to tell their sizes.
+    present = _git(clone, "cat-file", "--batch-all-objects", "--batch-check").decode().splitlines()
+    small = {blob for blob, kind, size in map(str.split, present) if kind == "blob" and int(size) < SIZE_LIMIT_BYTES}
+    photos = {}
+    for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}").decode().split("\0")[:-1]:
+        _, _, blob, name = entry.split(maxsplit=3)
+        if blob in small and PurePosixPath(name).suffix.lower() in (".jpg", ".png"):
+            photos[name] = blob
+    return photos
+
+
+def lay_out(flight: PublicFlight, out: Path, clones: Path | None = None, server: str = _SERVER) -> bool:
+    """Writes a flight completely or not at all; returns False if it is already there."""
+    source = f"{flight.repository} {flight.commit} {flight.folder}".strip() + "\n"
+    if out.exists():
+        stamp = out / "source.txt"
+        complete = len(list(out.glob("photos/*"))) == flight.photos
+        complete &= not flight.reference or (out / "reference").is_dir()
+        complete &= flight.convert is not convert_swindale or (out / "ImageGeolocation.csv").is_file()
+        if complete and stamp.is_file() and stamp.read_text(encoding="utf-8") == source:
+            return False
+        raise FlightDataError(f"{out} is incomplete or from another source; delete it")
+    out.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
+        clone = _find_clone(flight, clones) if clones else _download(flight, server, Path(scratch, "clone"))
+        photos = _small_photos(flight, clone)
+        if len(photos) != flight.photos:
+            raise FlightDataError(f"{clone} has {len(photos)} photos below 4 MiB; expected {flight.photos}")
+        new = Path(scratch, "flight")
+        (new / "photos").mkdir(parents=True)
+        for name, blob in photos.items():
+            (new / "photos" / name).write_bytes(_git(clone, "cat-file", "blob", blob))
+        if flight.convert:
+            flight.convert(lambda path: _git(clone, "show", f"{flight.commit}:{path}").decode("utf-8-sig"), new)
+        if flight.reference:
+            flight.reference(
+                lambda path: _git(clone, "show", f"{flight.commit}:{path}"), new / "photos", new / "reference"
+            )
+        (new / "source.txt").write_text(source, encoding="utf-8")
+        new.rename(out)
+    return True
+
+
+def main() -> int:
+    """Lays out the chosen flights; one that fails does not stop the others."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("flights", nargs="*", type=flight_name, help="default: all")
+    parser.add_argument("--cache", type=Path, default=CACHE, help="default: flights/, where the workflows look")
+    parser.add_argument("--clones", type=Path, help="folder with clones named OWNER/NAME or NAME; replaces downloads")
+    options = parser.parse_args()
+    if not shutil.which("git"):
+        parser.error("git is not installed")
+    failed = False
+    for name in options.flights or FLIGHTS:
+        try:
+            if lay_out(FLIGHTS[name], options.cache / name, options.clones):
+                print(f"{name}: {FLIGHTS[name].photos} photos in {options.cache / name}", flush=True)
+        except FlightDataError as error:
+            print(f"{name}: {error}", file=sys.stderr)
+            failed = True
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

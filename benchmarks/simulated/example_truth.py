@@ -1,0 +1,91 @@
+"""The depths of a run of the example beside the ray-cast truth, per leg and method, on the same pixels.
+
+usage: python -m benchmarks.simulated.example_truth EXAMPLE RUN [--verdict]
+
+EXAMPLE is a folder that `epitransfer example` made, RUN a run of its workflow with all four methods.
+--verdict prints a few sentences instead of the table.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+
+from pipeline.engine.tables import read_table
+from pipeline.evaluation.metrics import DELTA_BASE
+from pipeline.flight import selected_pairs
+from pipeline.geometry.arrays import Floats
+from pipeline.simulation.flight_truth import LEGS, FlightTruth, configured
+from tests.support.truth.true_depths import MAX_RANGE_M, NAMES, Scored, clipped, scored
+
+# Methods whose kept pixels are the ones that all are compared on.
+COMMON = ("epitransfer", "dlt")
+
+
+def lines(title: str, pairs: int, some: Scored) -> Iterator[str]:
+    """The rows of the table for some pairs."""
+    common = np.logical_and.reduce([some.kept[name] for name in COMMON])
+    yield f"{title}: {pairs} pairs, {len(some.truth):,} matches with a truth, {common.sum():,} kept by adaptive and DLT"
+    for name, shown in NAMES.items():
+        own = some.kept[name]
+        bare = clipped(some.depth[name])
+        cells = (
+            _cells(bare[common], some.truth[common]),
+            f"{np.mean(own) if len(own) else 0.0:7.1%}" + _cells(some.depth[name][own], some.truth[own]),
+            _cells(bare, some.truth),
+        )
+        yield f"  {shown:22}" + "  |".join(cells)
+
+
+def _cells(depth_m: Floats, truth_m: Floats) -> str:
+    if not len(truth_m):
+        return f"{'-':>9}{'-':>8}"
+    ratio = depth_m / truth_m
+    return f"{np.mean(np.abs(ratio - 1.0)):9.4f}{np.mean((ratio < DELTA_BASE) & (ratio > 1.0 / DELTA_BASE)):8.1%}"
+
+
+def main(example: Path, run: Path) -> None:
+    """Prints the table."""
+    truth = FlightTruth.of(example)
+    pairs = selected_pairs(read_table(run / "pairs.parquet", "pairs"))
+    found = scored(run, truth, pairs)
+    of_leg = {leg: np.array([truth.leg(pair.ref, pair.src) == leg for pair in pairs]) for leg in LEGS}
+    near = np.array([truth.neighbours(pair.ref, pair.src) for pair in pairs])
+    mode = configured(run, "refine")["mode"]
+    print(f"Depths against the ray-cast truth, refine.mode = {mode}; truth within {MAX_RANGE_M:g} m, outlines left out")
+    print(f"{'':24}{'on the same pixels':>17}  |{'on its own kept pixels':>24}  |{'all, unmasked':>17}")
+    print(f"{'':24}{'AbsRel':>9}{'d1':>8}  |{'kept':>7}{'AbsRel':>9}{'d1':>8}  |{'AbsRel':>9}{'d1':>8}")
+    groups = {
+        **{f"{leg} leg, neighbours": chosen & near for leg, chosen in of_leg.items()},
+        **{f"{leg} leg, all pairs": chosen for leg, chosen in of_leg.items()},
+        "the whole flight": np.ones(len(pairs), bool),
+    }
+    for title, chosen in groups.items():
+        for line in lines(title, int(chosen.sum()), found.where(chosen[found.group])):
+            print(line)
+    print(f"Unmasked depths, and those on the same pixels, are clipped to {MAX_RANGE_M:g} m.")
+
+
+def print_verdict(example: Path, run: Path) -> None:
+    """Prints how good the kept depths are, and which file to open."""
+    found = scored(run, FlightTruth.of(example), selected_pairs(read_table(run / "pairs.parquet", "pairs")))
+    kept = found.kept["epitransfer"]
+    ratio = found.depth["epitransfer"][kept] / found.truth[kept]
+    scale = np.median(ratio)
+    own = np.abs(ratio / scale - 1.0)
+    print(f"\nAgainst the exact truth, {kept.sum():,} depths have a median error of {np.median(abs(ratio - 1.0)):.2%}.")
+    print(f"They share a scale error of {scale - 1.0:+.2%}. Without it, the median error is {np.median(own):.2%},")
+    print(f"and {np.mean(own > 0.02):.1%} are wrong by more than 2%.")
+    print(f"Open {run / 'report' / 'index.html'}")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("example", type=Path)
+    parser.add_argument("run", type=Path)
+    parser.add_argument("--verdict", action="store_true")
+    given = parser.parse_args()
+    (print_verdict if given.verdict else main)(given.example, given.run)

@@ -1,0 +1,162 @@
+"""Surface, terrain and volumes against the truth: their errors, and how often these lie within their sigmas.
+
+usage: python -m benchmarks.simulated.surfaces example EXAMPLE RUN
+       python -m benchmarks.simulated.surfaces hillside
+       python -m benchmarks.simulated.surfaces piles FLIGHTS
+
+example   a run of `epitransfer example`, with its sparse and its dense points
+hillside  generated points with trees, a hall and steep ground, which the example lacks
+piles     simulated flights over cones, each with new errors of log, lens, shutter and matches
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from itertools import product
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import numpy as np
+import shapely
+
+from benchmarks.simulated.changes import Site as GentleSite
+from benchmarks.simulated.changes import fly
+from pipeline.engine.tables import read_table
+from pipeline.engine.tile_work import TileWork
+from pipeline.flight import relative_poses_from_table
+from pipeline.geodesy.crs import CrsTransform
+from pipeline.geometry.arrays import Floats
+from pipeline.measuring.areas import Area
+from pipeline.measuring.volume import ScaleErrors, measure_each
+from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.surface import SurfaceModel, cell_size
+from pipeline.rasters.terrain import build_terrain
+from pipeline.simulation.site import UNDULATION_M, Site
+from pipeline.simulation.solids import Building
+from stages.runs.results import has_dense_points, open_points
+from tests.support.scenes import terrain_scenes
+
+# East, north and radius, m. They rise by 27 degrees.
+CONES = ((-6.0, 12.0, 5.0), (18.0, 6.0, 7.0), (12.0, 32.0, 9.0))
+
+
+def show(name: str, error: Floats, sigma: Floats, unit: str) -> None:
+    """Prints one row of the table."""
+    within = " | ".join(f"{100 * np.mean(np.abs(error) <= factor * sigma):.0f} %" for factor in (1, 2))
+    sizes = " | ".join(f"{np.median(np.abs(values)):.2f} {unit}" for values in (error, sigma))
+    print(f"| {name} | {len(error):,} | {sizes} | {within} |")
+
+
+def middles(grid: Grid) -> Floats:
+    """(rows, columns, 2) x and y of all cells."""
+    return np.stack(np.meshgrid(*grid.centres()), axis=-1)
+
+
+def measure(run: Path, points: PointDataset, outlines: list[shapely.Polygon]) -> Floats:
+    """Volumes and their sigmas (2, n), each as if it were the only one; NaN where the map has too few points."""
+    relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
+    lenses = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
+    scale = ScaleErrors.from_flight(relative.values(), np.reshape(lenses, (-1, 10, 10)))
+    found = (measure_each(points, [Area("", (shapely.get_coordinates(one),))], scale)[0] for one in outlines)
+    return np.array([(one[0].volume_m3, one[0].sigma_m3) if one else (np.nan, np.nan) for one in found]).T
+
+
+def example(folder: Path, run: Path, *, dense: bool) -> None:
+    """The terrain, and the volumes of houses and of bare ground."""
+    site = Site.from_seed(json.loads((folder / "truth" / "site.json").read_text())["seed"])
+    points, kind = open_points(run, dense=dense), "dense" if dense else "sparse"
+    transform = CrsTransform(points.crs, site.frame, geoid=UNDULATION_M)
+    houses = [solid for solid in site.solids if isinstance(solid, Building)]
+    plans = [shapely.MultiPoint(transform.crs_from_enu(house.corners())[:, :2]).convex_hull for house in houses]
+    built = shapely.union_all(plans)
+
+    def ground(xy: Floats) -> Floats:
+        east, north, _ = transform.enu_from_crs(np.column_stack([xy, np.full(len(xy), points.middle[2])])).T
+        return transform.crs_from_enu(np.column_stack([east, north, site.terrain.height(east, north)]))[:, 2]
+
+    terrain = build_terrain(points, TileWork())
+    mapped = terrain.mapped
+    xy, seen = middles(terrain.grid)[mapped], terrain.measured[mapped]
+    error, covered = terrain.height[mapped] - ground(xy), shapely.contains_xy(built, xy)
+    design = np.column_stack([np.ones(len(xy)), xy - xy.mean(axis=0)])
+    local = error - design @ np.linalg.lstsq(design[seen & ~covered], error[seen & ~covered], rcond=None)[0]
+    for name, rows in (("terrain", slice(None)), ("terrain under houses", covered)):
+        show(f"{kind}: {name}", error[rows], terrain.sigma_m[mapped][rows], "m")
+        show("the same without shift and tilt of the map", local[rows], terrain.sigma_local_m[mapped][rows], "m")
+    true_m3 = [
+        4.0 * one.half_length_m * one.half_width_m * (one.roof_m - site.terrain.height(one.east_m, one.north_m))
+        for one in houses
+    ]
+    discs = shapely.buffer(shapely.points(middles(Grid.covering(points.box, 12.0)).reshape(-1, 2)), 4.0)
+    bare = list(discs[shapely.distance(discs, built) > 2.0])
+    for name, outlines, truth in (("houses", [one.buffer(2.0) for one in plans], true_m3), ("bare discs", bare, 0.0)):
+        volume, sigma = measure(run, points, outlines)
+        known = np.isfinite(volume)
+        show(f"{kind}: volumes of {name}", (volume - truth)[known], sigma[known], "m³")
+
+
+def hillside(work: Path) -> None:
+    """The terrain at two densities and on two slopes."""
+    found = []
+    for per_m2, slope in product((1.0, 10.0), (0.02, 0.4)):
+        terrain = build_terrain(terrain_scenes.hillside(work / f"{per_m2}-{slope}", per_m2, slope), TileWork())
+        xy = middles(terrain.grid)[terrain.mapped] - terrain_scenes.CORNER
+        error = terrain.height[terrain.mapped] - terrain_scenes.ground(xy, slope)
+        found.append((xy, error, terrain.sigma_m[terrain.mapped]))
+    xy, error, sigma = map(np.concatenate, zip(*found, strict=True))
+    parts = {
+        "terrain": slice(None),
+        "under houses": terrain_scenes.houses(xy) > 0.0,
+        "under trees": terrain_scenes.trees(xy) > 0.0,
+        "on a steep pile": np.linalg.norm(xy - terrain_scenes.PILE, axis=1) < 10.0,
+    }
+    for name, rows in parts.items():
+        show(f"hillside: {name}", error[rows], sigma[rows], "m")
+
+
+class ConeSite(GentleSite):
+    """A sloping yard with the cones."""
+
+    def height(self, place: Floats) -> Floats:
+        """Heights (n,) at places (n, 2)."""
+        cones = sum(0.5 * np.maximum(radius - np.linalg.norm(place - at, axis=1), 0.0) for *at, radius in CONES)
+        return place @ (0.02, -0.01) + cones
+
+
+def piles(work: Path, flights: int) -> None:
+    """The surface model, and the volumes as a share of the truth."""
+    heights, volumes, true_m3 = [], [], np.pi / 6.0 * np.array(CONES)[:, 2] ** 3
+    for seed in range(flights):
+        site, folder = ConeSite(seed, has_heaps=False), work / str(seed)
+        points, shift_m = fly(folder, seed, site)
+        grid = Grid.covering(points.box, cell_size(points))
+        surface = SurfaceModel.of_window(points, grid)
+        known = surface.count > 0
+        heights.append((surface.height[known] - site.height(middles(grid)[known]), surface.sigma_m[known]))
+        outlines = [shapely.Point(shift_m + at).buffer(radius + 1.5) for *at, radius in CONES]
+        volume, sigma = 100.0 * measure(folder / "run", points, outlines) / true_m3
+        volumes.append(np.array([volume - 100.0, sigma])[:, np.isfinite(volume)])
+    show(f"{flights} flights: surface", *np.hstack(heights), "m")
+    show(f"{flights} flights: volumes of cones", *np.hstack(volumes), "%")
+
+
+def main() -> None:
+    """Prints the rows of one part."""
+    print("| | number | median error | median sigma | within one sigma | within two |\n" + "|---" * 6 + "|")
+    with TemporaryDirectory() as work:
+        match sys.argv[1:]:
+            case ["example", folder, run]:
+                for dense in sorted({False, has_dense_points(Path(run))}):
+                    example(Path(folder), Path(run), dense=dense)
+            case ["hillside"]:
+                hillside(Path(work))
+            case ["piles", flights]:
+                piles(Path(work), int(flights))
+            case _:
+                sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    main()

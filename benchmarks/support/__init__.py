@@ -1,0 +1,1 @@
+"""What the benchmarks share: COLMAP as a peer, scores of a map, a stopwatch."""

@@ -1,0 +1,88 @@
+"""Selects the matches that agree with one pose of their pair. Runs leave this to the matcher and the adjustment."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.flight import Flight
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.epipolar import in_front, linearise_epipolar
+from pipeline.geometry.poses import RelativePose, relative_pose
+from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.pair.refined_pair import NO_INLIER
+from pipeline.refinement.pair.relative_pose import (
+    _FOLLOWED_ON,
+    LEAST_MATCHES,
+    RelativePosePrior,
+    UndeterminedPose,
+    fit_relative_pose,
+    pose_inliers,
+    run_gauss_newton,
+)
+
+# If so many matches agree with a pose near the log, a search for other poses would select the same ones.
+_CLEAR_MAJORITY = 0.8
+# Largest error of a faulty gimbal.
+_ANY_TURN_RAD = 0.2
+
+
+def select_consistent_matches(log: Flight, matched: PairInliers) -> tuple[PairInliers, str]:
+    """Selects the matches of a pair that agree with one pose; if there are too few, returns none, and the reason."""
+    if not len(matched):
+        return matched, NO_INLIER
+    pose = relative_pose(log.logged_poses[matched.pair.ref], log.logged_poses[matched.pair.src])
+    near_log = _inliers_near_log(matched, pose)
+    if len(near_log) > _CLEAR_MAJORITY * len(matched):
+        return near_log, ""
+    try:
+        return _inliers_of_any(matched, pose, fit_relative_pose(matched, pose).error[None]), ""
+    except UndeterminedPose as refusal:
+        if not refusal.doubtful:
+            # Other frames may resolve the ambiguity.
+            some = matched if refusal.errors is None else _inliers_of_any(matched, pose, refusal.errors)
+            return some, ""
+        reason = str(refusal)
+    # Perhaps the log is wrong, by a GNSS jump or a gimbal error. Then the matches agree without it.
+    length = float(np.linalg.norm(pose.centre))
+    anywhere = replace(pose, covariance=np.diag([_ANY_TURN_RAD**2] * 3 + [length**2] * 3))
+    try:
+        found = fit_relative_pose(matched, anywhere)
+    except UndeterminedPose:
+        return matched.without_matches(), reason
+    some = _inliers_of_any(matched, anywhere, found.error[None])
+    return (some, "") if len(some) > 0.5 * len(matched) else (matched.without_matches(), reason)
+
+
+def _inliers_near_log(matched: PairInliers, pose: RelativePose) -> PairInliers:
+    """Matches that agree with the minimum nearest to the logged pose, without a search for others."""
+    if len(matched) < LEAST_MATCHES:
+        return matched.without_matches()
+    # Evenly over the table, and so over the image.
+    few = matched.rays.take(np.linspace(0, len(matched) - 1, min(_FOLLOWED_ON, len(matched))).astype(np.int64))
+    prior = RelativePosePrior.from_pose(pose)
+    start = np.zeros((1, 6))
+    found = linearise_epipolar(few, *prior.apply_error(start))
+    scale = 1.5 * np.median(np.abs(found.sine) / found.sigma, axis=-1)
+    return _inliers_of_any(matched, pose, run_gauss_newton(few, prior, start, scale).error)
+
+
+def _inliers_of_any(matched: PairInliers, pose: RelativePose, errors: Floats) -> PairInliers:
+    """Matches that agree with at least one of several errors (k, 6), in front of both cameras."""
+    prior = RelativePosePrior.from_pose(pose)
+    agree = pose_inliers(linearise_epipolar(matched.rays, *prior.apply_error(errors)))
+    ahead = np.stack([in_front(matched.rays, *prior.apply_error(error)) for error in errors])
+    return matched.take(np.flatnonzero(np.any(agree & ahead, axis=0)))
+
+
+def select_matches(log: Flight, matched: Iterable[PairInliers]) -> tuple[list[PairInliers], dict[str, str]]:
+    """The matches of several pairs that agree with each other, and the reason by pair whose matches are not used."""
+    kept, reasons, start = [], {}, log.at_start()
+    for one in matched:
+        some, reason = select_consistent_matches(start, one)
+        kept.append(some.without_rays())
+        if reason:
+            reasons[one.pair.pair_id] = reason
+    return kept, reasons

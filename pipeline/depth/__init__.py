@@ -1,0 +1,1 @@
+"""The depths of a pair's matches, and their checks."""

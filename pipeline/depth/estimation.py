@@ -1,0 +1,116 @@
+"""Computes the depths of a pair's matches by each method, and decides which to keep."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
+from pipeline.geometry.epipolar import epipolar_residuals
+from pipeline.geometry.groups import label_components
+from pipeline.geometry.matches import MatchRays
+from pipeline.geometry.poses import RelativePose
+from pipeline.geometry.transfer import Depths, VirtualView, dlt_depth, parallax, transfer_angle, transfer_by_views
+
+NO_DEPTH = "the rays do not meet in front of the cameras"
+TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"
+TOO_FAR = "beyond depth.max_range_m"
+RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
+PAIR_SET_ASIDE = "refine set the matches of this pair aside"
+# Arrays of fixed-width text are slow, so the rows share a few strings.
+_REASONS = np.array(["", TOO_FAR, TOO_UNCERTAIN, RAYS_MISS, NO_DEPTH, PAIR_SET_ASIDE], object)
+# A pair with this many kept depths puts both of its photos on the map.
+FEWEST_DEPTHS = 30
+
+
+@dataclass(frozen=True, slots=True)
+class DepthLimits:
+    """Limits for a published depth."""
+
+    max_relative_sigma: float  # Predicted sigma over depth
+    max_range_m: float  # Distance from the ref camera
+    max_miss_sigmas: float = np.inf  # Distance between the two rays, in sigmas of pose and pixels
+    # Of the pair. With an uncalibrated lens all rays miss by more than their sigmas; this median keeps the usual ones.
+    # NaN for a pair without any right match.
+    median_epipolar_error_rad: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class MethodDepths:
+    """Depths by one method."""
+
+    depths: Depths  # With variance and normal
+    pixel_sigma_m: Floats  # (n,) part of the depth's sigma that comes from the matched positions
+    parallax_rad: Floats  # (n,)
+    transfer_angle_rad: Floats  # (n,)
+    kept: Bools  # (n,)
+    reason: AnyArray  # (n,) text; empty if kept
+
+
+def estimate_depths(
+    method: str, view: VirtualView, virtual_baseline_m: float, rays: MatchRays, pose: RelativePose, limits: DepthLimits
+) -> MethodDepths:
+    """The depths of a pair's matches by one `Method` of stage depth; "epitransfer" uses `view`."""
+    return estimate_by_methods([method], view, virtual_baseline_m, rays, pose, limits)[0]
+
+
+def estimate_by_methods(
+    methods: Sequence[str],
+    view: VirtualView,
+    virtual_baseline_m: float,
+    rays: MatchRays,
+    pose: RelativePose,
+    limits: DepthLimits,
+) -> list[MethodDepths]:
+    """As `estimate_depths`, for several methods."""
+    ref, src = (np.ascontiguousarray(xyz.T[:2]) for xyz in (rays.ref, rays.src))
+    # The depth is that of the ref pixel as given, so all noise is in src.
+    xx, xy, yy = noise = np.ascontiguousarray(rays.noise.T)
+    fixed = {"epitransfer-lateral": VirtualView.LATERAL, "epitransfer-vertical": VirtualView.VERTICAL}
+    views = [dlt_depth(ref, src, pose, rays.lens) if name == "dlt" else fixed.get(name, view) for name in methods]
+    out = []
+    # Without a virtual plane the normal is infinite and the angle NaN.
+    with np.errstate(invalid="ignore", over="ignore"):
+        misses, parallax_rad = _exceeds_epipolar_error(rays, pose, limits), parallax(ref, src, pose)
+        length, ahead = np.sqrt(1.0 + ref[0] ** 2 + ref[1] ** 2), rays.ref @ pose.rotation[2]
+        for found in transfer_by_views(
+            ref, src, pose, views, noise, virtual_baseline_m=virtual_baseline_m, lens=rays.lens
+        ):
+            depth, (x, y) = found.depth_m, pose.rotation[:2] @ found.normal.T
+            in_src = depth * ahead + pose.translation[2]
+            pixel_sigma_m = np.abs(in_src) * np.sqrt(x * (x * xx + 2.0 * y * xy) + y * y * yy)
+            # In the order of `_REASONS`; the last one that applies is given.
+            failures = (
+                depth * length > limits.max_range_m,
+                ~(np.sqrt(found.variance_m2) <= limits.max_relative_sigma * depth),
+                misses,
+                ~(np.isfinite(depth) & (depth > 0.0)) | (in_src <= 0.0),
+                np.isnan(limits.median_epipolar_error_rad),
+            )
+            rule = np.zeros(len(depth), np.int64)
+            for number, failed in enumerate(failures, 1):
+                rule[failed] = number
+            angle = transfer_angle(src, pose, found.normal)
+            out.append(MethodDepths(found, pixel_sigma_m, parallax_rad, angle, rule == 0, _REASONS[rule]))
+    return out
+
+
+def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLimits) -> Bools:
+    """Whether the src ray is too far from the plane of the ref ray and the baseline."""
+    if not np.isfinite(limits.max_miss_sigmas):
+        return np.zeros(len(rays.ref), np.bool_)
+    shift_m = None if rays.lens is None else rays.lens.shift_m
+    found = epipolar_residuals(rays.ref, rays.src @ pose.rotation, pose, rays.noise.T, shift_m)
+    allowed = np.maximum(found.sigma_rad, SIGMA_PER_MAD * limits.median_epipolar_error_rad)
+    return np.abs(found.angle_rad) > limits.max_miss_sigmas * allowed
+
+
+def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
+    """Photos in each connected part of the map, largest first, from the number of kept depths by (ref, src)."""
+    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
+    if not pairs:
+        return []
+    names, indices = np.unique(pairs, return_inverse=True)
+    return sorted(np.bincount(label_components(indices, len(names))).tolist(), reverse=True)

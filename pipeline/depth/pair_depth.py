@@ -1,0 +1,220 @@
+"""The whole method on two images in memory: matches, refined relative pose, epipolar transfer."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+from numpy.typing import ArrayLike
+
+from pipeline.depth.estimation import DepthLimits, estimate_depths
+from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.flight import Flight, FramePair
+from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.epipolar import EpipolarTolerance
+from pipeline.geometry.matches import Matches, MatchRays
+from pipeline.geometry.poses import (
+    CameraPose,
+    MeasuredPose,
+    PoseSigmas,
+    relative_jacobian,
+    relative_pose,
+    relative_pose_with_covariance,
+)
+from pipeline.geometry.transfer import VirtualView
+from pipeline.images.reading import stretch_contrast
+from pipeline.matching.features import SiftExtractor, extract_features
+from pipeline.matching.matcher import PairImage, SearchLimits
+from pipeline.matching.matcher_factory import MatcherOptions
+from pipeline.matching.pair_matching import match_pair
+from pipeline.matching.tracker import Tracker
+from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.pair.refined_pair import PAIR
+from pipeline.refinement.pair.relative_pose import refine_pair
+
+# The defaults of the stages match and depth.
+_MATCHING_PX, _BAND_SIGMAS, _SIGMA_PX, _CONSENSUS_PX, _MAX_RELATIVE_SIGMA = 1600, 4.0, 0.5, 1.5, 0.25
+# Image size and number of features for the tie points, and for a pair that the tracker loses.
+_FEW_FEATURES, _MANY_FEATURES = SiftExtractor(640, 1500), SiftExtractor(_MATCHING_PX, 8192)
+_FEWEST_DEPTHS, _SMALLEST_SIDE_PX = 15, 64
+# Smallest range of a point, and the first guess for the scene, in baselines.
+_NEAREST, _USUAL = 0.25, 6.0
+# With depths for a larger share of the corners, the guess was good enough.
+_ENOUGH_SHARE = 0.25
+# Exact poses get this sigma, m or rad, so that covariances can be inverted.
+_LEAST_SIGMA = 1e-5
+
+
+class PairDepths(NamedTuple):
+    """The depths of n pixels of the ref image."""
+
+    pixels: Floats  # (n, 2) column and row in the image as given
+    depth_m: Floats  # (n,) along the optical axis
+    sigma_m: Floats  # (n,) from the errors of the matches and of both poses
+
+
+def depth_from_pair(
+    ref_image: ArrayLike,
+    src_image: ArrayLike,
+    camera: Camera | ArrayLike,
+    ref_pose: CameraPose | ArrayLike,
+    src_pose: CameraPose | ArrayLike,
+    *,
+    sigma_m: float = 0.05,
+    sigma_deg: float = 1.0,
+    spacing_px: float = 20.0,
+) -> PairDepths:
+    """Metric depths at the corners of one image, from a second image of the same camera and both poses.
+
+    Args:
+        ref_image: (height, width) grey or (height, width, 3) RGB, of any number type. It gets the depths.
+        src_image: The same scene from another place.
+        camera: A `Camera`, or the matrix K (3, 3) of a lens without distortion. It counts as exact.
+        ref_pose: A `CameraPose`, or the matrix world_from_cam (4, 4), in metres. Camera axes: right, down, forward.
+        src_pose: The same for the second image.
+        sigma_m: One sigma of each position per axis, without the error that both share.
+        sigma_deg: One sigma of each attitude per axis.
+        spacing_px: Distance between the corners, in an image of 1600 px.
+
+    Raises:
+        UsageError: An argument is invalid.
+        EmptyResultError: The images do not overlap, do not fit the poses, or are from almost the same place.
+    """
+    if not (0.0 <= sigma_m < np.inf and 0.0 <= sigma_deg < np.inf and 4.0 <= spacing_px < np.inf):
+        raise _invalid("sigma or spacing", f"{sigma_m=}, {sigma_deg=}, {spacing_px=}", "at least 0, 0 and 4")
+    sigmas = PoseSigmas(*(np.full(3, max(sigma, _LEAST_SIGMA)) for sigma in (sigma_m, np.radians(sigma_deg))))
+    images = _grey(ref_image, "ref_image"), _grey(src_image, "src_image")
+    poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
+    pair = _ImagePair(images, _camera(camera, images), poses)
+    found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else _NO_DEPTHS
+    if not len(found.pixels):
+        raise EmptyResultError(
+            "E-DEPTH-01", "the two images give no depths",
+            found=f"cameras {pair.baseline_m:.3g} m apart, with sigmas of {sigma_m:g} m and {sigma_deg:g} deg",
+            expected="overlapping images with texture that fit their poses, at least six times sigma_m apart",
+            hint="check that the poses are world_from_cam, with camera axes right, down, forward, and their sigmas",
+        )  # fmt: skip
+    return found
+
+
+_NO_DEPTHS = PairDepths(np.empty((0, 2)), np.empty(0), np.empty(0))
+
+
+@dataclass(frozen=True, slots=True)
+class _ImagePair:
+    images: tuple[Bytes, Bytes]
+    camera: Camera
+    poses: tuple[MeasuredPose, MeasuredPose]
+
+    @property
+    def baseline_m(self) -> float:
+        return float(np.linalg.norm(self.poses[0].centre - self.poses[1].centre))
+
+    def match_features(self, extractor: SiftExtractor) -> Matches:
+        """Matches by SIFT, which needs no distance of the scene."""
+        features = extract_features(extractor, self.images)
+        ref, src = (PairImage(self.camera, *one) for one in zip(self.images, features, strict=True))
+        band = EpipolarTolerance(_BAND_SIGMAS, _SIGMA_PX, _NEAREST * self.baseline_m)
+        limits = SearchLimits(band, _CONSENSUS_PX, extractor.max_image_px)
+        matcher = MatcherOptions("sift", extractor.max_image_px).build([])
+        return match_pair(matcher, ref, src, relative_pose(*self.poses), limits)
+
+    def find_depths(self, spacing_px: float) -> PairDepths:
+        """Tries the cheapest way first: the tracker alone, then with tie points from SIFT, then SIFT alone."""
+        tracker = Tracker(_MATCHING_PX, spacing_px, True, _BAND_SIGMAS, _USUAL * self.baseline_m, None)
+        ref = tracker.prepare(self.images[0], self.camera, self.poses[0])
+        src = tracker.prepare(self.images[1], self.camera, self.poses[1], is_ref=False)
+        found = self.depths(tracker.match(ref, src))
+        if len(found.pixels) > _ENOUGH_SHARE * len(ref.corners):
+            return found
+        ties = self.depths(self.match_features(_FEW_FEATURES))
+        if len(ties.pixels):
+            matches = tracker.match(replace(ref, tie_points=np.column_stack([ties.pixels, ties.depth_m])), src)
+            if not tracker.is_lost(ref, matches):
+                return self.depths(matches)
+        return self.depths(self.match_features(_MANY_FEATURES))
+
+    def depths(self, matches: Matches) -> PairDepths:
+        """Refines the relative pose with the matches, and transfers them. A few depths may be chance, and give none."""
+        kept, camera, names = matches.take(matches.inlier), self.camera, ("ref", "src")
+        if len(kept) < _FEWEST_DEPTHS:
+            return _NO_DEPTHS
+        rays = MatchRays.from_pixels(kept.ref_px, kept.src_px, camera, camera, kept.covariance_px2)
+        flight = Flight(dict.fromkeys(names), dict.fromkeys(names, camera), dict(zip(names, self.poses, strict=True)))
+        inliers = PairInliers(
+            FramePair("", *names), len(matches), kept.ref_px, kept.src_px, rays, camera.focal_px, kept.covariance_px2
+        )
+        refined = refine_pair(flight, inliers)
+        # If the matches do not determine a pose, the given one must fit them as it is.
+        if refined.mode != PAIR and (refined.after.median_px or 0.0) > _CONSENSUS_PX:
+            return _NO_DEPTHS
+        ref, src = refined.placed.ref, refined.placed.src
+        jacobian = relative_jacobian(ref, src)
+        pose = relative_pose_with_covariance(ref, src, jacobian @ refined.covariance @ jacobian.T)
+        usual_rad = (refined.after.median_px or 0.0) / camera.focal_px
+        limits = DepthLimits(_MAX_RELATIVE_SIGMA, np.inf, _BAND_SIGMAS, usual_rad)
+        found = estimate_depths("epitransfer", VirtualView.ADAPTIVE, 1.0, rays, pose, limits)
+        good = found.kept
+        if good.sum() < _FEWEST_DEPTHS:
+            return _NO_DEPTHS
+        return PairDepths(kept.ref_px[good], found.depths.depth_m[good], np.sqrt(found.depths.variance_m2[good]))
+
+
+def _invalid(name: str, found: str, expected: str) -> UsageError:
+    return UsageError("E-API-01", f"invalid {name}", found=found, expected=expected)
+
+
+def _grey(image: ArrayLike, name: str) -> Bytes:
+    values = np.asarray(image)
+    is_image = values.ndim >= 2 and values.shape[2:] in {(), (1,), (3,), (4,)} and values.dtype.kind in "uif"
+    if not (is_image and min(values.shape[:2]) >= _SMALLEST_SIDE_PX and np.isfinite(values).all()):
+        expected = f"finite numbers (height, width) or (height, width, 3), at least {_SMALLEST_SIDE_PX} px a side"
+        raise _invalid(name, f"{values.dtype} {values.shape}", expected)
+    values = np.atleast_3d(values)[..., :3]
+    if values.dtype != np.uint8:
+        low, high = np.percentile(values[::4, ::4], (0.1, 99.9))
+        values = np.rint(np.interp(values, (low, high), (0.0, 255.0))).astype(np.uint8)
+    grey = values[..., 0] if values.shape[2] == 1 else cv2.cvtColor(values, cv2.COLOR_RGB2GRAY)
+    return stretch_contrast(np.array(grey, np.uint8, order="C"))
+
+
+def _matrix(value: object) -> Floats:
+    """The numbers of an argument; none if it has anything but finite numbers."""
+    try:
+        return np.asarray_chkfinite(value, np.float64)
+    except (TypeError, ValueError):
+        return np.empty(0)
+
+
+def _camera(camera: Camera | ArrayLike, images: tuple[Bytes, Bytes]) -> Camera:
+    if not isinstance(camera, Camera):
+        matrix, (height, width) = _matrix(camera), images[0].shape
+        if matrix.shape != (3, 3) or not np.allclose(matrix.flat[[1, 3, 6, 7, 8]], (0, 0, 0, 0, 1)):
+            raise _invalid("camera", repr(camera), "a Camera, or [[fx, 0, cx], [0, fy, cy], [0, 0, 1]]")
+        (fx, _, cx), (_, fy, cy), _ = matrix.tolist()
+        camera = Camera("pinhole", width, height, fx, fy, cx, cy)
+    if camera.model not in {"pinhole", "brown", "fisheye"} or not (camera.fx > 0.0 and camera.fy > 0.0):
+        raise _invalid("camera", repr(camera), "the model pinhole, brown or fisheye, and positive focal lengths")
+    if any(image.shape != (camera.height, camera.width) for image in images):
+        sizes = " and ".join(f"{image.shape[1]} x {image.shape[0]}" for image in images)
+        raise _invalid("image size", sizes, f"that of the camera, {camera.width} x {camera.height}")
+    return camera
+
+
+def _pose(pose: CameraPose | ArrayLike, sigmas: PoseSigmas, name: str) -> MeasuredPose:
+    if isinstance(pose, MeasuredPose):
+        return pose
+    rotation = centre = _matrix(())
+    if isinstance(pose, CameraPose):
+        rotation, centre = _matrix(pose.rotation), _matrix(pose.centre)
+    elif (matrix := _matrix(pose)).shape in {(3, 4), (4, 4)} and np.allclose(matrix[3:], (0, 0, 0, 1)):
+        rotation, centre = matrix[:3, :3], matrix[:3, 3]
+    is_rotation = rotation.shape == (3, 3) and np.allclose(rotation @ rotation.T, np.eye(3), atol=1e-3)
+    if not (is_rotation and np.linalg.det(rotation) > 0.0 and centre.shape == (3,)):
+        raise _invalid(name, repr(pose), "CameraPose(rotation (3, 3), centre (3,)), or world_from_cam (4, 4)")
+    # Rotations from text files are rounded.
+    left, _, right = np.linalg.svd(rotation)
+    return MeasuredPose(left @ right, centre, sigmas, PoseSigmas(np.zeros(3), np.zeros(3)))

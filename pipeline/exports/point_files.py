@@ -1,0 +1,148 @@
+"""Exports points as LAZ, LAS, PLY, GeoPackage, CSV or Parquet."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import csv
+
+from pipeline.engine.errors import UsageError
+from pipeline.exports.colmap_model import COLMAP_SUFFIX
+from pipeline.exports.files import add_style, new_file
+from pipeline.exports.geopackage import write_gpkg
+from pipeline.exports.las import GroundTest, write_copc, write_las
+from pipeline.exports.styles import surface_style
+from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
+from pipeline.rasters.surface import write_surface
+from schemas import POINTS
+from schemas.points import GEOMETRY
+
+_SURFACE = ".tif"
+# 0.1 mm, less than the sigma of any point.
+_COORDINATE_DECIMALS = 4
+_COORDINATES = ("x", "y", "z")
+# Spreadsheets read texts that begin like this as formulas (OWASP, "CSV Injection").
+_FORMULA = r"^[=+\-@\t\r]"
+# Arrow type to PLY type; PLY has neither text nor times.
+_PLY_TYPES = {"double": "double", "float": "float", "uint8": "uchar", "int64": "int"}
+_PLY_DTYPES = {"double": "<f8", "float": "<f4", "uchar": "u1", "int": "<i4"}
+
+
+def find_writer(target: Path) -> Callable[[PointDataset, Path], object]:
+    """The writer for the suffix of a file."""
+    write = next((write for suffix, write in WRITERS.items() if target.name.lower().endswith(suffix)), None)
+    if write is None:
+        raise UsageError(
+            "E-EXPORT-01",
+            "unknown export format",
+            where=str(target),
+            found=target.suffix or "no suffix",
+            expected=", ".join((*WRITERS, COLMAP_SUFFIX)),
+            hint=f"--to {target.with_suffix('.laz')}",
+        )
+    return write
+
+
+def export_points(
+    points: PointDataset, target: Path, *, overwrite: bool = False, is_ground: GroundTest | None = None
+) -> int:
+    """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
+    write: Callable[..., object] = find_writer(target)
+    with new_file(target, points.crs, overwrite=overwrite) as path:
+        if is_ground is None:
+            write(points, path)
+        else:
+            write(points, path, is_ground=is_ground)
+        if target.suffix.lower() == _SURFACE:
+            add_style(path, target, surface_style(points))
+    return points.rows
+
+
+def write_csv(points: PointDataset, path: Path) -> None:
+    """Writes a dataset as CSV without geometry: coordinates to 0.1 mm, times in ISO 8601.
+
+    Texts that a spreadsheet would read as a formula, such as `=1+3` from a photo's name, get a leading apostrophe.
+    """
+    names = [name for name in POINTS.arrow_schema().names if name not in (GEOMETRY, "bbox")]
+    schema = pa.schema([pa.field(name, _csv_type(POINTS.arrow_schema().field(name).type)) for name in names])
+    with csv.CSVWriter(path, schema, write_options=csv.WriteOptions(quoting_style="needed")) as writer:
+        for table in points.tables():
+            columns = [_csv_column(name, table.column(name)) for name in names]
+            writer.write_table(pa.Table.from_arrays(columns, schema=schema))
+
+
+def write_parquet(points: PointDataset, path: Path) -> None:
+    """Writes a dataset as one GeoParquet file; joins small row groups."""
+    with PointsWriter(path, points.crs, points.bounds) as writer:
+        waiting: list[pa.Table] = []
+        rows = 0
+        for table in points.tables():
+            if waiting and rows + table.num_rows > ROW_GROUP:
+                writer.write(pa.concat_tables(waiting))
+                waiting, rows = [], 0
+            waiting.append(table)
+            rows += table.num_rows
+        writer.write(pa.concat_tables(waiting))
+
+
+def write_ply(points: PointDataset, path: Path) -> None:
+    """Writes a dataset as binary PLY: coordinates, sigmas, covariances and colours of each vertex.
+
+    Source: Turk, "The PLY Polygon File Format" (1994).
+    """
+    fields = [
+        (field.name, _PLY_TYPES[str(field.type)]) for field in POINTS.arrow_schema() if str(field.type) in _PLY_TYPES
+    ]
+    layout = np.dtype([(name, _PLY_DTYPES[kind]) for name, kind in fields])
+    header = [
+        "ply",
+        "format binary_little_endian 1.0",
+        "comment EpiTransfer points; sigmas in metres, covariances in square metres",
+        # A comment must be ASCII.
+        "comment crs " + points.crs.to_wkt("WKT2_2019").encode("ascii", "replace").decode(),
+        f"element vertex {points.rows}",
+        *(f"property {kind} {name}" for name, kind in fields),
+        "end_header",
+    ]
+    with path.open("wb") as stream:
+        stream.write(("\n".join(header) + "\n").encode())
+        for table in points.tables():
+            vertices = np.empty(table.num_rows, layout)
+            for name, _ in fields:
+                vertices[name] = table.column(name).to_numpy()
+            stream.write(vertices.tobytes())
+
+
+def _csv_type(kind: pa.DataType) -> pa.DataType:
+    return pa.string() if pa.types.is_timestamp(kind) else kind
+
+
+def _csv_column(name: str, column: pa.ChunkedArray) -> pa.ChunkedArray:
+    if name in _COORDINATES:
+        return pc.round(column, _COORDINATE_DECIMALS)
+    if pa.types.is_timestamp(column.type):
+        # Arrow's strftime needs a database of time zones, which Windows may lack.
+        text = column.cast(pa.timestamp(column.type.unit)).cast(pa.string())
+        return pc.binary_join_element_wise(pc.replace_substring(text, " ", "T"), "Z", "")
+    if pa.types.is_string(column.type):
+        formula = pc.match_substring_regex(column, _FORMULA)
+        return pc.if_else(formula, pc.binary_join_element_wise("'", column, ""), column)
+    return column
+
+
+WRITERS: dict[str, Callable[[PointDataset, Path], object]] = {
+    ".copc.laz": write_copc,
+    ".laz": partial(write_las, compressed=True),
+    ".las": partial(write_las, compressed=False),
+    ".ply": write_ply,
+    ".gpkg": write_gpkg,
+    ".csv": write_csv,
+    ".parquet": write_parquet,
+    _SURFACE: write_surface,
+}
+"""Writer by suffix."""

@@ -1,0 +1,1 @@
+"""Sparse depths to points: observations, their tracks and their covariances."""

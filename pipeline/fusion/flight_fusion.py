@@ -1,0 +1,105 @@
+"""Fuses a whole flight in limited memory: the observations go to the disk by tile, then each tile is fused."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pipeline.depth.estimation import DepthLimits, estimate_depths
+from pipeline.engine.tables import distinct_texts, read_table, write_table
+from pipeline.flight import frames_of_pairs
+from pipeline.fusion.covariances import error_factors, group_covariances
+from pipeline.fusion.depth_observations import DepthObservations, world_points
+from pipeline.fusion.map_accuracy import spread_places
+from pipeline.fusion.observations import FusionInputs, make_observations, pair_number, write_by_tile
+from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
+from pipeline.geometry.arrays import Ints
+from pipeline.geometry.cameras import LENS_PARAMETERS, Camera
+from pipeline.geometry.lens_kernels import fill_turned
+from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
+from pipeline.geometry.poses import CameraPose, PairPoses, PoseCovariances, relative_pose_with_covariance
+from pipeline.geometry.tracks import distinct_pixels
+from pipeline.geometry.transfer import VirtualView
+from pipeline.points.geoparquet import in_crs_units, write_dataset
+from pipeline.points.stac import TileFile
+
+# Applies a function to items, perhaps in several processes; also gets their name and number, for the progress.
+MapItems = Callable[[Callable[[Any], Any], Iterable[Any], str, int], Iterable[Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class FusionFolders:
+    """Where the fusion writes."""
+
+    scratch: Path
+    points: Path
+    observations: Path
+
+
+def fuse_flight(
+    scene: FusionInputs, depths: Sequence[Path], limits: FusionLimits, folders: FusionFolders, run: MapItems
+) -> tuple[list[TileFile], FusionCounts, list[DepthObservations]]:
+    """Fuses the files of `depths`; returns the tiles, the counts, and a few observations from all over the flight."""
+    flight = scene.flight
+
+    def subset(file: Path) -> tuple[Path, FusionInputs]:
+        pairs = [flight.pairs[pair_id] for pair_id in distinct_texts(file, "pair_id")]
+        return file, scene.subset(frames_of_pairs(pairs), pairs)
+
+    spread_pairs = frozenset(pair_number(flight.pose_covariances, pair) for pair in flight.spread_pairs())
+    spill = partial(_spill_shard, spread_pairs, folders.scratch, limits.tile_m)
+    spread: list[DepthObservations] = []
+    frames: dict[str, set[int]] = {}
+    for some, by_tile in run(spill, map(subset, depths), "shards", len(depths)):
+        spread += some
+        for tile, seen in by_tile.items():
+            frames.setdefault(tile, set()).update(seen.tolist())
+    # The largest first, so that no process has to wait for it at the end.
+    size = {tile: sum(file.stat().st_size for file in (folders.scratch / tile).iterdir()) for tile in frames}
+    names, tiles = list(flight.pose_covariances.index), sorted(size, key=lambda tile: (-size[tile], tile))
+    items = ((tile, scene.subset(names[frame] for frame in sorted(frames[tile]))) for tile in tiles)
+    fused = list(run(partial(_fuse_tile, limits, folders), items, "tiles", len(tiles)))
+    written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
+    return written, FusionCounts.sum(counts for _, counts in fused), spread
+
+
+def _spill_shard(
+    spread_pairs: Collection[int], folder: Path, tile_m: int, part: tuple[Path, FusionInputs]
+) -> tuple[list[DepthObservations], dict[str, Ints]]:
+    file, scene = part
+    observed = make_observations(scene, read_table(file, "depths"))
+    return spread_places(observed, spread_pairs), write_by_tile(observed, folder, f"{file.stem}.npy", tile_m)
+
+
+def _fuse_tile(
+    limits: FusionLimits, folders: FusionFolders, item: tuple[str, FusionInputs]
+) -> tuple[list[TileFile], FusionCounts]:
+    tile, scene = item
+    table, observations, counts = fuse_tile_with_tracks(scene, folders.scratch / tile, limits)
+    if not table.num_rows:
+        return [], counts
+    write_table(folders.observations / f"{tile}.parquet", observations)
+    return write_dataset(folders.points, [in_crs_units(table, scene.transform.crs)], scene.transform.crs), counts
+
+
+def compile_kernels() -> None:
+    """Compiles the loops between matches and points, or loads them, by following one match."""
+    camera, (ref_px, src_px) = Camera("pinhole", 2, 2, 1.0, 1.0, 0.0, 0.0), np.array([[[1.0, 0.0]], [[0.0, 0.0]]])
+    lens = SeenLens(camera, np.zeros((len(LENS_PARAMETERS), 6)), np.zeros(3))
+    ref, src = (CameraPose(np.eye(3), np.array([east, 0.0, 0.0])) for east in (0.0, 1.0))
+    effects = lens_effects(lens, lens, ref_px, src_px, ref.rotation)
+    rays = MatchRays(camera.rays(ref_px), camera.rays(src_px), np.ones((1, 3)), effects)
+    fill_turned(rays.ref, np.zeros(1), rays.ref, rays.ref, ref_px.copy(), ref_px.copy())
+    pose = relative_pose_with_covariance(ref, src, np.eye(6))
+    found = estimate_depths("dlt", VirtualView.ADAPTIVE, 1.0, rays, pose, DepthLimits(1.0, 1.0)).depths
+    placed = PairPoses.from_camera_poses(ref, src)
+    points = world_points(ref_px, src_px, found.depth_m, found.normal, np.ones(1), (lens, lens), placed)
+    distinct_pixels(camera.project(points.p_in_enu_m))
+    errors = PoseCovariances.from_blocks(["a"], [("a", "a", np.eye(6))])
+    group_covariances(error_factors(points.jacobian.astype(np.float32)), np.zeros((1, 3), np.int64), errors)

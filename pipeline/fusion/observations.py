@@ -1,0 +1,176 @@
+"""Converts kept depths to observations of points in the output CRS, and groups them by tile."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby, pairwise
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from pipeline.depth.checks import fit_surface
+from pipeline.engine.tables import read_table, row_runs
+from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
+from pipeline.fusion.depth_observations import DepthObservations, world_points
+from pipeline.fusion.point_tracks import assign_features
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geometry.arrays import Bytes, Floats, Ints
+from pipeline.geometry.matches import SeenLens
+from pipeline.geometry.poses import PairPoses, PoseCovariances
+from pipeline.geometry.tracks import nearest_pixels
+from pipeline.images.cache import read_preview
+from pipeline.images.reading import read_colour
+from pipeline.points.tiling import rows_by_tile
+
+# Observations near a tile belong to it too, so that it contains whole tracks. The distance is three sigmas,
+# within these limits, m.
+_NEAREST_M, _FARTHEST_M = 1.0, 10.0
+_COLUMNS = (
+    "u", "v", "src_u", "src_v", "normal_x", "normal_y", "normal_z", "depth_m", "sigma_pixel_m", "sigma_depth_m",
+    "parallax_deg",
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class FusionInputs:
+    """Everything that fusion needs besides depths."""
+
+    flight: Flight  # The order of frames in `pose_covariances` defines their indices
+    lenses: Mapping[str, SeenLens]  # By frame
+    placed: Mapping[str, PairPoses]  # Final poses by pair
+    transform: FrameTransform  # From ENU to the output CRS
+    method: str  # The method whose points are published
+    cache: Path | None = None  # Of the run, with small copies of the photos for the colours
+    features: Mapping[str, Path] = field(default_factory=dict)  # By frame, the file of `features` that has it
+
+    def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> FusionInputs:
+        """The inputs for some frames and pairs."""
+        names, of_pairs = list(frames), list(pairs)
+        return replace(
+            self,
+            flight=self.flight.subset(names, of_pairs),
+            lenses=select(self.lenses, names),
+            placed=select(self.placed, (pair.pair_id for pair in of_pairs)),
+            features=select(self.features, (pair.ref for pair in of_pairs)),
+        )
+
+
+def pair_number(errors: PoseCovariances, pair: FramePair) -> int:
+    """The number of a pair, which is the same in each part of the flight."""
+    return errors.index[pair.ref] * len(errors.index) + errors.index[pair.src]
+
+
+def make_observations(scene: FusionInputs, depths: pa.Table) -> list[DepthObservations]:
+    """Converts the kept depths of the published method to points in the output CRS, one record per pair.
+
+    Each image is decoded once, since the rows of `depths` are sorted by ref frame.
+    """
+    used = pc.and_(depths.column("kept"), pc.equal(depths.column("method"), scene.method))
+    kept = depths.select(["pair_id", *_COLUMNS]).filter(used)
+    values = np.array([numpy_column(kept, name) for name in _COLUMNS], np.float64)
+    pairs = [(scene.flight.pairs[pair_id], values[:, rows]) for pair_id, rows in row_runs(kept, "pair_id")]
+    features = {
+        frame: table[rows]
+        for table in (read_table(file, "features") for file in set(scene.features.values()))
+        for frame, rows in row_runs(table, "frame_id")
+    }
+    by_ref = groupby(pairs, lambda one: one[0].ref)
+    return [one for ref, of_ref in by_ref for one in _of_frame(scene, dict(of_ref), features.get(ref))]
+
+
+def _of_frame(
+    scene: FusionInputs, pairs: Mapping[FramePair, Floats], features: pa.Table | None
+) -> Iterator[DepthObservations]:
+    """The observations of the pairs of one ref frame, from their `_COLUMNS` (11, n) and its rows of `features`."""
+    first, errors = next(iter(pairs)), scene.flight.pose_covariances
+    # The Jacobian hardly changes over one frame's view, so use the one at its camera.
+    to_crs = scene.transform.jacobian(scene.placed[first.pair_id].ref.centre)
+    points = []
+    for pair, values in pairs.items():
+        ref_px, src_px, normal = values[:2].T, values[2:4].T, values[4:7].T
+        lenses, placed = (scene.lenses[pair.ref], scene.lenses[pair.src]), scene.placed[pair.pair_id]
+        points.append(world_points(ref_px, src_px, values[7], normal, values[8], lenses, placed, to_crs))
+    every, end = np.hstack([*pairs.values()]), 0
+    xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
+    ref_px, src_px, (depth_m, _, sigma_m, parallax_deg) = every[:2].T.copy(), every[2:4].T.copy(), every[7:].copy()
+    rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
+    track = np.full(len(ref_px), -1)
+    if features is not None:
+        feature, _ = nearest_pixels(numpy_columns(features, ("u", "v")), ref_px, 0.0)
+        track = np.append(numpy_column(features, "track"), -1)[feature]
+    for pair, some in zip(pairs, points, strict=True):
+        n = len(some.sight)
+        rows, end = slice(end, end + n), end + n
+        yield DepthObservations(
+            xyz[rows],
+            some.jacobian.astype(np.float32),
+            some.independent,
+            np.full(n, pair_number(errors, pair)),
+            np.tile([errors.index[pair.ref], errors.index[pair.src]], (n, 1)),
+            ref_px[rows],
+            src_px[rows],
+            sigma_m[rows],
+            depth_m[rows],
+            some.sight,
+            depth_m[rows] / scene.flight.cameras[pair.ref].focal_px,
+            parallax_deg[rows],
+            rgb[rows],
+            surface.distance[rows],
+            surface.patch_sigma[rows],
+            track[rows],
+        )
+
+
+def _colours(scene: FusionInputs, frame: str, pixels: Floats) -> Bytes:
+    """(n, 3) red, green and blue at pixels (n, 2) of a frame."""
+    image, camera = scene.flight.images[frame], scene.flight.cameras[frame]
+    picture = read_colour(image) if scene.cache is None else read_preview(image, scene.cache)
+    sides = zip(pixels.T, (camera.width, camera.height), picture.shape[1::-1], strict=True)
+    column, row = (np.clip(((at + 0.5) * (size / whole)).astype(np.int64), 0, size - 1) for at, whole, size in sides)
+    return picture[row, column]
+
+
+def write_by_tile(parts: Sequence[DepthObservations], folder: Path, name: str, tile_m: int) -> dict[str, Ints]:
+    """Writes observations to FOLDER/TILE/NAME for each tile that they may belong to; returns the frames by tile."""
+    frames: dict[str, Ints] = {}
+    if not parts:
+        return frames
+    observed = DepthObservations.concatenate(parts)
+    for tile, rows in rows_by_tile(*_boxes(observed), tile_m):
+        place = folder / tile / name
+        place.parent.mkdir(parents=True, exist_ok=True)
+        temporary = place.with_suffix(".tmp")
+        observed.take(rows).save(temporary)
+        temporary.replace(place)
+        frames[tile] = np.flatnonzero(np.bincount(observed.frames.take(rows, 0).ravel()))
+    return frames
+
+
+def split_into_strips(files: Sequence[Path], most: int) -> Iterator[tuple[float, float, DepthObservations]]:
+    """West, east and the observations of strips with about `most` of them, from the files of a tile.
+
+    As with tiles, those near a strip belong to it too.
+    """
+    x = np.concatenate([np.load(file)[:, 0].copy() for file in files])
+    if len(x) <= most:
+        yield -np.inf, np.inf, DepthObservations.load_all(files)
+        return
+    limits = np.quantile(x, np.linspace(0.0, 1.0, math.ceil(len(x) / most) + 1)[1:-1])
+    boxes = [_boxes(DepthObservations.load(file)) for file in files]
+    for west, east in pairwise([-np.inf, *limits.tolist(), np.inf]):
+        rows = [np.flatnonzero((high[:, 0] >= west) & (low[:, 0] <= east)) for low, high in boxes]
+        yield west, east, DepthObservations.load_all(files, rows)
+
+
+def _boxes(observed: DepthObservations) -> tuple[Floats, Floats]:
+    """Corners of boxes that contain each observation and all others of its feature, which must stay together."""
+    margin, feature = np.clip(3.0 * observed.sigma_m, _NEAREST_M, _FARTHEST_M), assign_features(observed)
+    low, high = (np.full((2, feature.max() + 1), start) for start in (np.inf, -np.inf))
+    for axis in range(2):
+        np.minimum.at(low[axis], feature, observed.xyz[:, axis] - margin)
+        np.maximum.at(high[axis], feature, observed.xyz[:, axis] + margin)
+    return low.take(feature, 1).T, high.take(feature, 1).T

@@ -1,0 +1,114 @@
+"""Decodes and resizes photos."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from pipeline.engine.digests import digest_bytes
+from pipeline.engine.errors import InputError
+from pipeline.engine.storage import open_file
+from pipeline.geometry.arrays import AnyArray, Bytes, Floats
+from pipeline.images.image_files import ImageFile
+from pipeline.readers.photos.dji_tags import UnusablePhotoError
+from pipeline.readers.photos.image_decoding import decode_image, decode_reduced, decode_stored_values, halve_to
+
+# Grey levels between the 5 % darkest and the 5 % brightest pixels. Usual photos have more than 90, dark ones 10 to 35.
+_FEWEST_LEVELS = 48
+# Contrast limit and number of tiles per side, for cv2.createCLAHE. A dark flight gets 40 times the matches.
+_CONTRAST_LIMIT, _CONTRAST_TILES = 4.0, (8, 8)
+
+
+def read_grey(image: ImageFile | Path | str) -> Bytes:
+    """Luminance (height, width) of a photo for matching; dark and flat photos get more local contrast."""
+    return stretch_contrast(_decode(image, partial(decode_image, colour=False)))
+
+
+def stretch_contrast(grey: Bytes) -> Bytes:
+    """Gives a dark or flat image (height, width) more local contrast; others stay as they are."""
+    darkest, brightest = np.percentile(grey[::8, ::8], (5.0, 95.0))
+    if brightest - darkest >= _FEWEST_LEVELS:
+        return grey
+    return np.asarray(cv2.createCLAHE(_CONTRAST_LIMIT, _CONTRAST_TILES).apply(grey), np.uint8)
+
+
+def read_colour(image: ImageFile | Path | str) -> Bytes:
+    """Red, green and blue (height, width, 3) of a photo; see `read_grey`."""
+    return _decode(image, partial(decode_image, colour=True))
+
+
+def read_reduced(image: ImageFile | Path | str, least_px: int) -> Bytes:
+    """As `read_colour`, but halved as often as the longer side keeps `least_px`."""
+    return _decode(image, partial(decode_reduced, least_px=least_px))
+
+
+def read_values(image: ImageFile) -> AnyArray:
+    """The values (height, width[, bands]) of a photo in their stored type, with colours in OpenCV's order."""
+    return _decode(image, partial(decode_stored_values, flags=cv2.IMREAD_UNCHANGED))
+
+
+def read_file(image: ImageFile | Path | str) -> bytes:
+    """The bytes of a photo; raises an error if it is gone, or has changed since ingest."""
+    location, sha256 = (image.location, image.sha256) if isinstance(image, ImageFile) else (str(image), None)
+    try:
+        with open_file(location) as stream:
+            data = stream.read()
+    except OSError as error:
+        raise InputError(
+            "E-IMAGE-01",
+            "cannot read the image",
+            where=location,
+            found=str(error),
+            hint="copy the photo again from the card; if you moved the photos: epitransfer ingest RUN --photos FOLDER",
+        ) from error
+    # Check the same bytes that are decoded: the file may change between two reads.
+    if sha256 is not None and (found := digest_bytes(data)) != sha256:
+        raise InputError(
+            "E-IMAGE-03",
+            "the photo has changed since it was first read",
+            where=location,
+            found=f"SHA-256 {found[:12]}..., {len(data)} bytes",
+            expected=f"SHA-256 {sha256[:12]}...",
+            hint="restore the photo, or read all photos again: epitransfer ingest RUN",
+        )
+    return data
+
+
+def _decode(image: ImageFile | Path | str, decode: Callable[[bytes], AnyArray]) -> AnyArray:
+    try:
+        return decode(read_file(image))
+    except UnusablePhotoError as error:
+        raise InputError(
+            "E-IMAGE-02",
+            "the photo cannot be read",
+            where=image.location if isinstance(image, ImageFile) else str(image),
+            found=str(error),
+            hint="copy it again from the card, then read all photos again: epitransfer ingest RUN",
+        ) from error
+
+
+def shrunk_size(width: int, height: int, longest_px: int) -> tuple[int, int]:
+    """Width and height of an image after its longer side is limited to `longest_px`."""
+    scale = min(1.0, longest_px / max(width, height))
+    return max(1, round(width * scale)), max(1, round(height * scale))
+
+
+def resize_image(image: Bytes, size: tuple[int, int]) -> Bytes:
+    """Resizes an image (height, width[, 3]) to a width and height by averaging."""
+    if size == (image.shape[1], image.shape[0]):
+        return image
+    return np.asarray(cv2.resize(image, size, interpolation=cv2.INTER_AREA), np.uint8)
+
+
+def resize_quickly(image: Bytes, size: tuple[int, int]) -> Bytes:
+    """Resizes an image by halving and interpolating: ten times as fast as `resize_image`, with a little aliasing."""
+    return np.asarray(cv2.resize(halve_to(image, max(size)), size), np.uint8)
+
+
+def to_full_pixels(pixels: Floats, shrunk: tuple[int, int], full: tuple[int, int]) -> Floats:
+    """Converts pixels (n, 2) from a shrunk image to the full one; sizes are width and height."""
+    return (pixels + 0.5) * (np.array(full) / np.array(shrunk)) - 0.5

@@ -1,0 +1,1 @@
+"""Matchers that are neural networks, their weights and their devices."""

@@ -1,0 +1,1 @@
+"""Volumes, and changes between flights."""

@@ -1,0 +1,274 @@
+"""Changes of the surface between two flights, with their significance."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+
+import cv2
+import numpy as np
+from pyproj import CRS
+from scipy.ndimage import convolve, find_objects, label
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
+from pipeline.measuring.robust_fit import fit_most, geman_mcclure
+from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
+from pipeline.points.selection import WORST_QUALITY
+from pipeline.rasters.grid import Grid, round_up
+from pipeline.rasters.surface import SurfaceModel, cell_size, check_good_points, covered_tiles, fill_gaps, write_grid
+from schemas import CHANGES
+
+# Changes above this many sigmas are significant; a single cell may be an outlier.
+SIGNIFICANT, _FEWEST_SIGNIFICANT = 3.0, 2
+# Fewer common cells cannot be compared.
+_FEWEST_CELLS = 50
+# Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
+_MOST_CELLS = 4_000_000
+_ROUNDS, _MOST_FITTED = 20, 200_000
+# Between two flights without RTK.
+_LARGEST_SHIFT_M = 8.0
+# Below this correlation, the ground is too plain to show a shift.
+_LEAST_AGREEMENT = 0.3
+# Half of all normal errors are smaller.
+_MEDIAN_SIGMAS = 0.6745
+_FEWEST_SQUARES = 8
+# A cell without points is filled if so many of its eight neighbours have some.
+_FEWEST_NEIGHBOURS = 5
+
+
+@dataclass(frozen=True, slots=True)
+class ChangedArea:
+    """Connected cells that rose or fell."""
+
+    x: float  # of its middle
+    y: float
+    area_m2: float
+    change_m: float  # mean
+    volume_m3: float  # negative where the surface fell
+    sigma_m3: float
+
+
+@dataclass(frozen=True)
+class SurfaceChanges:
+    """The second surface minus the first, on the grid of their common area."""
+
+    west: float  # x of the left edge
+    north: float  # y of the upper edge
+    cell_m: float  # edge of a cell, in the unit of the CRS
+    expected_m: Floats  # (rows, columns) height in the second map if nothing had changed
+    change_m: Floats  # (rows, columns) without the shift between the maps; NaN where one has no points
+    sigma_m: Floats  # (rows, columns)
+    shift_m: tuple[float, float, float]  # of the second map against the first: east, north, up
+    ground_m2: float = 1.0  # area on the ground of one square unit of the CRS
+    offset: tuple[float, ...] = (0.0, 0.0)  # x and y of a cell in the second map minus those on this grid
+
+    @property
+    def cell_m2(self) -> float:
+        """The area of a cell on the ground."""
+        return self.cell_m**2 * self.ground_m2
+
+    @cached_property
+    def labels(self) -> Ints:
+        """(rows, columns) number of the changed area of each cell, from 1; 0 where nothing has changed.
+
+        An area is beyond one sigma in one direction and has several significant cells.
+        """
+        out = np.zeros(self.change_m.shape, np.int64)
+        for sign in (1.0, -1.0):
+            with np.errstate(invalid="ignore"):
+                sigmas = sign * self.change_m / self.sigma_m
+            found, _ = label(sigmas > 1.0)
+            count = np.bincount(found[(sigmas > SIGNIFICANT) & (found > 0)], minlength=int(found.max()) + 1)
+            good = np.flatnonzero(count >= _FEWEST_SIGNIFICANT)
+            number = np.zeros(len(count), np.int64)
+            number[good] = out.max() + 1 + np.arange(len(good))
+            out = np.where(number[found] > 0, number[found], out)
+        return out
+
+    @cached_property
+    def areas(self) -> list[ChangedArea]:
+        """The changed areas, the largest volume first."""
+        found = []
+        for number, box in enumerate(find_objects(self.labels), 1):
+            rows, columns = np.nonzero(self.labels[box] == number)
+            rows, columns = rows + box[0].start, columns + box[1].start
+            volume, sigma = self.volume((rows, columns))
+            x, y = self.west + (columns.mean() + 0.5) * self.cell_m, self.north - (rows.mean() + 0.5) * self.cell_m
+            area_m2 = len(rows) * self.cell_m2
+            found.append(ChangedArea(float(x), float(y), area_m2, volume / area_m2, volume, sigma))
+        return sorted(found, key=lambda area: -abs(area.volume_m3))
+
+    def volume(self, cells: Bools | tuple[Ints, Ints]) -> tuple[float, float]:
+        """Volume of the change in some cells, given by a mask or their rows and columns, and its sigma, m3."""
+        area_m2 = self.cell_m2
+        # Neighbouring cells share points and errors: their sigmas add up along one axis of the changed area.
+        sigma_m3 = float(np.sqrt(np.sum(self.sigma_m[cells] ** 2) * np.sqrt(self.sigma_m[cells].size))) * area_m2
+        count = self.sigma_m[cells].size
+        shown_m3 = count * area_m2 * float(np.interp(np.sqrt(count), *self._errors_of_squares))
+        return float(self.change_m[cells].sum()) * area_m2, max(sigma_m3, shown_m3)
+
+    @cached_property
+    def _errors_of_squares(self) -> tuple[list[int], list[float]]:
+        """Edges of squares, in cells, and one sigma of their mean change (m) as the unchanged ground shows it."""
+        same = np.isfinite(self.change_m) & (self.labels == 0)
+        sums = np.array([same, np.where(same, self.change_m, 0.0)])
+        edges, sigmas_m, edge = [0], [0.0], 1
+        while (full := sums[0] > 0.5 * edge**2).sum() >= _FEWEST_SQUARES:
+            edges.append(edge)
+            sigmas_m.append(float(np.median(np.abs(sums[1][full] / sums[0][full]))) / _MEDIAN_SIGMAS)
+            for axis in (1, 2):
+                sums = np.add.reduceat(sums, np.arange(0, sums.shape[axis], 2), axis)
+            edge *= 2
+        return edges, sigmas_m
+
+
+def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChanges:
+    """Compares two maps in the same CRS.
+
+    Most of the ground must be unchanged: it shows the shift, tilt and bend between the maps, which are not changes, and
+    how accurate the comparison is.
+    """
+    check_good_points(before)
+    check_good_points(after)
+    x_m, y_m, _ = before.ground_scale().tolist()
+    low = np.maximum(before.box[:2], after.box[:2])
+    high = np.maximum(np.minimum(before.box[2:], after.box[2:]), low)
+    cell = max(cell_size(before), cell_size(after))
+    # In smaller cells, one wrong match would look like several significant changes.
+    least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
+    grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
+    dense = before.is_dense or after.is_dense
+    offset = _align(before, after, grid) if dense else np.zeros(2)
+    first_m, difference, sigma = _difference(before, after, grid, offset)
+    known = np.isfinite(difference)
+    if known.sum() < _FEWEST_CELLS:
+        raise EmptyResultError(
+            "E-COMPARE-01", "the maps have too little common area",
+            found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m",
+            expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
+        )  # fmt: skip
+    between, moved = _fit_between(first_m, difference, sigma, grid.cell)
+    change = difference - between
+    # The unchanged ground shows whether the sigmas are right.
+    usual = float(np.median(np.abs(change[known]) / sigma[known])) / _MEDIAN_SIGMAS
+    east, north = (offset + moved).tolist()
+    shift = east * x_m, north * y_m, float(np.median(between[known]))
+    change, sigma = _fill_gaps(change, sigma * max(usual, 1.0))
+    return SurfaceChanges(
+        grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,)
+    )
+
+
+def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
+    """(3, rows, columns) the first surface, the second one at an offset (2,) minus the first, and its sigma, m."""
+    layers, z_m = np.full((3, *grid.shape), np.nan), metres_per_unit(before.crs)[2]
+    for tile in covered_tiles(before, grid):
+        first = SurfaceModel.of_window(before, tile)
+        second = SurfaceModel.of_window(after, _moved(tile, offset))
+        sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
+        layers[:, *grid.slices(tile)] = first.height * z_m, (second.height - first.height) * z_m, sigma
+    return layers
+
+
+def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
+    """The shift (2,) at which the small forms of both maps agree best; slopes show only shifts below a cell."""
+    reach = int(np.ceil(_LARGEST_SHIFT_M / (grid.cell * metres_per_unit(before.crs)[0])))
+    reach = min(reach, min(grid.shape) // 4) + 1
+    first, offset = _small_forms(before, grid), np.zeros(2)
+    # The place of a peak between cells is drawn to the nearest one, so it is found twice.
+    for cells in (reach, 2):
+        second = _small_forms(after, _moved(grid, offset).padded(cells))
+        agreement = cv2.matchTemplate(second, first, cv2.TM_CCORR_NORMED)
+        row, column = np.add(np.unravel_index(agreement[1:-1, 1:-1].argmax(), (2 * cells - 1,) * 2), 1)
+        if not agreement[row, column] > _LEAST_AGREEMENT:
+            break
+        left, peak, right = np.array([agreement[row, column - 1 : column + 2], agreement[row - 1 : row + 2, column]]).T
+        between = np.clip(0.5 * (right - left) / np.maximum(2.0 * peak - left - right, 1e-9), -0.5, 0.5)
+        offset += (between + np.array([column, row]) - cells) * (grid.cell, -grid.cell)
+    return offset
+
+
+def _small_forms(points: PointDataset, grid: Grid) -> AnyArray:
+    """Heights above their surroundings; limited, so that one pile that was moved does not decide."""
+    height: AnyArray = np.full(grid.shape, np.nan, np.float32)
+    for tile in covered_tiles(points, grid):
+        height[grid.slices(tile)] = SurfaceModel.of_window(points, tile).height
+    forms = height - cv2.GaussianBlur(fill_gaps(height)[0], (0, 0), 2.0)
+    known = np.isfinite(forms)
+    limit = float(np.quantile(np.abs(forms[known]), 0.9)) if known.any() else 0.0
+    return np.nan_to_num(forms).clip(-limit, limit)
+
+
+def _moved(grid: Grid, offset: Floats) -> Grid:
+    return replace(grid, west=grid.west + offset[0], north=grid.north + offset[1])
+
+
+def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, cell: float) -> tuple[Floats, Floats]:
+    """The part of a difference that is no change, and the shift (2,) of the second map in it."""
+    known = np.nonzero(np.isfinite(difference))
+    used = tuple(index[:: 1 + len(index) // _MOST_FITTED] for index in known)
+    # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
+    down, across = (np.nan_to_num(layer / cell) for layer in np.gradient(first_m))
+    # Small errors of lens and attitudes tilt and bend a map.
+    v, u = ((np.indices(sigma.shape, sparse=True)[axis] - known[axis].mean()) / max(sigma.shape) for axis in (0, 1))
+    terms = np.broadcast_arrays(1.0, -across, down, u, v, u * u, u * v, v * v)
+    design = np.column_stack([term[used] / sigma[used] for term in terms])
+    found = fit_most(design, difference[used] / sigma[used], geman_mcclure, _ROUNDS)
+    return np.asarray(sum(factor * term for factor, term in zip(found, terms, strict=True))), found[1:3]
+
+
+def _fill_gaps(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:
+    """Gives cells that are empty by chance the mean change around them; otherwise volumes would lack their share."""
+    count, first, second = (
+        convolve(np.nan_to_num(layer), np.ones((3, 3)), mode="constant")
+        for layer in (np.isfinite(change).astype(np.float64), change, change**2 + sigma**2)
+    )
+    gap = np.isnan(change) & (count >= _FEWEST_NEIGHBOURS)
+    change, sigma = change.copy(), sigma.copy()
+    change[gap] = first[gap] / count[gap]
+    sigma[gap] = np.sqrt(second[gap] / count[gap] - change[gap] ** 2)
+    return change, sigma
+
+
+def write_changes(changes: SurfaceChanges, crs: CRS, path: Path) -> None:
+    """Writes change, sigma and significance as a cloud-optimised GeoTIFF."""
+    bands = (
+        ("change", "m", changes.change_m),
+        ("sigma_change", "m, one sigma", changes.sigma_m),
+        ("significance", "sigmas", np.abs(changes.change_m) / changes.sigma_m),
+    )
+    write_grid(path, crs, (changes.west, changes.north, changes.cell_m), bands)
+
+
+def write_changed_points(changes: SurfaceChanges, after: PointDataset, path: Path) -> None:
+    """Writes the points of the second flight in the common area as GeoParquet, with the change at each.
+
+    The worst points are left out, as in the comparison.
+    """
+    shape = np.array(changes.change_m.shape)
+    slopes = np.nan_to_num(np.array(np.gradient(changes.expected_m)))
+    with PointsWriter(path, after.crs, after.bounds, CHANGES) as writer:
+        for table in after.within(None, ("sigma_local_m",)):
+            xyz, own = coordinates(table), table.column("sigma_local_m").to_numpy()
+            x, y = (xyz[:, :2] - changes.offset).T
+            at = np.stack([changes.north - y, x - changes.west], axis=1) / changes.cell_m
+            inside = np.all((at >= 0.0) & (at < shape), axis=1) & (table.column("quality").to_numpy() < WORST_QUALITY)
+            xyz, own, at = xyz[inside], own[inside], at[inside]
+            row, column = at.astype(np.int64).T
+            v, u = (at - np.floor(at) - 0.5).T
+            z_m = xyz[:, 2] * metres_per_unit(after.crs)[2]
+            change: Floats = (
+                z_m - changes.expected_m[row, column] - slopes[0][row, column] * v - slopes[1][row, column] * u
+            )
+            sigma: Floats = np.hypot(changes.sigma_m[row, column], own)
+            known = np.isfinite(change) & np.isfinite(sigma)
+            if known.any():
+                columns = {
+                    "change_m": change[known],
+                    "sigma_change_m": sigma[known],
+                    "changed": changes.labels[row, column][known] > 0,
+                }
+                writer.write(CHANGES.from_columns({**geometry_columns(xyz[known]), **columns}))

@@ -1,0 +1,1 @@
+"""The true orthophoto: the photos, projected on the surface."""

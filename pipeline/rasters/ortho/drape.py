@@ -1,0 +1,188 @@
+"""The surface that photos are projected on, and what it hides.
+
+Unlike the surface model it has no gaps, and roofs reach a little beyond their edges. Heights have the unit of x and y.
+Every filter has a limited reach, so that neighbouring tiles agree.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+import cv2
+import numpy as np
+import pyarrow as pa
+
+from pipeline.flight import numpy_column, numpy_columns
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.points.selection import WORST_QUALITY
+from pipeline.rasters.grid import Grid
+
+# Distances are in cells of the surface, which hold about one point each.
+_SIGHT_CELLS, _SIGHT_STEPS = 96, 24
+MARGIN_CELLS = _SIGHT_CELLS + 48
+"""How far beyond a tile the surface must be known."""
+# Between these distances from a point, the coarse heights take over.
+_GAP_CELLS = (6.0, 16.0)
+# Smaller differences of height are noise or slope; larger ones are walls.
+_STEP_CELLS = 4.0
+_OVERHANG_CELLS = 2
+# Higher walls become vertical; on a slope they would show as a smeared ribbon.
+_WALL_CELLS = 10.0
+# So far from any point, a gap beside a wall is ground; it reaches so far into the gap.
+_OPEN_CELLS, _FLOOD_CELLS = 2.5, 16
+# Usual slope between a filled place and the nearest point.
+_GAP_SLOPE = 0.2
+# cv2.remap takes less than 32,767 rows and columns.
+_RAYS_AT_ONCE = 8192
+
+
+@dataclass(frozen=True, slots=True)
+class Drape:
+    """Heights without gaps; all arrays are (rows, columns)."""
+
+    grid: Grid
+    height: Singles
+    sigma: Singles  # of the height, from noise, relief and gaps
+    measured: Singles  # the heights with their detail, and without the wider roofs
+    levels: tuple[Singles, Singles]  # beside a wall its foot and its top; elsewhere both are `height`
+    side: Singles  # positive where the second level holds; it crosses zero on a smooth line along each wall
+    is_gap: Bools  # far from any point
+    obstacles: Singles  # the heights that block a view; `lift` leaves them
+    highest: Singles  # the greatest height within reach
+
+    @classmethod
+    def from_points(cls, points: Iterable[pa.Table], units_m: Floats, grid: Grid, coarse: Singles) -> Drape:
+        """The surface through the highest points; `coarse` (rows, columns) are the heights for large gaps."""
+        top = _highest_points(points, units_m, grid)
+        nearest, gap = fill_nearest(top) if np.isfinite(top).any() else (coarse, np.full_like(coarse, np.inf))
+        gap = np.minimum(gap, _GAP_CELLS[1])
+        share = np.maximum(gap - _GAP_CELLS[0], 0.0) / (_GAP_CELLS[1] - _GAP_CELLS[0])
+        step, wall = _STEP_CELLS * grid.cell, _WALL_CELLS * grid.cell
+        is_gap = gap > _OPEN_CELLS
+        raw = _lower_gaps(nearest + share * (coarse - nearest), is_gap, wall)
+        plain = cv2.bilateralFilter(cv2.medianBlur(cv2.medianBlur(raw, 5), 5), 9, 0.5 * step, 2.5)
+        # The edge of a roof stays straight if all of it is projected at the height of the roof.
+        wider = cv2.dilate(plain, disc(_OVERHANG_CELLS))
+        height = plain + np.clip(2.0 * (wider - plain) / step - 1.0, 0.0, 1.0) * (wider - plain)
+        height, levels, side = _erect_walls(height, grid.cell)
+        variance = cv2.GaussianBlur((raw - height) ** 2, (7, 7), 0.0) + (_GAP_SLOPE * grid.cell * gap) ** 2
+        highest = cv2.dilate(height, np.ones((2 * _SIGHT_CELLS + 1,) * 2, np.uint8))
+        measured = np.asarray(cv2.medianBlur(raw, 3), np.float32)
+        return cls(grid, height, np.sqrt(variance), measured, levels, side, is_gap, height, highest.astype(np.float32))
+
+    def lift(self, window: Grid, mask: Bools, reach: int) -> Drape:
+        """The surface with some cells of a window at the greatest height within `reach` cells."""
+        at, raised = self.grid.slices(window), self.height.copy()
+        raised[at][mask] = cv2.dilate(self.height[at], np.ones((2 * reach + 1,) * 2, np.uint8))[mask]
+        near = cv2.dilate((raised > self.height).astype(np.uint8), np.ones((7, 7), np.uint8)) > 0
+        new_height, new_levels, new_side = _erect_walls(raised, self.grid.cell)
+        pairs = zip((new_height, *new_levels, new_side), (self.height, *self.levels, self.side), strict=True)
+        height, foot, top, side = (np.where(near, new, old) for new, old in pairs)
+        sigma = np.hypot(self.sigma, raised - self.height)
+        return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side)
+
+    def places(self, rows: Ints, columns: Ints, level: Singles | None = None) -> Floats:
+        """The points (n, 3) of the surface, or of one of its levels, in some cells."""
+        x, y = self.grid.centres()
+        return np.stack([x[columns], y[rows], (self.height if level is None else level)[rows, columns]], axis=1)
+
+    def hides(self, rows: Ints, columns: Ints, eye: Floats) -> Bools:
+        """Whether the surface lies between each of some cells and a higher point (3,)."""
+        places, cell = self.places(rows, columns), self.grid.cell
+        east, north, up = (eye - places).T
+        level = np.maximum(np.hypot(east, north), cell)
+        start = places[:, 2] + 0.5 * _STEP_CELLS * cell
+        # The share of the way to the eye on which something can be high enough.
+        reach = np.minimum(
+            (self.highest[rows, columns] - start) / np.maximum(up, cell), np.minimum(_SIGHT_CELLS * cell / level, 1.0)
+        )
+        origin = np.array([columns, rows, start], np.float32)
+        way = np.array([east / cell, -north / cell, up], np.float32) * reach.astype(np.float32)
+        steps = np.linspace(0.0, 1.0, _SIGHT_STEPS + 1, dtype=np.float32)[1:, None] ** 1.5
+        hidden, doubtful = np.zeros(len(rows), np.bool_), np.flatnonzero(reach * level > 0.5 * cell)
+        for first in range(0, len(doubtful), _RAYS_AT_ONCE):
+            some = doubtful[first : first + _RAYS_AT_ONCE]
+            u, v, z = (origin[axis, some] + steps * way[axis, some] for axis in range(3))
+            below = cv2.remap(self.obstacles, u, v, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
+            hidden[some] = (below > z).any(axis=0)
+        return hidden
+
+
+def _highest_points(points: Iterable[pa.Table], units_m: Floats, grid: Grid) -> Singles:
+    """The height in each cell, or minus infinity. Points of the worst quality count only where no other is near."""
+    tops = np.full((2, *grid.shape), -np.inf, np.float32)
+    for table in points:
+        cells, inside = grid.cell_numbers(numpy_columns(table, ("x", "y")))
+        cells += tops[0].size * (numpy_column(table, "quality")[inside] >= WORST_QUALITY)
+        heights = numpy_column(table, "z")[inside] * (units_m[2] / units_m[0])
+        np.maximum.at(tops.reshape(-1), cells, heights.astype(np.float32))
+    return np.where(cv2.dilate(np.isfinite(tops[0]).astype(np.uint8), disc(2)), tops[0], tops[1])
+
+
+def _erect_walls(height: AnyArray, cell: float) -> tuple[Singles, tuple[Singles, Singles], Singles]:
+    """The `height`, `levels` and `side` of a Drape."""
+    foot, top = (np.asarray(one(height, np.ones((5, 5), np.uint8)), np.float32) for one in (cv2.erode, cv2.dilate))
+    beside = top - foot > _WALL_CELLS * cell
+    side = np.asarray(cv2.GaussianBlur(np.sign(2.0 * height - top - foot) * beside, (3, 3), 0.0), np.float32)
+    foot, top = np.where(beside, foot, height), np.where(beside, top, height)
+    return np.where(side > 0.0, top, foot), (foot, top), side
+
+
+def _lower_gaps(height: AnyArray, is_gap: Bools, wall: float) -> Singles:
+    """Gives a gap between a roof and the ground the height of the ground: it lacks points because it is hidden."""
+    is_foot = cv2.dilate(height, disc(4)) - height > wall
+    lowest = np.where(is_gap & is_foot, height, np.inf)
+    for _ in range(_FLOOD_CELLS):
+        lowest = np.where(is_gap, cv2.erode(lowest, np.ones((3, 3), np.uint8)), np.inf)
+    return np.where(height - lowest > wall, lowest, height).astype(np.float32)
+
+
+def fill_nearest(values: Singles) -> tuple[Singles, Singles]:
+    """The nearest finite value of each cell, and its distance in cells. Unlike interpolation, it keeps walls steep."""
+    known = np.isfinite(values)
+    distance, label = cv2.distanceTransformWithLabels(
+        (~known).astype(np.uint8), cv2.DIST_L2, 5, labelType=cv2.DIST_LABEL_PIXEL
+    )
+    return values[known][np.asarray(label, np.int32) - 1], np.asarray(distance, np.float32)
+
+
+def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
+    """Interpolates values (rows, columns[, bands]) on another grid; those at the border continue beyond it."""
+    scale = target.cell / source.cell
+    left, top = np.array([target.west - source.west, source.north - target.north]) / source.cell + 0.5 * scale - 0.5
+    found = cv2.warpAffine(
+        np.asarray(values, np.float32),
+        np.array([[scale, 0.0, left], [0.0, scale, top]]),
+        (target.columns, target.rows),
+        flags=cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP,
+        borderMode=cv2.BORDER_REPLICATE,
+    )
+    return np.asarray(found, np.float32)
+
+
+def halve_values(values: AnyArray, least_px: int) -> AnyArray:
+    """Halves an image of any type as often as its longer side keeps `least_px`."""
+    while max(values.shape[:2]) >= 2 * least_px and min(values.shape[:2]) > 1:
+        values = cv2.resize(values, (values.shape[1] // 2, values.shape[0] // 2))
+    return values
+
+
+def crop(grid: Grid, box: tuple[float, ...]) -> Grid | None:
+    """The cells of a grid whose centres lie in a box: west, south, east, north. None if there are none."""
+    left, right = (min(max(round((x - grid.west) / grid.cell), 0), grid.columns) for x in box[::2])
+    bottom, top = (min(max(round((grid.north - y) / grid.cell), 0), grid.rows) for y in box[1::2])
+    if left >= right or top >= bottom:
+        return None
+    return grid.window(top, left, bottom - top, right - left)
+
+
+def enclose(grid: Grid, mask: Bools) -> Grid:
+    """The smallest window of a grid with all cells of a mask."""
+    left, top, columns, rows = cv2.boundingRect(mask.astype(np.uint8))
+    return grid.window(top, left, rows, columns)
+
+
+def disc(radius: int) -> AnyArray:
+    """A round kernel."""
+    return cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * radius + 1, 2 * radius + 1))

@@ -1,0 +1,86 @@
+"""Compares the photos where they overlap: their exposure and their sharpness.
+
+A smooth field of factors brings each photo to the mean colour of all photos of a place. This also removes vignetting,
+and the glare that moves with the camera.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import cv2
+import numpy as np
+
+from pipeline.geometry.arrays import AnyArray, Bytes, Singles
+from pipeline.rasters.ortho.drape import halve_values
+from pipeline.rasters.ortho.views import CoarseSite, GroundView
+
+# Each round carries brightness one photo further. An exact solution would add up the glare of all photos to a ramp.
+_ROUNDS = 6
+_SAMPLE_PX = 40
+# Added to all values, so that the ratios of dark ones stay tame.
+_DARK = 8.0
+# Larger local differences of the logarithm are parallax or things that moved.
+_LARGEST_RESIDUAL = 0.3
+_SMOOTH_CELLS = 2.0
+# Sharp photos differ by so much in the logarithm of their detail. Beyond it, the merit falls to a limit.
+_USUAL_DETAIL, _BLUR_POWER, _LEAST_FACTOR = 0.1, 3.0, 0.3
+
+
+def sample_colours(view: GroundView, picture: Bytes) -> Singles:
+    """Logarithms (rows, columns, 3) of the colours in the cells of a view, from its photo at any size."""
+    return np.log(_sample(view, picture) + _DARK)
+
+
+def sample_detail(view: GroundView, picture: Bytes) -> Singles:
+    """Logarithms (rows, columns, 1) of the contrast of the finest detail, likewise."""
+    grey = cv2.cvtColor(picture, cv2.COLOR_RGB2GRAY)
+    detail = np.abs(cv2.Laplacian(grey, cv2.CV_32F))
+    return np.log((_sample(view, detail) + 0.5) / (_sample(view, grey) + _DARK))[..., None]
+
+
+def _sample(view: GroundView, picture: AnyArray) -> Singles:
+    picture = halve_values(picture, _SAMPLE_PX)
+    camera = view.photo.camera
+    scale = np.array([picture.shape[1] / camera.width, picture.shape[0] / camera.height], np.float32)
+    u, v = cv2.split((view.pixels + 0.5) * scale - 0.5)
+    return cv2.remap(picture, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE).astype(np.float32)
+
+
+def balance_exposure(site: CoarseSite, colours: Sequence[Singles]) -> CoarseSite:
+    """The site with the gains of its views, from their `sample_colours`."""
+    mean, offsets = _compare(site, colours, _ROUNDS)
+    views = []
+    for view, colour, offset in zip(site.views, colours, offsets, strict=True):
+        shown, at = (view.inset > 0.0).astype(np.float32), site.grid.slices(view.window)
+        residual = np.clip(mean[at] - colour - offset, -_LARGEST_RESIDUAL, _LARGEST_RESIDUAL) * shown[..., None]
+        sums = cv2.GaussianBlur(np.dstack([residual, shown]), (0, 0), _SMOOTH_CELLS)
+        views.append(replace(view, gain=np.exp(offset + sums[..., :3] / (sums[..., 3:] + 1e-3))))
+    return replace(site, views=tuple(views))
+
+
+def prefer_sharp_photos(site: CoarseSite, details: Sequence[Singles]) -> CoarseSite:
+    """The site with less merit for photos that are more blurred than their neighbours, from `sample_detail`."""
+    lack = _compare(site, details, 2)[1][:, 0]
+    factors = np.clip(np.exp(_BLUR_POWER * (_USUAL_DETAIL - lack)), _LEAST_FACTOR, 1.0)
+    views = (replace(view, merit=view.merit * factor) for view, factor in zip(site.views, factors, strict=True))
+    return replace(site, views=tuple(views))
+
+
+def _compare(site: CoarseSite, samples: Sequence[Singles], rounds: int) -> tuple[Singles, Singles]:
+    """The mean (rows, columns, bands) of the samples of all views, and the offsets (views, bands) to it."""
+    windows, bands = [site.grid.slices(view.window) for view in site.views], samples[0].shape[2]
+    weights = [np.dstack([view.inset * view.merit] * bands) for view in site.views]
+    total = np.full((*site.grid.shape, bands), 1e-12, np.float32)
+    for at, weight in zip(windows, weights, strict=True):
+        total[at] += weight
+    offsets = np.zeros((len(samples), bands), np.float32)
+    for _ in range(rounds):
+        mean = np.zeros_like(total)
+        for at, weight, sample, offset in zip(windows, weights, samples, offsets, strict=True):
+            mean[at] += weight * (sample + offset)
+        mean /= total
+        for at, weight, sample, offset in zip(windows, weights, samples, offsets, strict=True):
+            offset[:] = np.einsum("ijk,ijk->k", weight, mean[at] - sample) / weight[..., 0].sum()
+    return mean, offsets

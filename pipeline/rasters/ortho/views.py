@@ -1,0 +1,222 @@
+"""A coarse model of the whole site: its extent, its heights, and how well each photo shows each part of it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import cv2
+import numpy as np
+import pyarrow as pa
+
+from pipeline.depth.estimation import FEWEST_DEPTHS
+from pipeline.engine.errors import EmptyResultError
+from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, numpy_columns
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Bools, Floats, Singles
+from pipeline.geometry.cameras import Camera
+from pipeline.images.image_files import ImageFile
+from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.ortho.drape import crop, disc, enclose, fill_nearest, resample
+
+SITE_COLUMNS = ("x", "y", "z", "quality", "sigma_x_m", "sigma_y_m", "depth_m")
+"""The columns of the points that `survey_site` needs."""
+
+_CELLS_PER_PHOTO = 32  # along its longer side
+_MOST_CELLS = 4_000_000
+# Gaps in the points of up to twice so many cells belong to the site.
+_GAP_CELLS = 6
+# Views that are flatter, or so many times coarser than usual, only smear the ground.
+_FLATTEST_RAD, _COARSEST = np.radians(70.0), 5.0
+_LEAST_SHARE = 0.1  # of the points, that the other views must show
+# Within this share of its size from its border, a photo loses its rank.
+_BORDER_SHARE = 0.08
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedPhoto:
+    """A photo in the coordinates of the map, where heights have the unit of x and y."""
+
+    image: ImageFile
+    camera: Camera
+    centre: Floats  # (3,)
+    # (3, 3) to metres. Within one photo, the curvature of the earth and of the projection is far below a pixel.
+    cam_from_map: Floats
+
+    def project(self, places: Floats) -> Floats:
+        """The pixels (..., 2) of places (..., 3)."""
+        return self.camera.project((places - self.centre) @ self.cam_from_map.T)
+
+    def simplify(self) -> PlacedPhoto:
+        """Without rolling shutter and residual distortion: a few pixels off, and much quicker to project."""
+        return replace(self, camera=replace(self.camera, turn_rad=(0.0, 0.0, 0.0), residual_distortion=()))
+
+    def inset(self, pixels: Floats) -> Floats:
+        """How far pixels (..., 2) are from the border, as a share of the size; 0 outside."""
+        u, v = (pixels[..., 0] + 0.5) / self.camera.width, (pixels[..., 1] + 0.5) / self.camera.height
+        return np.fmax(0.5 - np.maximum(np.abs(u - 0.5), np.abs(v - 0.5)), 0.0)
+
+
+@dataclass(frozen=True, slots=True)
+class GroundView:
+    """What a photo shows of the site; the arrays belong to the cells of `window`."""
+
+    photo: PlacedPhoto
+    window: Grid
+    pixels: Singles  # (rows, columns, 2)
+    inset: Singles  # as `PlacedPhoto.inset`; 0 where it shows nothing of the site
+    merit: Singles  # higher for a steeper and finer view
+    resolution: float  # size of its finer pixels on the ground, in the unit of the map
+    gain: Singles | None = None  # (rows, columns, 3) factors that balance its exposure
+
+    def least_px(self, pixel: float) -> int:
+        """The longer side that the photo needs for pixels of this size on the ground."""
+        return math.ceil(0.9 * max(self.photo.camera.width, self.photo.camera.height) * self.resolution / pixel)
+
+
+@dataclass(frozen=True, slots=True)
+class CoarseSite:
+    """The site on a coarse grid."""
+
+    grid: Grid
+    height: Singles  # without gaps, in the unit of x and y
+    sigma_m: Singles  # of the horizontal position of the points
+    overlap: Singles  # number of photos that contain each cell; 0 outside the site
+    views: tuple[GroundView, ...]
+    units_m: Floats  # (3,) of x, y and z of the CRS
+    resolution: float  # usual size of a pixel on the ground, in the unit of x and y
+    spacing: float  # usual distance between the points, likewise
+    share: float  # of the points that lie in the site
+
+    def covers(self, grid: Grid) -> Bools:
+        """Which cells of a finer grid belong to the site."""
+        return resample(cv2.GaussianBlur((self.overlap > 0.0).astype(np.float32), (3, 3), 0.0), self.grid, grid) > 0.4
+
+    def subset(self, box: tuple[float, ...]) -> CoarseSite:
+        """What the work on a box within the site needs."""
+        window = crop(self.grid, tuple(box + 2.0 * self.grid.cell * np.array([-1, -1, 1, 1]))) or self.grid
+        at, views = self.grid.slices(window), tuple(view for view in self.views if crop(window, view.window.box))
+        return replace(
+            self, grid=window, height=self.height[at], sigma_m=self.sigma_m[at], overlap=self.overlap[at], views=views
+        )
+
+
+def mapped_frames(depths: Mapping[tuple[Any, ...], int], pairs: Mapping[str, FramePair]) -> list[str]:
+    """The frames that gave depths, from the numbers of depths by pair_id, method and kept."""
+    good = {name for (name, _, kept), count in depths.items() if kept and count >= FEWEST_DEPTHS}
+    return sorted(frames_of_pairs(pair for name, pair in pairs.items() if name in good))
+
+
+def sample_points(points: PointDataset, columns: Sequence[str], most: int) -> pa.Table:
+    """About `most` points or fewer; they are stored along a curve, so every n-th one shows all parts."""
+    step, tables = math.ceil(points.rows / most), points.within(None, columns)
+    return pa.concat_tables(tables if step == 1 else (table.take(np.arange(0, len(table), step)) for table in tables))
+
+
+def survey_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total: int) -> CoarseSite:
+    """The site from an even sample of its `total` points; raises an EmptyResultError if no photo looks down on it."""
+    units_m = metres_per_unit(transform.crs)
+    if not flight.refined_poses:
+        raise _no_ground("no photo is mapped")
+    xyz = numpy_columns(sample, ("x", "y", "z")) * (units_m / units_m[0])
+    distance = float(np.median(numpy_column(sample, "depth_m")) / units_m[0])
+    fields = [max(camera.width, camera.height) / camera.focal_px for camera in flight.cameras.values()]
+    low, high = np.array([(xyz[:, axis].min(), xyz[:, axis].max()) for axis in range(2)]).T
+    cell = max(distance * np.median(fields) / _CELLS_PER_PHOTO, np.sqrt(np.prod(high - low) / _MOST_CELLS))
+    grid = Grid.covering((*low, *high), float(cell)).padded(_GAP_CELLS + 2)
+    cells, _ = grid.cell_numbers(xyz)
+    count = np.bincount(cells, minlength=grid.rows * grid.columns).reshape(grid.shape)
+    sigma = np.hypot(numpy_column(sample, "sigma_x_m"), numpy_column(sample, "sigma_y_m"))
+    sums = (np.bincount(cells, values, count.size).reshape(grid.shape) for values in (xyz[:, 2], sigma))
+    height, sigma_m = (_fill_smoothly(one / np.where(count, count, np.nan)) for one in sums)
+    covered = _outline(count > 0)
+    ground = np.dstack([*np.meshgrid(*grid.centres()), height])
+    limits = (float(height.min()), float(height.max()), _COARSEST * distance)
+    found = (_view(photo, grid, ground, covered, limits) for photo in _place_photos(flight, transform))
+    views = tuple(view for view in found if view)
+    overlap = np.zeros(grid.shape, np.float32)
+    for view in views:
+        overlap[grid.slices(view.window)] += view.inset > 0.0
+    if (share := count[overlap > 0.0].sum() / len(cells)) < _LEAST_SHARE:
+        raise _no_ground(f"the photos look down on only {share:.0%} of the points")
+    spacing = cell / np.sqrt(np.median(count.ravel()[cells]) * total / sample.num_rows)
+    resolution = float(np.median([view.resolution for view in views]))
+    return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, float(spacing), float(share))
+
+
+def _no_ground(found: str) -> EmptyResultError:
+    return EmptyResultError(
+        "E-ORTHO-01",
+        "the flight shows no ground for an orthophoto",
+        found=found,
+        expected="overlapping photos that look down",
+        hint="the points can be exported: epitransfer export RUN --to points.laz",
+    )
+
+
+def _fill_smoothly(values: Floats) -> Singles:
+    nearest, gap = fill_nearest(values.astype(np.float32))
+    plain = cv2.medianBlur(nearest, 3)
+    return np.where(gap > 1.5, cv2.GaussianBlur(plain, (0, 0), 2.0), plain).astype(np.float32)
+
+
+def _outline(measured: Bools) -> Bools:
+    """The cells between the points, with ponds and plain roofs, but without stray points."""
+    closed = cv2.morphologyEx(measured.astype(np.uint8), cv2.MORPH_CLOSE, disc(_GAP_CELLS))
+    solid = cv2.bitwise_and(closed, cv2.dilate(cv2.erode(closed, disc(2)), disc(5)))
+    _, region = cv2.connectedComponents(1 - (solid if solid.any() else closed), connectivity=4)
+    return np.asarray(region != region[0, 0])
+
+
+def _place_photos(flight: Flight, transform: FrameTransform) -> Iterator[PlacedPhoto]:
+    units_m = metres_per_unit(transform.crs)
+    stretch, in_enu = units_m / units_m[0], np.array([pose.centre for pose in flight.refined_poses.values()])
+    centres = transform.crs_from_enu(in_enu) * stretch
+    enu_from_map = np.linalg.inv(transform.jacobian(in_enu) * stretch[:, None])
+    for k, (name, pose) in enumerate(flight.refined_poses.items()):
+        yield PlacedPhoto(flight.images[name], flight.cameras[name], centres[k], pose.rotation.T @ enu_from_map[k])
+
+
+def _view(
+    photo: PlacedPhoto, grid: Grid, ground: Floats, covered: Bools, limits: tuple[float, float, float]
+) -> GroundView | None:
+    """`ground` (rows, columns, 3) are the places of the grid; `limits` their lowest and highest, and a distance."""
+    window = crop(grid, _footprint(photo.simplify(), *limits, margin=3.0 * grid.cell))
+    if window is None:
+        return None
+    places = ground[grid.slices(window)]
+    pixels, sight = photo.simplify().project(places), places - photo.centre
+    distance = np.sqrt(np.einsum("ijk,ijk->ij", sight, sight))
+    steepness = np.maximum(-sight[..., 2] / distance, 0.0)
+    usable = covered[grid.slices(window)] & (steepness > np.cos(_FLATTEST_RAD)) & (distance < limits[2])
+    inset = photo.inset(pixels)
+    shown = usable & (inset > 0.0)
+    if not shown.any():
+        return None
+    merit = steepness**3 * np.sqrt(photo.camera.focal_px / distance) * np.clip(inset / _BORDER_SHARE, 0.2, 1.0)
+    central = shown & (inset >= 0.5 * inset[shown].max())
+    depth_m, unit_m = np.median(sight[central] @ photo.cam_from_map[2]), np.linalg.norm(photo.cam_from_map[:, 0])
+    resolution = float(depth_m / unit_m) / photo.camera.focal_px
+    tight = crop(window, enclose(window, shown).padded(2).box) or window
+    layers = (np.where(shown[..., None], pixels, 0.0), inset * shown, merit)
+    in_photo, inside, rank = (layer[window.slices(tight)].astype(np.float32) for layer in layers)
+    return GroundView(photo, tight, in_photo, inside, rank, resolution)
+
+
+def _footprint(photo: PlacedPhoto, lowest: float, highest: float, farthest: float, margin: float) -> tuple[float, ...]:
+    """A box around all that a photo can show between two heights."""
+    camera = photo.camera
+    pixels = np.mgrid[0:1:5j, 0:1:5j].reshape(2, -1).T * (camera.width, camera.height)
+    rays = camera.rays(pixels) @ np.linalg.inv(photo.cam_from_map).T
+    if np.isnan(rays).any():
+        # The corners of a very wide lens have no rays: look all around.
+        rays = np.vstack([np.eye(3), -np.eye(3)])
+    rays /= np.linalg.norm(rays, axis=1, keepdims=True)
+    drops = np.maximum(photo.centre[2] - np.array([[lowest], [highest]]), 0.0)
+    lengths = np.minimum(drops / np.maximum(-rays[:, 2], np.cos(_FLATTEST_RAD)), farthest)
+    ends = (photo.centre + lengths[..., None] * rays).reshape(-1, 3)[:, :2]
+    return (*(ends.min(axis=0) - margin), *(ends.max(axis=0) + margin))

@@ -1,0 +1,1 @@
+"""ROS and MCAP bags: their poses, cameras, images and LiDAR sweeps."""

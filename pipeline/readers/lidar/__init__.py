@@ -1,0 +1,1 @@
+"""Measured depths: LiDAR tiles and depth images."""

@@ -1,0 +1,193 @@
+"""Decodes LiDAR tiles piece by piece, in separate processes, because the decoder may crash."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+import laspy
+import numpy as np
+
+from pipeline.engine.errors import InputError, ResourceError
+from pipeline.engine.executors import ProcessExecutor
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.readers.lidar.tiles import (
+    NOISE_CLASSES,
+    ChunkTable,
+    LidarTile,
+    convert_tile_errors,
+    damaged_tile_error,
+    read_chunk_table,
+    read_covariances,
+)
+
+# Number of returns in a piece, and decoded at once. Multiples of 50,000, the usual size of LAZ chunks, because parts of
+# a chunk would be decoded twice.
+PIECE_RETURNS, CHUNK_RETURNS = 3_000_000, 500_000
+# From point format 6 on, the other fields are not decompressed.
+_FIELDS = (
+    laspy.DecompressionSelection.XY_RETURNS_CHANNEL
+    | laspy.DecompressionSelection.Z
+    | laspy.DecompressionSelection.CLASSIFICATION
+    | laspy.DecompressionSelection.FLAGS
+)
+_CLASSES = 256
+
+MeetsBox = Callable[[Floats, Floats], bool]
+"""Whether a box, given by its lower and upper corner (2+,) in the tile's CRS, may contain useful returns."""
+
+
+@dataclass(frozen=True, slots=True)
+class TilePiece:
+    """Part of a tile."""
+
+    tile: LidarTile
+    first: int  # Index of the first return
+    count: int  # Number of returns
+    chunks: ChunkTable | None  # Its compressed chunks, which are checked before they are decoded; None without chunks
+
+
+@dataclass(slots=True)
+class ReturnCounts:
+    """Counts the returns at useful places."""
+
+    by_class: Ints = field(default_factory=lambda: np.zeros(_CLASSES, np.int64))  # (256,)
+    withheld: int = 0
+
+    def add(self, other: ReturnCounts) -> None:
+        """Adds the counts of another piece."""
+        self.by_class += other.by_class
+        self.withheld += other.withheld
+
+
+def split_tile(tile: LidarTile, meets: MeetsBox) -> Iterator[TilePiece]:
+    """Splits a tile into pieces; none if it has no useful returns. COPC tiles are read like other LAZ files."""
+    if meets(np.array(tile.minimum), np.array(tile.maximum)):
+        chunks = read_chunk_table(tile.path)
+        for first in range(0, tile.point_count, PIECE_RETURNS):
+            yield _make_piece(tile, chunks, first, min(PIECE_RETURNS, tile.point_count - first))
+
+
+def _make_piece(tile: LidarTile, chunks: ChunkTable | None, first: int, count: int) -> TilePiece:
+    return TilePiece(tile, first, count, chunks.select(first, count) if chunks and chunks.layers else None)
+
+
+def read_piece(
+    piece: TilePiece, holds: Callable[[Floats, Floats], Bools], seen: ReturnCounts, chunk_returns: int = CHUNK_RETURNS
+) -> Iterator[Floats]:
+    """Yields the useful returns of a piece, without noise and withheld returns, as finite x, y, z (3, n).
+
+    `holds` tells which places x, y (n,) are useful; `seen` receives the counts; `chunk_returns` are decoded at once.
+    """
+    chunks = _decode_piece(piece, chunk_returns)
+    while True:
+        # Errors in the caller must not be reported as damage of the tile.
+        with convert_tile_errors(piece.tile.path):
+            chunk = next(chunks, None)
+            if chunk is None:
+                return
+            points = _filter_returns(chunk, holds, seen)
+        if points.shape[1]:
+            yield points
+
+
+def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
+    """The covariances (n, 3, 3) of the first returns of a tile, m^2, on the axes of its CRS; None if it has none."""
+    if not tile.point_count:
+        return None
+    chunks, count = read_chunk_table(tile.path), min(count, tile.point_count)
+    with convert_tile_errors(tile.path):
+        piece = _make_piece(tile, chunks, 0, count)
+        return read_covariances(next(_decode_piece(piece, count, laspy.DecompressionSelection.all())))
+
+
+def _decode_piece(
+    piece: TilePiece, chunk_returns: int, fields: laspy.DecompressionSelection = _FIELDS
+) -> Iterator[laspy.ScaleAwarePointRecord]:
+    """Decodes the returns of a piece, `chunk_returns` at once, after a check of the sizes that its chunks state."""
+    if piece.chunks is not None:
+        piece.chunks.check(piece.tile.path)
+    # Single-threaded, because several processes run in parallel.
+    with laspy.open(
+        piece.tile.path, laz_backend=laspy.LazBackend.Lazrs, read_evlrs=False, decompression_selection=fields
+    ) as reader:
+        if piece.first:
+            reader.seek(piece.first)
+        left = piece.count
+        while left:
+            chunk = reader.read_points(min(chunk_returns, left))
+            if not len(chunk):
+                found = f"{piece.first + piece.count - left:,} of {piece.tile.point_count:,} returns"
+                raise damaged_tile_error(piece.tile.path, found)
+            left -= len(chunk)
+            yield chunk
+
+
+def _filter_returns(
+    chunk: laspy.ScaleAwarePointRecord, holds: Callable[[Floats, Floats], Bools], seen: ReturnCounts
+) -> Floats:
+    x, y = np.asarray(chunk.x, np.float64), np.asarray(chunk.y, np.float64)
+    rows = np.flatnonzero(holds(x, y))
+    points = np.stack([x[rows], y[rows], np.asarray(chunk.z, np.float64)[rows]])
+    classes, withheld = np.asarray(chunk.classification)[rows], np.asarray(chunk.withheld, np.bool_)[rows]
+    seen.by_class += np.bincount(classes, minlength=_CLASSES)
+    seen.withheld += int(np.count_nonzero(withheld))
+    kept: Bools = ~np.isin(classes, NOISE_CLASSES) & ~withheld & np.isfinite(points[2])
+    return points if kept.all() else points[:, kept]
+
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+# Memory limit of the decoder process, many times what it needs; protects the computer from damaged files.
+_MOST_BYTES = 4 << 30
+# One process for all tiles; replaced after a crash.
+_decoder_pool: list[ProcessExecutor] = []
+
+
+def run_decoder(function: Callable[[Item], Result], item: Item, path: Path) -> Result:
+    """Runs a function that decodes returns of a tile; the main process starts a separate one for it.
+
+    The function and its result must be picklable. A crash of the decoder becomes an InputError.
+    """
+    return function(item) if multiprocessing.parent_process() else run_decoder_in_subprocess(function, item, path)
+
+
+def run_decoder_in_subprocess(function: Callable[[Item], Result], item: Item, path: Path) -> Result:
+    """Like `run_decoder`, but always in a separate process."""
+    if not _decoder_pool:
+        _decoder_pool.append(ProcessExecutor(1))
+    try:
+        return next(iter(_decoder_pool[0].map(partial(_run_with_memory_limit, function), [item])))
+    except ResourceError as error:
+        if not isinstance(error.__cause__, BrokenProcessPool):
+            raise
+        _decoder_pool.clear()
+        raise InputError(
+            "E-LIDAR-13", "reading the LiDAR tile failed", where=str(path),
+            found="the process that reads the tile crashed", expected="an intact LAS, LAZ or COPC file",
+            hint="copy the file again, or remove it from score.lidar; "
+            "if the file is good, the computer ran out of memory: close other programs and try again",
+        ) from error  # fmt: skip
+
+
+def _run_with_memory_limit(function: Callable[[Item], Result], item: Item) -> Result:
+    # macOS refuses the limit.
+    if sys.platform != "linux":
+        return function(item)
+    import resource  # noqa: PLC0415 - missing on Windows
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+    if soft == resource.RLIM_INFINITY or soft > _MOST_BYTES:
+        resource.setrlimit(resource.RLIMIT_DATA, (_MOST_BYTES, hard))
+        # Hides the decoder's crash message; the caller raises an error.
+        with Path(os.devnull).open("w") as nowhere:
+            os.dup2(nowhere.fileno(), 2)
+    return function(item)

@@ -1,0 +1,1 @@
+"""Autopilot logs, flight records and tables of poses, each as a `FlightLog`."""

@@ -1,0 +1,286 @@
+"""Reads tables of poses: CSV with named columns, TUM, and the files of OpenDroneMap, Pix4D and Metashape."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from datetime import UTC
+from decimal import Decimal
+from functools import partial
+from pathlib import PurePath
+from typing import Any
+
+import numpy as np
+
+from pipeline.engine.errors import InputError
+from pipeline.engine.text_encodings import decode_text
+from pipeline.geodesy.conversion_record import CONVERSION, record_conversion
+from pipeline.geodesy.operations import is_wgs84
+from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, quaternion_from_rotation
+from pipeline.readers.flight_log import (
+    EARLIEST_UTC_NS,
+    NS_PER_S,
+    NS_PER_US,
+    AttitudeStream,
+    FlightLog,
+    LocalPoseStream,
+    Nanoseconds,
+    PositionStream,
+    TimeBase,
+    is_valid_position,
+    normalize_quaternions,
+    unix_us,
+)
+from pipeline.readers.logs import pose_layouts
+from pipeline.readers.logs.dji_csv import detect_program, parse_header
+from pipeline.readers.logs.pose_layouts import COLUMNS_HINT, HEIGHTS, AngleConvention, PoseFormat, PoseLayout
+from pipeline.readers.text import typed_text
+from pipeline.readers.text.column_names import describe_unused, unit_factor
+from pipeline.readers.text.positions_crs import (
+    PositionSettings,
+    coordinate_units_m,
+    geodetic_from_crs,
+    stated_height_datum,
+)
+from pipeline.readers.text.text_table import TextColumn, TextRows, image_name, is_impossible_height, load_text
+from pipeline.readers.text.typed_text import is_number, parse_date_time, parse_degrees, parse_number
+
+LOCAL = ("x_m", "y_m", "z_m")
+QUATERNION = ("qw", "qx", "qy", "qz")
+ANGLES = ("yaw_deg", "pitch_deg", "roll_deg")
+SIGMAS = ("sigma_horizontal_m", "sigma_vertical_m")
+# The year 2255; larger numbers are not seconds.
+_MAX_UNIX_NS = 9_000_000_000 * NS_PER_S
+_NOT_UNIT = 0.01
+_MAX_ANGLE_DEG = 720.0
+_CHUNK_ROWS = 1 << 16
+
+
+def is_format(head: bytes, name: str) -> bool:  # noqa: ARG001 - the readers' common signature
+    """Whether this is a table with known column names, with eight numbers per line, or with photos and coordinates."""
+    table = pose_layouts.find_pose_table(decode_text(head))
+    return table is not None and not detect_program(parse_header(table.header))
+
+
+def read(location: str, settings: PositionSettings | None = None) -> FlightLog:
+    """Reads poses in a local frame, or positions on earth with attitudes; see docs/inputs/trajectories.md."""
+    settings = settings or PositionSettings()
+    table = pose_layouts.find_pose_table(load_text(location))
+    if table is None:
+        raise _invalid_trajectory_error(location, "no poses", "one pose per line")
+    layout = pose_layouts.describe_layout(table, location, settings.crs)
+    losses = list(layout.losses)
+    rows = _read_rows(layout, location, losses)
+    convention = _check_attitudes(layout, rows, losses)
+    facts = {} if layout.is_local else _place_on_earth(layout, rows, convention, settings, location)
+    losses += rows.check(location, "E-TRAJ-01", COLUMNS_HINT)
+    rows.select(np.argsort(rows.values["time"], kind="stable"))
+    name, values, time_ns = PurePath(location).name, rows.values, rows.values["time"]
+    images = tuple(values.get("image", ()))
+    if twice := [image for image, count in Counter(images).items() if count > 1]:
+        raise _invalid_trajectory_error(location, f"several rows for image {twice[0]}", "one row per image")
+    if not images and (repeated := np.count_nonzero(np.diff(time_ns) == 0)) > len(time_ns) / 4:
+        losses.append(f"{repeated} of {len(time_ns)} rows repeat a time; did a spreadsheet round the times?")
+    streams: dict[str, Any] = {}
+    if layout.is_local:
+        if convention is None:
+            raise _invalid_trajectory_error(location, "no usable attitudes", pose_layouts.ANGLES_HINT)
+        unit_m = coordinate_units_m(layout.crs)[0]
+        position_m = np.stack([values["x"] * unit_m, values["y"] * unit_m, values["z"]], axis=1)
+        q_wxyz = _quaternions(rows, convention, is_local=True)
+        streams["poses"] = (
+            LocalPoseStream(name, time_ns, position_m, q_wxyz, "world", "camera", "camera", "rdf", images),
+        )
+    else:
+        streams["positions"] = (_position_stream(name, rows, images, losses),)
+        if convention is not None:
+            q_wxyz = _quaternions(rows, convention, is_local=False)
+            streams["attitudes"] = (AttitudeStream(name, time_ns, q_wxyz, "gimbal", "ned", image_names=images),)
+    return FlightLog(
+        location, layout.format.value, {"poses": len(time_ns)}, _time_base(time_ns, images), **streams,
+        losses=tuple(losses), metadata=facts,
+    )  # fmt: skip
+
+
+def _read_rows(layout: PoseLayout, location: str, losses: list[str]) -> TextRows:
+    """The rows, with x and y in the unit of the CRS, other lengths in metres, and angles in degrees."""
+    where = f"{location}:{layout.table.header_line}"
+    horizontal_m, vertical_m = coordinate_units_m(layout.crs)
+    angles = layout.angles.value if layout.angles else ()
+    columns, factors = _key_columns(layout, where, losses), {}
+    for key, column in layout.columns.items():
+        if key in {"image", "time", "x_sign", "y_sign"}:
+            continue
+        is_position = key in {"x", "y"}
+        in_degrees = is_position and layout.in_degrees
+        units = typed_text.ANGLES if in_degrees or key in angles else typed_text.LENGTHS
+        size = unit_factor(column, units, horizontal_m if is_position else vertical_m if key in HEIGHTS else 1.0, where)
+        factors[key] = size / horizontal_m if is_position else size
+        columns[key] = TextColumn(
+            column.index,
+            required=is_position or layout.is_local or (key in angles and "image" not in columns),
+            units=[unit for unit, other in units.items() if abs(other / size - 1.0) < 1e-5],
+            parse=partial(parse_degrees, hemispheres="ew" if key == "x" else "ns") if in_degrees else None,
+        )
+        if key in HEIGHTS and not column.unit and vertical_m != 1.0 and not stated_height_datum(layout.crs):
+            losses.append(
+                "the CRS has no vertical part, so heights are read in its horizontal unit, not in metres; to state "
+                "their unit, add a vertical CRS, as in EPSG:2284+6360 (US feet) or EPSG:2284+5703 (metres)"
+            )
+    if both := columns.pop("sigma", None):
+        # Metashape writes one accuracy, or "horizontal/vertical".
+        for key, part in (("sigma_horizontal", 0), ("sigma_vertical", -1)):
+            columns.setdefault(key, TextColumn(both.index, required=False, parse=partial(_parse_part, part)))
+            factors.setdefault(key, factors["sigma"])
+        del factors["sigma"]
+    rows = layout.table.read(columns, location)
+    for key, factor in factors.items():
+        rows.leave_out(np.abs(rows.values[key]) > 1e12, "an impossible number")
+        rows.values[key] *= factor
+    rows.values.setdefault("time", np.zeros(len(rows.line), np.int64))
+    return rows
+
+
+def _parse_part(part: int, cell: str) -> float:
+    text = cell.split("/")[part]
+    return parse_number(text.replace(",", ".") if is_number(text) else cell)
+
+
+def _key_columns(layout: PoseLayout, where: str, losses: list[str]) -> dict[str, TextColumn]:
+    """The columns of photo, time and hemispheres."""
+    out = {}
+    if image := layout.columns.get("image"):
+        out["image"] = TextColumn(image.index, parse=image_name, dtype=object)
+    if time := layout.columns.get("time"):
+        # Image names make the times of other programs, in their many formats, unnecessary.
+        with suppress(*((InputError, ValueError, ArithmeticError, IndexError) if image else ())):
+            unit_ns = round(unit_factor(time, typed_text.TIMES, 1.0, where) * NS_PER_S)
+            parse = partial(_time_ns, unit_ns, "utc" in layout.table.header[time.index].lower())
+            for row in layout.table.sample if image else ():
+                parse(row[time.index])
+            out["time"] = TextColumn(time.index, parse=parse, dtype=np.int64)
+        if "time" not in out:
+            losses += describe_unused([layout.table.header[time.index]])
+    for key in {"x_sign", "y_sign"} & layout.columns.keys():
+        out[key] = TextColumn(layout.columns[key].index, parse=lambda cell: cell.strip()[:1] in {*"SWsw"}, dtype=bool)
+    return out
+
+
+def _time_ns(unit_ns: int, is_utc: bool, text: str) -> int:
+    """Parses a number of seconds or of another unit, or a date with its time."""
+    try:
+        # Floats are precise to only 0.25 microseconds for times since 1970.
+        time_ns = Decimal(text[:60].replace(",", ".")) * unit_ns
+    except ArithmeticError:
+        instant = parse_date_time(text)
+        if instant.tzinfo is None and not is_utc:
+            raise ValueError(f"{text[:40]} without a time zone; if it is UTC, name the column time_utc") from None
+        return unix_us(instant.replace(tzinfo=instant.tzinfo or UTC)) * NS_PER_US
+    if not 0 <= time_ns < _MAX_UNIX_NS:
+        raise ValueError(f"{text[:40]} is not in seconds; other units need a column time_ms, time_us or time_ns")
+    return round(time_ns)
+
+
+def _check_attitudes(layout: PoseLayout, rows: TextRows, losses: list[str]) -> AngleConvention | None:
+    """Collects the attitudes in the column "attitude" and leaves out impossible ones; returns their convention."""
+    if layout.angles is None:
+        return None
+    values = rows.values["attitude"] = np.stack([rows.values.pop(key) for key in layout.angles.value], axis=1)
+    # OpenDroneMap and Pix4D need angles before the accuracies, so their users write zeros.
+    zero = np.all(values == 0.0, axis=1)
+    if layout.format is PoseFormat.GEO or (zero.all() and layout.format is PoseFormat.PIX4D):
+        values[zero] = np.nan
+    empty = np.isnan(values)
+    rows.leave_out(empty.any(axis=1) & ~empty.all(axis=1), "a part of the attitude is missing")
+    values = rows.values["attitude"]
+    if layout.angles is AngleConvention.QUATERNION:
+        rows.leave_out(np.abs(np.linalg.norm(values, axis=1) - 1.0) > _NOT_UNIT, "a quaternion whose length is not 1")
+        return layout.angles
+    rows.leave_out(np.any(np.abs(values) > _MAX_ANGLE_DEG, axis=1), "an impossible angle")
+    known = rows.values["attitude"][np.isfinite(rows.values["attitude"][:, 0])]
+    if 0 < len(known) < len(rows.line):
+        losses.append(f"{len(rows.line) - len(known)} of {len(rows.line)} rows have no angles")
+    return pose_layouts.settle_convention(layout, known, losses) if len(known) else None
+
+
+def _place_on_earth(
+    layout: PoseLayout, rows: TextRows, convention: AngleConvention | None, settings: PositionSettings, location: str
+) -> dict[str, Any]:
+    """Turns "x" and "y" into longitude and latitude, and "z" into a kind of height; returns facts about the CRS."""
+    values, crs = rows.values, layout.crs
+    facts: dict[str, Any] = {} if crs is None else {"crs": crs.name}
+    if "z" in values:
+        # Ingest assumes no datum for "amsl".
+        values["ellipsoidal" if stated_height_datum(crs) == ELLIPSOIDAL else "amsl"] = values.pop("z")
+    if layout.in_degrees:
+        values |= {key: np.where(values.get(f"{key}_sign", False), -np.abs(values[key]), values[key]) for key in "xy"}
+        rows.leave_out(
+            ~is_valid_position(values["y"], values["x"]),
+            "no latitude and longitude in degrees; check their order, or set ingest.positions_crs",
+        )
+    else:
+        rows.leave_out((values["x"] == 0.0) & (values["y"] == 0.0), "no position")
+    # Programs call any latitude and longitude WGS 84; `ingest.position_datum` tells what they are.
+    if crs is not None and len(rows.line) and not (layout.in_degrees and is_wgs84(crs)):
+        key = "ellipsoidal" if "ellipsoidal" in values else "amsl"
+        xyz = np.stack([values["x"], values["y"], values.get(key, np.full(len(rows.line), np.nan))], axis=1)
+        on_grid = convention in {AngleConvention.OPK, AngleConvention.QUATERNION}
+        placed = geodetic_from_crs(crs, xyz, settings, location, ellipsoidal=key == "ellipsoidal", axes=on_grid)
+        values |= {"x": placed.longitude_deg, "y": placed.latitude_deg, key: placed.height_m}
+        if placed.enu_from_grid is not None:
+            values["enu_from_grid"] = placed.enu_from_grid
+        rows.leave_out(~is_valid_position(values["y"], values["x"]), "far from the other positions")
+        if not is_wgs84(crs):
+            facts[CONVERSION] = record_conversion(placed.transform, "ingest")
+    for key in set(HEIGHTS) & values.keys():
+        rows.leave_out(is_impossible_height(values[key]), "an impossible height")
+    if "amsl" in values and (datum := stated_height_datum(crs)) not in {"", ELLIPSOIDAL}:
+        facts["height_datum"] = datum
+    return facts
+
+
+def _quaternions(rows: TextRows, convention: AngleConvention, *, is_local: bool) -> Floats:
+    """(n, 4) world_from_cam in a local frame, otherwise ned_from_frd; NaN for rows without an attitude."""
+    values = rows.values["attitude"]
+    if is_local and convention is AngleConvention.QUATERNION:
+        return normalize_quaternions(values)
+    q_wxyz = np.full((len(values), 4), np.nan)
+    known = np.flatnonzero(np.isfinite(values[:, 0]))
+    for begin in range(0, len(known), _CHUNK_ROWS):
+        part = known[begin : begin + _CHUNK_ROWS]
+        rotation = pose_layouts.world_from_cam(convention, values[part])
+        if "enu_from_grid" in rows.values:
+            rotation = rows.values["enu_from_grid"][part] @ rotation
+        q_wxyz[part] = quaternion_from_rotation(rotation if is_local else ENU_FROM_NED.T @ rotation @ FRD_FROM_RDF.T)
+    return q_wxyz
+
+
+def _position_stream(name: str, rows: TextRows, images: tuple[str, ...], losses: list[str]) -> PositionStream:
+    values, unknown = rows.values, np.full(len(rows.line), np.nan)
+    heights: dict[str, Any] = {f"{key}_m": values.get(key, unknown) for key in HEIGHTS[:3]}
+    if len(without := rows.line[np.isnan(list(heights.values())).all(axis=0)]):
+        losses.append(f"{len(without)} of {len(rows.line)} rows have no height; the first is line {without.min()}")
+    by_axis = np.fmax(values.get("sigma_east", unknown), values.get("sigma_north", unknown))
+    horizontal, vertical = values.get("sigma_horizontal", by_axis), values.get("sigma_vertical", unknown)
+    return PositionStream(
+        name, values["time"], values["y"], values["x"], **heights,
+        sigma_horizontal_m=np.where(horizontal > 0.0, horizontal, np.nan),
+        sigma_vertical_m=np.where(vertical > 0.0, vertical, np.nan), fused=True, image_names=images,
+    )  # fmt: skip
+
+
+def _time_base(time_ns: Nanoseconds, images: tuple[str, ...]) -> TimeBase:
+    """UTC for times since 1970, otherwise an unknown start."""
+    if images and not np.any(time_ns):
+        return TimeBase("boot", problem="no times in the file, only image names")
+    unix = float(np.median(time_ns)) > EARLIEST_UTC_NS
+    source = "seconds since 1970, or ISO 8601" if unix else "seconds since an unknown start"
+    return TimeBase("utc" if unix else "boot", source=source)
+
+
+def _invalid_trajectory_error(where: str, found: str, expected: str) -> InputError:
+    return InputError(
+        "E-TRAJ-01", "the trajectory cannot be read", where=where, found=found, expected=expected, hint=COLUMNS_HINT
+    )

@@ -1,0 +1,1 @@
+"""Photos and videos: their tags, their lenses and their encodings."""

@@ -1,0 +1,428 @@
+"""Camera intrinsics: from a calibration file (ROS camera_info or OpenCV), DewarpData, or the tags of a photo."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from pipeline.engine import limits
+from pipeline.geometry.cameras import Camera, LensSigmas
+from pipeline.readers.files import open_source
+from pipeline.readers.photos import makers
+from pipeline.readers.photos.calibration_files import parse_calibration
+from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
+from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
+
+# Equivalent focal lengths refer to the diagonal of the 36 x 24 mm frame (CIPA DC-008, FocalLengthIn35mmFilm).
+_FULL_FRAME_DIAGONAL_MM = math.hypot(36.0, 24.0)
+
+_LARGEST_PX = 1 << 24
+# Lenses have their principal point nearer to the middle than this share of the image.
+_OFF_CENTRE = 0.05
+# Focal lengths as shares of the long side. The limits are 7 and 350 mm in the 35 mm format.
+_GUESSED_FOCAL, _GUESSED_FISHEYE_FOCAL, _SHORTEST_FOCAL, _LONGEST_FOCAL = 0.8, 0.45, 0.2, 10.0
+# Two tags contradict each other if their focal lengths differ by more than this factor.
+_CONTRADICTION = 1.3
+# Tags that imply a narrower sensor have the size of a resized copy, and the resolution of its original.
+_NARROWEST_SENSOR_MM = 3.5
+# Largest relative difference of aspect ratios that resizing explains.
+_SAME_ASPECT = 0.02
+_SIGMA_READOUT_S, _SIGMA_UNKNOWN_READOUT_S = 0.005, 0.02
+# Wider images are crops of a 4:3 or 3:2 sensor, but the equivalent focal length refers to the whole sensor.
+_CROPPED_ASPECT = 1.6
+_DEWARPED = ", lens already corrected (DewarpFlag 1)"
+
+
+def focal_px_from_35mm(focal_35mm: float | None, width: int, height: int) -> float | None:
+    """Focal length in px from the 35 mm equivalent; None without one."""
+    if focal_35mm is None:
+        return None
+    long, short = max(width, height), min(width, height)
+    if long / short > _CROPPED_ASPECT:
+        short = round(long * 0.75)
+    return focal_35mm / _FULL_FRAME_DIAGONAL_MM * math.hypot(long, short)
+
+
+@dataclass(frozen=True, slots=True)
+class CameraCalibration:
+    """Camera intrinsics, a description of their source, and their accuracy."""
+
+    camera: Camera
+    source: str
+    sigmas: LensSigmas
+    note: str = ""  # What was wrong with the tags
+    has_focal_tag: bool = True  # False if nothing but the image size gives the focal length
+
+    @property
+    def is_guess(self) -> bool:
+        """Whether the focal length must be found from the photos."""
+        return self.sigmas.focal >= GUESSED_FOCAL_SIGMA
+
+    @classmethod
+    def calibrated(cls, camera: Camera, source: str) -> CameraCalibration:
+        """A camera that somebody calibrated."""
+        return cls(camera, source, _lens_sigmas(camera, _CALIBRATED))
+
+
+# Errors of a lens by the source of its parameters: share of the focal length and of fy / fx, then principal point and
+# distortion as shares of the image width. Measured on real flights: DewarpData was wrong by 1.4 % of the width at the
+# principal point, and by 0.7 and 1.9 % in fx and fy; a focal length from the sensor width was wrong by 4 %.
+_CALIBRATED = (0.002, 0.0005, 0.0015, 0.0005)
+_FACTORY = (0.01, 0.007, 0.01, 0.004)
+# Pixels are square. On a flight with one tilt, only this fixes the focal length: 0.1 % of fy / fx moves it by 0.7 %.
+_NOMINAL = (0.04, 0.0002, 0.01, 0.03)
+# These are not measured. Action cameras have modes that crop or straighten the image, which the tags do not name.
+_TAGGED_FISHEYE = (0.02, 0.001, 0.03, 0.01)
+_NOMINAL_FISHEYE = (0.2, 0.002, 0.02, 0.08)
+_GUESSED = (0.5, 0.0002, 0.02, 0.08)
+_CROPPED_FOCAL_SIGMA = 0.2
+GUESSED_FOCAL_SIGMA = 0.25
+"""From this `LensSigmas.focal` on, the focal length is only a start for finding it from the photos."""
+
+
+def _lens_sigmas(camera: Camera, shares: tuple[float, float, float, float]) -> LensSigmas:
+    focal, aspect, centre, distortion = shares
+    width = max(camera.width, camera.height)
+    return LensSigmas(focal, aspect, centre * width, distortion * width, _SIGMA_UNKNOWN_READOUT_S)
+
+
+def camera_from_tags(
+    exif: Exif, xmp: Xmp, width: int, height: int, given: CameraCalibration | None = None
+) -> CameraCalibration:
+    """The camera of a photo, at the size of the file; a calibration `given` by the user replaces the tags.
+
+    The distortion in DewarpData is always applied: on a real Phantom 4 Multispectral strip, the epipolar residual is
+    0.83 px with it and 1.88 px without. An uncorrected yaw error of 1.6 deg hides this.
+    """
+    # The long side of a sensor is its width, unless the user's calibration says otherwise.
+    turned = (height > width) != (given is not None and given.camera.height > given.camera.width)
+    size = (height, width) if turned else (width, height)
+    if given is not None:
+        found = CameraCalibration.calibrated(_scale_calibration(given.camera, *size, given.source), given.source)
+        found = replace(found, note=given.note)
+    else:
+        found = _from_tags(exif, xmp, *size)
+    if turned:
+        # The shutter rolls along the columns of this file, which the camera model cannot describe.
+        return _allow_any_turn(found, width, height)
+    # Size tags cannot show half a turn; only the name of the editor does.
+    if find_rotating_viewer(exif, xmp):
+        found = _allow_any_turn(found, width, height)
+    return _with_readout(found, exif, xmp)
+
+
+def _from_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration:
+    """The camera of a photo that is at least as wide as high."""
+    tagged = (max(exif.pixel_size), min(exif.pixel_size)) if exif.pixel_size else (width, height)
+    exif = replace(exif, pixel_size=tagged)
+    cropped = abs(tagged[0] * height / (tagged[1] * width) - 1.0) > _SAME_ASPECT
+    size = tagged if cropped else (width, height)
+    readers = (_from_fisheye_tags, _from_dewarp_data, _from_skydio_tags, _from_perspective_tags, _from_design_values)
+    found = next(filter(None, (read(exif, xmp, *size) for read in readers)), None) or _from_exif(exif, *size)
+    return _crop(found, width, height) if cropped else found
+
+
+def _crop(whole: CameraCalibration, width: int, height: int) -> CameraCalibration:
+    """The camera of the largest central crop that has the file's shape, with sigmas that allow other crops."""
+    scale = max(width / whole.camera.width, height / whole.camera.height)
+    old = whole.camera
+    cut_x, cut_y = (scale * old.width - width) / 2.0, (scale * old.height - height) / 2.0
+    cx, cy = scale * (old.cx + 0.5) - 0.5 - cut_x, scale * (old.cy + 0.5) - 0.5 - cut_y
+    camera = replace(old, width=width, height=height, fx=scale * old.fx, fy=scale * old.fy, cx=cx, cy=cy)
+    sigmas = replace(
+        whole.sigmas,
+        # A side of unchanged length shows that the crop was not resized.
+        focal=max(whole.sigmas.focal, 0.0 if scale == 1.0 else _CROPPED_FOCAL_SIGMA),
+        centre_px=math.hypot(scale * whole.sigmas.centre_px, max(cut_x, cut_y) / 2.0),
+        distortion_px=scale * whole.sigmas.distortion_px,
+    )
+    note = f"the size tags ({old.width} x {old.height} px) have another shape than the file: it may be cropped"
+    return CameraCalibration(camera, f"{whole.source}, cropped", sigmas, whole.note or note)
+
+
+def _allow_any_turn(found: CameraCalibration, width: int, height: int) -> CameraCalibration:
+    """The camera of a photo turned in an unknown direction: what depends on the direction moves into the sigmas."""
+    old, sigmas = found.camera, found.sigmas
+    off_centre_px = math.hypot(old.cx - (old.width - 1) / 2.0, old.cy - (old.height - 1) / 2.0)
+    radial = tuple(0.0 if old.model == "brown" and k in {2, 3} else value for k, value in enumerate(old.distortion))
+    fx, fy = (old.fx, old.fy) if width == old.width else (old.fy, old.fx)
+    camera = Camera(old.model, width, height, fx, fy, (width - 1) / 2.0, (height - 1) / 2.0, radial)
+    return replace(found, camera=camera, sigmas=replace(sigmas, centre_px=math.hypot(sigmas.centre_px, off_centre_px)))
+
+
+def _with_readout(found: CameraCalibration, exif: Exif, xmp: Xmp) -> CameraCalibration:
+    size = exif.pixel_size or (found.camera.width, found.camera.height)
+    readout_ms, sigma_s = _find_readout(exif, xmp, max(size), min(size))
+    camera = replace(found.camera, readout_s=readout_ms / 1000.0)
+    return replace(found, camera=camera, sigmas=replace(found.sigmas, readout_s=sigma_s))
+
+
+def _find_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float, float]:
+    """The time to read an image of this original size, ms, and its sigma, s."""
+    sensor, shutter = makers.find_sensor(exif, width, height), xmp.tags.get("ShutterType", "").lower()
+    if shutter == "mechanical" or (sensor.global_shutter and shutter != "electronic"):
+        return 0.0, 0.0
+    if not isinstance(modes := sensor.readout_ms, Mapping):
+        return (0.0, _SIGMA_UNKNOWN_READOUT_S) if modes is None else (modes, _SIGMA_READOUT_S)
+    is_wide = width / height > _CROPPED_ASPECT
+    sizes = [size for size in modes if (size[0] / size[1] > _CROPPED_ASPECT) == is_wide] or list(modes)
+    # A shrunk copy may come from any larger mode.
+    sizes = [size for size in sizes if size[0] >= width] or sizes[-1:]
+    is_certain = len(sizes) == 1 or sizes[0][0] == width
+    return modes[sizes[0]], _SIGMA_READOUT_S if is_certain else _SIGMA_UNKNOWN_READOUT_S
+
+
+def parse_dewarp_data(text: str) -> tuple[float, ...] | None:
+    """Parses DewarpData, "date;fx,fy,cx,cy,k1,k2,p1,p2,k3", where the date may be missing; None when invalid.
+
+    The principal point is relative to the image centre, px.
+
+    Source: DJI Phantom 4 RTK and Mavic 3M image processing guides.
+    """
+    values = parse_numbers(text.rpartition(";")[2])
+    return values if len(values) == 9 and values[0] > 0.0 and values[1] > 0.0 else None
+
+
+def _from_fisheye_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera of a fisheye lens that the tags or the camera model name; None for other lenses."""
+    name, stated = f"{exif.make} {exif.model}".lower(), xmp.tags.get("Camera:ModelType", "").lower()
+    widest = next((share for pattern, share in makers.FISHEYES.items() if re.search(pattern, name)), None)
+    if stated != "fisheye" and (stated or widest is None or xmp_number(xmp, "DewarpFlag") == 1.0):
+        return None
+    if camera := _from_fisheye_polynomial(exif, xmp, width, height):
+        if centre := _tagged_centre(exif, xmp, width, height):
+            camera = replace(camera, cx=centre[0], cy=centre[1])
+        return CameraCalibration(camera, "Camera:FisheyePolynomial", _lens_sigmas(camera, _TAGGED_FISHEYE))
+    nominal = _from_exif(exif, width, height)
+    # Makers derive the 35 mm equivalent of the widest mode as if the lens were no fisheye, which makes it too short.
+    focal = max((widest or 0.0) * width, 0.0 if nominal.is_guess else nominal.camera.fx)
+    camera = _centred_camera(width, height, focal or _GUESSED_FISHEYE_FOCAL * width, (0.0,) * 4)
+    if not focal:
+        return replace(nominal, camera=camera, source="a guess for a fisheye lens")
+    return CameraCalibration(camera, "nominal fisheye lens", _lens_sigmas(camera, _NOMINAL_FISHEYE))
+
+
+def _from_fisheye_polynomial(exif: Exif, xmp: Xmp, width: int, height: int) -> Camera | None:
+    """Fits OpenCV's fisheye model to that of Pix4D: radius in px = C * polynomial(angle / 90 deg)."""
+    affine = parse_numbers(xmp.tags.get("Camera:FisheyeAffineMatrix", ""))
+    polynomial = parse_numbers(xmp.tags.get("Camera:FisheyePolynomial", ""))
+    if len(affine) != 4 or polynomial[:2] != (0.0, 1.0) or max(map(abs, polynomial)) > 10.0:
+        return None
+    quarter_px = affine[0] * width / max(exif.pixel_size or (width,))
+    if not _is_possible_focal(quarter_px / (math.pi / 2.0), width):
+        return None
+    quarters = np.linspace(0.0, min(1.0, 0.5 * math.hypot(width, height) / quarter_px), 50)
+    powers = (quarters[:, None] * math.pi / 2.0) ** np.array([1, 3, 5])
+    focal, k1, k2 = np.linalg.lstsq(powers, quarter_px * np.polyval(polynomial[::-1], quarters))[0].tolist()
+    return _centred_camera(width, height, focal, (k1 / focal, k2 / focal, 0.0, 0.0)) if focal > 0.0 else None
+
+
+def _centred_camera(width: int, height: int, focal: float, fisheye: tuple[float, ...] = ()) -> Camera:
+    model = "fisheye" if fisheye else "pinhole"
+    return Camera(model, width, height, focal, focal, (width - 1) / 2.0, (height - 1) / 2.0, fisheye)
+
+
+def _is_dewarped(xmp: Xmp) -> bool:
+    """Whether the drone has removed the distortion; the focal length is unchanged."""
+    return xmp_number(xmp, "DewarpFlag") == 1.0
+
+
+def _from_dewarp_data(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera by DJI's factory calibration; None without a plausible one."""
+    full = _original_size(exif, _optical_centre(xmp, "CalibratedOpticalCenter"), width, height)
+    values = parse_dewarp_data(xmp.tags.get("DewarpData", ""))
+    if values is None or not _is_plausible_focal(values[0], exif, *full):
+        return None
+    fx, fy, dx, dy, *distortion = values
+    centre = (full[0] - 1) / 2.0 + dx, (full[1] - 1) / 2.0 + dy
+    model, coefficients = ("pinhole", ()) if _is_dewarped(xmp) else ("brown", tuple(distortion))
+    camera = Camera(model, *full, fx, fy, *centre, coefficients).resize(width, height)
+    source = "DewarpData" + (_DEWARPED if _is_dewarped(xmp) else "")
+    return CameraCalibration(camera, source, _lens_sigmas(camera, _FACTORY))
+
+
+def _from_design_values(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera by DJI's CalibratedFocalLength, which is the same for all cameras of a model."""
+    centre, focal = _optical_centre(xmp, "CalibratedOpticalCenter"), xmp_number(xmp, "CalibratedFocalLength")
+    full = _original_size(exif, centre, width, height)
+    if focal is None or not _is_plausible_focal(focal, exif, *full):
+        return None
+    # DJI's origin is the corner of the first pixel (it writes half the image size), OpenCV's is its centre.
+    cx, cy = centre if centre and _is_central(centre, *full) else (full[0] / 2.0, full[1] / 2.0)
+    camera = Camera("pinhole", *full, focal, focal, cx - 0.5, cy - 0.5).resize(width, height)
+    source = "CalibratedFocalLength" + (_DEWARPED if _is_dewarped(xmp) else ", distortion unknown")
+    return CameraCalibration(camera, source, _lens_sigmas(camera, _NOMINAL))
+
+
+def _from_skydio_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera by Skydio's factory calibration: pixels of the whole sensor, and k1, k2, k3 in DewarpData."""
+    fx, fy = (xmp_number(xmp, f"skydio:CalibratedFocalLength/{axis}") for axis in "XY")
+    centre = _optical_centre(xmp, "skydio:CalibratedOpticalCenter/")
+    if fx is None or fy is None or centre is None or exif.digital_zoom > _LONGEST_FOCAL:
+        return None
+    is_whole = _is_central(centre, *(exif.pixel_size or (width, height)))
+    # Thermal photos of the X2 carry the calibration of its colour camera.
+    if not is_whole and makers.find_band(exif, xmp, width, height).kind is makers.BandKind.THERMAL:
+        return None
+    full, zoom = _original_size(exif, centre, width, height), exif.digital_zoom
+    if not all(_is_plausible_focal(focal, exif if zoom == 1.0 else Exif(), *full) for focal in (fx, fy)):
+        return None
+    middle = (np.array(full) - 1.0) / 2.0
+    cx, cy = (middle + zoom * (centre - middle) if is_whole else middle).tolist()
+    k = parse_numbers(xmp.tags.get("skydio:DewarpData", ""))
+    is_raw = xmp.tags.get("skydio:PhotoDewarpResult", "NONE").endswith("NONE")
+    distortion = (k[0], k[1], 0.0, 0.0, k[2]) if len(k) == 3 and is_raw else ()
+    camera = Camera("brown" if distortion else "pinhole", *full, zoom * fx, zoom * fy, cx, cy, distortion)
+    camera = camera.resize(width, height)
+    shares = _FACTORY if distortion and is_whole else _NOMINAL
+    return CameraCalibration(camera, "Skydio's calibration tags", _lens_sigmas(camera, shares))
+
+
+def _from_perspective_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
+    """The camera by Pix4D's tags: millimetres from the corner of the sensor, and R1, R2, R3, T1, T2."""
+    focal = xmp_number(xmp, "Camera:PerspectiveFocalLength")
+    point_mm = parse_numbers(xmp.tags.get("Camera:PrincipalPoint", ""))
+    if focal is None:
+        return None
+    centre, px_per_mm = _tagged_centre(exif, xmp, width, height), _px_per_mm(exif, width)
+    if centre is None and len(point_mm) == 2 and point_mm[0] > 0.0:
+        # The resolution is missing, or that of a larger original. The principal point is about half the sensor.
+        px_per_mm = width / (2.0 * point_mm[0])
+    # Older MicaSense firmware writes pixels.
+    if xmp.tags.get("Camera:PerspectiveFocalLengthUnits") != "mm" and not _is_possible_focal(focal * px_per_mm, width):
+        focal /= exif.focal_plane_px_per_mm or math.inf
+    if exif.digital_zoom > 1.0 or not _is_plausible_focal(focal * px_per_mm, exif, width, height):
+        return None
+    camera = _centred_camera(width, height, focal * px_per_mm)
+    if centre is not None:
+        camera = replace(camera, cx=centre[0], cy=centre[1])
+    k = parse_numbers(xmp.tags.get("Camera:PerspectiveDistortion", ""))
+    if len(k) == 5 and any(k) and not _is_dewarped(xmp):
+        camera = replace(camera, model="brown", distortion=(k[0], k[1], k[3], k[4], k[2]))
+    shares = _FACTORY if centre and camera.distortion else _NOMINAL
+    return CameraCalibration(camera, "Camera:PerspectiveFocalLength", _lens_sigmas(camera, shares))
+
+
+def _px_per_mm(exif: Exif, width: int) -> float:
+    """Pixels of the file per mm of the sensor; 0 if unknown. The tagged resolution is that of the original image."""
+    original_px = max(exif.original_width_px or 0.0, *(exif.pixel_size or (width,)))
+    return (exif.focal_plane_px_per_mm or 0.0) * width / original_px
+
+
+def _tagged_centre(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float, float] | None:
+    """Camera:PrincipalPoint in pixels of the file, if it fits the resolution of the focal plane."""
+    point = [_px_per_mm(exif, width) * mm - 0.5 for mm in parse_numbers(xmp.tags.get("Camera:PrincipalPoint", ""))]
+    return (point[0], point[1]) if len(point) == 2 and _is_central(point, width, height) else None
+
+
+def _optical_centre(xmp: Xmp, prefix: str) -> tuple[float, float] | None:
+    cx, cy = (xmp_number(xmp, prefix + axis) for axis in "XY")
+    return (cx, cy) if cx is not None and cy is not None and 1.0 < min(cx, cy) <= max(cx, cy) < _LARGEST_PX else None
+
+
+def _is_central(point: Sequence[float], width: int, height: int) -> bool:
+    return max(abs(point[0] / width - 0.5), abs(point[1] / height - 0.5)) < _OFF_CENTRE
+
+
+def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
+    """The camera by the best of the EXIF tags, or a guess."""
+    by_sensor, by_tag, by_plane = _exif_focals(exif, width, height)
+    zoom, note = exif.digital_zoom, ""
+    # Makers differ in whether the 35 mm equivalent and the focal plane resolution include the digital zoom.
+    if by_sensor and by_tag and not 1.0 / _CONTRADICTION < by_tag / by_sensor < _CONTRADICTION * zoom:
+        focal, source = by_tag, "a guess from the 35 mm equivalent"
+        note = "the focal length tags contradict each other"
+    elif by_sensor:
+        focal, source = by_sensor, "EXIF focal length, sensor width table"
+        if by_tag and abs(by_sensor / by_tag - 1.0) > 0.05:
+            source += f" (the 35 mm tag alone would give {by_tag:.0f} px)"
+    elif by_tag:
+        focal, source = by_tag, "EXIF 35 mm equivalent (diagonal)"
+    elif by_plane:
+        focal, source = by_plane, "EXIF focal length and focal plane resolution"
+    else:
+        focal, source = _GUESSED_FOCAL * width, "a guess from the image size"
+        note = "the tags give no plausible focal length"
+    shares = _GUESSED if note else _NOMINAL
+    if zoom > 1.0 and _is_possible_focal(focal * zoom, width):
+        focal, source = focal * zoom, f"{source}, digital zoom {zoom:g}"
+        if not by_sensor:
+            shares = (max(shares[0], 1.0 - 1.0 / zoom), *shares[1:])
+    camera = _centred_camera(width, height, focal)
+    return CameraCalibration(camera, source, _lens_sigmas(camera, shares), note, bool(by_sensor or by_tag or by_plane))
+
+
+def _exif_focals(exif: Exif, width: int, height: int) -> list[float | None]:
+    """Focal lengths in px by sensor table, 35 mm equivalent and focal plane resolution; None if unknown or absurd."""
+    sensor = makers.find_sensor(exif, width, height)
+    # A narrower mode has all rows of the sensor, but not all columns.
+    used = width / height / sensor.aspect
+    sensor_mm = sensor.width_mm and sensor.width_mm * (used if used < 1.0 - _SAME_ASPECT else 1.0)
+    # The resolution of the focal plane is that of the original image.
+    original_px = max(exif.original_width_px or 0.0, *(exif.pixel_size or (width,)))
+    plane_mm = original_px / (exif.focal_plane_px_per_mm or math.inf)
+    focals = (
+        exif.focal_mm / sensor_mm * width if exif.focal_mm and sensor_mm else None,
+        focal_px_from_35mm(exif.focal_35mm, width, height),
+        exif.focal_mm / plane_mm * width if exif.focal_mm and plane_mm >= _NARROWEST_SENSOR_MM else None,
+    )
+    return [focal if focal and _is_possible_focal(focal, width) else None for focal in focals]
+
+
+def _is_possible_focal(focal: float, width: int) -> bool:
+    return _SHORTEST_FOCAL < focal / width < _LONGEST_FOCAL
+
+
+def _is_plausible_focal(focal: float, exif: Exif, width: int, height: int) -> bool:
+    """Whether a calibrated focal length roughly agrees with the 35 mm equivalent.
+
+    Some firmware writes millimetres, or the focal length of another camera of the drone.
+    """
+    expected = focal_px_from_35mm(exif.focal_35mm, width, height)
+    if expected is None or not _is_possible_focal(expected, width):
+        return _is_possible_focal(focal, width)
+    return 0.5 < focal / expected < 2.0
+
+
+def _original_size(exif: Exif, centre: tuple[float, float] | None, width: int, height: int) -> tuple[int, int]:
+    """The image size that the calibration tags refer to; differs from the file's size if the file was resampled."""
+    if exif.pixel_size is not None and exif.pixel_size != (width, height):
+        return exif.pixel_size
+    if centre is not None:
+        ratio_x, ratio_y = round(2.0 * centre[0]) / width, round(2.0 * centre[1]) / height
+        # A design value is exactly the middle of the original.
+        if all(value.is_integer() for value in centre) and abs(ratio_x / ratio_y - 1.0) * height < 1.0:
+            return round(2.0 * centre[0]), round(2.0 * centre[1])
+        # A measured centre is a few percent off the middle. Only a larger common factor means resampling.
+        if abs(ratio_x / ratio_y - 1.0) < 0.05 and not _is_central(centre, width, height):
+            scale = (ratio_x + ratio_y) / 2.0
+            return round(width * scale), round(height * scale)
+    return width, height
+
+
+def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> Camera:
+    if (camera.width, camera.height) == (width, height):
+        return camera
+    if abs(camera.width * height - camera.height * width) > max(width, height):
+        raise UnusablePhotoError(
+            f"the photo has {width} x {height} px, but the calibration ({source}) is for "
+            f"{camera.width} x {camera.height} px, "
+            "a different aspect ratio: calibrate the camera with the aspect ratio that you use in flight"
+        )
+    return camera.resize(width, height)
+
+
+def read_calibration(location: str) -> CameraCalibration:
+    """Reads the calibration file of a camera."""
+    with open_source(location) as stream:
+        camera = parse_calibration(stream.read(limits.CALIBRATION_BYTES.most + 1), location)
+    found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")
+    if max(abs(camera.cx / camera.width - 0.5), abs(camera.cy / camera.height - 0.5)) > 2.0 * _OFF_CENTRE:
+        return replace(
+            found, note=f"the principal point is far from the middle: check the image size in {found.source}"
+        )
+    return found

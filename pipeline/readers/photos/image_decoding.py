@@ -1,0 +1,209 @@
+"""Decodes JPEG, PNG and TIFF files, and encodes PNG."""
+
+from __future__ import annotations
+
+import io
+import math
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import cv2
+import numpy as np
+from PIL import Image, TiffImagePlugin, UnidentifiedImageError
+
+from pipeline.geometry.arrays import AnyArray, Bytes
+from pipeline.readers.photos.dji_tags import UnusablePhotoError
+
+# Pillow warns of unusual tags and of large images. Real problems are exceptions.
+warnings.filterwarnings("ignore", module=r"PIL\.")
+# OpenCV prints warnings for each damaged file.
+cv2.utils.logging.setLogLevel(cv2.utils.logging.LOG_LEVEL_SILENT)
+
+# First bytes of the supported formats.
+_MAGIC = {
+    b"\xff\xd8\xff": "JPEG",
+    b"\x89PNG\r\n\x1a\n": "PNG",
+    b"II*\0": "TIFF",
+    b"MM\0*": "TIFF",
+    b"II+\0": "TIFF",
+    b"MM\0+": "TIFF",
+}
+# Pillow refuses images above twice its own limit (179 megapixels). All aerial cameras have less.
+_MAX_PIXELS = 2 * (Image.MAX_IMAGE_PIXELS or 89_478_485)
+_TOO_LARGE = f"more than {_MAX_PIXELS // 1_000_000} megapixels: not an aerial photo"
+_UNDECODED = "its pixels cannot be decoded: copy it again from the card, or export it as JPEG"
+# OpenCV's flags by the factor; despite their names they say nothing about colour.
+_REDUCTIONS = {
+    1: 0,
+    2: cv2.IMREAD_REDUCED_GRAYSCALE_2,
+    4: cv2.IMREAD_REDUCED_GRAYSCALE_4,
+    8: cv2.IMREAD_REDUCED_GRAYSCALE_8,
+}
+# Deflate, the strongest compression of the three formats, reaches at most a factor of 1032.
+_MOST_PIXELS_PER_BYTE = 1032
+# Quantiles of the values that become black and white when a file has more than 8 bits: ignores a few hot pixels.
+_DARKEST, _BRIGHTEST = 0.001, 0.999
+# The quantiles come from about this many values.
+_SAMPLES = 1 << 20
+# Fast rather than small: extracted images are read only once or twice.
+_PNG_COMPRESSION_LEVEL = 1
+
+
+def image_format(data: bytes) -> str:
+    """JPEG, PNG or TIFF by a file's first bytes; empty for anything else."""
+    return next((name for magic, name in _MAGIC.items() if data.startswith(magic)), "")
+
+
+@contextmanager
+def convert_image_errors() -> Iterator[None]:
+    """Converts the exceptions of Pillow and OpenCV, which do not document what they raise for damaged files."""
+    try:
+        yield
+    except (UnusablePhotoError, MemoryError):
+        raise
+    except Exception as error:
+        raise UnusablePhotoError(f"damaged or truncated ({error}): copy it again from the card") from error
+
+
+def open_image(data: bytes) -> Image.Image:
+    """Opens an image file without decoding its pixels. To use within `convert_image_errors`."""
+    name = image_format(data)
+    if not name:
+        raise UnusablePhotoError("not an image (JPEG, TIFF or PNG), despite its name: remove it")
+    try:
+        image = Image.open(io.BytesIO(data), formats=(name,))
+    except Image.DecompressionBombError as error:
+        raise UnusablePhotoError(_TOO_LARGE) from error
+    except UnidentifiedImageError as error:
+        raise UnusablePhotoError(f"damaged or truncated (no {name} header): copy it again from the card") from error
+    _check_size(data, *image.size)
+    return image
+
+
+def _check_size(data: bytes, width: int, height: int) -> None:
+    if width * height > _MAX_PIXELS:
+        raise UnusablePhotoError(_TOO_LARGE)
+    if width * height > _MOST_PIXELS_PER_BYTE * len(data):
+        raise UnusablePhotoError(
+            f"damaged or truncated ({len(data)} bytes cannot hold {width} x {height} px): copy it again from the card"
+        )
+
+
+def _read_tiff_tags(data: bytes) -> TiffImagePlugin.ImageFileDirectory_v2:
+    """The main directory of a TIFF file. Pillow can read it also for types of pixels that it cannot open."""
+    tags = TiffImagePlugin.ImageFileDirectory_v2(data[: 16 if b"+" in data[:4] else 8])
+    stream = io.BytesIO(data)
+    stream.seek(tags.next)
+    tags.load(stream)
+    return tags
+
+
+def read_tiff_xmp(data: bytes) -> bytes:
+    """The XMP tag of a TIFF file; empty without one."""
+    with convert_image_errors():
+        packet = _read_tiff_tags(data).get(TiffImagePlugin.XMP, b"")
+    return packet if isinstance(packet, bytes) else b""
+
+
+def _deep_tiff_size(data: bytes) -> tuple[int, int] | None:
+    """Width and height of a TIFF with more than 8 bits per value; None for other files."""
+    if image_format(data) != "TIFF":
+        return None
+    with convert_image_errors():
+        tags = _read_tiff_tags(data)
+        if np.max(tags.get(TiffImagePlugin.BITSPERSAMPLE, 1)) <= 8:
+            return None
+        size = int(tags[TiffImagePlugin.IMAGEWIDTH]), int(tags[TiffImagePlugin.IMAGELENGTH])
+    _check_size(data, *size)
+    return size
+
+
+def decode_image(data: bytes, *, colour: bool) -> Bytes:
+    """Decodes the pixels as stored, to (height, width, 3) red, green, blue, or (height, width) luminance.
+
+    Orientation tags are ignored, because the camera model describes the sensor. Values of more than 8 bits, such
+    as temperatures, are scaled to 8 bits between the darkest and the brightest of the file.
+    """
+    flags = cv2.IMREAD_ANYDEPTH | (cv2.IMREAD_COLOR if colour else cv2.IMREAD_GRAYSCALE)
+    # OpenCV cannot convert between grey and colour for all types of values.
+    pixels = decode_stored_values(data, cv2.IMREAD_UNCHANGED if _deep_tiff_size(data) else flags)
+    if pixels.ndim == 3:
+        pixels = pixels[..., :3] if pixels.shape[2] >= 3 else pixels[..., 0]
+    if pixels.dtype != np.uint8:
+        if pixels.ndim == 3 and not colour:
+            pixels = cv2.cvtColor(pixels.astype(np.float32), cv2.COLOR_BGR2GRAY)
+        pixels = _scale_to_8_bits(pixels)
+    if (pixels.ndim == 3) != colour:
+        pixels = cv2.cvtColor(pixels, cv2.COLOR_GRAY2BGR if colour else cv2.COLOR_BGR2GRAY)
+    return np.asarray(cv2.cvtColor(pixels, cv2.COLOR_BGR2RGB) if colour else pixels, np.uint8)
+
+
+def decode_reduced(data: bytes, least_px: int) -> Bytes:
+    """Red, green and blue (height, width, 3), halved as often as the longer side keeps `least_px`.
+
+    JPEG files are reduced while they are decoded, which saves time and memory. A truncated file is an error.
+    """
+    if image_format(data) != "JPEG":
+        return halve_to(decode_image(data, colour=True), least_px)
+    with convert_image_errors(), open_image(data) as image:
+        width, height = image.size
+        # With a factor that does not divide both sides, the decoder would add part of a pixel.
+        exact = [k for k in _REDUCTIONS if width % k == height % k == 0 and max(width, height) >= k * least_px]
+        flags = _REDUCTIONS[max(exact, default=1)] | cv2.IMREAD_COLOR_RGB | cv2.IMREAD_IGNORE_ORIENTATION
+        pixels = cv2.imdecode(np.frombuffer(data, np.uint8), flags)
+        if pixels is None:
+            # OpenCV gives no reason; Pillow may.
+            image.load()
+            raise UnusablePhotoError(_UNDECODED)
+    return halve_to(np.asarray(pixels, np.uint8), least_px)
+
+
+def halve_to(image: Bytes, least_px: int) -> Bytes:
+    """Halves an image (height, width[, 3]) as often as its longer side keeps `least_px`."""
+    while max(image.shape[:2]) >= 2 * least_px and min(image.shape[:2]) > 1:
+        # At half the size this is the mean of four pixels, and also quick for odd sizes.
+        image = np.asarray(cv2.resize(image, (image.shape[1] // 2, image.shape[0] // 2)), np.uint8)
+    return image
+
+
+def decode_stored_values(data: bytes, flags: int) -> AnyArray:
+    """Decodes an image file with the given flags of `cv2.imdecode`."""
+    with convert_image_errors():
+        if (size := _deep_tiff_size(data)) is None:
+            with open_image(data) as image:
+                size = image.size
+        values = cv2.imdecode(np.frombuffer(data, np.uint8), flags | cv2.IMREAD_IGNORE_ORIENTATION)
+    if values is None or sorted(values.shape[:2]) != sorted(size):
+        raise UnusablePhotoError(_UNDECODED)
+    return values
+
+
+def _scale_to_8_bits(values: AnyArray) -> Bytes:
+    """Stretches the usual range of the values; NaN becomes their median."""
+    step = max(1, math.isqrt(values.size // _SAMPLES))
+    sample = values[::step, ::step]
+    sample = sample[np.isfinite(sample)].astype(np.float64)
+    if not sample.size:
+        raise UnusablePhotoError("no pixel has a value (all are NaN or infinite): remove it")
+    # The lowest or the highest value may stand for "no data", and fill any share of the image.
+    inner = sample[(sample > sample.min()) & (sample < sample.max())]
+    out = np.empty(values.shape, np.uint8)
+    with np.errstate(over="ignore", invalid="ignore"):
+        low, median, high = np.quantile(inner if inner.size and np.ptp(inner) else sample, (_DARKEST, 0.5, _BRIGHTEST))
+        gain = 255.0 / (high - low) if high > low else 1.0
+        # Row by row, to need little memory.
+        for row, stored in zip(out, values, strict=True):
+            row[:] = np.clip(np.round((np.nan_to_num(stored.astype(np.float64), nan=median) - low) * gain), 0, 255)
+    return out
+
+
+def encode_png(image: AnyArray) -> bytes:
+    """Encodes an image as PNG: grey or BGR, 8 or 16 bits."""
+    try:
+        good, data = cv2.imencode(".png", image, [cv2.IMWRITE_PNG_COMPRESSION, _PNG_COMPRESSION_LEVEL])
+    except cv2.error as error:
+        raise ValueError(str(error)) from error
+    if not good:
+        raise ValueError("no image")
+    return data.tobytes()

@@ -1,0 +1,267 @@
+"""Reads the tags of a photo and checks it for problems."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import TypeVar
+
+import numpy as np
+from PIL import Image
+
+from pipeline.readers.files import open_source, printable_location, stem, time_in_name
+from pipeline.readers.photos import dji_tags, makers
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration, camera_from_tags
+from pipeline.readers.photos.dji_tags import UnusablePhotoError
+from pipeline.readers.photos.image_decoding import (
+    convert_image_errors,
+    decode_image,
+    decode_reduced,
+    image_format,
+    open_image,
+    read_tiff_xmp,
+)
+from pipeline.readers.photos.photo_tags import Exif, Xmp, find_xmp_packet, read_exif, read_xmp, xmp_number
+from pipeline.readers.photos.pose_accuracy import LoggedSigmas, pose_sigmas
+
+# Larger files are not photos.
+_MAX_BYTES = 512 << 20
+# Largest differences between the tags of one camera: share of the focal length, px, distortion coefficients.
+_SAME_FOCAL, _SAME_CENTRE_PX, _SAME_COEFFICIENT = 0.01, 0.5, 1e-4
+Found = TypeVar("Found")
+
+
+@dataclass(frozen=True, slots=True)
+class PhotoRecord:
+    """A photo with its tags and problems."""
+
+    location: str  # Path or URL
+    frame_id: str  # File name without suffix; made unique later
+    sha256: str = ""  # Empty if the file is unreadable
+    width: int = 0  # As stored; 0 if unreadable
+    height: int = 0
+    make: str = ""
+    model: str = ""
+    time: datetime | None = None  # Of the exposure, UTC, by the clock of the camera
+    time_source: str = ""  # Tag that the time comes from
+    position: dji_tags.PhotoPosition | None = None
+    attitude: dji_tags.PhotoAttitude | None = None
+    absolute_m: float | None = None  # AbsoluteAltitude or EXIF altitude; see `absolute_datum`
+    relative_m: float | None = None  # Above the take-off point
+    ellipsoidal_m: float | None = None  # From a log
+    # Camera centre in a local frame, z up; `attitude` is then relative to this frame.
+    local_m: tuple[float, float, float] | None = None
+    aircraft_yaw_deg: float | None = None
+    velocity_m_s: tuple[float, float, float] | None = None  # East, north, up
+    turn_deg_s: tuple[float, float, float] | None = None  # Rotation of the camera about east, north, up
+    position_accuracy: dji_tags.PositionAccuracy = field(default_factory=dji_tags.PositionAccuracy)
+    # Additional sigmas from the error of the exposure time, if the pose comes from a log.
+    timing: LoggedSigmas | None = None
+    camera: CameraCalibration | None = None  # At the size of the file
+    image_problem: str = ""  # Why the image or its camera is unusable, and what to do; or empty
+    pose_problem: str = ""  # Why the tags contain no usable pose; a log may provide one
+    notes: tuple[str, ...] = ()  # Warnings about a usable photo
+    absolute_datum: str = ""  # Of `absolute_m`, if its source names one
+    absolute_by_gnss: bool = False  # Whether the tags say that `absolute_m` does not depend on the weather
+    attitude_sigmas_deg: tuple[float, float, float] | None = None  # Yaw, pitch, roll, as the tags state them
+    unsigned_deg: tuple[float, float] | None = None  # Latitude and longitude, if the hemisphere is unknown
+    band: makers.Band = field(default_factory=makers.Band)
+    capture_id: str = ""  # The same for all bands of an exposure; or empty
+    placed_by_log: bool = False  # Whether a log gave it its pose, by name or by time
+    constant_attitude: str = ""  # Why the attitude in its tags was dropped as not measured; or empty
+
+    @property
+    def trust(self) -> dji_tags.PositionTrust:
+        """The kind of source of its position."""
+        if self.local_m is not None:
+            return dji_tags.PositionTrust.NAMED_FILE
+        return self.position.trust if self.position else dji_tags.PositionTrust.TAGS
+
+    def with_position(self, position: dji_tags.PhotoPosition) -> PhotoRecord:
+        """The photo at a position from another source."""
+        return replace(self, position=position, pose_problem="" if self.attitude else self.pose_problem)
+
+    def sigmas(self, height_datum: str) -> LoggedSigmas:
+        """The sigmas of its pose, without those from timing."""
+        return pose_sigmas(
+            self.model, self.position_accuracy, height_datum,
+            fixed_to_aircraft=self.fixed_to_aircraft, attitude_deg=self.attitude_sigmas_deg,
+        )  # fmt: skip
+
+    @property
+    def problem(self) -> str:
+        """Why the photo is unusable without a log, and what to do; or empty."""
+        return "; ".join(text for text in (self.image_problem, self.pose_problem) if text)
+
+    @property
+    def fixed_to_aircraft(self) -> bool:
+        """Whether its attitude is that of a fixed wing, without a gimbal."""
+        return self.attitude is not None and self.attitude.fixed_to_aircraft
+
+
+def read_photo(
+    location: str, calibration: CameraCalibration | None = None, decode: Callable[[str, bytes], object] | None = None
+) -> PhotoRecord:
+    """Reads the tags of a photo and checks that its pixels can be decoded. Problems are reported in the record.
+
+    A `calibration` from the user replaces the tags. `decode` does that check instead and may keep the pixels; it gets
+    the SHA-256 and the bytes of the file.
+    """
+    if (text := printable_location(location)) != location:
+        return PhotoRecord(text, stem(text), image_problem="the file or folder name is not valid UTF-8: rename it")
+    with open_source(location) as stream:
+        data = stream.read(_MAX_BYTES + 1)
+    name = stem(location)
+    if not data:
+        return PhotoRecord(location, name, image_problem="the file is empty (0 bytes): copy it again from the card")
+    if len(data) > _MAX_BYTES:
+        return PhotoRecord(location, name, image_problem=f"the file has more than {_MAX_BYTES >> 20} MiB: not a photo")
+    digest = hashlib.sha256(data).hexdigest()
+    try:
+        width, height, packet = _read_header(data)
+        if decode:
+            decode(digest, data)
+        else:
+            decode_reduced(data, 1)
+    except UnusablePhotoError as error:
+        return PhotoRecord(location, name, digest, image_problem=str(error))
+    notes: list[str] = []
+    exif, xmp = _read_tags(data, packet, notes)
+    base = PhotoRecord(location, name, digest, width, height, exif.make, exif.model)
+    return _interpret_tags(base, exif, xmp, calibration, notes)
+
+
+def group_notes(records: Sequence[PhotoRecord]) -> dict[str, list[PhotoRecord]]:
+    """The photos with each note. Of notes that differ only in their numbers, the first stands for all."""
+    first: dict[str, str] = {}
+    groups: dict[str, list[PhotoRecord]] = {}
+    for record in records:
+        for note in record.notes:
+            groups.setdefault(first.setdefault(re.sub(r"\d+", "", note), note), []).append(record)
+    return groups
+
+
+def unify_cameras(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
+    """Gives the photos of one physical camera its most frequent intrinsics.
+
+    The tagged focal length may change with the focus or by rounding, and some photos may have lost it.
+    """
+    counts = Counter((record.make, record.model, record.camera) for record in records if record.camera)
+    distinct: dict[tuple[str, str, int, int], list[CameraCalibration]] = {}
+    unified = {}
+    for make, model, own in sorted(counts, key=lambda key: (key[2].is_guess, -counts[key], repr(key))):
+        others = distinct.setdefault((make, model, own.camera.width, own.camera.height), [])
+        same = next((other for other in others if _is_same_lens(own, other)), own)
+        if same is own:
+            others.append(own)
+        unified[make, model, own] = same
+    return [replace(r, camera=unified[r.make, r.model, r.camera]) if r.camera else r for r in records]
+
+
+def _is_same_lens(own: CameraCalibration, other: CameraCalibration) -> bool:
+    a, b = own.camera, other.camera
+    return not own.has_focal_tag or (
+        (a.model, len(a.distortion)) == (b.model, len(b.distortion))
+        and np.allclose((a.fx, a.fy), (b.fx, b.fy), rtol=_SAME_FOCAL)
+        and np.allclose((a.cx, a.cy), (b.cx, b.cy), atol=_SAME_CENTRE_PX)
+        and np.allclose(a.distortion, b.distortion, atol=_SAME_COEFFICIENT)
+    )
+
+
+def _interpret_tags(
+    base: PhotoRecord, exif: Exif, xmp: Xmp, calibration: CameraCalibration | None, notes: list[str]
+) -> PhotoRecord:
+    unusable: list[str] = []
+    unplaced: list[str] = []
+    time, time_source = dji_tags.exposure_time(exif, xmp)
+    if time is None:
+        time, time_source = time_in_name(base.frame_id)
+    position = _result_or_none(lambda: dji_tags.read_position(exif, xmp), unplaced)
+    attitude = _result_or_none(lambda: dji_tags.read_attitude(exif, xmp), unplaced)
+    camera = _result_or_none(lambda: camera_from_tags(exif, xmp, base.width, base.height, calibration), unusable)
+    notes.append(dji_tags.find_pixel_edit(exif, xmp, base.width, base.height))
+    notes += [found.note for found in (position, attitude, camera) if found is not None]
+    if exif.orientation not in {0, 1}:
+        notes.append(f"EXIF orientation {exif.orientation} is ignored: the pixels are used as stored")
+    if time is None and exif.invalid_capture_time:
+        notes.append(f"no time: the camera clock was not set ({exif.invalid_capture_time})")
+    accuracy = dji_tags.read_position_accuracy(exif, xmp)
+    if position and position.trust is dji_tags.PositionTrust.CORRECTED_EXIF and accuracy.sigma_horizontal_m:
+        # DJI's sigmas are those before the correction.
+        up_m = accuracy.sigma_vertical_m or accuracy.sigma_up_m
+        accuracy = dji_tags.PositionAccuracy(accuracy.rtk_flag, None, None, None, accuracy.sigma_horizontal_m, up_m)
+    return replace(
+        base,
+        time=time,
+        time_source=time_source,
+        position=position,
+        attitude=attitude,
+        absolute_m=dji_tags.read_altitude(exif, xmp, position),
+        absolute_datum=dji_tags.read_altitude_datum(exif, xmp),
+        absolute_by_gnss=xmp.tags.get("AltitudeType", "").lower() in {"gpsfusionalt", "rtkalt"},
+        attitude_sigmas_deg=dji_tags.read_attitude_sigmas(xmp),
+        unsigned_deg=dji_tags.read_unsigned_position(exif, xmp),
+        band=makers.find_band(exif, xmp, base.width, base.height, base.frame_id),
+        capture_id=next(filter(None, map(xmp.tags.get, makers.CAPTURE_TAGS)), ""),
+        relative_m=xmp_number(xmp, *makers.ABOVE_TAKEOFF_TAGS),
+        aircraft_yaw_deg=dji_tags.read_aircraft_yaw(exif, xmp),
+        velocity_m_s=dji_tags.read_velocity(xmp),
+        position_accuracy=accuracy,
+        camera=camera,
+        image_problem="; ".join(unusable),
+        pose_problem="; ".join(unplaced),
+        notes=tuple(note for note in notes if note),
+    )
+
+
+def _result_or_none(read: Callable[[], Found], problems: list[str]) -> Found | None:
+    try:
+        return read()
+    except UnusablePhotoError as error:
+        problems.append(str(error))
+        return None
+
+
+def _read_header(data: bytes) -> tuple[int, int, bytes]:
+    """Size and XMP packet; raises UnusablePhotoError."""
+    if image_format(data) == "TIFF":
+        # Many types of TIFF exist. Decode it in the same way as matching does.
+        height, width = decode_image(data, colour=False).shape
+        packet = read_tiff_xmp(data)
+        return width, height, find_xmp_packet(packet) or packet or find_xmp_packet(data)
+    with convert_image_errors(), open_image(data) as image:
+        (width, height), kind = image.size, image.format
+        packet = _xmp_packet(image, data)
+    # After an interrupted copy. Decoders show the missing part as grey.
+    if kind in {"JPEG", "MPO"} and data.endswith(bytes(64)) and not data.rstrip(b"\0").endswith(b"\xff\xd9"):
+        raise UnusablePhotoError("damaged or truncated (the end of the photo is missing): copy it again from the card")
+    return width, height, packet
+
+
+def _xmp_packet(image: Image.Image, data: bytes) -> bytes:
+    """The XMP packet in its usual place, else anywhere in the file: some programs write it into another tag."""
+    packet = image.info.get("xmp") or image.info.get("XML:com.adobe.xmp") or b""
+    packet = packet.encode("utf-8", "replace") if isinstance(packet, str) else bytes(packet)
+    return find_xmp_packet(packet) or packet or find_xmp_packet(data)
+
+
+def _read_tags(data: bytes, packet: bytes, notes: list[str]) -> tuple[Exif, Xmp]:
+    try:
+        xmp = read_xmp(packet) if packet else Xmp()
+    except ValueError as error:
+        notes.append(f"the XMP packet cannot be read ({error})")
+        xmp = Xmp()
+    # MakerNotes are slow to read, and only stand in for these angles.
+    has_angles = all(xmp_number(xmp, name) is not None for name in (*makers.GIMBAL_TAGS[0], makers.HEADING_TAGS[0]))
+    try:
+        exif = read_exif(data, maker_notes=not has_angles)
+    except MemoryError:
+        raise
+    except Exception as error:  # noqa: BLE001 - exifread raises many types of exceptions for damaged tags
+        notes.append(f"EXIF cannot be read ({type(error).__name__}: {error})")
+        exif = Exif()
+    return exif, xmp

@@ -1,0 +1,160 @@
+"""Reads the frame times of videos, and single frames as images."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from fractions import Fraction
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from pipeline.engine.errors import InputError
+from pipeline.geometry.arrays import Bools, Ints
+from pipeline.readers.files import local_copy
+from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds, nearest_index
+from pipeline.readers.photos.image_decoding import encode_png
+
+if TYPE_CHECKING:
+    from av.container import InputContainer
+    from av.video.frame import VideoFrame
+    from av.video.stream import VideoStream
+
+
+@dataclass(frozen=True, slots=True)
+class _FrameIndex:
+    """All frames, sorted by presentation time."""
+
+    pts: Ints  # (n,) presentation times, in units of the time base
+    is_keyframe: Bools  # (n,)
+    unit: Fraction  # Time base, s
+
+    @property
+    def time_ns(self) -> Nanoseconds:
+        """(n,) time after the first frame."""
+        since = (self.pts - self.pts[0]) * self.unit.numerator
+        # Exact integer arithmetic, because frames are later found by their time.
+        seconds, rest = np.divmod(since, self.unit.denominator)
+        half = self.unit.denominator // 2
+        return seconds * NS_PER_S + (rest * NS_PER_S + half) // self.unit.denominator
+
+
+def describe_video(location: str) -> tuple[ImageStream, dict[str, Any]]:
+    """Reads the frame times (after the first one) and properties of a video."""
+    with _open_video(location) as (container, stream):
+        index = _read_frame_index(location, container, stream)
+        time_ns = index.time_ns
+        mean_ns = (time_ns[-1] - time_ns[0]) / max(len(time_ns) - 1, 1)
+        context = stream.codec_context
+        facts = {
+            "duration_s": float(time_ns[-1] + mean_ns) / NS_PER_S,
+            "frame_rate_hz": float(NS_PER_S / mean_ns) if mean_ns else 0.0,
+            "frames": len(time_ns),
+            "width": context.width,
+            "height": context.height,
+            "codec": context.name,
+            # DJI writes local time, labelled as UTC.
+            "creation_time": container.metadata.get("creation_time", stream.metadata.get("creation_time", "")),
+        }
+        # Players apply this rotation, counter-clockwise; `read_frames` does not.
+        first = _FrameDecoder(container, stream, index).frame(0)
+        facts["rotation_deg"] = 0 if first is None else int(first.rotation)
+        name = Path(location).name
+        return ImageStream(name, time_ns, "", context.name, context.width, context.height), facts
+
+
+def read_frames(location: str, times_ns: Sequence[int] | Nanoseconds) -> Iterator[tuple[int, bytes, str]]:
+    """Yields the frames nearest to times after the first one: time, PNG and suffix. Damaged frames are skipped."""
+    with _open_video(location) as (container, stream):
+        index = _read_frame_index(location, container, stream)
+        time_ns = index.time_ns
+        decoder = _FrameDecoder(container, stream, index)
+        image: tuple[int, bytes] | None = None
+        for at in nearest_index(time_ns, np.asarray(times_ns, np.int64)).tolist():
+            if image is None or image[0] != at:
+                frame = decoder.frame(at)
+                image = None if frame is None else (at, encode_png(frame.to_ndarray(format="bgr24")))
+            if image is not None:
+                yield int(time_ns[at]), image[1], ".png"
+
+
+class _FrameDecoder:
+    """Decodes single frames, and seeks only when necessary."""
+
+    def __init__(self, container: InputContainer, stream: VideoStream, index: _FrameIndex) -> None:
+        self._container, self._stream, self._index = container, stream, index
+        self._frames: Iterator[VideoFrame] = iter(())
+        self._at = -1
+
+    def frame(self, at: int) -> VideoFrame | None:
+        """Decodes frame number `at`; None if it is damaged."""
+        import av  # noqa: PLC0415 - heavy
+
+        keys = np.flatnonzero(self._index.is_keyframe[: at + 1])
+        key = int(keys[-1]) if len(keys) else 0
+        target = int(self._index.pts[at])
+        try:
+            if not key <= self._at < at:
+                self._container.seek(int(self._index.pts[key]), stream=self._stream, backward=True)
+                self._frames = self._container.decode(self._stream)
+            self._at = -1
+            for frame in self._frames:
+                if frame.pts is not None and frame.pts >= target:
+                    if frame.pts > target or frame.is_corrupt:
+                        return None
+                    self._at = at
+                    return frame
+        except av.FFmpegError:
+            # Other frames may be intact.
+            pass
+        return None
+
+
+def _read_frame_index(location: str, container: InputContainer, stream: VideoStream) -> _FrameIndex:
+    """Reads the times of all packets, except those hidden by an edit list."""
+    import av  # noqa: PLC0415 - heavy
+
+    pts, key = [], []
+    try:
+        for packet in container.demux(stream):
+            if packet.pts is not None and packet.size and not packet.is_discard:
+                pts.append(packet.pts)
+                key.append(packet.is_keyframe)
+    except av.FFmpegError:
+        # Frames before the damage are still usable.
+        pass
+    shown, first = np.unique(np.array(pts, np.int64), return_index=True)
+    if not len(shown) or stream.time_base is None:
+        raise _invalid_video_error(location, "no video frame")
+    return _FrameIndex(shown, np.array(key, np.bool_)[first], stream.time_base)
+
+
+@contextmanager
+def _open_video(location: str) -> Iterator[tuple[InputContainer, VideoStream]]:
+    import av  # noqa: PLC0415 - heavy
+
+    with local_copy(location) as path:
+        try:
+            container = av.open(str(path), metadata_errors="replace")
+        except av.FFmpegError as error:
+            raise _invalid_video_error(location, error.strerror or type(error).__name__) from error
+        with container:
+            if not container.streams.video:
+                raise _invalid_video_error(location, "no video stream")
+            stream = container.streams.video[0]
+            # None for an unknown codec, although PyAV's type annotations do not allow it.
+            if getattr(stream, "codec_context", None) is None:
+                raise _invalid_video_error(location, "an unsupported codec")
+            stream.thread_type = "AUTO"
+            yield container, stream
+
+
+def _invalid_video_error(location: str, found: str) -> InputError:
+    return InputError(
+        "E-VIDEO-01", "the video cannot be read", where=location, found=found,
+        expected="an MP4 or MOV with H.264 or H.265",
+        hint="copy it again from the card; if the drone lost power while recording, put the card back into the drone, "
+        "which repairs the video",
+    )  # fmt: skip

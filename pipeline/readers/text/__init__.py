@@ -1,0 +1,1 @@
+"""Text as people type it: tables, control points and outlines."""

@@ -1,0 +1,230 @@
+"""Reads outlines from GeoJSON, KML, KMZ, Shapefiles (also zipped) and GeoPackages."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import warnings
+import zlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from io import StringIO
+from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory
+from typing import Any
+from zipfile import BadZipFile, ZipFile
+
+import numpy as np
+import shapely
+from defusedxml.ElementTree import ParseError, iterparse
+from pyproj import CRS
+from shapely.errors import ShapelyError
+from shapely.geometry import shape
+
+from pipeline.engine.errors import InputError
+from pipeline.engine.limits import NESTING, OUTLINE_BYTES, OUTLINE_CORNERS, OUTLINES, check_limit
+from pipeline.engine.text_encodings import decode_text
+
+FORMATS = "polygons as GeoJSON, KML, KMZ, Shapefile or GeoPackage"
+_NAME_FIELDS = ("label", "title", "id")
+_SHAPEFILE_PARTS = (".shp", ".shx", ".dbf", ".prj", ".cpg")
+_SHAPEFILE, _GEOPACKAGE, _ZIP = b"\x00\x00\x27\x0a", b"SQLite format 3", b"PK"
+_MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, ShapelyError)
+# GDAL and PROJ raise kinds of RuntimeError; pyogrio an UnboundLocalError for a .prj file that is not UTF-8.
+_UNREADABLE = (*_MALFORMED, OSError, RuntimeError, UnboundLocalError, EOFError, ParseError, BadZipFile, zlib.error)
+# Crossings that change the area by less than this share come from a double click.
+_SLIVER = 1e-3
+_LARGEST_COORDINATE = 1e10
+# Corners of an outline that is repaired: the number of crossings can grow with their square.
+_MOST_REPAIRED = 300
+
+
+@dataclass(frozen=True, slots=True)
+class Outline:
+    """A valid polygon of a file."""
+
+    name: str
+    polygon: shapely.Polygon  # x is east
+    crs: CRS | None  # None if the file names none
+
+
+@dataclass(frozen=True, slots=True)
+class SkippedOutline:
+    """A feature without a result."""
+
+    name: str
+    problem: str
+
+
+# Attributes, geometry (None if it is missing or damaged) and CRS.
+_Feature = tuple[Mapping[str, Any], shapely.Geometry | None, CRS | None]
+
+
+def read_outlines(path: Path) -> tuple[list[Outline], list[SkippedOutline]]:
+    """The polygons of all layers, at least one, and the other features. A closed line counts as a polygon."""
+    outlines: list[Outline] = []
+    skipped: list[SkippedOutline] = []
+    where = str(path)
+    try:
+        with TemporaryDirectory() as scratch, warnings.catch_warnings():
+            # GDAL warns of open rings and damaged features, which are handled here.
+            warnings.simplefilter("ignore")
+            for number, (fields, geometry, crs) in enumerate(_features(_main_file(path), Path(scratch), where), 1):
+                name = _name(fields) or str(number)
+                check_limit(OUTLINE_CORNERS, shapely.get_num_coordinates(geometry) - 1, f"{where}, outline {name}")
+                for part in _parts(geometry):
+                    found = _polygon_or_problem(part)
+                    if isinstance(found, str):
+                        skipped.append(SkippedOutline(name, found))
+                    else:
+                        outlines.append(Outline(name, found, crs))
+                    check_limit(OUTLINES, len(outlines) + len(skipped), where)
+    except _UNREADABLE as error:
+        raise InputError(
+            "E-VOLUME-01", "cannot read the outlines", where=where, found=str(error)[:200], expected=FORMATS
+        ) from error
+    if not outlines:
+        raise InputError(
+            "E-VOLUME-01", "the file has no polygons that can be used", where=where,
+            found="; ".join(f"{one.name}: {one.problem}" for one in skipped[:5]) or "no features", expected=FORMATS,
+            hint="draw a polygon around each pile, and save the edits of the layer",
+        )  # fmt: skip
+    return outlines, skipped
+
+
+def _main_file(path: Path) -> Path:
+    """The .shp file for any part of a Shapefile."""
+    if path.suffix.lower() not in _SHAPEFILE_PARTS[1:]:
+        return path
+    return path.with_suffix(".SHP" if path.suffix.isupper() else ".shp")
+
+
+def _features(path: Path, scratch: Path, where: str, *, unzip: bool = True) -> Iterator[_Feature]:
+    """Tells the format by the content. GDAL gets only ours: some others make it open further files and URLs."""
+    with path.open("rb") as file:
+        data = file.read(OUTLINE_BYTES.most + 1)
+    check_limit(OUTLINE_BYTES, len(data), where)
+    if unzip and data.startswith(_ZIP):
+        for member in _extract(path, scratch, where):
+            yield from _features(member, scratch, where, unzip=False)
+    elif data.startswith(_SHAPEFILE) and not any(path.with_suffix(end).exists() for end in (".shx", ".SHX")):
+        raise ValueError(f"{path.stem}.shx is missing; copy the .shx, .dbf and .prj files with the .shp file")
+    elif data.startswith((_SHAPEFILE, _GEOPACKAGE)):
+        yield from _layer_features(path)
+    elif (text := decode_text(data).strip()).startswith("<"):
+        yield from _layer_features(_clean_kml(text, scratch / "clean.kml", where))
+    elif text.startswith("{"):
+        yield from _geojson_features(text, where)
+    else:
+        raise ValueError("another format" if text else "an empty file")
+
+
+def _extract(path: Path, folder: Path, where: str) -> list[Path]:
+    """Unpacks the files with outlines from an archive."""
+    main = (".kml", ".shp", ".gpkg", ".geojson")
+    with ZipFile(path) as archive:
+        members = [
+            one
+            for one in archive.infolist()
+            if one.filename.lower().endswith((*main, *_SHAPEFILE_PARTS))
+            if not PurePosixPath(one.filename).name.startswith(".")
+        ]
+        check_limit(OUTLINE_BYTES, sum(one.file_size for one in members), where)
+        files = [Path(archive.extract(one, folder / "archive")) for one in members]
+    return [file for file in files if file.suffix.lower() in main]
+
+
+def _clean_kml(text: str, path: Path, where: str) -> Path:
+    """Checks KML and writes it as UTF-8."""
+    text = re.sub(r"^<\?xml[^>]*>", "", text)
+    depth = placemarks = 0
+    for event, element in iterparse(StringIO(text), ("start", "end")):
+        tag = element.tag.rpartition("}")[2]
+        if not depth and tag != "kml":
+            raise ValueError(f"XML with <{tag}>, not KML")
+        depth += 1 if event == "start" else -1
+        placemarks += event == "start" and tag == "Placemark"
+        check_limit(NESTING, depth, where)
+        check_limit(OUTLINES, placemarks, where)
+        element.clear()
+    path.write_text(text, encoding="utf-8")
+    return path
+
+
+def _layer_features(path: Path) -> Iterator[_Feature]:
+    import pyogrio  # noqa: PLC0415 - imports pandas, which takes a second
+
+    for layer, (_, kind) in enumerate(pyogrio.list_layers(path)):
+        # A table, such as the styles of QGIS.
+        if kind is None:
+            continue
+        about, _, shapes, columns = pyogrio.raw.read(
+            path, layer=layer, force_2d=True, max_features=OUTLINES.most + 1, datetime_as_string=True
+        )
+        crs = CRS.from_user_input(about["crs"]) if about["crs"] else None
+        for geometry, *values in zip(shapely.from_wkb(shapes, on_invalid="fix"), *columns, strict=True):
+            yield dict(zip(about["fields"], values, strict=True)), geometry, crs
+
+
+def _geojson_features(text: str, where: str) -> Iterator[_Feature]:
+    """Without GDAL, which does not say whether the file names a CRS, and takes an unknown one for WGS 84."""
+    codes = np.frombuffer(re.sub(r'"[^"]*"', "", re.sub(r"\\.", "", text)).encode(errors="replace"), np.uint8)
+    brackets = codes[np.isin(codes, list(b"[]{}"), kind="sort")]
+    steps = np.where(np.isin(brackets, list(b"[{"), kind="sort"), np.int8(1), np.int8(-1))
+    check_limit(NESTING, int(steps.cumsum(dtype=np.int32).max(initial=0)), where)
+    content = json.loads(text)
+    named = (content.get("crs") or {}).get("properties", {})
+    crs = CRS.from_user_input(named.get("name") or named.get("code")) if named else None
+    features = content.get("features", [content])
+    check_limit(OUTLINES, len(features), where)
+    for feature in features:
+        fields: dict[str, Any] = {}
+        try:
+            fields = {"id": feature.get("id"), **(feature.get("properties") or {})}
+            geometry = shapely.force_2d(shape(feature.get("geometry", feature)))
+        except _MALFORMED:
+            geometry = None
+        yield fields, geometry, crs
+
+
+def _name(fields: Mapping[str, Any]) -> str:
+    """The value of a usual field for names, in any case; else of one such as `pile_name`."""
+    # An empty number is NaN, and makes a column of integers one of floats.
+    texts = {
+        key.lower(): f"{value:.15g}" if isinstance(value, float) else str(value).strip()
+        for key, value in fields.items()
+        if value is not None and not (isinstance(value, float) and math.isnan(value))
+    }
+    keys = ("name", *(key for key in texts if key.endswith("name")), *_NAME_FIELDS)
+    return next((texts[key] for key in keys if texts.get(key)), "")
+
+
+def _parts(geometry: shapely.Geometry | None) -> list[shapely.Geometry | None]:
+    """The single geometries of a feature. A point beside others only places its label."""
+    if geometry is None or geometry.is_empty or not hasattr(geometry, "geoms"):
+        return [geometry]
+    parts = [part for member in geometry.geoms for part in _parts(member)]
+    return [part for part in parts if not isinstance(part, shapely.Point)] or parts[:1]
+
+
+def _polygon_or_problem(geometry: shapely.Geometry | None) -> shapely.Polygon | str:
+    corners = shapely.get_coordinates(geometry)
+    if geometry is None or not len(corners) or not np.all(np.abs(corners) < _LARGEST_COORDINATE):
+        return "its geometry is empty or damaged"
+    if isinstance(geometry, shapely.Point):
+        return "it is a point, not a polygon"
+    if isinstance(geometry, shapely.LineString):
+        if not geometry.is_closed or len(corners) < 4:
+            return "it is a line that is not closed, not a polygon"
+        geometry = shapely.Polygon(corners)
+    if geometry.is_valid:
+        return geometry
+    if not geometry.convex_hull.area:
+        return "it has no area"
+    if len(corners) <= _MOST_REPAIRED:
+        pieces = shapely.get_parts(shapely.make_valid(geometry, method="structure", keep_collapsed=False))
+        sizes = shapely.area(pieces)
+        if sizes.any() and np.allclose([sizes.sum(), geometry.area], sizes.max(), rtol=_SLIVER, atol=0.0):
+            return pieces[sizes.argmax()]
+    return "it crosses itself; move its corners in a GIS"

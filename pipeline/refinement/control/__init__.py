@@ -1,0 +1,1 @@
+"""Ties a flight to surveyed points."""

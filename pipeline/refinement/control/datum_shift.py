@@ -1,0 +1,108 @@
+"""Moves the log into the datum of the control points, so that the offset between both cannot bend the map."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import compress
+from typing import TypeVar
+
+import numpy as np
+
+from pipeline.engine.errors import InputError, MissingInformationError
+from pipeline.flight import Flight
+from pipeline.geodesy.enu import SEMI_MAJOR_M
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseCovariances
+from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.gcp_solver import SurveyedFlight, warn_of_shift
+
+Pose = TypeVar("Pose", bound=CameraPose)
+# Sigma of an offset about which the log says nothing.
+_FREE_M = 100.0
+# A larger level offset is a difference of datums, not an error of the log.
+_LEVEL_SIGMAS = 3.0
+# Neither a receiver nor an inexact datum transform explains a larger level offset.
+_MOST_LEVEL_M = 50.0
+
+
+def shift_to_control(
+    log: Flight, control: Sequence[GroundControlPoint], poses: Mapping[str, CameraPose], cameras: Mapping[str, Camera]
+) -> tuple[Floats, Flight]:
+    """The shift (3,) from the log to the control points, ENU m, and the flight with its logged poses shifted.
+
+    `poses` and `cameras` are first estimates by frame, in the datum of the log; frames may be missing. The shifted log
+    leaves the absolute height free, and also the level position if the control points contradict it.
+    """
+    if not control:
+        return np.zeros(3), log
+    shift = _find_shift(log, control, poses, cameras)
+    level = bool(np.any(np.abs(shift[:2]) > _LEVEL_SIGMAS * _position_sigmas(log)[:2]))
+    free = np.array([level, level, True])
+    shift = np.where(free, shift, 0.0)
+    # A wider common sigma would also let RTK positions drift.
+    sigma_m = tuple((free * _FREE_M).tolist())
+    moved = {name: replace(shift_pose(pose, shift), datum_sigma_m=sigma_m) for name, pose in log.logged_poses.items()}
+    first = {name: shift_pose(pose, shift) for name, pose in log.first_poses.items()}
+    return shift, replace(log, logged_poses=moved, first_poses=first)
+
+
+def shift_pose(pose: Pose, shift_m: Floats) -> Pose:
+    """Moves a pose by (3,) ENU m. It rises along its own vertical: those of a flight diverge by 16 cm/km per km."""
+    spread = pose.centre * (1.0, 1.0, 0.0) * shift_m[2] / SEMI_MAJOR_M
+    return replace(pose, centre=pose.centre + shift_m + spread)
+
+
+def check_shift(
+    log: Flight, refined: Mapping[str, CameraPose], where: str, *, same_heights: bool
+) -> tuple[Floats, list[str]]:
+    """How far (3,) the refined poses are from the unshifted log, ENU m, and a warning if that is unexpected.
+
+    Heights count only with `same_heights`: if log and control points claim datums that can be converted.
+    """
+    shift = np.median([pose.centre - log.logged_poses[name].centre for name, pose in refined.items()], axis=0)
+    sigma = _position_sigmas(log)
+    most_m = _MOST_LEVEL_M + _LEVEL_SIGMAS * float(np.max(sigma[:2]))
+    if np.linalg.norm(shift[:2]) > most_m:
+        raise InputError(
+            "E-CONTROL-17", "the control points are not where the flight was logged", where=where,
+            found=f"they move the flight by {shift[0]:+.0f} m east and {shift[1]:+.0f} m north",
+            expected=f"at most {most_m:.0f} m",
+            hint="check the CRS in the first line of this file, above all its datum",
+        )  # fmt: skip
+    return shift, warn_of_shift("flight", shift, sigma, heights=same_heights)
+
+
+def _find_shift(
+    log: Flight, control: Sequence[GroundControlPoint], poses: Mapping[str, CameraPose], cameras: Mapping[str, Camera]
+) -> Floats:
+    points = []
+    for point in control:
+        known = [
+            frame in poses and bool(np.isfinite(cameras[frame].rays(pixel)).all())
+            for frame, pixel in zip(point.frames, point.pixels, strict=True)
+        ]
+        if any(known):
+            points.append(replace(point, frames=tuple(compress(point.frames, known)), pixels=point.pixels[known]))
+    # The position error that all frames share is what the shift measures.
+    own = {name: _with_common_sigma(log.logged_poses[name], np.zeros(3)) for one in points for name in one.frames}
+    if points:
+        errors = PoseCovariances.from_measured_poses(own, np.zeros((0, 2), np.int64))
+        seen = SurveyedFlight(points, replace(log, cameras=cameras, refined_poses=poses, pose_covariances=errors))
+        if seen.determines_shift:
+            return -seen.fit_shift()[0]
+    raise MissingInformationError(
+        "E-CONTROL-16", "the control points do not determine the height of the map", where="refine.control_points",
+        found=f"marks in usable photos: {sum(len(point.frames) for point in points)}",
+        expected="at least two marks, seen from different directions", hint="mark the points in more photos",
+    )  # fmt: skip
+
+
+def _position_sigmas(log: Flight) -> Floats:
+    sigmas = [np.hypot(pose.common.position_m, pose.own.position_m) for pose in log.logged_poses.values()]
+    return np.asarray(np.median(sigmas, axis=0))
+
+
+def _with_common_sigma(pose: MeasuredPose, sigma_m: Floats) -> MeasuredPose:
+    return replace(pose, common=replace(pose.common, position_m=sigma_m))

@@ -1,0 +1,1 @@
+"""Refines all poses and lenses of a flight together."""

@@ -1,0 +1,246 @@
+"""Refines all poses of a flight and its lenses together (bundle adjustment), with the log as prior."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.flight import Flight
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.cameras import LENS_PARAMETERS
+from pipeline.geometry.groups import label_components
+from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covariance
+from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.gcp_solver import GcpError
+from pipeline.refinement.feature_tracks import TrackShard
+from pipeline.refinement.flight.bundle_problem import (
+    DONE,
+    FAR_SIGMAS,
+    ROBUST_SCALE,
+    AdjustmentState,
+    BundleProblem,
+    Map,
+)
+from pipeline.refinement.flight.cross_validation import (
+    choose_residual_terms,
+    compare_control,
+    compare_halves,
+    leave_out_control,
+)
+from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
+from pipeline.refinement.flight.self_check import SelfCheck
+from pipeline.refinement.flight.systematic_errors import POSITION
+from pipeline.refinement.pair.refined_pair import RefinedFrame
+from pipeline.refinement.pair.relative_pose import COMMON_SIGMA_PX
+from pipeline.refinement.sparse_cholesky import Covariances
+
+# First robust scale of the matches, in sigmas.
+_WIDEST = 200.0
+# Largest last step of the rounds before the last, in sigmas of the log.
+_DONE_BEFORE = 0.1
+# From first poses, a round ends when a step lowers the cost by less than this per frame. Pure noise in a pose's six
+# unknowns costs about 3. The early rounds only estimate the size of that noise, so they may stop sooner.
+_EARLY_GAIN, _LAST_GAIN = 0.3, 0.005
+# Each round estimates the noise of log and matches from the residuals of the last one.
+_ROUNDS = 4
+_SETTLED = 0.1
+# After these the model of the lenses stands, and so does the effect of what it leaves out.
+_SHAPING_ROUNDS = 2
+# From first poses, the first round takes the matches at about the weight that they end with on real flights.
+_FIRST_INFLATION = 20.0
+_LOG_ERRORS = ("yaw", "pitch", "roll", "east", "north", "up")
+
+
+def refine_flight(
+    log: Flight,
+    tracks: Sequence[TrackShard],
+    near: Ints,
+    *,
+    control: Sequence[GroundControlPoint] = (),
+    run: Map = map,
+    scale_sigma: float = 0.0,
+) -> RefinedFlight:
+    """Refines all frames and their lenses together.
+
+    `near` (m, 2) lists the frames whose covariance is needed. `scale_sigma` is that of the scale of all logged
+    positions, as a share.
+    """
+    tracks = [shard for shard in tracks if shard.frames]
+    if not tracks and not control:
+        return logged_flight(log, near)
+    names = list(log.logged_poses)
+    problem = BundleProblem.from_flight(log, tracks, control, run)
+    try:
+        state, covariances, noise, left_out = _solve_problem(problem)
+    except np.linalg.LinAlgError as error:
+        raise EmptyResultError(
+            "E-REFINE-01",
+            "the photos cannot be adjusted together",
+            found=str(error),
+            hint="refine each pair alone, without control points: --set refine.mode=pair",
+        ) from error
+    wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
+    lenses, check = noise.lenses, replace(compare_halves(noise, state), control=compare_control(left_out))
+    lens_covariance = check.lens_factor**2 * covariances.block(problem.key_of_lens)
+    main, weights = lenses.main_errors(lens_covariance)
+    errors = _errors(
+        log,
+        noise,
+        near,
+        covariances,
+        weights,
+        check,
+        scale_sigma * (state.placed.centre - state.placed.centre.mean(axis=0)),
+    )
+    seen = [*(frames for shard in tracks for frames in shard.frames), *problem.control_frames]
+    touched = {int(frame) for some in seen for frame in some}
+    far = replace(problem, own_sigma=noise.own_sigma).deviation_sigmas(state)
+    frames = {
+        name: RefinedFrame(
+            CameraPose(state.placed.rotation[i], state.placed.centre[i]),
+            errors.between(name, name),
+            i in touched,
+            _describe_deviation(far[i]),
+        )
+        for i, name in enumerate(names)
+    }
+    now = lenses.adjusted_cameras(state.lens)
+    turns = (lenses.turns(state.lens) + state.turned).tolist()
+    cameras = {name: replace(now[lenses.of_frame[i]], turn_rad=tuple(turns[i])) for i, name in enumerate(names)}
+    factors = np.median(noise.own_sigma / problem.own_sigma, axis=0).tolist()
+    return RefinedFlight(
+        frames,
+        errors,
+        cameras,
+        _estimates(problem, state, covariances, lens_covariance),
+        noise.inflation,
+        _count_components(tracks, len(names), noise.set_aside),
+        state.converged,
+        lens_errors=lenses.errors_by_frame(main, lens_covariance, names),
+        noise_factors={name: round(value, 3) for name, value in zip(_LOG_ERRORS, factors, strict=True)},
+        velocities=dict(zip(names, lenses.velocity_m_s, strict=True)),
+        wrong_pairs=frozenset(pair.pair_id for pair in log.pairs.values() if (pair.ref, pair.src) in wrong),
+        check=check,
+        left_out=tuple(left_out),
+    )
+
+
+def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances, BundleProblem, list[GcpError]]:
+    """The minimum, its covariances, the problem with the noise that it shows, and the errors of `leave_out_control`."""
+    if problem.first is not None:
+        problem = replace(problem, inflation=_FIRST_INFLATION)
+    state, number, of_matches, common = problem.start(), 0, None, 1.0
+    while True:
+        before, number = problem, number + 1
+        last = number >= _ROUNDS
+        least_gain = (_LAST_GAIN if last else _EARLY_GAIN) * problem.n_frames if problem.first else 0.0
+        widest = _WIDEST if number == 1 else ROBUST_SCALE
+        of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches, least_gain)
+        problem = replace(problem, inflation=state.scatter)
+        if number <= _SHAPING_ROUNDS:
+            common = problem.common_inflation(state, problem.covariances(state, of_matches))
+        problem = replace(problem, inflation=problem.inflation * common)
+        covariances = problem.covariances(state, of_matches)
+        factors, wrong = problem.noise_factors(state, covariances), problem.wrong_pairs(state)
+        of_lens = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
+        changes = np.abs(np.log([*factors.ravel(), np.sqrt(problem.inflation / before.inflation)]))
+        same = wrong == problem.set_aside and np.all(of_lens == 1.0) and np.all(changes < _SETTLED)
+        terms = choose_residual_terms(replace(problem, set_aside=wrong), state) if number == 1 else np.zeros(0)
+        settled = same and state.converged and not terms.any()
+        if last or (settled and not least_gain):
+            if not problem.control:
+                return state, covariances, problem, []
+            formal = problem.covariances(state, of_matches, formal=True)
+            return state, covariances, problem, leave_out_control(problem, state, formal)
+        # A large flight's take hundreds of megabytes, so never keep two.
+        del covariances
+        number = _ROUNDS if settled else number
+        if terms.any() or wrong != problem.set_aside:
+            of_matches = None
+        problem = replace(
+            problem, own_sigma=problem.own_sigma * factors, shared=problem.measure_drift(state), set_aside=wrong
+        )
+        if terms.any():
+            # What seemed to contradict the given lens may have come from these terms.
+            problem, state = problem.with_residual_terms(state, terms)
+        else:
+            problem = replace(problem, lenses=replace(problem.lenses, sigma=problem.lenses.sigma * of_lens))
+
+
+def logged_flight(log: Flight, near: Ints) -> RefinedFlight:
+    """A flight as logged, with the errors of its poses and lenses."""
+    lenses = LensCalibration.from_flight(log)
+    covariance = np.diag(lenses.sigma[lenses.unknown] ** 2)
+    main, _ = lenses.main_errors(covariance)
+    frames = {name: RefinedFrame(pose, frame_covariance(pose)) for name, pose in log.logged_poses.items()}
+    errors = PoseCovariances.from_measured_poses(log.logged_poses, near)
+    lens_errors = lenses.errors_by_frame(main, covariance, list(frames))
+    return RefinedFlight(frames, errors, dict(log.cameras), (), 1.0, lens_errors=lens_errors)
+
+
+def _count_components(tracks: Sequence[TrackShard], frames: int, set_aside: frozenset[tuple[int, int]]) -> int:
+    """Number of sets of frames that tracks connect; ignores frames without tracks."""
+    pairs = [(int(one[0]), int(other)) for shard in tracks for one in shard.frames for other in one[1:]]
+    pairs = [pair for pair in pairs if pair not in set_aside]
+    if not pairs:
+        return 0
+    ends = np.array(pairs)
+    return len(np.unique(label_components(ends, frames)[ends]))
+
+
+def _errors(
+    log: Flight,
+    problem: BundleProblem,
+    near: Ints,
+    covariances: Covariances,
+    weights: Floats,
+    check: SelfCheck,
+    by_scale_m: Floats,
+) -> PoseCovariances:
+    """Covariances between frames, and with the main lens errors, which are `weights` (u, 6) of the lens parameters.
+
+    They grow as the check demands. `by_scale_m` (n, 3) is the shift of each frame by one sigma of the log's scale.
+    """
+    frame = np.arange(problem.n_frames)
+    own_keys, with_lens = np.column_stack([frame, frame]), np.column_stack([frame, 0 * frame + problem.key_of_lens])
+    # All at once: they need the same parts of the inverse.
+    own, between, by_lens = covariances.blocks(own_keys, near, with_lens)
+    between = between.reshape(-1, 6, 6)
+    # No check sees the offset that all logged positions share, so its sigma stays.
+    sigmas = {} if problem.control else dict(zip(problem.shared.names, problem.shared.sigma, strict=True))
+    offset = np.diag([sigmas.get(name, 0.0) ** 2 for name in POSITION])
+    by_main = check.lens_factor**2 * by_lens @ weights
+    for (one, other), blocks in ((own_keys.T, own), (near.T, between)):
+        blocks[:] *= check.factor**2
+        blocks[:, 3:, 3:] += by_scale_m[one, :, None] * by_scale_m[other, None] - (check.factor**2 - 1.0) * offset
+        if check.lens_factor > check.factor:
+            blocks[:] += (1.0 - (check.factor / check.lens_factor) ** 2) * by_main[one] @ by_main[other].swapaxes(1, 2)
+    shared_rad = [COMMON_SIGMA_PX / log.cameras[name].focal_px for name in log.logged_poses]
+    own[:, range(3), range(3)] += np.array(shared_rad)[:, None] ** 2
+    return PoseCovariances.with_lens_errors(list(log.logged_poses), own, near, between, by_main)
+
+
+def _estimates(
+    problem: BundleProblem, state: AdjustmentState, covariances: Covariances, lens_covariance: Floats
+) -> tuple[EstimatedParameter, ...]:
+    """The constant systematic errors, then the usual lens parameters."""
+    shared, lenses = problem.shared, problem.lenses
+    names = [*shared.names, *(LENS_PARAMETERS[k % len(LENS_PARAMETERS)] for k in lenses.unknown)]
+    values = np.concatenate([state.constant, state.lens[lenses.unknown]])
+    priors = np.concatenate([shared.sigma, lenses.sigma[lenses.unknown]])
+    variances = np.diag(covariances.block(problem.key_of_constant)), np.diag(lens_covariance)[: len(lenses.unknown)]
+    rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), strict=True)
+    return tuple(EstimatedParameter(*row) for row in rows)
+
+
+def _describe_deviation(far: Floats) -> str:
+    said = [
+        f"the logged {what} does not fit the photos (off by {sigmas:.0f} sigmas) and was not used"
+        for what, sigmas in zip(("attitude", "position"), far, strict=True)
+        if sigmas > FAR_SIGMAS
+    ]
+    return "; ".join(said)

@@ -1,0 +1,601 @@
+"""The unknowns and the cost of a bundle adjustment with the log as prior, and the search for its minimum."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pipeline.flight import Flight
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
+from pipeline.geometry.lens_residual import RESIDUAL_TERMS
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import gimbal_error_axes, look_straight_down, vector_from_rotation
+from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
+from pipeline.refinement.feature_tracks import TrackShard
+from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.systematic_errors import SystematicErrors, model_systematic_errors, widen_drift
+from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
+from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem, elimination_order
+
+ROBUST_SCALE = 3.0
+_MOST_STEPS = 40
+# The robust scale falls by this factor at each step; faster from first poses, which fit the matches already.
+_NARROWING, _QUICK_NARROWING = 0.4, 0.2
+_NONE = 1e-12
+_MOST_CARRIED = 0.9
+# Damping after a step that did not lower the cost: the first one, its growth, and the one at which the search ends.
+_LEAST_DAMPING, _MORE_DAMPING, _MOST_DAMPING = 1e-7, 100.0, 100.0
+# Damping of the step back into a curved valley; it must not move along the valley again.
+_ACROSS_DAMPING = 1e-4
+# Damping that covers the rounding errors of eliminated depths.
+_ROUNDING = 1e-10
+# The cost jumps by up to this share where the depths of tracks with a wrong match change sides.
+_COST_NOISE = 0.002
+# A pair is wrong if its median residual is above so many sigmas, and so many times the usual one.
+_WRONG_PAIR = 6.0
+# Attitudes that come from the photos are no second measurement. Together they have this sigma, which holds the rotation
+# about a single strip.
+_REPLACED_SIGMA_RAD = np.radians(4.0)
+# The drift changes the position, and the rotation about the vertical.
+_DRIFTING = [3, 4, 5, 2]
+# Largest last step, in sigmas of the log.
+DONE = 1e-2
+# Frames that deviate from the log by more than this, and by several times the usual, lose weight with the square of it.
+FAR_SIGMAS = 5.0
+# Median length of three independent errors, in sigmas.
+_USUAL_SIGMAS = 1.54
+_LEAST_RAD, _LEAST_M = 1e-6, 1e-4
+# Rotation of a camera while it is read, relative to the sigma of its attitude.
+_TURN_SHARE = 0.2
+# Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
+_RTK_M = 0.05
+# The table's noise levels count like this many frames.
+_PRIOR_FRAMES = 6.0
+# What a lens model leaves of a real lens, in photos of up to 1600 px.
+_MODEL_ERROR_PX = 0.08
+# More photos of a camera do not determine its lens any better.
+_MOST_PHOTOS = 50
+# Photos that look straight down take their focal length from small errors of the model if its prior is this vague. On
+# real flights, it was then off by up to three times its sigma.
+_VAGUE_FOCAL, _OPEN_FOCAL_INFLATION = 0.15, 9.0
+
+
+# Applies a function to items, perhaps in several processes; the results keep their order.
+Map = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+
+
+@dataclass(slots=True)
+class AdjustmentState:
+    """Current values of all unknowns."""
+
+    placed: CameraPose  # Poses of all n frames
+    # (n, 3) rad, rotation of every frame's camera while it was read beside the logged one, on its own axes
+    turned: Floats
+    constant: Floats  # (c,) constant systematic errors
+    drift: Floats  # (k, 4) drift of the positions (m) and of the yaw (rad) at the knots
+    lens: Floats  # Changes of the lens parameters
+    tracks: list[TrackState | Path]  # Depths and residuals of each shard
+    points: list[Floats]  # (3,) of each control point, ENU m
+    scatter: float = 1.0  # Factor by which the information of the matches seems too large
+    converged: bool = False  # Whether the last step was small enough
+    costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
+    pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas
+    last_step: tuple[Mapping[int, Floats], float] | None = None  # By key, with its gain, if the next may continue it
+
+
+@dataclass(frozen=True, slots=True)
+class BundleProblem:
+    """A flight to refine."""
+
+    logged: CameraPose  # Poses of all n frames
+    gimbal_from_enu: Floats  # (n, 3, 3) from rotation vectors to errors of yaw, pitch and roll
+    own_sigma: Floats  # (n, 6) of each frame's independent error: yaw, pitch, roll, east, north, up
+    turn_sigma_rad: Floats  # (n,) of the rotation of each frame's camera while it was read
+    turning: bool  # Whether any camera turns
+    shared: SystematicErrors
+    lenses: LensCalibration
+    tracks: Sequence[TrackShard]
+    control: Sequence[GroundControlPoint] = ()
+    control_frames: Sequence[Ints] = ()  # Indices of the frames of each control point
+    inflation: float = 1.0  # Factor by which the information of the matches is too large
+    run: Map = map
+    order: Sequence[Ints] = ()  # Of the unknowns' elimination
+    first: tuple[CameraPose, Floats] | None = None  # Poses and lens changes to start from; None for the logged ones
+    measured: Bools | bool = True  # (n, 6) which values of the log are measurements
+    yaw_drift_rad: float = _LEAST_RAD  # Sigma of the slow change of the logged yaw
+    set_aside: frozenset[tuple[int, int]] = frozenset()  # Indices of ref and src of wrong pairs
+
+    @classmethod
+    def from_flight(
+        cls, log: Flight, tracks: Sequence[TrackShard], control: Sequence[GroundControlPoint] = (), run: Map = map
+    ) -> BundleProblem:
+        """The problem with the accuracies of the log."""
+        names, poses, time_s = list(log.logged_poses), list(log.logged_poses.values()), log.time_s
+        first_m = np.array([pose.centre for pose in log.at_start().logged_poses.values()])
+        shared = model_systematic_errors(poses, np.array([time_s[name] for name in names]), first_m)
+        turn_sigma_rad = _turn_sigmas(log)
+        own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
+        own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
+        rotations, centres = np.stack([pose.rotation for pose in poses]), np.stack([pose.centre for pose in poses])
+        problem = cls(
+            CameraPose(rotations, centres),
+            np.asarray(np.linalg.pinv(gimbal_error_axes(rotations)), np.float64),
+            np.hstack([np.maximum(own_rad, _LEAST_RAD), np.maximum(own_m, _LEAST_M)]),
+            turn_sigma_rad,
+            bool(np.any(turn_sigma_rad > 0.0)),
+            shared,
+            LensCalibration.from_flight(log),
+            tracks,
+            control,
+            [np.array([names.index(frame) for frame in point.frames]) for point in control],
+            run=run,
+        )
+        problem = replace(problem, order=problem._elimination_order())
+        return problem.with_first_poses(log) if log.first_poses else problem
+
+    def with_first_poses(self, log: Flight) -> BundleProblem:
+        """The problem with a start, and with a first estimate of the log's noise from its distance to that start."""
+        rows = np.flatnonzero([name in log.first_poses for name in log.logged_poses])
+        poses = [log.first_poses[name] for name in log.logged_poses if name in log.first_poses]
+        rotation, centre = self.logged.rotation.copy(), self.logged.centre.copy()
+        rotation[rows], centre[rows] = [pose.rotation for pose in poses], [pose.centre for pose in poses]
+        lens = np.zeros((len(self.lenses.cameras), len(LENS_PARAMETERS)))
+        for k, pose in dict(zip(self.lenses.of_frame[rows].tolist(), poses, strict=True)).items():
+            lens[k] = lens_change(self.lenses.cameras[k], pose.camera)
+        measured = np.ones((self.n_frames, 6), np.bool_)
+        measured[rows] = ~np.repeat([pose.replaced for pose in poses], (1, 2, 3), axis=1)
+        problem = replace(self, first=(CameraPose(rotation, centre), lens.ravel() * (self.lenses.sigma > 0.0)))
+        errors, sigma = problem.own_errors(problem.start()) * self.own_sigma, self.own_sigma.copy()
+        by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
+        # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
+        noise = np.array([0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
+        replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
+        sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
+        sigma[:, 3:] = np.where(sigma[:, 3:] < _RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
+        yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) else 0.0, _LEAST_RAD)
+        return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad)
+
+    def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
+        """Problem and state with the residual distortion as further unknowns; `sigma` (c,) is by camera."""
+        added = np.repeat(sigma, RESIDUAL_TERMS)
+        lenses = replace(self.lenses, sigma=np.append(self.lenses.sigma, added))
+        return replace(self, lenses=lenses), replace(state, lens=np.append(state.lens, 0.0 * added))
+
+    def _elimination_order(self) -> list[Ints]:
+        seen = [*(frames for shard in self.tracks for frames in shard.frames), *self.control_frames]
+        costs = [*map(np.array, map(self._keys, seen)), *self._log_keys()]
+        return elimination_order(np.array(sorted(self._units())), costs, self.key_of_constant)
+
+    def start(self) -> AdjustmentState:
+        """The initial state: the first poses, or else the logged ones."""
+        placed, lens = self.first or (self.logged, np.zeros(len(self.lenses.sigma)))
+        return AdjustmentState(
+            placed=placed,
+            turned=np.zeros((self.n_frames, 3)),
+            constant=np.zeros(len(self.shared.sigma)),
+            drift=np.zeros((len(self.shared.knot_s), len(_DRIFTING))),
+            lens=lens,
+            tracks=[TrackState() for _ in self.tracks],
+            points=[one.surveyed_m for one in self.control],
+        )
+
+    def deviation_from_log(self, state: AdjustmentState) -> Floats:
+        """(n, 6) rotation and shift of every frame relative to its logged pose."""
+        turned = state.placed.rotation @ self.logged.rotation.swapaxes(1, 2)
+        return np.hstack([vector_from_rotation(turned), state.placed.centre - self.logged.centre])
+
+    def own_errors(self, state: AdjustmentState) -> Floats:
+        """(n, 6) independent errors of the log: yaw, pitch, roll, east, north, up, in sigmas."""
+        off = self.deviation_from_log(state) - self._systematic_part(state)
+        return np.einsum("nij,nj->ni", self._whitening(), off)
+
+    def deviation_sigmas(self, state: AdjustmentState) -> Floats:
+        """(n, 2) length of the independent errors of each frame's rotation and position, in sigmas."""
+        return np.linalg.norm(self.own_errors(state).reshape(-1, 2, 3), axis=2)
+
+    def _systematic_part(self, state: AdjustmentState) -> Floats:
+        """(n, 6) deviations that the systematic errors explain."""
+        shared = self.shared
+        out: Floats = shared.jacobian @ state.constant
+        share = shared.knot_weight[:, None]
+        before, after = state.drift[shared.knot_index], state.drift[shared.knot_index + 1]
+        out[:, _DRIFTING] += (1.0 - share) * before + share * after
+        return out
+
+    def solve(
+        self,
+        state: AdjustmentState,
+        widest: float,
+        done: float = DONE,
+        known: LinearSystem | None = None,
+        least_gain: float = 0.0,
+    ) -> LinearSystem:
+        """Moves the state to the minimum; returns the linearised cost of the matches there.
+
+        The robust scale of the matches falls from `widest` sigmas; the last step is below `done` sigmas of the log.
+        Every step lowers the cost; one that does not is taken back and damped (Levenberg-Marquardt). `known` is the
+        result of the last call, if only weights have changed since, and `widest` is ROBUST_SCALE. The search also
+        ends if a step promises less than `least_gain`.
+        """
+        scales = [widest]
+        while scales[-1] > ROBUST_SCALE:
+            scales.append(max(ROBUST_SCALE, scales[-1] * (_QUICK_NARROWING if self.first else _NARROWING)))
+        level, damping, narrowest = 0, 0.0, len(scales) - 1
+        # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
+        least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))
+        state.converged, state.last_step = False, None
+        system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
+        for _ in range(_MOST_STEPS):
+            following = min(level + 1, narrowest)
+            trial, size, gain = self._step(state, system, damping, carry=level == narrowest and not damping)
+            # A large flight's system takes hundreds of megabytes, so never keep two.
+            del system
+            ending = level == narrowest and not damping and (size < done or abs(gain) < least_gain)
+            eliminator = replace(self._eliminator(trial, scales[following], last=ending), cost_scales=scales)
+            of_matches = self._linearise_matches(trial, eliminator, state)
+            system = self._system(trial, of_matches, scales[following])
+            gained, cost = self._gained(state, trial, scales, {level, following})
+            if ending and (size < done or gained > -_COST_NOISE * cost):
+                _adopt(state, replace(trial, converged=True, costs=trial.costs[-1:]))
+                return of_matches
+            del of_matches
+            if not gained > 0.0:
+                # A long step leaves a curved valley, and the next one returns to it further down.
+                trial, _, _ = self._step(trial, system, max(damping, _ACROSS_DAMPING))
+                del system
+                system = self._linearise(trial, scales, following, state)
+                gained, cost = self._gained(state, trial, scales, {level, following})
+            if gained > 0.0:
+                _adopt(state, trial)
+            else:
+                _delete_files(trial.tracks, state.tracks)
+                state.last_step = None
+            enough = least_gain if gained > 0.0 else max(least_gain, _COST_NOISE * cost)
+            state.converged = level == narrowest and damping <= _LEAST_DAMPING and abs(gain) < enough
+            if state.converged or damping >= _MOST_DAMPING:
+                break
+            if gained > 0.0:
+                damping = (
+                    damping / (_MORE_DAMPING if gained > 0.75 * gain else 5.0) if damping > _LEAST_DAMPING else 0.0
+                )
+            else:
+                damping = max(_LEAST_DAMPING, damping * _MORE_DAMPING)
+                del system
+                system = self._linearise(state, scales, following)
+            level = following
+        return self._linearise_matches(state, self._eliminator(state, ROBUST_SCALE, last=True))
+
+    def _gained(
+        self, state: AdjustmentState, trial: AdjustmentState, scales: Sequence[float], levels: Iterable[int]
+    ) -> tuple[float, float]:
+        """By how much a trial lowers the cost, and that cost, at the robust scale at which it does best."""
+        weights = self._log_weights(state)
+        costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
+        return max((before - after, before) for before, after in costs)
+
+    def relative_gain(self, state: AdjustmentState) -> float:
+        """The share of the cost that the next step is expected to remove."""
+        _, _, gain = self._step(state, self._linearise(state, [ROBUST_SCALE], 0), _LEAST_DAMPING)
+        return gain / self._cost(state, [ROBUST_SCALE], 0, self._log_weights(state))
+
+    def try_step(self, state: AdjustmentState) -> tuple[dict[int, Floats], Covariances]:
+        """The undamped step of each unknown by key, and the covariances; the state stays as it is."""
+        trial = replace(state)
+        system = self._linearise(trial, [ROBUST_SCALE], 0, state)
+        _delete_files(trial.tracks, state.tracks)
+        return system.solve_with_covariances(self._shared_inflation)
+
+    def wrong_pairs(self, state: AdjustmentState) -> frozenset[tuple[int, int]]:
+        """Indices of ref and src, both ways, of the pairs whose matches contradict the rest of the flight."""
+        left = {pair: sigmas for pair, sigmas in state.pair_residuals.items() if pair not in self.set_aside}
+        limit = _WRONG_PAIR * max(1.0, float(np.median([*left.values()] or [0.0])))
+        wrong = [pair for pair, sigmas in left.items() if min(sigmas, left.get(pair[::-1], np.inf)) > limit]
+        return self.set_aside.union(wrong, (pair[::-1] for pair in wrong))
+
+    @property
+    def surplus(self) -> float:
+        """How many times more photos there are than determine the lenses, at least 1."""
+        return max(1.0, self.n_frames / len(self.lenses.cameras) / _MOST_PHOTOS) if len(self.lenses.unknown) else 1.0
+
+    @property
+    def _shared_inflation(self) -> float:
+        """Factor by which the flight overstates what it knows of the lenses and the constant errors."""
+        vague = np.any(self.lenses.focal_sigmas >= _VAGUE_FOCAL)
+        is_open = vague and not self.control and look_straight_down(self.logged.rotation)
+        return self.surplus * (_OPEN_FOCAL_INFLATION if is_open else 1.0)
+
+    def covariances(self, state: AdjustmentState, of_matches: LinearSystem, *, formal: bool = False) -> Covariances:
+        """Covariances of all unknowns at the minimum; `formal` ones are the plain inverse of the normal equations."""
+        system, surplus = self._system(state, of_matches, ROBUST_SCALE), 1.0 if formal else self._shared_inflation
+        try:
+            return system.covariances(surplus)
+        except np.linalg.LinAlgError:
+            system.damp(_ROUNDING)
+            return system.covariances(surplus)
+
+    def common_inflation(self, state: AdjustmentState, covariances: Covariances) -> float:
+        """The factor by which the information is too large because all photos are distorted alike.
+
+        No lens model describes a real lens exactly. What is left moves the lens parameters, and more photos do not
+        reduce it. On real flights, focal lengths were wrong by 3 to 7 % where the matches alone claimed 1 %.
+        """
+        unknown = len(self.lenses.unknown)
+        if not unknown or not self.tracks:
+            return 1.0
+        with_lens = covariances.with_key(self.key_of_lens)
+        gains = [
+            [np.hstack([with_lens[key] for key in self._keys(frames)]) for frames in s.frames] for s in self.tracks
+        ]
+        work = self._eliminator(state, ROBUST_SCALE).offset_effects
+        moved = np.sum([*self.run(work, zip(self.tracks, state.tracks, gains, strict=True))], axis=0) / self.inflation
+        width = max(camera.width for camera in self.lenses.cameras)
+        flat = moved.reshape(-1, unknown) * _MODEL_ERROR_PX * max(1.0, width / 1600.0)
+        excess = float(np.trace(np.linalg.solve(with_lens[self.key_of_lens], flat.T @ flat)) / unknown)
+        return 1.0 + excess / (self.surplus * self._shared_inflation)
+
+    def noise_factors(self, state: AdjustmentState, covariances: Covariances) -> Floats:
+        """(n, 6) factors that bring `own_sigma` into line with the deviations from the log.
+
+        One step of expectation maximisation for each group of observations: errors of yaw, pitch, roll, level position
+        and height, apart for RTK. Its prior is the table's value.
+        """
+        # A single wrong position must not count as noise of all.
+        weight = np.repeat(self._log_weights(state), 3, axis=1) ** 2 * self.measured
+        square = weight * (self.own_errors(state) ** 2 + self._own_variances(covariances))
+        kind = np.where(np.median(self.own_sigma[:, 3:], axis=1) < _RTK_M, 5, 3)
+        groups = np.column_stack([np.tile([0, 1, 2], (len(kind), 1)), kind, kind, kind + 1])
+        total = np.bincount(groups.ravel(), square.ravel(), 7) + _PRIOR_FRAMES
+        count = np.bincount(groups.ravel(), weight.ravel(), 7) + _PRIOR_FRAMES
+        return np.where(self.measured, np.sqrt(total / count)[groups], 1.0)
+
+    def measure_drift(self, state: AdjustmentState) -> SystematicErrors:
+        """The systematic errors with a drift as large as the deviations from the log show."""
+        off_m = (self.deviation_from_log(state) - self.shared.jacobian @ state.constant)[:, 3:]
+        return widen_drift(self.shared, off_m, self._log_weights(state)[:, 1] == 1.0)
+
+    def _own_variances(self, covariances: Covariances) -> Floats:
+        """(n, 6) variances that the independent errors still have, in squared sigmas."""
+        shared, keys = self.shared, self._log_keys()
+        parts = [(a, b) for a in range(4) for b in range(a, 4)]
+        # Many frames share knots and constant errors.
+        unique = [np.unique(keys[:, part], axis=0, return_inverse=True) for part in parts]
+        blocks = covariances.blocks(*(pairs for pairs, _ in unique))
+        ends = np.cumsum([0, 6, len(shared.sigma), len(_DRIFTING), len(_DRIFTING)])
+        joint = np.zeros((self.n_frames, ends[-1], ends[-1]))
+        for (a, b), (_, which), block in zip(parts, unique, blocks, strict=True):
+            between = block[which.reshape(-1)]
+            joint[:, ends[a] : ends[a + 1], ends[b] : ends[b + 1]] = between
+            joint[:, ends[b] : ends[b + 1], ends[a] : ends[a + 1]] = between.swapaxes(1, 2)
+        rows = self._whitening() @ self._effects_on_log()
+        return np.einsum("nij,njk,nik->ni", rows, joint, rows)
+
+    def _effects_on_log(self) -> Floats:
+        """(n, 6, 6 + c + 8) effect of each frame's error, the constant errors and two knots on own errors."""
+        n, shared = self.n_frames, self.shared
+        bias, share = np.eye(6)[:, _DRIFTING], shared.knot_weight[:, None, None]
+        own = np.broadcast_to(np.eye(6), (n, 6, 6))
+        return np.concatenate([own, -shared.jacobian, (share - 1.0) * bias, -share * bias], axis=2)
+
+    # Keys of the unknowns: the n frames from 0, how their cameras turned from n, then the following.
+
+    @property
+    def n_frames(self) -> int:
+        """Number of frames."""
+        return len(self.logged.centre)
+
+    @property
+    def key_of_knots(self) -> int:
+        """First key of the drift."""
+        return 2 * self.n_frames
+
+    @property
+    def key_of_constant(self) -> int:
+        """Key of the constant systematic errors."""
+        return self.key_of_knots + len(self.shared.knot_s)
+
+    @property
+    def key_of_lens(self) -> int:
+        """Key of the unknown lens parameters."""
+        return self.key_of_constant + 1
+
+    def _keys(self, frames: Ints) -> list[int]:
+        """Keys of the frames that see a ref frame's tracks, then of their turns if unknown, then of the lenses."""
+        keys = frames.tolist()
+        turns = [self.n_frames + key for key in keys] if self.turning else []
+        return [*keys, *turns, self.key_of_lens]
+
+    def _log_keys(self) -> Ints:
+        """(n, 4) keys that the logged pose of each frame depends on: frame, constant errors and two knots."""
+        knot = self.key_of_knots + self.shared.knot_index
+        return np.column_stack([np.arange(self.n_frames), np.full(self.n_frames, self.key_of_constant), knot, knot + 1])
+
+    def _eliminator(self, state: AdjustmentState, scale: float, *, last: bool = False) -> TrackEliminator:
+        turned = state.turned if self.turning else None
+        return TrackEliminator(self.lenses, state.placed, state.lens, turned, scale, last, [scale], self.set_aside)
+
+    def _linearise(
+        self, state: AdjustmentState, scales: Sequence[float], level: int, before: AdjustmentState | None = None
+    ) -> LinearSystem:
+        """The whole cost at one of the robust scales; the state `before` a step stays usable."""
+        eliminator = replace(self._eliminator(state, scales[level]), cost_scales=scales)
+        return self._system(state, self._linearise_matches(state, eliminator, before), scales[level])
+
+    def _linearise_matches(
+        self, state: AdjustmentState, eliminator: TrackEliminator, before: AdjustmentState | None = None
+    ) -> LinearSystem:
+        """The cost of the matches alone; also improves the depths, and the last time measures the scatter."""
+        system = LinearSystem(self._units(), self.order)
+        tracks, scatters, by_pair = [], list[float](), dict[tuple[int, int], float]()
+        state.costs = np.zeros(len(eliminator.cost_scales))
+        for i, found in enumerate(self.run(eliminator.reduce, zip(self.tracks, state.tracks, strict=True))):
+            tracks.append(found.state)
+            scatters += found.scatters
+            by_pair |= found.pair_residuals
+            state.costs += found.costs
+            system.add_quadratics([*map(self._keys, self.tracks[i].frames)], found.systems)
+        _delete_files(state.tracks, before.tracks if before else ())
+        state.tracks = tracks
+        if eliminator.last:
+            state.scatter = max(1.0, float(np.mean(scatters))) if scatters else 1.0
+            state.pair_residuals = by_pair
+        return system
+
+    def _system(self, state: AdjustmentState, of_matches: LinearSystem, scale: float) -> LinearSystem:
+        """The whole cost, linearised."""
+        system = LinearSystem(self._units(), self.order)
+        system.add_system(of_matches, 1.0 / self.inflation)
+        for i, (point, rays, by_lens) in enumerate(self.control_rays(state)):
+            state.points[i], _ = triangulate(point, rays, state.points[i], scale)
+            found = eliminate_point(point, rays, by_lens, state.points[i], scale)
+            system.add_quadratics([[*self.control_frames[i].tolist(), self.key_of_lens]], [found])
+        for keys, rows, residuals in self._priors(state, self._log_weights(state)):
+            system.add_rows(keys, rows, -residuals)
+        return system
+
+    def _cost(self, state: AdjustmentState, scales: Sequence[float], level: int, log_weights: Floats) -> float:
+        """The cost of a linearised state, at one of the robust scales."""
+        square, scale = sum(np.sum(residuals**2) for *_, residuals in self._priors(state, log_weights)), scales[level]
+        for position, (point, rays, _) in zip(state.points, self.control_rays(state), strict=True):
+            residual = rays.linearise(position, scale)[0]
+            square += scale**2 * np.sum(np.log1p(np.sum(residual**2, axis=1) / scale**2))
+            square += np.sum(((position - point.surveyed_m) / point.sigmas_m) ** 2)
+        return float(state.costs[level] / self.inflation + 0.5 * square)
+
+    def control_rays(self, state: AdjustmentState) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
+        """Each control point, the rays of its marks, and their derivatives by the lens parameters."""
+        if not self.control:
+            return
+        frames, pixels = np.concatenate(self.control_frames), np.concatenate([point.pixels for point in self.control])
+        seen = self.lenses.rays(frames, pixels, state.lens, state.turned)
+        at = [*map(CameraPose, state.placed.rotation[frames], state.placed.centre[frames] + seen.shift_m)]
+        rays = PixelRays.of(seen.xy, [self.lenses.cameras[k] for k in self.lenses.of_frame[frames]], at)
+        ends = np.cumsum([len(some) for some in self.control_frames])
+        for point, rows in zip(self.control, np.split(np.arange(len(frames)), ends[:-1]), strict=True):
+            yield point, rays.take(rows), seen.by_lens[rows]
+
+    def _whitening(self) -> Floats:
+        """(n, 6, 6) from rotation and shift of a frame to units of its sigmas."""
+        out = np.tile(np.eye(6), (self.n_frames, 1, 1))
+        out[:, :3, :3] = self.gimbal_from_enu
+        return out / self.own_sigma[:, :, None]
+
+    def _units(self) -> dict[int, Floats]:
+        n, shared = self.n_frames, self.shared
+        units = dict(enumerate(self.own_sigma))
+        if self.turning:
+            units |= {n + i: np.full(3, sigma) for i, sigma in enumerate(self._turn_limits())}
+        bias = self._drift_sigmas()
+        units |= {self.key_of_knots + knot: bias for knot in range(len(shared.knot_s))}
+        lens_sigma = self.lenses.sigma[self.lenses.unknown]
+        return units | {self.key_of_constant: shared.sigma, self.key_of_lens: lens_sigma}
+
+    def _turn_limits(self) -> Floats:
+        return np.maximum(self.turn_sigma_rad, _LEAST_RAD)
+
+    def _log_weights(self, state: AdjustmentState) -> Floats:
+        """(n, 2) weights of the logged rotations and positions."""
+        far = self.deviation_sigmas(state)
+        # If all frames are far, the noise level is wrong, not the frames.
+        limit = FAR_SIGMAS * np.maximum(1.0, np.median(far, axis=0) / _USUAL_SIGMAS)
+        return np.minimum(1.0, limit / np.maximum(far, 1e-9)) ** 2
+
+    def _drift_sigmas(self) -> Floats:
+        return np.append(np.maximum(self.shared.drift_sigma_m, _LEAST_M), self.yaw_drift_rad)
+
+    def _priors(self, state: AdjustmentState, log_weights: Floats) -> Iterator[tuple[Ints, Floats, Floats]]:
+        """Keys (m, k), derivatives (m, r, s) and residuals (m, r) in sigmas, of the log and each other prior."""
+        shared, unknown = self.shared, self.lenses.unknown
+        weight = np.repeat(np.sqrt(log_weights), 3, axis=1)
+        rows = (self._whitening() * weight[:, :, None]) @ self._effects_on_log()
+        yield self._log_keys(), rows, weight * self.own_errors(state)
+        if self.turning:
+            limit = self._turn_limits()[:, None]
+            yield self.n_frames + np.arange(self.n_frames)[:, None], np.eye(3) / limit[:, :, None], state.turned / limit
+        # The first two keep the influence that they have on a flight with fewer photos.
+        for key, value, sigma in (
+            (self.key_of_constant, state.constant, shared.sigma / np.sqrt(self._shared_inflation)),
+            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] / np.sqrt(self._shared_inflation)),
+            (self.key_of_knots, state.drift[0], self._drift_sigmas()),
+        ):
+            yield np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]
+        knots, holds = self.key_of_knots + np.arange(len(shared.knot_s)), shared.knot_correlation[:, None, None]
+        step = np.diag(1.0 / self._drift_sigmas()) / np.sqrt(1.0 - holds**2)
+        rows = np.concatenate([-holds * step, step], axis=2)
+        both = np.hstack([state.drift[:-1], state.drift[1:]])
+        yield np.column_stack([knots[:-1], knots[1:]]), rows, np.einsum("mrs,ms->mr", rows, both)
+
+    def _step(
+        self, state: AdjustmentState, system: LinearSystem, damping: float, *, carry: bool = False
+    ) -> tuple[AdjustmentState, float, float]:
+        """The state after a step, the step's largest size per frame in logged sigmas, and its predicted gain.
+
+        Robust weights make each step too short by about the same share. With `carry`, a step takes a part of the last
+        one along, as in conjugate gradients.
+        """
+        system.damp(damping)
+        try:
+            found = system.solve()
+        except np.linalg.LinAlgError:
+            return replace(state), np.inf, np.inf
+        gain = system.predicted_gain(found)
+        if carry and state.last_step:
+            last, last_gain = state.last_step
+            carried = np.clip(system.predicted_gain(last) / last_gain, 0.0, _MOST_CARRIED) ** 2
+            found = {key: step + carried * last[key] for key, step in found.items()}
+        n, of_lens = self.n_frames, np.abs(found[self.key_of_lens])
+        farthest = np.max(of_lens / self.lenses.sigma[self.lenses.unknown], initial=_NONE)
+        share = 1.0 / np.max(of_lens / self.lenses.longest_steps(), initial=1.0)
+        lens = self.lenses.after_step(state.lens, share * found[self.key_of_lens])
+
+        def steps(first_key: int, count: int) -> Floats:
+            return share * np.stack([found[first_key + i] for i in range(count)])
+
+        # A tilt moves the pixels by its product with the focal length, so a longer lens needs less of it.
+        of_poses, axis = steps(0, n), state.placed.rotation[:, :, 2]
+        focal = len(LENS_PARAMETERS) * self.lenses.of_frame
+        tilt = of_poses[:, :3] - axis * np.sum(axis * of_poses[:, :3], axis=1, keepdims=True)
+        of_poses[:, :3] += tilt * ((state.lens - lens)[focal] / (1.0 + lens[focal]))[:, None]
+        moved = replace(
+            state,
+            placed=state.placed.perturb(of_poses),
+            turned=state.turned + steps(n, n) if self.turning else state.turned,
+            constant=state.constant + share * found[self.key_of_constant],
+            drift=state.drift + steps(self.key_of_knots, len(state.drift)),
+            lens=lens,
+            points=list(state.points),
+            last_step=(found, max(system.predicted_gain(found), _NONE)) if carry else None,
+        )
+        size = np.linalg.norm(np.einsum("nij,nj->ni", self._whitening(), steps(0, n)), axis=1).max() / share
+        return moved, max(float(size), float(farthest)), gain
+
+
+def _adopt(state: AdjustmentState, trial: AdjustmentState) -> None:
+    """Gives a state the values of a trial."""
+    _delete_files(state.tracks, trial.tracks)
+    for name in AdjustmentState.__slots__:
+        setattr(state, name, getattr(trial, name))
+
+
+def _delete_files(tracks: Sequence[TrackState | Path], kept: Sequence[TrackState | Path]) -> None:
+    old, needed = ({one for one in some if isinstance(one, Path)} for some in (tracks, kept))
+    for file in old - needed:
+        file.unlink()
+
+
+def _turn_sigmas(log: Flight) -> Floats:
+    """(n,) sigmas of the rotations of cameras while they are read, rad; zero for a global shutter.
+
+    A camera that is steady to 0.1 deg turns little between two rows, one on a fixed wing does.
+    """
+    rolling = [
+        log.cameras[name].readout_s > 0.0 or (name in log.lens_sigmas and log.lens_sigmas[name].readout_s > 0.0)
+        for name in log.logged_poses
+    ]
+    unsteady = [float(np.max(pose.own.gimbal_rad)) for pose in log.logged_poses.values()]
+    return _TURN_SHARE * np.array(unsteady) * np.array(rolling)

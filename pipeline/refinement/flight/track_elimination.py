@@ -1,0 +1,148 @@
+"""Eliminates the depths of feature tracks, shard by shard, so that several processes can share the work."""
+
+from __future__ import annotations
+
+import pickle
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats, Ints, Singles, plain
+from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.poses import CameraPose
+from pipeline.refinement.feature_tracks import FeatureTracks, TrackShard, load_stored
+from pipeline.refinement.flight.lens_calibration import N_CELLS, LensCalibration
+from pipeline.refinement.pair.relative_pose import N_REF_CELLS, ref_cells, variance_inflation
+from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
+from pipeline.refinement.track_kernels import (
+    FramePoses,
+    SightLines,
+    TrackRays,
+    eliminate_depths,
+    offset_gradients,
+    triangulate_inverse_depths,
+)
+
+_FIRST_DEPTH_STEPS, _DEPTH_STEPS = 6, 2
+# Derivatives are outdated if this share of the residuals changed by so many sigmas.
+_OUTDATED_SHARE, _OUTDATED_SIGMAS = 0.1, 1.5
+# No observation costs more than one that is off by so many robust scales; nor does one behind its camera.
+_LOST_SCALES = 1000.0
+
+
+@dataclass(frozen=True, slots=True)
+class TrackState:
+    """Values of a shard's tracks after a step, by ref frame; empty before the first step."""
+
+    depths: Sequence[Floats] = ()  # (n,) inverse depths, 1/m
+    residuals: Sequence[Floats | Singles] = ()  # (m, 2) in sigmas
+
+    def beside(self, shard: TrackShard) -> TrackState | Path:
+        """A new file with this state if the tracks are in a file, too; else the state itself."""
+        if not isinstance(shard.tracks, Path):
+            return self
+        # A cluster may run a job twice at once.
+        file = shard.tracks.with_name(f"{shard.tracks.stem}-{uuid.uuid4().hex}.state")
+        file.write_bytes(pickle.dumps(self))
+        return file
+
+
+@dataclass(frozen=True, slots=True)
+class ReducedTracks:
+    """A shard without its depths, by ref frame."""
+
+    systems: Sequence[ReducedCameraSystem]
+    scatters: Sequence[float]  # Factors by which the information seems too large; empty unless asked for
+    state: TrackState | Path
+    costs: Floats = field(default_factory=lambda: np.zeros(0))  # At each of `TrackEliminator.cost_scales`
+    # Median residual in sigmas, by the indices of ref and src; empty unless asked for
+    pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class TrackEliminator:
+    """The poses and lenses of one step, for the workers."""
+
+    lenses: LensCalibration
+    placed: CameraPose  # Poses of all n frames
+    lens: Floats  # Changes of the lens parameters
+    turned: Floats | None  # (n, 3) rotation of every frame's camera while it was read; None if no camera turns
+    scale: float  # Robust scale, in sigmas
+    last: bool = False  # Whether to measure the scatter and the residuals of the pairs too
+    cost_scales: Sequence[float] = ()  # Robust scales at which the cost is wanted
+    set_aside: frozenset[tuple[int, int]] = frozenset()  # Indices of ref and src of the pairs that do not count
+
+    def reduce(self, job: tuple[TrackShard, TrackState | Path]) -> ReducedTracks:
+        """Improves the depths of a shard and eliminates them."""
+        depths, systems, scatters, left = [], [], [], []
+        scales, by_pair = np.array(self.cost_scales), dict[tuple[int, int], float]()
+        costs = np.zeros(len(scales))
+        for one, rays, at, depth in self._follow(job[0].load(), load_stored(job[1])):
+            cell, cells = (ref_cells(one.ref_px), N_REF_CELLS) if self.last else (np.zeros(len(depth), np.int64), 1)
+            information, by_cell, residual, _, _ = eliminate_depths(rays, at, depth, self.scale, cell, cells)
+            depths.append(depth)
+            left.append(residual.astype(np.float32))
+            systems.append(ReducedCameraSystem(information, by_cell.sum(axis=0)))
+            length = np.sqrt(residual[:, 0] ** 2 + residual[:, 1] ** 2)
+            length[length == 0.0] = np.inf
+            costs += 0.5 * scales**2 * np.log(1.0 + np.minimum(length / scales[:, None], _LOST_SCALES) ** 2).sum(axis=1)
+            if self.last and 0.0 < np.trace(information) < np.inf:
+                scatters.append(variance_inflation(by_cell, information))
+                for src, rows in rows_by_group(one.src_frames).items():
+                    by_pair[int(one.frames[0]), src] = float(np.sort(length[rows])[len(rows) // 2])
+        return ReducedTracks(systems, scatters, TrackState(depths, left).beside(job[0]), costs, by_pair)
+
+    def _improve(self, rays: TrackRays, at: FramePoses, depth: Floats | None, before: Floats) -> tuple[Floats, Floats]:
+        """The inverse depths and residuals of a ref frame's tracks with the new poses."""
+        lines = SightLines.of(rays, at)
+        if depth is None:
+            depth = lines.improve(triangulate_inverse_depths(rays, at), self.scale, _FIRST_DEPTH_STEPS)
+        else:
+            # A step of the poses outdates the depths, so that right matches would look wrong: keep their weights.
+            depth = lines.improve(lines.improve(depth, self.scale, _DEPTH_STEPS, before), self.scale, _DEPTH_STEPS)
+        return depth, lines.residuals(depth)
+
+    def _follow(
+        self, tracks: Sequence[FeatureTracks], state: TrackState
+    ) -> Iterator[tuple[FeatureTracks, TrackRays, FramePoses, Floats]]:
+        """The tracks of each ref frame with their rays, poses and improved inverse depths."""
+        before = [plain(some) for some in state.residuals] or [np.zeros_like(one.src_px) for one in tracks]
+        for i, (one, first) in enumerate(zip(tracks, self._linearise(tracks, before), strict=True)):
+            at, rays = self._poses(one.frames), first
+            depth, left = self._improve(rays, at, state.depths[i] if state.depths else None, before[i])
+            changed = (np.abs(left - before[i]) > _OUTDATED_SIGMAS) & (left != 0.0)
+            if np.count_nonzero(changed) > _OUTDATED_SHARE * left.size:
+                # The derivatives were taken at positions that the step has outdated.
+                (rays,) = self._linearise([one], [left])
+                depth, _ = self._improve(rays, at, depth, left)
+            yield one, rays, at, depth
+
+    def _linearise(self, tracks: Sequence[FeatureTracks], residuals: Sequence[Floats | Singles]) -> Iterator[TrackRays]:
+        for one, rays in zip(tracks, self.lenses.linearise(tracks, self.lens, residuals, self.turned), strict=True):
+            ref = int(one.frames[0])
+            wrong = np.array([(ref, src) in self.set_aside for src in one.frames.tolist()])
+            # An observation without a ray has no weight.
+            rays.src_xy[wrong[one.frame_index]] = np.nan
+            yield rays
+
+    def offset_effects(self, job: tuple[TrackShard, TrackState | Path, Sequence[Floats]]) -> Floats:
+        """(cells, 2, u) change of the u lens parameters if all positions in a cell of the image are off by 1 px.
+
+        `job` has the covariances (u, p) of the lens parameters with the unknowns of each ref frame's tracks.
+        """
+        tracks, state, gains = job[0].load(), load_stored(job[1]), job[2]
+        out = np.zeros((N_CELLS, 2, len(self.lenses.unknown)))
+        linearised = self._linearise(tracks, state.residuals)
+        for one, rays, depth, gain in zip(tracks, linearised, state.depths, gains, strict=True):
+            at, cells = self._poses(one.frames), np.zeros(len(depth), np.int64)
+            _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, self.scale, cells, 1)
+            cells = self.lenses.image_cells(one.src_frames, one.src_px)
+            root = one.sqrt_information
+            out += offset_gradients(rays, at, depth, self.scale, cross, of_depth, root, cells, N_CELLS) @ gain.T
+        return out
+
+    def _poses(self, frames: Ints) -> FramePoses:
+        return FramePoses(self.placed.rotation[frames], self.placed.centre[frames])

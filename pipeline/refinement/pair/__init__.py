@@ -1,0 +1,1 @@
+"""Refines the relative pose of one pair."""

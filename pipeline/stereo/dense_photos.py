@@ -1,0 +1,163 @@
+"""The three steps from a photo to its depth map and its dense points.
+
+Each step needs the results of the step before from other photos. They pass through files, so memory does not grow with
+the flight, and an interrupted run continues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from pipeline.engine.run_folder import finished_file
+from pipeline.flight import Flight, select
+from pipeline.fusion.tile_fusion import grade_quality
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.geometry.matches import SeenLens
+from pipeline.images.reading import read_reduced, resize_image, resize_quickly, stretch_contrast, to_full_pixels
+from pipeline.points.geoparquet import COVARIANCE
+from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths, resample_to_photo
+from pipeline.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
+from pipeline.stereo.dense_tiles import DENSE_POINT, TileShare, list_shares, sort_by_tile
+from pipeline.stereo.depth_files import DEPTH_BITS, SIGMA_BITS, depth_map_path, round_bits, write_depth_map
+from pipeline.stereo.sweep import GreyView, search_depths
+from pipeline.stereo.view_selection import ViewPlan
+from pipeline.stereo.views import PinholeView
+
+# A point lies so far beside the place whose depth its window measures, in pixels of the map.
+_ACROSS_PX = 0.3
+# A point with a larger sigma from the matches, as a share of its depth, gets the worst quality.
+_DOUBTFUL = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class PhotoYield:
+    """What a photo adds to the result."""
+
+    filled: float  # Share of its pixels with a depth
+    shares: list[TileShare]
+    spacings_m: AnyArray  # Of every thousandth point
+
+
+@dataclass(frozen=True, slots=True)
+class DenseJob:
+    """What the steps need."""
+
+    flight: Flight
+    lenses: Mapping[str, SeenLens]
+    views: Mapping[str, PinholeView]
+    levels: int
+    max_range_m: float
+    transform: FrameTransform  # To metres on the grid of the CRS
+    tile_m: int
+    scratch: Path
+    maps: Path  # The folder for the depth maps
+
+    def subset(self, plans: list[ViewPlan]) -> DenseJob:
+        """Only what some photos need."""
+        names = sorted({name for plan in plans for name in (plan.frame_id, *plan.partners, *plan.neighbours)})
+        lenses, views = select(self.lenses, names), select(self.views, names)
+        return replace(self, flight=self.flight.subset(names), lenses=lenses, views=views)
+
+    def prepare(self, plan: ViewPlan) -> None:
+        """Step 1: decodes the photo and stores its view."""
+        name, view = plan.frame_id, self.views[plan.frame_id]
+        if self._file(name, "grey").exists():
+            return
+        size = view.camera.width, view.camera.height
+        photo = read_reduced(self.flight.images[name], max(size))
+        grey = stretch_contrast(resize_image(np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8), size))
+        grey, colour = view.undistort(grey, resize_quickly(photo, size))
+        self._save(name, colour=colour, grey=grey)
+
+    def search(self, plan: ViewPlan) -> None:
+        """Step 2: stores the unchecked depths."""
+        if self._file(plan.frame_id, "inverse").exists():
+            return
+        names = plan.frame_id, *plan.sources
+        ref, *sources = (GreyView(self.views[name], self._load(name, "grey")) for name in names)
+        raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels))
+        self._save(plan.frame_id, samples=raw.samples, inverse=raw.inverse)
+
+    def finish(self, plan: ViewPlan) -> PhotoYield:
+        """Step 3: checks the depths, writes the map, and stores the points that this photo shows best."""
+        name = plan.frame_id
+        if not self._file(name, "points").exists():
+            filled, points = self._write_map(plan)
+            self._save(name, filled=np.array([filled]), points=sort_by_tile(points, self.tile_m))
+        shares = list(list_shares(self._file(name, "points"), self.tile_m))
+        spacings_m = self._load(name, "points")["spacing_m"][::1000].copy()
+        return PhotoYield(float(self._load(name, "filled")[0]), shares, spacings_m)
+
+    def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
+        view, raw = self.views[plan.frame_id], self._raw(plan.frame_id)
+        neighbours = ((self.views[name], self._raw(name)) for name in plan.neighbours)
+        checked = check_depths(view, raw, neighbours, self.max_range_m)
+        kept = checked.inverse > 0.0
+        if not kept.any():
+            return 0.0, np.zeros(0, DENSE_POINT)
+        pixels, depth_m = np.stack(np.nonzero(kept)[::-1]).T * STRIDE, 1.0 / checked.inverse[kept]
+        cell, rows = group_cells(view, pixels, depth_m)
+        anchors = view.points(pixels[rows], depth_m[rows])
+        errors = estimate_shared_errors(self.flight, self.lenses, self.views, plan, anchors)
+        shared = np.zeros_like(checked.sigma)
+        shared[kept] = errors.depth_share[cell]
+        # Without a sigma, as at the very rim of a lens, a depth is not published.
+        known = np.isfinite(shared)
+        checked = replace(checked, inverse=checked.inverse * known, is_best=checked.is_best & known)
+        bands = resample_to_photo(view, raw, checked, shared)
+        with finished_file(depth_map_path(self.maps, plan.frame_id), self.scratch) as path:
+            write_depth_map(path, *bands)
+        points = self._make_points(plan.frame_id, checked, cell[checked.is_best[kept]], anchors, errors)
+        return np.count_nonzero(bands[0] > 0.0) / bands[0].size, points
+
+    def _make_points(
+        self, name: str, checked: CheckedDepths, cell: Ints, anchors: Floats, errors: SharedErrors
+    ) -> AnyArray:
+        """Records of DENSE_POINT; `errors` are those of the points `anchors` (m, 3), one in each cell."""
+        view, best, camera = self.views[name], np.nonzero(checked.is_best), self.flight.cameras[name]
+        depth_m, sigma, n_maps = 1.0 / checked.inverse[best], checked.sigma[best], checked.n_maps[best]
+        p_in_enu_m, points = view.points(np.stack(best[::-1]).T * STRIDE, depth_m), np.zeros(len(cell), DENSE_POINT)
+        # Within a cell, the conversion to the CRS is linear.
+        to_crs = self.transform.jacobian(view.pose.centre)
+        offsets = self.transform.crs_from_enu(anchors) - anchors @ to_crs.T
+        # Coordinates without digits of noise compress to a third.
+        unit_m = 2.0 ** np.floor(np.log2(1e-5 / checked.inverse.max()))
+        points["xyz"] = np.round((p_in_enu_m @ to_crs.T + offsets.take(cell, axis=0)) / unit_m) * unit_m
+        sight = to_crs @ (p_in_enu_m - view.pose.centre).T
+        pixel_m = np.linalg.norm(sight, axis=0) / view.pinhole.fx
+        along, across_m2, shared = sight * sigma, (_ACROSS_PX * pixel_m) ** 2, to_crs @ errors.covariance @ to_crs.T
+        for column, i, j in zip(COVARIANCE, (0, 1, 2, 0, 0, 1), (0, 1, 2, 1, 2, 2), strict=True):
+            value = shared[:, i, j].take(cell) + along[i] * along[j]
+            points[column] = np.sqrt(value + across_m2) if i == j else value
+        local_m = np.sqrt(along[2] ** 2 + across_m2)
+        points["sigma_local_m"], points["depth_m"] = round_bits(local_m, SIGMA_BITS), round_bits(depth_m, DEPTH_BITS)
+        points["quality"] = grade_quality(local_m, 2 * STRIDE * pixel_m, n_maps.astype(np.int64) - 1, sigma > _DOUBTFUL)
+        points["spacing_m"], points["n_frames"] = STRIDE * pixel_m, n_maps
+        points["frame"] = self.flight.pose_covariances.index[name]
+        points["parallax_deg"] = round_bits(np.degrees(errors.parallax_rad), SIGMA_BITS)[cell]
+        in_map = np.stack([plane[::STRIDE, ::STRIDE][best] for plane in view.pixels_in_photo()], dtype=np.float64).T
+        in_photo = to_full_pixels(in_map, (view.camera.width, view.camera.height), (camera.width, camera.height))
+        points["u"], points["v"] = round_bits(in_photo.T, DEPTH_BITS)
+        points["red"], points["green"], points["blue"] = self._load(name, "colour")[best].T
+        return points
+
+    def _raw(self, name: str) -> RawDepths:
+        return RawDepths(self._load(name, "inverse"), self._load(name, "samples"))
+
+    def _file(self, name: str, kind: str) -> Path:
+        return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}.npy"
+
+    def _load(self, name: str, kind: str) -> AnyArray:
+        return np.load(self._file(name, kind))
+
+    def _save(self, name: str, **arrays: AnyArray) -> None:
+        """Stores arrays in their order: the last one marks the step as done."""
+        for kind, values in arrays.items():
+            with finished_file(self._file(name, kind), self.scratch) as path:
+                np.save(path, values)

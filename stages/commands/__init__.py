@@ -1,0 +1,1 @@
+"""What users call: the commands, and the same from Python."""

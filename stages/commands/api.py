@@ -1,0 +1,271 @@
+"""Runs and their results from Python. The commands call the same functions underneath."""
+
+from __future__ import annotations
+
+import logging
+import os
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import pyarrow as pa
+from pyproj import CRS
+
+from pipeline.engine.config import Sections, absolute_paths
+from pipeline.engine.errors import EpiTransferError, InputError, UsageError
+from pipeline.engine.machine import default_jobs
+from pipeline.engine.progress import ProgressReporter, send_messages
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.tables import read_table
+from pipeline.geometry.arrays import Singles
+from pipeline.report.accuracy_statement import describe_accuracy
+from schemas import POINTS, TABLES
+from stages.commands.app import environment_error
+from stages.commands.child_process import call_in_child
+from stages.commands.compare import compare_runs
+from stages.commands.export import export_product
+from stages.commands.run import named_inputs, run_workflow
+from stages.commands.volume import measure_run
+from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs.results import open_points
+from stages.runs.workflow import describe_staleness, stage_states, stored_configuration, stored_sections
+
+if TYPE_CHECKING:
+    from pipeline.measuring.volume import Volume
+
+Location = str | os.PathLike[str]
+Locations = Location | Iterable[Location] | None
+
+_LOG = logging.getLogger("epitransfer")
+
+
+class StaleResultWarning(UserWarning):
+    """Inputs or settings have changed since this result was made."""
+
+
+def run(
+    workflow: Location | None = None,
+    *,
+    out: Location,
+    photos: Locations = None,
+    logs: Locations = None,
+    bags: Locations = None,
+    videos: Locations = None,
+    camera: Location | None = None,
+    lidar: Location | None = None,
+    settings: Mapping[str, Any] | None = None,
+    dense: bool = False,
+    first: str | None = None,
+    last: str | None = None,
+    jobs: int | None = None,
+    scheduler: str | None = None,
+    progress: bool = False,
+) -> Run:
+    """Processes a flight into the run folder `out`, like `epitransfer run`. What is up to date is skipped.
+
+    Give a workflow file, or sources, or neither to continue a run. `settings` has keys such as "match.spacing_px".
+    `first` and `last` name stages. With `progress`, messages go to stderr instead of the logger "epitransfer".
+    """
+    work = partial(
+        run_workflow,
+        RunFolder(_path(out)),
+        None if workflow is None else _path(workflow),
+        named_inputs(_listed(photos), _listed(logs), _listed(bags), _listed(videos), _plain(camera)),
+        [("Python", _sections(settings or {}))],
+        lidar=_plain(lidar), dense=dense, first=first, last=last, jobs=_jobs(jobs), scheduler=scheduler,
+    )  # fmt: skip
+    call_in_child(work, _listener(progress=progress))
+    return open_run(out)
+
+
+def open_run(folder: Location) -> Run:
+    """Opens a run folder, also one of an earlier version. Nothing is computed."""
+    with _quietly():
+        stored_sections(RunFolder(_path(folder)))
+    return Run(_path(folder))
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """A run folder. Every call reads what is there now; a result that is out of date gives a `StaleResultWarning`."""
+
+    folder: Path
+
+    @property
+    def accuracy(self) -> str:
+        """What became a map, and how accurate it should be, in a few sentences; empty before `fuse`."""
+        with self._reading("fuse", "points") as folder:
+            return describe_accuracy(folder.manifest["stages"])
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings of all stages."""
+        with _quietly():
+            records = RunFolder(self.folder).manifest.get("stages", {})
+        return [f"{name}: {text}" for name, record in records.items() for text in record.get("warnings", ())]
+
+    @property
+    def crs(self) -> CRS:
+        """The coordinate system of the points, with its heights."""
+        with _quietly():
+            return open_points(self.folder).crs
+
+    def status(self) -> dict[str, str]:
+        """For each stage of the workflow: "fresh", "stale", "missing" or "failed"."""
+        with _quietly():
+            folder = RunFolder(self.folder)
+            return {name: state.status for name, state in stage_states(folder, stored_configuration(folder)).items()}
+
+    def points(
+        self, bbox: Sequence[float] | None = None, max_quality: int | None = None, *, dense: bool = False
+    ) -> pa.Table:
+        """The sparse or the dense points; possibly none.
+
+        `bbox` is (xmin, ymin, xmax, ymax) in `crs`; only its tiles are read. `max_quality` is 1 (best) to 4 (all).
+        """
+        if bbox is not None and not (len(bbox) == 4 and bbox[0] <= bbox[2] and bbox[1] <= bbox[3]):
+            raise UsageError("E-API-01", "invalid bbox", found=str(bbox), expected="(xmin, ymin, xmax, ymax)")
+        if max_quality not in {None, 1, 2, 3, 4}:
+            raise UsageError("E-API-01", "invalid max_quality", found=repr(max_quality), expected="1, 2, 3 or 4")
+        with self._reading("dense" if dense else "fuse", "points"):
+            tables = [
+                table if max_quality is None else table.filter(table["quality"].to_numpy() <= max_quality)
+                for table in open_points(self.folder, dense=dense).within(bbox)
+            ]
+            return pa.concat_tables(tables) if tables else POINTS.empty_table()
+
+    def table(self, name: str) -> pa.Table:
+        """A whole table, such as "frames", "poses" or "depths". `epitransfer schema` explains the columns."""
+        writers = {table: stage.name for stage in STAGES.values() for table in stage.outputs if table in TABLES}
+        if name not in writers:
+            raise UsageError("E-SCHEMA-01", f"unknown table {name}", expected=", ".join(writers))
+        if name == POINTS.name:
+            return self.points()
+        with self._reading(writers[name], name) as folder:
+            return read_table(folder.output_path(name), name)
+
+    def depth_map(self, frame_id: str) -> tuple[Singles, Singles]:
+        """Depth and sigma (rows, columns) in metres, of the photo as given but resized; NaN where unknown."""
+        from pipeline.stereo.depth_files import depth_map_path, read_depth_map  # noqa: PLC0415 - slow to import
+
+        with self._reading("dense", "depth maps") as folder:
+            path = depth_map_path(folder.output_path("dense") / "depth", frame_id)
+            if not path.is_file():
+                raise InputError(
+                    "E-API-02", f"{frame_id} has no depth map", where=str(path),
+                    expected="the frame_id of a mapped photo, in a run with dense=True",
+                )  # fmt: skip
+            return read_depth_map(path)
+
+    def export(
+        self,
+        to: Location,
+        *,
+        product: str | None = None,
+        crs: CRS | str | None = None,
+        cell: float | None = None,
+        interval: float | str | None = None,
+        max_quality: int | None = None,
+        overwrite: bool = False,
+        jobs: int | None = None,
+        progress: bool = False,
+    ) -> Path:
+        """Writes a product to a file and returns its path. The arguments are the options of `epitransfer export`."""
+        work = partial(
+            export_product, self.folder, _path(to), product=product, crs=_plain(crs), cell=_plain(cell),
+            interval=_plain(interval), max_quality=_plain(max_quality), overwrite=overwrite, jobs=_jobs(jobs),
+        )  # fmt: skip
+        listener = _listener(progress=progress)
+        with self._reading("fuse", "points"):
+            return call_in_child(work, listener).path
+
+    def volumes(self, area: Location) -> list[Volume]:
+        """The volume above the surrounding ground in each polygon of a file. Polygons without one give a warning."""
+        with self._reading("fuse", "points"):
+            found = measure_run(self.folder, _path(area))
+        for outline in found.skipped:
+            warnings.warn(f"no volume for {outline.name}: {outline.problem}", stacklevel=2)
+        return found.areas
+
+    def compare(self, after: Run | Location, out: Location) -> dict[str, Any]:
+        """Writes what changed until a later flight into a new folder; returns the content of its `changes.json`."""
+        later = after if isinstance(after, Run) else open_run(after)
+        with self._reading("fuse", "points"), later._reading("fuse", "points"):  # noqa: SLF001 - the same class
+            return compare_runs(self.folder, later.folder, _path(out))
+
+    @contextmanager
+    def _reading(self, stage: str, what: str) -> Iterator[RunFolder]:
+        with _quietly():
+            folder = RunFolder(self.folder)
+            stored_sections(folder)
+            if text := describe_staleness(folder, stage, what):
+                warnings.warn(text, StaleResultWarning, stacklevel=4)
+            yield folder
+
+
+@contextmanager
+def _quietly() -> Iterator[None]:
+    """Sends messages to the logger, and raises our errors for problems of the machine, as the command does."""
+    try:
+        with send_messages(_LOG.info):
+            yield
+    except EpiTransferError:
+        raise
+    except Exception as error:
+        if explained := environment_error(error):
+            raise explained from error
+        raise
+
+
+def _listener(*, progress: bool) -> Callable[[str], None]:
+    return ProgressReporter().print_message if progress else _LOG.info
+
+
+def _path(location: Location) -> Path:
+    return Path(location).expanduser().absolute()
+
+
+def _jobs(jobs: int | None) -> int:
+    if jobs is not None and not (isinstance(jobs, int) and jobs >= 1):
+        raise UsageError("E-API-01", "invalid jobs", found=repr(jobs), expected="at least 1, or None for all cores")
+    return jobs or default_jobs()
+
+
+def _listed(locations: Locations) -> list[str]:
+    return _plain([locations] if isinstance(locations, str | os.PathLike) else list(locations or ()))
+
+
+def _plain(value: Any) -> Any:
+    """A value as a workflow file would have it."""
+    if isinstance(value, Mapping):
+        return {key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    if isinstance(value, np.ndarray | np.generic):
+        return value.tolist()
+    if isinstance(value, CRS):
+        return value.to_wkt()
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+
+def _sections(settings: Mapping[str, Any]) -> Sections:
+    """Sections from keys such as "ingest.mount.pitch_deg", or from dictionaries in dictionaries."""
+    sections: Sections = {}
+    for key, value in _plain(settings).items():
+        *tables, name = names = key.split(".")
+        if names[0] not in CONFIG_MODELS or not (tables or isinstance(value, dict)):
+            raise UsageError(
+                "E-CONFIG-05", f"unknown setting {key}", where="settings",
+                expected=f"section.key, with one of the sections {', '.join(CONFIG_MODELS)}",
+                hint="list all settings: epitransfer config",
+            )  # fmt: skip
+        place: dict[str, Any] = sections
+        for table in tables:
+            place = place.setdefault(table, {})
+        place[name] = place.get(name, {}) | value if isinstance(value, dict) else value
+    return absolute_paths(sections, CONFIG_MODELS, Path.cwd())

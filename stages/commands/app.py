@@ -1,0 +1,214 @@
+"""The command line. A command's module is imported only when the command runs, so that `--help` is fast."""
+
+from __future__ import annotations
+
+import errno
+import gc
+import io
+import os
+import re
+import sys
+from typing import Any
+
+import typer
+import typer.core
+import typer.main
+
+from pipeline.engine.errors import EpiTransferError, ResourceError
+from pipeline.engine.executors import import_quickly, limit_threads
+from pipeline.engine.extras import missing_package_error
+
+# Name: (module, function or Typer app, help).
+COMMANDS: dict[str, tuple[str, str, str]] = {
+    "run": ("stages.commands.run", "run", "Run a workflow; stages that are up to date are skipped."),
+    "ingest": ("stages.commands.run", "ingest", "Read photos, logs and bags into frames and their poses."),
+    "pair": ("stages.commands.run", "pair", "Choose the pairs of frames that can give depth."),
+    "match": ("stages.commands.run", "match", "Find matching points in both images of each pair."),
+    "refine": ("stages.commands.run", "refine", "Refine the logged poses with the matches."),
+    "depth": ("stages.commands.run", "depth", "Compute the depth of each match, with its sigma."),
+    "fuse": ("stages.commands.run", "fuse", "Merge the depths into georeferenced points with covariance."),
+    "dense": ("stages.commands.run", "dense", "Compute a depth for every pixel, and dense points."),
+    "score": ("stages.commands.run", "score", "Compare the depths with LiDAR."),
+    "sensitivity": ("stages.commands.run", "sensitivity", "Show how errors of the logged poses change the depths."),
+    "report": ("stages.commands.run", "report", "Write an HTML page with results, accuracy and warnings."),
+    "export": ("stages.commands.export", "command", "Export points, orthophoto, surface, terrain or contours."),
+    "volume": ("stages.commands.volume", "command", "Measure volumes of piles and pits, with errors."),
+    "compare": ("stages.commands.compare", "command", "Show what changed between two flights."),
+    "example": ("stages.commands.example", "command", "Write a small synthetic flight with ground truth."),
+    "inspect": ("stages.commands.inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),
+    "configure": ("stages.commands.run", "configure", "Store a workflow in a run folder, without running it."),
+    "status": ("stages.commands.status", "command", "Show which stages are fresh, stale or missing, and why."),
+    "models": ("stages.commands.models", "app", "List, download and verify neural network weights."),
+    "grids": ("stages.commands.grids", "command", "Download geoid and datum grids for PROJ."),
+    "schema": ("stages.commands.schema", "schema", "Show the tables: column, type, unit, frame, meaning."),
+    "config": ("stages.commands.schema", "config", "Show the settings of each stage: default, unit, meaning."),
+    "doctor": ("stages.commands.doctor", "command", "Check versions, weights, PROJ grids, GPU, disk and memory."),
+}
+
+
+_HELP = {"help_option_names": ["-h", "--help"]}
+
+
+class _LazyCommand(typer.core.TyperCommand):
+    """A command whose module is imported when it is called."""
+
+    def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
+        module, name, _ = COMMANDS[str(self.name)]
+        found = getattr(import_quickly(module), name)
+        if not isinstance(found, typer.Typer):
+            single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
+            single.command(self.name, help=self.help)(found)
+            found = single
+        return typer.main.get_command(found).make_context(info_name, args, parent=parent, **extra)
+
+
+class _CommandGroup(typer.core.TyperGroup):
+    """The commands in the order the data flows."""
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        del ctx
+        return list(COMMANDS)
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        del ctx
+        return _LazyCommand(cmd_name, help=COMMANDS[cmd_name][2]) if cmd_name in COMMANDS else None
+
+    def invoke(self, ctx: Any) -> Any:
+        # Typer ends an interrupt without a message, and a closed pipe with the exit code of a bug.
+        try:
+            outcome = super().invoke(ctx)
+            sys.stdout.flush()
+        except KeyboardInterrupt as interrupt:
+            raise typer.Abort from interrupt
+        except BrokenPipeError:
+            # The reader of our output is gone (`| head`).
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            return 0
+        return outcome
+
+
+# Plain help: importing rich would slow down --help.
+app = typer.Typer(cls=_CommandGroup, no_args_is_help=True, rich_markup_mode=None, context_settings=_HELP)
+
+
+@app.callback(invoke_without_command=True)
+def _root(
+    version: bool = typer.Option(False, "--version", help="Show the version and exit."),
+) -> None:
+    """Metric depth from drone photos and their logged poses, as georeferenced points with uncertainties."""
+    if version:
+        from importlib.metadata import version as installed  # noqa: PLC0415 - only here
+
+        typer.echo(installed("epitransfer"))
+        raise typer.Exit
+
+
+def main() -> None:
+    """The console command `epitransfer`."""
+    limit_threads()
+    # On Windows, files and pipes have a code page that lacks most letters.
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding != "utf-8":
+        sys.stdout.reconfigure(errors="backslashreplace")
+    code = run(sys.argv[1:])
+    # Else Python searches all objects for garbage several times before it ends.
+    gc.freeze()
+    sys.exit(code)
+
+
+def run(arguments: list[str]) -> int:
+    """Runs a command line, without the program's name, and returns the exit code."""
+    try:
+        command = typer.main.get_command(app)
+        return int(command.main(arguments, prog_name="epitransfer", standalone_mode=False) or 0)
+    except typer.TyperException as error:
+        return _print_usage_error(error)
+    except EpiTransferError as error:
+        return _print_error(error)
+    except (KeyboardInterrupt, typer.Abort):
+        sys.stderr.write("interrupted; run the same command again to continue\n")
+        return 130
+    except Exception as error:  # noqa: BLE001 - the only place that catches all errors
+        explained = environment_error(error)
+        return _print_error(explained) if explained else _print_traceback()
+
+
+_OS_ERRORS = {
+    errno.ENOSPC: ("E-RES-02", "the disk is full", "free some space, then run the same command again"),
+    errno.EDQUOT: ("E-RES-02", "the disk quota is used up", "free some space, then run the same command again"),
+    errno.EACCES: ("E-RES-03", "no permission", "check the owner and permissions of the folder"),
+    errno.EPERM: ("E-RES-03", "no permission", "check the owner and permissions of the folder"),
+    errno.EROFS: ("E-RES-03", "the file system is read-only", "choose another folder"),
+    errno.ENOMEM: ("E-RES-01", "out of memory", "close other programs, or use --jobs 1"),
+    errno.EFBIG: (
+        "E-RES-02",
+        "a file is larger than the limit",
+        "raise the limit (ulimit -f), then run the same command again",
+    ),
+    errno.EMFILE: ("E-RES-05", "too many open files", "raise the limit (ulimit -n), or use --jobs 1"),
+    errno.EIO: ("E-RES-06", "a disk or network error", "check the disk or network, then run the same command again"),
+    errno.ENOTDIR: ("E-RES-04", "not a folder", "give a folder"),
+}
+# Access denied, sharing violation, lock violation, mapped file.
+_WINDOWS_IN_USE = frozenset({5, 32, 33, 1224})
+
+# Arrow, numpy, SQLite and the dynamic loader report these errors only as text.
+_MESSAGE_PATTERNS = (
+    (errno.ENOSPC, re.compile(r"No space left|disk is full|\d+ requested and \d+ written")),
+    (errno.EFBIG, re.compile(r"File too large")),
+    (
+        errno.ENOMEM,
+        re.compile(
+            r"cannot allocate|can't allocate|out of memory|insufficient memory|bad_alloc|malloc of size"
+            r"|failed to map segment|can't start new thread",
+            re.IGNORECASE,
+        ),
+    ),
+)
+
+
+def environment_error(error: BaseException) -> EpiTransferError | None:
+    """The error to show if the machine or an input file caused the exception; None for a bug."""
+    code = error.errno if isinstance(error, OSError) else None
+    if isinstance(error, OSError) and (code == errno.ENAMETOOLONG or "://" in str(error)):
+        from pipeline.readers.files import source_error  # noqa: PLC0415 - slow to import, and rarely needed
+
+        return source_error(str(error.filename or error), error)
+    if isinstance(error, ModuleNotFoundError) and (missing := missing_package_error(error)):
+        return missing
+    if isinstance(error, OSError) and getattr(error, "winerror", None) in _WINDOWS_IN_USE:
+        return ResourceError(
+            "E-RES-07", "a file is open in another program, or may not be changed", found=str(error.strerror),
+            where=" or ".join(str(name) for name in (error.filename, error.filename2) if name),
+            hint="close it there (in QGIS, remove its layer), then run the same command again; no result is lost",
+        )  # fmt: skip
+    if isinstance(error, MemoryError):
+        code = errno.ENOMEM
+    if code not in _OS_ERRORS:
+        code = next((number for number, words in _MESSAGE_PATTERNS if words.search(str(error))), None)
+    if code is None:
+        return environment_error(error.__cause__) if error.__cause__ else None
+    name, message, hint = _OS_ERRORS[code]
+    where = error.filename if isinstance(error, OSError) else None
+    return ResourceError(name, message, where=str(where or ""), found=str(error), hint=hint)
+
+
+def _print_usage_error(error: typer.TyperException) -> int:
+    show = getattr(error, "show", None)
+    if show:
+        show()
+    else:
+        sys.stderr.write(f"error: {error}\n")
+    return error.exit_code
+
+
+def _print_error(error: EpiTransferError) -> int:
+    sys.stderr.write(f"{error}\n")
+    return error.exit_code
+
+
+def _print_traceback() -> int:
+    import traceback  # noqa: PLC0415 - slow to import, and rarely needed
+
+    sys.stderr.write(traceback.format_exc())
+    sys.stderr.write("error[E-BUG]: this is a bug; please report it with the lines above and the run's manifest.json\n")
+    return 1

@@ -1,0 +1,102 @@
+"""`epitransfer compare`: what changed between two flights."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from pipeline.engine.errors import MissingInformationError, UsageError, quote
+from pipeline.engine.progress import say
+from stages.runs.results import has_dense_points, open_points
+
+
+def command(
+    before: Annotated[Path, typer.Argument(metavar="RUN_A", help="Run folder of the first flight.")],
+    after: Annotated[Path, typer.Argument(metavar="RUN_B", help="Run folder of the second flight.")],
+    out: Annotated[Path, typer.Option(metavar="FOLDER", help="New folder for the report and the files.")],
+    as_json: Annotated[bool, typer.Option("--json", help="Print the results as one JSON object.")] = False,
+) -> None:
+    """Shows where the surface changed, by how much, and whether the change is larger than its error.
+
+    Most of the ground must be unchanged: it shows the shift between both maps.
+    """
+    found = compare_runs(before, after, out)
+    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}")
+
+
+def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
+    """Writes the changes into a new folder, and returns the content of its `changes.json`."""
+    # Slow to import, and `--help` does not need them.
+    from pipeline.engine.run_folder import write_json  # noqa: PLC0415
+    from pipeline.measuring.changes import SIGNIFICANT, compare_surfaces, write_changed_points, write_changes  # noqa: PLC0415
+    from pipeline.report.change_report import render_change_report  # noqa: PLC0415
+
+    if out.exists() and (not out.is_dir() or any(out.iterdir())):
+        raise UsageError(
+            "E-COMPARE-02", "the output folder is not empty", where=str(out), expected="a new or empty folder",
+            hint="choose another --out",
+        )  # fmt: skip
+    _check_heights(before, after)
+    # Dense points also cover trees and plain roofs. Against sparse ones, these would count as changes.
+    has_dense = [has_dense_points(run) for run in (before, after)]
+    dense = all(has_dense)
+    if any(has_dense):
+        say("note: using the dense points" if dense else "note: using the sparse points; only one run has dense ones")
+    first = open_points(before, dense=dense)
+    second = open_points(after, first.crs, dense=dense)
+    changes = compare_surfaces(first, second)
+    out.mkdir(parents=True, exist_ok=True)
+    changed = changes.labels > 0
+    added, added_sigma = changes.volume(changed & (changes.change_m > 0.0))
+    removed, removed_sigma = changes.volume(changed & (changes.change_m < 0.0))
+    removed = abs(removed)
+    cell_m2 = changes.cell_m2
+    compared_m2, changed_m2 = float((changes.sigma_m > 0.0).sum() * cell_m2), float(changed.sum() * cell_m2)
+    east, north, up = changes.shift_m
+    summary = (
+        f"{changed_m2:.0f} of {compared_m2:.0f} m² changed; added {added:.1f} ± {added_sigma:.1f} m³, removed "
+        f"{removed:.1f} ± {removed_sigma:.1f} m³; the second map was shifted by {east:.2f} m east, "
+        f"{north:.2f} m north and {up:.2f} m up"
+    )
+    found = {
+        "summary": summary,
+        "before": str(before.absolute()),
+        "after": str(after.absolute()),
+        "points": "dense" if dense else "sparse",
+        "compared_m2": compared_m2,
+        "changed_m2": changed_m2,
+        "significant_sigmas": SIGNIFICANT,
+        "added_m3": added,
+        "added_sigma_m3": added_sigma,
+        "removed_m3": removed,
+        "removed_sigma_m3": removed_sigma,
+        "map_shift_m": changes.shift_m,
+        "areas": [asdict(area) for area in changes.areas],
+    }
+    write_changes(changes, first.crs, out / "changes.tif")
+    write_changed_points(changes, second, out / "points.parquet")
+    (out / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
+    write_json(out / "changes.json", found)
+    return found
+
+
+def _check_heights(*runs: Path) -> None:
+    """Names the run whose heights cannot be converted to those of the other one."""
+    from pipeline.geodesy.crs import crs_height_datum, height_datum_hint  # noqa: PLC0415
+    from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415
+    from pipeline.geodesy.vertical_datums import UNCONVERTIBLE, describe_heights  # noqa: PLC0415
+    from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
+
+    datums = {run: crs_height_datum(crs) for run in runs if not is_engineering(crs := PointDataset(run / "points").crs)}
+    for run, datum in datums.items():
+        if datum in UNCONVERTIBLE and len(set(datums.values())) > 1:
+            raise MissingInformationError(
+                "E-HEIGHT-06", "the heights of the two maps cannot be compared", where=str(run),
+                found="; ".join(f"{one} has {describe_heights(its)}" for one, its in datums.items()),
+                expected="the same height datum, or two datums that a geoid connects",
+                hint=f"{height_datum_hint(datum)}. Add settings to: epitransfer run --out {quote(run)}",
+            )  # fmt: skip

@@ -1,0 +1,235 @@
+"""Loads from a run what each product needs, and calls its writer."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+
+from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.engine.executors import DaskExecutor, Executor, local_executor
+from pipeline.engine.export_settings import Product
+from pipeline.engine.progress import ProgressReporter, pluralize, say
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.tables import count_rows, read_table
+from pipeline.engine.tile_work import TileWork
+from pipeline.exports.colmap_model import ModelPoints, write_colmap_model
+from pipeline.exports.contours import write_contours
+from pipeline.exports.files import add_style, file_beside_error, new_file, refuse_existing, temporary_folder_beside
+from pipeline.exports.point_files import export_points
+from pipeline.exports.styles import surface_style
+from pipeline.flight import Flight
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit, unit_symbols
+from pipeline.images.image_files import image_files
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.reprojection import points_transform
+from pipeline.points.selection import SelectedPoints, select_quality
+from pipeline.rasters.contours import trace_contours
+from pipeline.rasters.geotiff import own_band_names
+from pipeline.rasters.grid import Grid, check_size
+from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
+from pipeline.rasters.surface import MOST_HEIGHTS, write_surface
+from pipeline.rasters.terrain import TerrainModel, build_terrain, write_terrain
+from stages.commands.export_requests import LAS_SUFFIXES, Export, ExportRequest
+from stages.runs.archived_runs import check_photos
+from stages.runs.results import has_dense_points, open_points, open_result
+from stages.runs.workflow import stored_configuration
+
+_LITTLE_GROUND = 0.15
+
+
+@contextmanager
+def open_exporter(run: Path, jobs: int, scheduler: str | None) -> Iterator[Exporter]:
+    """An exporter with its workers."""
+    with DaskExecutor(scheduler, run.absolute()) if scheduler else local_executor(jobs) as executor:
+        yield Exporter(run.absolute() if scheduler else run, executor)
+
+
+class Exporter:
+    """Writes products of one run. Those that use the same points share their terrain model."""
+
+    def __init__(self, run: Path, executor: Executor) -> None:
+        self._run, self._folder, self._executor = run, RunFolder(run), executor
+        self._open_points = cache(open_points)
+        self._terrains: dict[tuple[object, ...], TerrainModel] = {}
+
+    def write(self, request: ExportRequest, *, overwrite: bool) -> Export:
+        """Writes one file."""
+        if request.is_model:
+            return Export(request.to, request.product, self._model(request, overwrite=overwrite))
+        refuse_existing(request.to, overwrite=overwrite)
+        dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
+        points = select_quality(self._open_points(self._run, request.crs, dense=dense), request.max_quality)
+        write = {
+            Product.SURFACE: self._surface,
+            Product.TERRAIN: self._terrain if request.is_raster else self._ground_points,
+            Product.ORTHOPHOTO: self._orthophoto,
+            Product.CONTOURS: self._contours,
+        }.get(request.product, self._points)
+        if request.product is Product.ORTHOPHOTO:
+            self._executor.prepare("pipeline.rasters.ortho.orthophoto")
+        elif points.is_dense:
+            self._executor.prepare("pipeline.rasters.terrain")
+        # The workers of a cluster see only the run folder.
+        shared = self._folder.cache if isinstance(self._executor, DaskExecutor) else request.to.absolute()
+        with temporary_folder_beside(shared) as scratch:
+            summary = write(_Job(request, overwrite, points, TileWork(self._executor, ProgressReporter(), scratch)))
+        return Export(request.to, request.product, summary)
+
+    def _points(self, job: _Job) -> str:
+        if not job.points.is_dense and has_dense_points(self._run):
+            say("note: writing the sparse points; for the dense ones, add --product dense")
+        is_ground = None
+        if job.is_las:
+            try:
+                is_ground = self._terrain_model(job).is_ground
+            except EmptyResultError:
+                say("note: the points have no classes, because no ground was found")
+        export_points(job.points, job.request.to, overwrite=job.overwrite, is_ground=is_ground)
+        return job.source
+
+    def _ground_points(self, job: _Job) -> str:
+        is_ground = self._terrain_model(job).is_ground
+        ground = SelectedPoints(job.points, is_ground)
+        export_points(ground, job.request.to, overwrite=job.overwrite, is_ground=is_ground if job.is_las else None)
+        return f"{ground.rows} ground points of {job.source}"
+
+    def _surface(self, job: _Job) -> str:
+        with job.new_file() as path:
+            grid = write_surface(job.points, path, job.cell, job.work)
+            add_style(path, job.request.to, surface_style(job.points))
+        return f"surface from {job.source}, {job.describe(grid)}"
+
+    def _terrain(self, job: _Job) -> str:
+        grid = None if job.cell is None else Grid.covering(job.points.box, job.cell)
+        if grid is not None:
+            check_size(grid, job.points.crs, MOST_HEIGHTS)
+        with job.new_file() as path:
+            terrain = self._terrain_model(job)
+            grid = grid or terrain.grid
+            write_terrain(terrain, path, grid, job.work)
+            add_style(path, job.request.to, surface_style(SelectedPoints(job.points, terrain.is_ground)))
+        return f"terrain from {job.source}, {job.describe(grid)}; {1.0 - terrain.measured_share:.0%} filled"
+
+    def _contours(self, job: _Job) -> str:
+        with job.new_file() as path:
+            contours = trace_contours(self._terrain_model(job), job.request.interval, job.cell, job.work)
+            write_contours(contours, path)
+        return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {job.source}"
+
+    def _orthophoto(self, job: _Job) -> str:
+        # They import numba, which is slow.
+        from pipeline.rasters.ortho.orthophoto import write_orthophoto  # noqa: PLC0415
+        from pipeline.rasters.ortho.views import mapped_frames  # noqa: PLC0415
+
+        folder, target = self._folder, job.request.to
+        sigma = target.with_suffix(".sigma.tif")
+        if os.path.lexists(sigma) and not "".join(own_band_names(sigma)).startswith("sigma"):
+            raise file_beside_error(sigma, target, "the sigmas")
+        self._check_ground()
+        check_photos(folder)
+        if not self._points_fit_poses():
+            raise UsageError(
+                "E-EXPORT-15", "the points are older than the poses", hint=f"epitransfer run --out {self._run}"
+            )
+        tables = self._tables("frames", "refined_cameras", "poses", "pose_covariances", "pairs")
+        photo_root = str(self._facts("ingest").get("photo_root", ""))
+        images = image_files(tables["frames"], photo_root, folder.output_path("images"), folder.cache)
+        flight = Flight.from_tables(tables, images)
+        depths = count_rows(folder.output_path("depths"), ("pair_id", "method", "kept"))
+        flight = flight.subset(mapped_frames(depths, flight.pairs))
+        transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
+        with job.new_file() as path:
+            beside = path.with_name(sigma.name)
+            return write_orthophoto(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
+
+    def _model(self, request: ExportRequest, *, overwrite: bool) -> str:
+        open_result(self._run, "refine", "poses")
+        mapped = None
+        if self._points_fit_poses() and self._folder.output_path("points").is_dir():
+            points = self._open_points(self._run, request.crs, dense=False)
+            # Only for its error: the tracks need the rows of all points.
+            select_quality(points, request.max_quality)
+            mapped = ModelPoints(points, self._transform(points), request.max_quality)
+        images, count = write_colmap_model(self._run, request.to, mapped, overwrite=overwrite)
+        if mapped is None:
+            say(f"note: the model gets its points and georeference from fuse: epitransfer run --out {self._run}")
+        return f"{images} images, {count} points"
+
+    def _terrain_model(self, job: _Job) -> TerrainModel:
+        key = job.points.is_dense, job.request.crs, job.request.max_quality
+        if key not in self._terrains:
+            self._check_ground()
+            self._terrains[key] = build_terrain(job.points, job.work)
+        share = self._terrains[key].measured_share
+        if share < _LITTLE_GROUND and job.request.product in (Product.TERRAIN, Product.CONTOURS):
+            say(
+                f"warning: ground was found in only {share:.0%} of the map. Under closed trees, "
+                "the terrain may follow the lowest leaves, and lie higher than its sigma says"
+            )
+        return self._terrains[key]
+
+    def _check_ground(self) -> None:
+        # A run may have been cut down to its points.
+        names = ("frames", "refined_cameras", "poses")
+        if not all(self._folder.output_path(name).exists() for name in names):
+            return
+        if not shows_ground(Flight.from_tables(self._tables(*names)), PointDataset(self._folder.output_path("points"))):
+            raise EmptyResultError(
+                "E-EXPORT-10", "the flight shows no ground", where=str(self._run),
+                found="nearly all points lie on walls, or are seen from the side",
+                expected=f"ground that the photos see at least {LEAST_DEPRESSION_DEG:g} degrees below the horizon",
+                hint=f"the points can be exported: epitransfer export {self._run} --to points.laz",
+            )  # fmt: skip
+
+    def _points_fit_poses(self) -> bool:
+        refined, fused = (self._folder.stage_record(stage) for stage in ("refine", "fuse"))
+        if refined is None or fused is None:
+            return False
+        return fused["parts"].get("poses") in (None, refined["outputs"]["poses"]["sha256"])
+
+    def _transform(self, points: PointDataset) -> FrameTransform:
+        facts = {stage: self._facts(stage) for stage in ("ingest", "refine", "fuse")}
+        return points_transform(points, stored_configuration(self._folder).value("ingest.geoid"), facts)
+
+    def _facts(self, stage: str) -> dict[str, Any]:
+        return (self._folder.stage_record(stage) or {}).get("facts", {})
+
+    def _tables(self, *names: str) -> dict[str, pa.Table]:
+        return {name: read_table(self._folder.output_path(name), name) for name in names}
+
+
+@dataclass(frozen=True, slots=True)
+class _Job:
+    """A request with its points, in the CRS and of the quality that it asks for."""
+
+    request: ExportRequest
+    overwrite: bool
+    points: PointDataset
+    work: TileWork
+
+    @property
+    def cell(self) -> float | None:
+        """In the unit of the CRS."""
+        return self.request.cell_m and self.request.cell_m / float(metres_per_unit(self.points.crs)[0])
+
+    @property
+    def is_las(self) -> bool:
+        return self.request.to.suffix.lower() in LAS_SUFFIXES
+
+    @property
+    def source(self) -> str:
+        return f"{self.points.rows} {'dense ' if self.points.is_dense else ''}points"
+
+    def describe(self, grid: Grid) -> str:
+        return f"{grid.columns} x {grid.rows} cells of {grid.cell:.3g} {unit_symbols(self.points.crs)[0]}"
+
+    def new_file(self) -> AbstractContextManager[Path]:
+        return new_file(self.request.to, self.points.crs, overwrite=self.overwrite)

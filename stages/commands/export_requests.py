@@ -1,0 +1,118 @@
+"""Checks the options of an export before any work."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from pipeline.engine.errors import UsageError
+from pipeline.engine.export_settings import ContourInterval, Product
+from pipeline.engine.run_folder import output_name
+
+LAS_SUFFIXES = (".copc.laz", ".laz", ".las")
+_POINTS = (*LAS_SUFFIXES, ".ply", ".gpkg", ".csv", ".parquet")
+_RASTERS, _MODEL = (".tif", ".tiff"), ".colmap"
+# Without --product, the first one that has the suffix.
+_SUFFIXES = {
+    Product.POINTS: (*_POINTS, _MODEL),
+    Product.DENSE: _POINTS,
+    Product.SURFACE: _RASTERS,
+    Product.TERRAIN: (*_RASTERS, *_POINTS),
+    Product.ORTHOPHOTO: _RASTERS,
+    Product.CONTOURS: (".gpkg", ".dxf"),
+}
+_SMALLEST_CELL_M, _LARGEST_CELL_M = 1e-6, 1e3
+
+
+@dataclass(frozen=True, slots=True)
+class ExportRequest:
+    """One file to write, with options that fit together."""
+
+    to: Path
+    product: Product
+    crs: str | None
+    cell_m: float | None
+    interval: ContourInterval | None
+    max_quality: int | None
+
+    @property
+    def is_raster(self) -> bool:
+        """Whether the file is a GeoTIFF."""
+        return self.to.suffix.lower() in _RASTERS
+
+    @property
+    def is_model(self) -> bool:
+        """Whether it is a folder with a COLMAP model."""
+        return self.to.suffix.lower() == _MODEL
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """A file that was written."""
+
+    path: Path
+    product: Product
+    summary: str
+
+
+def check_request(
+    run: Path,
+    to: Path,
+    product: str | None,
+    crs: str | None,
+    cell_m: float | None,
+    interval: float | str | None,
+    max_quality: int | None,
+) -> ExportRequest:
+    """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
+    _check_destination(run, to)
+    levels = None if interval is None else ContourInterval.parse(interval)
+    request = ExportRequest(to, _choose_product(to, product), crs, cell_m, levels, max_quality)
+    contours = request.product is Product.CONTOURS
+    checks = (
+        ("--cell", cell_m, request.is_raster or contours, "this option only for a .tif file or for contours"),
+        ("--cell", cell_m, _SMALLEST_CELL_M <= (cell_m or 0.0) <= _LARGEST_CELL_M, "metres above 0, at most 1000"),
+        ("--interval", interval, contours, "this option only with --product contours"),
+        ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
+    )
+    for option, value, valid, expected in checks:
+        if value is not None and not valid:
+            raise UsageError("E-EXPORT-11", f"invalid {option}", where=str(to), found=str(value), expected=expected)
+    return request
+
+
+def _choose_product(to: Path, product: str | None) -> Product:
+    offered = {one: suffixes for one, suffixes in _SUFFIXES.items() if product in (None, one)}
+    if not offered:
+        raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))
+    for one, suffixes in offered.items():
+        if to.suffix.lower() in suffixes:
+            return one
+    known = list(dict.fromkeys(suffix for suffixes in offered.values() for suffix in suffixes))
+    raise UsageError(
+        "E-EXPORT-01", "unknown export format" + (f" for {product}" if product else ""), where=str(to),
+        found=to.suffix or "no suffix", expected=", ".join(known),
+        hint=f"--to {to.parent / (to.stem or 'map')}{known[0].removeprefix('.copc')}",
+    )  # fmt: skip
+
+
+def _check_destination(run: Path, to: Path) -> None:
+    """Refuses a destination among the outputs of any run: stages replace their folders."""
+    from stages.runs.registry import STAGES  # noqa: PLC0415
+
+    own = {
+        "manifest.json",
+        *(output_name(name) for stage in STAGES.values() for name in stage.outputs),
+    }
+    place = to.parent.resolve() / to.name
+    for folder in place.parents:
+        if folder == run.resolve() or (folder / "manifest.json").exists():
+            name = place.relative_to(folder).parts[0]
+            if name in own or name.startswith("."):
+                raise UsageError(
+                    "E-EXPORT-06",
+                    f"cannot export into {name}: the next run would replace the file",
+                    where=str(to),
+                    expected="a path outside the results of the run",
+                    hint=f"--to {folder.parent / to.name}",
+                )

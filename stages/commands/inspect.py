@@ -1,0 +1,59 @@
+"""`epitransfer inspect`: shows what photos, logs, bags, tiles, tables or run folders contain."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Annotated, Any
+
+import typer
+
+
+def command(
+    source: Annotated[
+        list[str], typer.Argument(metavar="SOURCE...", help="Photos, logs, bags, .mrk, .laz, .parquet, a run.")
+    ],
+    as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
+) -> None:
+    """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
+    # Slow to import, and `--help` does not need it.
+    from pipeline.inspection import advise, describe  # noqa: PLC0415
+    from pipeline.readers.photos.photo_records import read_photo  # noqa: PLC0415
+
+    read = cache(read_photo)
+    found = [item for name in source for item in describe(name, read)]
+    if as_json:
+        typer.echo(json.dumps({"sources": found}, allow_nan=False))
+        return
+    for item in found:
+        typer.echo("\n".join(format_source(item)))
+    # A folder may also hold videos and captions, which its photos do not need.
+    for line in advise([item for item in found if item["source"] in source], read):
+        typer.echo(line)
+
+
+def format_source(item: Mapping[str, Any]) -> Iterator[str]:
+    """The text lines for one source; empty values are left out."""
+    yield f"{item['kind']}: {item['source']}"
+    for key, value in item.items():
+        if key in {"kind", "source"} or value in ("", [], {}):
+            continue
+        if isinstance(value, list) and value and isinstance(value[0], Mapping):
+            yield f"  {key}"
+            yield from (f"    {_format_value(entry)}" for entry in value)
+        else:
+            yield f"  {key:<20}{_format_value(value)}"
+
+
+def _format_value(value: object) -> str:
+    if isinstance(value, Mapping):
+        return ", ".join(f"{key} {_format_value(part)}" for key, part in value.items())
+    if isinstance(value, list):
+        numeric = len(value) == 2 and all(isinstance(part, float) or _is_time(part) for part in value)
+        return (" .. " if numeric else ", ").join(_format_value(part) for part in value)
+    return f"{value:.9g}" if isinstance(value, float) else str(value)
+
+
+def _is_time(value: object) -> bool:
+    return isinstance(value, str) and value[4:5] == "-"

@@ -1,0 +1,322 @@
+"""`epitransfer run` runs all stages of a workflow, `epitransfer STAGE RUN` one of them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from itertools import takewhile
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from pipeline.engine.config import Sections, absolute_paths, load_workflow, parse_overrides
+from pipeline.engine.errors import UsageError, quote
+from pipeline.engine.machine import default_jobs
+from pipeline.engine.run_folder import RunFolder
+from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands.export import check_exports, run_exports
+from stages.commands.export_requests import Export
+from stages.runs.earlier_settings import translate_settings
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
+from stages.runs.workflow import (
+    resolve_settings,
+    run_stages,
+    select_stages,
+    stage_states,
+    store_configuration,
+    stored_sections,
+)
+
+Run = Annotated[Path, typer.Argument(help="Run folder.")]
+Overrides = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set", metavar="KEY=VALUE", help="Set a configuration key, for example depth.max_range_m=80; repeatable."
+    ),
+]
+Jobs = Annotated[
+    int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+]
+Device = Annotated[
+    str | None,
+    typer.Option(metavar="DEVICE", help="Device for neural networks: auto, cpu, cuda or mps (match.device)."),
+]
+Scheduler = Annotated[str | None, typer.Option(metavar="ADDRESS", help="Address of a Dask scheduler to run on.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the results as one JSON object.")]
+Photos = Annotated[list[str] | None, typer.Option(help="Photo folder, if there is no workflow file; repeatable.")]
+Logs = Annotated[list[str] | None, typer.Option(help="Log or bag with the poses; repeatable.")]
+Bags = Annotated[list[str] | None, typer.Option(help="Bag with images and poses; repeatable.")]
+Videos = Annotated[list[str] | None, typer.Option(help="DJI video with its .SRT file in the same folder; repeatable.")]
+CameraFile = Annotated[str | None, typer.Option(help="Camera calibration file (YAML) for all images.")]
+
+# The last line of a run shows the results of these stages.
+_SUMMARY_STAGES = ("score", "report")
+
+
+def run(
+    workflow: Annotated[
+        Path | None, typer.Argument(help="Workflow file (TOML); default: the workflow stored in --out.")
+    ] = None,
+    out: Annotated[Path, typer.Option(help="Run folder; an existing run continues.")] = Path("run"),
+    set_: Overrides = None,
+    first: Annotated[
+        str | None, typer.Option("--from", metavar="STAGE", help="Start with this stage, even if it is up to date.")
+    ] = None,
+    last: Annotated[str | None, typer.Option("--to", metavar="STAGE", help="Stop after this stage.")] = None,
+    jobs: Jobs = None,
+    device: Device = None,
+    scheduler: Scheduler = None,
+    photos: Photos = None,
+    logs: Logs = None,
+    bags: Bags = None,
+    videos: Videos = None,
+    camera: CameraFile = None,
+    lidar: Annotated[str | None, typer.Option(help="LiDAR tiles to compare the depths with.")] = None,
+    as_json: AsJson = False,
+    dense: Annotated[bool, typer.Option("--dense", help="Also compute depth maps and dense points.")] = False,
+) -> None:
+    """Runs every stage that has a section in the workflow and is not up to date."""
+    folder = RunFolder(out)
+    records, exports = run_workflow(
+        folder, workflow, named_inputs(photos, logs, bags, videos, camera), _command_line(set_, device),
+        lidar=lidar, dense=dense, first=first, last=last, jobs=jobs or default_jobs(), scheduler=scheduler,
+    )  # fmt: skip
+    # With --from, the earlier stages did not run now, but their findings still apply.
+    stored = folder.manifest["stages"]
+    earlier = {name: stored[name] for name in takewhile(lambda name: name not in records, STAGES) if name in stored}
+    answer = describe_accuracy(earlier | records)
+    if as_json:
+        typer.echo(
+            json.dumps(
+                {
+                    "run": str(folder.root),
+                    "accuracy": answer,
+                    "stages": {name: record["summary"] for name, record in records.items()},
+                    **({"exports": {str(one.path): one.summary for one in exports}} if exports else {}),
+                }
+            )
+        )
+    else:
+        lines = [records[name]["summary"] for name in _SUMMARY_STAGES if name in records]
+        lines = lines or [record["summary"] for record in records.values()][-1:]
+        typer.echo(f"{folder.root}: {'; '.join(lines)}")
+        for export in exports:
+            typer.echo(f"{export.path}: {export.summary}")
+        if answer:
+            typer.echo(answer)
+
+
+def run_workflow(
+    folder: RunFolder,
+    workflow: Path | None,
+    sources: Mapping[str, Any],
+    overrides: list[tuple[str, Sections]],
+    *,
+    lidar: str | None,
+    dense: bool,
+    first: str | None,
+    last: str | None,
+    jobs: int,
+    scheduler: str | None,
+) -> tuple[dict[str, Any], list[Export]]:
+    """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports."""
+    added: Sections = {"dense": {}} if dense else {}
+    configuration = resolve_settings([_base_layer(workflow, sources, lidar, folder), *overrides, ("default", added)])
+    if "ingest" not in configuration.sections:
+        raise UsageError(
+            "E-RUN-07",
+            "the workflow has no [ingest] section",
+            where=str(workflow),
+            hint='add [ingest] with photos = "FOLDER"',
+        )
+    if workflow is None:
+        _note_dropped_settings(folder, configuration.overrides)
+    names = select_stages(configuration, first, last)
+    has_exports = last is None and "export" in configuration.sections
+    if has_exports:
+        check_exports(folder, configuration)
+    records = run_stages(folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first)
+    return records, run_exports(folder, configuration, jobs=jobs, scheduler=scheduler) if has_exports else []
+
+
+def configure(
+    run: Annotated[Path, typer.Argument(help="Run folder; it is created if it is missing.")],
+    workflow: Annotated[Path, typer.Option(help="Workflow file (TOML).")],
+    set_: Overrides = None,
+) -> None:
+    """Stores a workflow in a run folder, for the commands of the stages; runs nothing."""
+    configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS)), *_command_line(set_)])
+    folder = RunFolder(run)
+    with folder.lock():
+        store_configuration(folder, configuration)
+    typer.echo(
+        f"note: the settings are in manifest.json; to run all stages: epitransfer run --out {quote(run)}", err=True
+    )
+
+
+def _note_dropped_settings(folder: RunFolder, kept: Mapping[str, Mapping[str, Any]]) -> None:
+    """Options such as --photos replace the whole stored workflow, which surprises those who only moved the photos."""
+    stored, _ = translate_settings(folder.workflow)
+    dropped = [
+        f"{name}.{key}={json.dumps(value)}"
+        for name, section in stored.items()
+        for key, value in section.items()
+        if key not in kept.get(name, {})
+    ]
+    if dropped:
+        typer.echo(
+            f"warning: the options replace the stored workflow; no longer set: {', '.join(dropped)}. "
+            "To change only a path, use --set ingest.photos=FOLDER instead",
+            err=True,
+        )
+
+
+def named_inputs(photos: Photos, logs: Logs, bags: Bags, videos: Videos, camera: CameraFile) -> dict[str, Any]:
+    """The settings of ingest that the options name."""
+    folders = photos[0] if photos and len(photos) == 1 else photos
+    options = {"photos": folders, "logs": logs, "bags": bags, "videos": videos, "camera": camera}
+    return {key: value for key, value in options.items() if value}
+
+
+def _command_line(set_: list[str] | None, device: str | None = None) -> list[tuple[str, Sections]]:
+    chosen: Sections = {} if device is None else {"match": {"device": device}}
+    return [("command line", parse_overrides(set_ or [], CONFIG_MODELS)), ("command line", chosen)]
+
+
+def _base_layer(
+    workflow: Path | None, given: Mapping[str, Any], lidar: str | None, folder: RunFolder
+) -> tuple[str, Sections]:
+    if workflow is not None:
+        if workflow.suffix.lower() != ".toml":
+            raise UsageError(
+                "E-RUN-12",
+                "not a workflow file",
+                found=str(workflow),
+                expected="a .toml file",
+                hint="without a workflow file, use options: --photos DIR --logs FILE",
+            )
+        if clash := [*given, *(["lidar"] if lidar else [])]:
+            raise UsageError(
+                "E-RUN-08",
+                f"--{clash[0]} cannot be combined with a workflow file",
+                found=str(workflow),
+                hint=f"--set {'score.lidar' if clash[0] == 'lidar' else 'ingest.' + clash[0]}=...",
+            )
+        return workflow.name, load_workflow(workflow, CONFIG_MODELS)
+    if folder.workflow and not (lidar or given):
+        return "run folder", stored_sections(folder)
+    sections = _default_sections(given)
+    if lidar:
+        sections["score"] = {"lidar": lidar}
+    return "command line", absolute_paths(sections, CONFIG_MODELS, Path.cwd())
+
+
+def _default_sections(given: Mapping[str, Any]) -> Sections:
+    """The workflow for sources that are given as options."""
+    if not given.keys() & {"photos", "bags", "videos"}:
+        raise UsageError(
+            "E-RUN-09",
+            "nothing to run",
+            found="only --logs" if "logs" in given else "",
+            expected="WORKFLOW.toml, --photos DIR, --bags FILE, --videos FILE, or an existing run",
+            hint="epitransfer run --help",
+        )
+    return {name: dict(given) if name == "ingest" else {} for name in STAGES if name not in OPTIONAL_STAGES}
+
+
+def ingest(
+    run: Run,
+    workflow: Annotated[Path | None, typer.Option(help="Workflow file; it is stored in the run folder.")] = None,
+    photos: Photos = None,
+    logs: Logs = None,
+    bags: Bags = None,
+    videos: Videos = None,
+    camera: CameraFile = None,
+    set_: Overrides = None,
+    jobs: Jobs = None,
+    scheduler: Scheduler = None,
+    as_json: AsJson = False,
+) -> None:
+    """Runs ingest with a workflow file, the options, or the configuration stored in the run folder."""
+    folder = RunFolder(run)
+    given = named_inputs(photos, logs, bags, videos, camera)
+    if workflow is not None:
+        base = workflow.name, load_workflow(workflow, CONFIG_MODELS)
+    elif folder.workflow or not given:
+        base = "run folder", stored_sections(folder)
+    else:
+        base = "default", _default_sections(given)
+    named = "command line", absolute_paths({"ingest": given}, CONFIG_MODELS, Path.cwd())
+    _run_stage("ingest", folder, [base, named, *_command_line(set_)], jobs, scheduler, as_json=as_json)
+
+
+def match(
+    run: Run,
+    set_: Overrides = None,
+    jobs: Jobs = None,
+    device: Device = None,
+    scheduler: Scheduler = None,
+    as_json: AsJson = False,
+) -> None:
+    """Runs match with the configuration stored in the run folder."""
+    _run_stored("match", run, _command_line(set_, device), jobs, scheduler, as_json=as_json)
+
+
+def _stage_command(name: str) -> Callable[..., None]:
+    def command(
+        run: Run, set_: Overrides = None, jobs: Jobs = None, scheduler: Scheduler = None, as_json: AsJson = False
+    ) -> None:
+        _run_stored(name, run, _command_line(set_), jobs, scheduler, as_json=as_json)
+
+    command.__doc__ = f"Runs {name} with the configuration stored in the run folder."
+    return command
+
+
+def _run_stored(
+    name: str,
+    run: Path,
+    command_line: list[tuple[str, Sections]],
+    jobs: int | None,
+    scheduler: str | None,
+    *,
+    as_json: bool,
+) -> None:
+    folder = RunFolder(run)
+    # A stage without a section in the stored workflow runs with its defaults.
+    layers: list[tuple[str, Sections]] = [("default", {name: {}}), ("run folder", stored_sections(folder))]
+    _run_stage(name, folder, [*layers, *command_line], jobs, scheduler, as_json=as_json)
+
+
+def _run_stage(
+    name: str,
+    folder: RunFolder,
+    layers: list[tuple[str, Sections]],
+    jobs: int | None,
+    scheduler: str | None,
+    *,
+    as_json: bool,
+) -> None:
+    configuration = resolve_settings(layers)
+    records = run_stages(folder, configuration, [name], jobs=jobs or default_jobs(), scheduler=scheduler)
+    feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
+    if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
+        typer.echo(f"note: the report is out of date; update it: epitransfer run --out {quote(folder.root)}", err=True)
+    typer.echo(json.dumps(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
+
+
+def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:
+    """The record of a stage, and the content of its JSON outputs by file name."""
+    files = sorted(file for output in record["outputs"] for file in folder.output_path(output).glob("*.json"))
+    keys = ("summary", "items", "facts", "warnings", "seconds", "peak_memory_mib")
+    return {
+        "run": str(folder.root),
+        "stage": name,
+        **{key: record[key] for key in keys},
+        **{file.stem: json.loads(file.read_text(encoding="utf-8")) for file in files},
+    }
+
+
+pair, refine, depth, fuse, dense, score, sensitivity, report = (
+    _stage_command(name) for name in ("pair", "refine", "depth", "fuse", "dense", "score", "sensitivity", "report")
+)

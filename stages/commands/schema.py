@@ -1,0 +1,77 @@
+"""`epitransfer schema` shows the columns of the tables, `epitransfer config` the settings of the stages."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Annotated, Any
+
+import typer
+
+from pipeline.engine.errors import UsageError
+from schemas import TABLES, TableSchema
+from schemas.curves import CURVES
+
+AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
+
+
+def schema(
+    table: Annotated[str | None, typer.Argument(help="Name of a table; default: all tables.")] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Shows type, unit, frame and meaning of every column."""
+    known = {**TABLES, CURVES.name: CURVES}
+    if table is not None and table not in known:
+        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
+    chosen = [known[table]] if table else list(TABLES.values())
+    if as_json:
+        typer.echo(json.dumps({schema.name: _schema_as_dict(schema) for schema in chosen}))
+        return
+    for schema in chosen:
+        typer.echo(f"{schema.name} (version {schema.version}): {schema.meaning}")
+        for column in schema.columns:
+            unit = f" [{column.unit}]" if column.unit else ""
+            frame = f" ({column.frame})" if column.frame else ""
+            typer.echo(f"  {column.name:<19} {column.type!s:<23} {column.meaning}{unit}{frame}")
+        typer.echo("")
+
+
+def _schema_as_dict(schema: TableSchema) -> dict[str, object]:
+    names = ("name", "unit", "frame", "nullable", "meaning")
+    columns = [
+        {**{name: getattr(column, name) for name in names}, "type": str(column.type)} for column in schema.columns
+    ]
+    return {"version": schema.version, "meaning": schema.meaning, "columns": columns}
+
+
+def config(
+    stage: Annotated[str | None, typer.Argument(help="Name of a stage; default: all stages.")] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Shows default, unit and meaning of every setting, as used in a workflow file and by --set."""
+    from stages.runs.registry import CONFIG_MODELS  # noqa: PLC0415 - slow, and `schema` does not need it
+
+    if stage is not None and stage not in CONFIG_MODELS:
+        raise UsageError("E-SCHEMA-02", f"unknown stage {stage}", expected=", ".join(CONFIG_MODELS))
+    found: dict[str, dict[str, Any]] = {}
+    for name in [stage] if stage else CONFIG_MODELS:
+        model = CONFIG_MODELS[name]
+        defaults = model.model_construct().model_dump(mode="json")
+        found[name] = {}
+        for key, info in model.model_fields.items():
+            # The unit stands in the description: "Largest depth (m)".
+            unit = re.search(r"\((m|px|deg|s|1|1/m)\)", info.description or "")
+            found[name][key] = {
+                "default": defaults[key],
+                "unit": unit[1] if unit else "",
+                "meaning": info.description or "",
+            }
+    if as_json:
+        typer.echo(json.dumps(found))
+        return
+    for name, settings in found.items():
+        typer.echo(f"[{name}]")
+        for key, entry in settings.items():
+            default = "" if entry["default"] is None else f" = {json.dumps(entry['default'])}"
+            typer.echo(f"  {key}{default}\n      {entry['meaning']}")
+        typer.echo("")

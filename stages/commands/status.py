@@ -1,0 +1,48 @@
+"""`epitransfer status`: shows which stages are fresh, stale or missing, and why."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from pipeline.engine.run_folder import RunFolder
+from pipeline.report.accuracy_statement import describe_accuracy
+from stages.runs.archived_runs import describe_earlier_points
+from stages.runs.registry import STAGES
+from stages.runs.workflow import stage_states, stored_configuration
+
+
+def command(
+    run: Annotated[Path, typer.Argument(help="Run folder.")],
+    as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
+) -> None:
+    """Checks whether inputs or configuration changed since each stage ran."""
+    folder = RunFolder(run)
+    configuration = stored_configuration(folder)
+    rows = {
+        name: {
+            "status": state.status,
+            "because": state.reason,
+            "summary": (folder.stage_record(name) or {}).get("summary", ""),
+        }
+        for name, state in stage_states(folder, configuration).items()
+    }
+    records = folder.manifest["stages"]
+    answer, warnings = describe_accuracy(records), describe_earlier_points(records)
+    if as_json:
+        written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
+        typer.echo(
+            json.dumps({"run": str(folder.root), **written, "accuracy": answer, "warnings": warnings, "stages": rows})
+        )
+        return
+    if answer:
+        typer.echo(f"{answer}\n")
+    for name, row in rows.items():
+        typer.echo(f"{name:<7} {row['status']:<9}{row['because'] or row['summary']}")
+    if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
+        typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
+    for text in warnings:
+        typer.echo(f"warning: {text}", err=True)

@@ -1,0 +1,161 @@
+"""The stages in the order the data flows through them: what each reads and writes."""
+
+from __future__ import annotations
+
+import importlib
+from functools import partial
+from typing import Any
+
+from pydantic import BaseModel
+
+from pipeline.engine.export_settings import ExportConfig
+from pipeline.engine.stage import Stage
+from stages.runs import settings
+
+_DEPTH_SETTINGS = (
+    "depth.methods",
+    "depth.virtual_view",
+    "depth.virtual_baseline_m",
+    "depth.max_relative_sigma",
+    "depth.max_miss_sigmas",
+    "depth.max_range_m",
+)
+_DENSE_MATCH_SETTINGS = (
+    "match.max_image_px",
+    "match.band_sigmas",
+    "match.sigma_px",
+    "match.nearest_m",
+    "match.consensus_px",
+    "match.weights",
+    "match.device",
+)
+# Run folders from before the orientation lack them.
+_ORIENTATION = ("first_poses", "first_cameras", "overlaps", "tie_points")
+
+
+def _call(stage: str, function: str, *arguments: Any) -> Any:
+    # A stage's module is imported when the stage runs: `status` does not need the libraries behind it.
+    return getattr(importlib.import_module(f"stages.{stage}"), function)(*arguments)
+
+
+_STAGES = (
+    Stage(
+        "ingest",
+        11,
+        settings.IngestConfig,
+        (),
+        ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
+        partial(_call, "ingest", "run"),
+        source_folder=("photo_root", settings.IngestConfig.photo_root),
+    ),
+    Stage(
+        "pair",
+        7,
+        settings.PairConfig,
+        ("frames", "cameras", *_ORIENTATION),
+        ("pairs",),
+        partial(_call, "pair", "run"),
+        optional_inputs=_ORIENTATION,
+        reads_facts=("ingest",),
+    ),
+    Stage(
+        "match",
+        13,
+        settings.MatchConfig,
+        ("frames", "cameras", "pairs", "images", *_ORIENTATION),
+        ("matches",),
+        partial(_call, "match", "run"),
+        optional_inputs=_ORIENTATION,
+        reads_facts=("ingest", "pair"),
+        preflight=partial(_call, "match", "preflight"),
+    ),
+    Stage(
+        "refine",
+        16,
+        settings.RefineConfig,
+        ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
+        ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
+        partial(_call, "refine", "run"),
+        optional_inputs=_ORIENTATION,
+        reads_settings=("ingest.geoid",),
+        reads_facts=("ingest",),
+        preflight=partial(_call, "refine", "preflight"),
+    ),
+    Stage(
+        "depth",
+        9,
+        settings.DepthConfig,
+        ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
+        ("depths",),
+        partial(_call, "depth", "run"),
+        reads_facts=("pair",),
+    ),
+    Stage(
+        "fuse",
+        16,
+        settings.FuseConfig,
+        ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
+         "features"),
+        ("points", "points.stac.json", "observations"),
+        partial(_call, "fuse", "run"),
+        optional_inputs=("features",),
+        reads_settings=("ingest.crs", "ingest.geoid", "depth.methods"),
+        reads_facts=("ingest", "refine"),
+        preflight=partial(_call, "fuse", "preflight"),
+    ),
+    Stage(
+        "dense",
+        1,
+        settings.DenseConfig,
+        ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
+        ("dense",),
+        partial(_call, "dense", "run"),
+        reads_settings=(
+            "ingest.crs", "ingest.geoid", "refine.mode", "depth.methods", "depth.max_range_m", "fuse.tile_m",
+        ),
+        reads_facts=("ingest", "pair", "refine", "fuse"),
+    ),
+    Stage(
+        "score",
+        12,
+        settings.ScoreConfig,
+        ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
+         "dense", "images", "sweeps"),
+        ("scores",),
+        partial(_call, "score", "run"),
+        reads_settings=(
+            "ingest.crs", "ingest.geoid", "refine.control_points", "refine.control_height_datum",
+            *_DENSE_MATCH_SETTINGS, *_DEPTH_SETTINGS,
+        ),
+        reads_facts=("ingest", "pair", "refine"),
+        preflight=partial(_call, "score", "preflight"),
+        optional_inputs=("points", "dense"),
+    ),
+    Stage(
+        "sensitivity",
+        2,
+        settings.SensitivityConfig,
+        ("frames", "refined_cameras", "pairs", "matches", "relative_poses", "poses", "depths", "scores"),
+        ("sensitivity",),
+        partial(_call, "sensitivity", "run"),
+        reads_settings=_DEPTH_SETTINGS,
+        reads_facts=("pair", "score"),
+    ),
+    Stage(
+        "report",
+        9,
+        settings.ReportConfig,
+        ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
+         "dense", "scores", "sensitivity"),
+        ("report",),
+        partial(_call, "report", "run"),
+        reads_records=("ingest", "pair", "match", "refine", "depth", "fuse", "dense", "score", "sensitivity"),
+        optional_inputs=("points", "dense", "scores", "sensitivity"),
+    ),
+)  # fmt: skip
+
+STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
+CONFIG_MODELS: dict[str, type[BaseModel]] = {name: stage.config for name, stage in STAGES.items()}
+CONFIG_MODELS["export"] = ExportConfig  # A section without a stage
+# Not run without a workflow: score needs a reference, and the others are slow.
+OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})

@@ -1,0 +1,497 @@
+"""The settings of every stage: the sections of a workflow file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, field_validator, model_validator
+
+from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.stage import AutoDistance, StageConfig
+from pipeline.evaluation.baseline_models import model_files
+from pipeline.geodesy.enu import AUTO_DATUM
+from pipeline.geodesy.operations import is_wgs84, parse_position_datum
+from pipeline.geodesy.vertical_datums import parse_height_datum
+from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.readers.files import (
+    DEPTH_IMAGE_SUFFIXES,
+    MARK_SUFFIXES,
+    common_root,
+    find_files,
+    find_images,
+    find_logs,
+    find_remote_tiles,
+    find_sibling_files,
+    find_subtitles,
+    find_tiles,
+    find_videos,
+    is_url,
+    list_log_files,
+)
+
+_Paths = str | tuple[str, ...] | None
+
+
+_PATH: dict[str, Any] = {"path": True}
+
+
+_Angle = Annotated[float, Field(ge=-360.0, le=360.0)]
+_Length = Annotated[float, Field(ge=-20.0, le=20.0)]
+
+
+class MountConfig(BaseModel):
+    """Orientation and position of a sensor on the vehicle."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
+
+    yaw_deg: _Angle | None = Field(default=None, description="Direction of the optical axis: 0 forward, 90 right (deg)")
+    pitch_deg: _Angle | None = Field(
+        default=None, description="Direction of the optical axis: 0 forward, -90 down (deg)"
+    )
+    roll_deg: _Angle | None = Field(default=None, description="Rotation about the optical axis, clockwise (deg)")
+    lever_arm_m: tuple[_Length, _Length, _Length] = Field(
+        default=(0.0, 0.0, 0.0),
+        description="From the logged position (antenna or body) to the sensor: forward, right, down (m)",
+    )
+
+
+class IngestConfig(StageConfig):
+    """The input files, and facts that the files do not contain."""
+
+    photos: _Paths = Field(
+        None, description="Photos: a folder, a glob, a URL, or a list of these", json_schema_extra=_PATH
+    )
+    videos: _Paths = Field(
+        None, description="DJI videos, each with its .SRT file in the same folder", json_schema_extra=_PATH
+    )
+    logs: _Paths = Field(
+        None,
+        description="Logs and trajectories with the poses of the photos: ArduPilot .BIN/.log, MAVLink .tlog, "
+        "PX4 .ulg, ROS and MCAP bags, DJI .SRT/.csv, TUM or CSV trajectories, COLMAP models",
+        json_schema_extra=_PATH,
+    )
+    bags: _Paths = Field(None, description="ROS or MCAP bags with images and poses", json_schema_extra=_PATH)
+    camera: str | None = Field(
+        None,
+        description="Calibration file for all photos (ROS camera_info or OpenCV YAML); replaces the tags of the photos",
+        json_schema_extra=_PATH,
+    )
+    mount: MountConfig = Field(
+        MountConfig(), description="Camera mount on the vehicle: yaw_deg, pitch_deg, roll_deg, lever_arm_m"
+    )
+    lidar_mount: MountConfig | None = Field(
+        None, description="LiDAR mount (axes forward, left, up) if the bag has none; same keys as mount"
+    )
+    lidar_clock_offset_s: float = Field(
+        0.0, description="Offset added to the LiDAR times of a bag to match camera and poses (s)"
+    )
+    pose_topic: str | None = Field(None, description="Topic of the poses in bags; default: the one with most messages")
+    image_topic: str | None = Field(
+        None, description="Topic of the images in bags; default: the one with most messages"
+    )
+    up_axis: Literal["z", "y"] = Field(
+        "z", description="Axis of a local frame that points up; often y in motion capture"
+    )
+    frame_spacing_m: float = Field(
+        1.0, gt=0.0, description="Distance between two images extracted from a bag or video (m)"
+    )
+    pose_sigma_m: float = Field(
+        0.01, gt=0.0, description="One sigma of positions in a local frame per axis, independent per pose (m)"
+    )
+    pose_sigma_deg: float = Field(
+        0.3, gt=0.0, description="One sigma of attitudes in a local frame per axis, independent per pose (deg)"
+    )
+    height_datum: str = Field(
+        "auto",
+        description="Height datum of the logged heights: ellipsoidal, egm96, egm2008, navd88, takeoff or local (no "
+        "relation to other data); auto: ellipsoidal if the log has it, else takeoff, else unknown (as logged)",
+    )
+    positions_crs: str | None = Field(
+        None, description="CRS of x, y, z in a positions file that does not name its own, such as EPSG:27700+5701"
+    )
+    position_datum: str = Field(
+        "auto",
+        description="Datum of the logged latitudes, longitudes and heights: that of the RTK base or network, such as "
+        "ITRF2014, ETRS89, NAD83(2011) or an EPSG code; auto: no shift between modern datums",
+    )
+    position_epoch: float | None = Field(
+        None, ge=1980.0, le=2100.0, description="Epoch of the positions in position_datum, such as 2024.5 (year)"
+    )
+    geoid: float | str | None = Field(
+        None,
+        description="Geoid height above the ellipsoid at the site (m), or a PROJ grid file; default: the "
+        "installed grid of the height datum (EGM96 is built in)",
+        json_schema_extra=_PATH,
+    )
+    crs: str = Field(
+        "auto",
+        description="Output CRS, in any form that PROJ accepts; auto: that of refine.control_points if it is a "
+        "grid in metres, else UTM (UPS near the poles)",
+    )
+    clock_offset_s: float | Literal["auto"] = Field(
+        "auto", description="Offset added to the photo times to get UTC (s); auto: estimated from the logs"
+    )
+
+    @field_validator("height_datum")
+    @classmethod
+    def _check_height_datum(cls, value: str) -> str:
+        if value.strip().lower() == "auto":
+            return "auto"
+        try:
+            return parse_height_datum(value)
+        except EpiTransferError as error:
+            raise ValueError(f"{error.expected}; {error.hint}") from error
+
+    @field_validator("position_datum", mode="before")
+    @classmethod
+    def _check_position_datum(cls, value: object) -> str:
+        text = str(value).strip()
+        if text.lower() == AUTO_DATUM:
+            return AUTO_DATUM
+        try:
+            parse_position_datum(text)
+        except EpiTransferError as error:
+            raise ValueError(f"{error.expected}; {error.hint}") from error
+        return text
+
+    @model_validator(mode="after")
+    def _check_epoch(self) -> IngestConfig:
+        if self.position_epoch is not None and (
+            self.position_datum == AUTO_DATUM or is_wgs84(parse_position_datum(self.position_datum))
+        ):
+            raise ValueError("ingest.position_epoch needs an exact ingest.position_datum, such as ITRF2020")
+        return self
+
+    @model_validator(mode="after")
+    def _check_sources(self) -> IngestConfig:
+        if not (self.photos or self.bags or self.videos):
+            raise ValueError("set ingest.photos, ingest.bags or ingest.videos")
+        return self
+
+    def source_files(self) -> list[Path | str]:
+        """Photos, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
+        photos, videos = self.photo_files(), find_videos(self.videos)
+        named = [*photos, *find_sibling_files(photos, MARK_SUFFIXES), *videos]
+        named += list_log_files([*find_logs(self.logs), *find_logs(self.bags)])
+        named += [text for text in (self.camera, self.geoid, *map(find_subtitles, videos)) if isinstance(text, str)]
+        return [_path_or_url(name) for name in named]
+
+    def photo_files(self) -> list[str]:
+        """The photos."""
+        return find_images(self.photos) if self.photos else []
+
+    def photo_root(self) -> str:
+        """The common folder of all photos and exposure marks, or without photos of all bags and videos.
+
+        Image paths in `frames` are relative to it.
+        """
+        photos = self.photo_files()
+        marks = find_sibling_files(photos, MARK_SUFFIXES)
+        return common_root([*photos, *marks] or [*find_logs(self.bags), *find_videos(self.videos)])
+
+
+Fraction = Annotated[float, Field(ge=0.0, le=1.0)]
+
+
+class PairConfig(StageConfig):
+    """Limits for the selected pairs."""
+
+    baseline_m: tuple[float, float] | Literal["auto"] = Field(
+        "auto", description="Shortest and longest baseline; auto: from the height above ground (m)"
+    )
+    max_view_angle_deg: float = Field(45.0, gt=0.0, le=90.0, description="Largest angle between the optical axes (deg)")
+    min_overlap: float = Field(
+        0.4,
+        ge=0.0,
+        le=1.0,
+        description="Smallest share of the ground in the first image (ref) that the second (src) shows too (1)",
+    )
+    roi: Literal["ground", "image"] | tuple[Fraction, Fraction, Fraction, Fraction] = Field(
+        "ground",
+        description="Part of the ref image that must not contain the epipole (the place of the other camera): ground "
+        "(within max_range_m), image, or [left, top, right, bottom] as fractions of the image",
+    )
+    epipole_margin_px: float = Field(50.0, description="Smallest distance between the epipole and that part (px)")
+    above_ground_m: Literal["auto"] | float = Field(
+        "auto", description="Height above the ground (m); auto: from the log, else measured from the photos"
+    )
+    max_range_m: AutoDistance = Field(
+        "auto",
+        description="Largest range of the ground used for min_overlap and roi; auto: from the height above ground (m)",
+    )
+
+    @model_validator(mode="after")
+    def _check_baseline(self) -> PairConfig:
+        if self.baseline_m != "auto" and not 0.0 < self.baseline_m[0] < self.baseline_m[1]:
+            raise ValueError("baseline_m must be [shortest, longest] with 0 < shortest < longest")
+        return self
+
+
+class MatchConfig(StageConfig):
+    """Options of the matcher."""
+
+    matcher: Literal["track", "sift", "xfeat", "raft", "dis"] = Field(
+        "track",
+        description="Matcher; track searches for corners along their epipolar lines, and leaves lost pairs to sift",
+    )
+    spacing_px: float = Field(
+        24.0, ge=4.0, description="Distance between the corners that track follows, in the reduced image (px)"
+    )
+    max_image_px: int = Field(
+        1600, ge=64, description="Longest side of the images for matching; track halves them to the nearest size (px)"
+    )
+    max_features: int | None = Field(
+        None,
+        ge=8,
+        description="Maximum number of features or dense points per image, not for track; default: depends on the "
+        "matcher (1)",
+    )
+    subpixel: bool = Field(
+        True,
+        description="Refine each match in larger images, estimate its covariance, and reject matches that do not fit",
+    )
+    weights: str | tuple[str, ...] | None = Field(
+        None,
+        description="Neural network weights: a folder, a file, or FILE#sha256=HEX for your own",
+        json_schema_extra={"path": True},
+    )
+    device: Literal["auto", "cpu", "cuda", "mps"] = Field("auto", description="Device for neural networks")
+    band_sigmas: float = Field(
+        4.0,
+        gt=0.0,
+        description="Half width of the search band around the epipolar line, in sigmas of pose and pixels (1)",
+    )
+    nearest_m: AutoDistance = Field(
+        "auto", description="Smallest range of a point; auto: from the height above ground (m)"
+    )
+    sigma_px: float = Field(
+        0.5, gt=0.0, description="One sigma of an unrefined position per axis, in the reduced image (px)"
+    )
+    consensus_px: float = Field(
+        1.5, gt=0.0, description="Largest residual of an inlier to the epipolar geometry, in the reduced image (px)"
+    )
+
+    def source_files(self) -> list[Path]:
+        """The weights of the matcher."""
+        return [found.path for found in find_matcher_weights(self.matcher, self.weights)]
+
+
+_ControlDatum = Annotated[
+    str | None,
+    Field(
+        description="Height datum of the control points if their CRS has none: ellipsoidal, egm96, egm2008, navd88 "
+        "(in m), or a vertical CRS with its own unit (EPSG:6360)"
+    ),
+]
+_ControlSigma = Annotated[float, Field(gt=0.0, description="One sigma of the control point coordinates per axis (m)")]
+
+
+class RefineConfig(StageConfig):
+    """Options of the refinement."""
+
+    mode: Literal["none", "pair", "flight"] = Field(
+        "flight",
+        description="flight: refine all frames together, with their common errors; pair: refine each pair alone; none: "
+        "keep the logged poses",
+    )
+    trajectory_scale_sigma: float = Field(
+        0.01,
+        ge=0.0,
+        le=0.5,
+        description="One sigma of the scale of poses in a local frame, which photos cannot check: about 0.01 for "
+        "odometry and SLAM, 0.001 for motion capture (1)",
+    )
+    control_points: str | None = Field(
+        None,
+        description="Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight) and "
+        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy",
+        json_schema_extra={"path": True},
+    )
+    control_height_datum: _ControlDatum = None
+    control_sigma_m: _ControlSigma = 0.02
+
+    @model_validator(mode="after")
+    def _check_mode(self) -> RefineConfig:
+        if self.control_points is not None and self.mode != "flight":
+            raise ValueError('refine.control_points needs refine.mode = "flight"')
+        return self
+
+    def source_files(self) -> list[Path | str]:
+        """The file of the control points."""
+        return [] if self.control_points is None else [_path_or_url(self.control_points)]
+
+
+Method = Literal["epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"]
+
+
+class DepthConfig(StageConfig):
+    """Methods and limits."""
+
+    methods: tuple[Method, ...] = Field(
+        ("epitransfer", "dlt"), min_length=1, description="Methods; the points use the first one"
+    )
+    virtual_view: Literal["adaptive", "lateral", "vertical"] = Field(
+        "adaptive", description="Virtual view of epitransfer; adaptive: the best view for the covariance of each point"
+    )
+    virtual_baseline_m: float = Field(
+        1.0, gt=0.0, description="Distance between ref and a lateral or vertical virtual view (m)"
+    )
+    max_relative_sigma: float = Field(
+        0.25, gt=0.0, le=1.0, description="Largest sigma of a kept depth, as a share of the depth (1)"
+    )
+    max_miss_sigmas: float = Field(
+        4.0,
+        gt=0.0,
+        description="Largest distance between the two rays of a kept depth, in sigmas of pose and pixels (1)",
+    )
+    max_range_m: AutoDistance = Field(
+        "auto", description="Largest range of a kept depth; auto: from the height above ground (m)"
+    )
+
+
+class FuseConfig(StageConfig):
+    """Options of the fusion."""
+
+    voxel_m: float = Field(
+        0.0, ge=0.0, description="Keep only the most accurate point per cube with this edge; 0: keep all points (m)"
+    )
+    min_observations: int = Field(1, ge=1, description="Smallest number of pairs that observe a point (1)")
+    tile_m: int = Field(100, gt=0, description="Edge of an output tile; must be a multiple of voxel_m (m)")
+
+    @model_validator(mode="after")
+    def _check_tile_size(self) -> FuseConfig:
+        if self.voxel_m and abs(self.tile_m / self.voxel_m - round(self.tile_m / self.voxel_m)) > 1e-9:
+            raise ValueError("fuse.tile_m must be a multiple of fuse.voxel_m")
+        return self
+
+
+class DenseConfig(StageConfig):
+    """Options of the depth maps and the dense points."""
+
+    max_image_px: int = Field(
+        800, ge=128, description="Longer side of a depth map; twice as much takes four times as long (px)"
+    )
+
+
+class ScoreConfig(StageConfig):
+    """The reference and the methods to compare."""
+
+    lidar: str | tuple[str, ...] | None = Field(
+        None,
+        description="LAS, LAZ or COPC tiles: a file, a folder, a glob, or a list of these; default: the LiDAR scans "
+        "of the bags",
+        json_schema_extra={"path": True},
+    )
+    lidar_height_datum: str | None = Field(
+        None,
+        description="Height datum of the tiles if their CRS has none: ellipsoidal, egm96, egm2008, navd88 (in m), "
+        "or a vertical CRS with its own unit (EPSG:6360)",
+    )
+    lidar_sigma_m: float | None = Field(
+        None,
+        gt=0.0,
+        description="One sigma of a LiDAR return per axis, for the error "
+        "of the reference and the level of detection; default: the sigmas "
+        "stored in the tiles (m)",
+    )
+    depth_images: str | None = Field(
+        None,
+        description="Depth images instead of LiDAR (16 bits, depth along the optical axis): a folder or glob",
+        json_schema_extra={"path": True},
+    )
+    depth_units_per_m: float = Field(
+        1000.0,
+        gt=0.0,
+        description="Values of a depth image per metre: 1000 for 7-Scenes, 5000 for TUM, 256 for KITTI (1/m)",
+    )
+    registration_sigma_px: float | None = Field(
+        None,
+        ge=0.0,
+        description="One sigma per axis of the offset between reference and photo; default: from overlapping depth "
+        "images, or from the poses for LiDAR (px)",
+    )
+    control_points: str | None = Field(
+        None,
+        description="Ground control points (gcp_list.txt of OpenDroneMap) used to shift the LiDAR tiles to the poses; "
+        "scores without the shift are reported too",
+        json_schema_extra={"path": True},
+    )
+    control_height_datum: _ControlDatum = None
+    control_sigma_m: _ControlSigma = 0.05
+    max_range_m: float = Field(100.0, gt=0.0, description="Largest range of a compared depth (m)")
+    correspondence: Literal["sparse", "dense"] = Field(
+        "sparse",
+        description="Compared pixels. sparse: the matches of the run; dense: all pixels with a reference, matched by "
+        "optical flow as in the paper",
+    )
+    dense_matcher: Literal["dis", "raft"] = Field("dis", description="Optical flow for correspondence = dense")
+    baselines: tuple[Literal["zoedepth", "depth-anything-v2"], ...] = Field(
+        (), description="Neural networks that estimate depth from one image, compared on the same pixels"
+    )
+    models: str | None = Field(
+        None,
+        description="Folder with one or several models for the baselines",
+        json_schema_extra={"path": True},
+    )
+
+    @model_validator(mode="after")
+    def _check_reference(self) -> ScoreConfig:
+        if self.lidar is not None and self.depth_images is not None:
+            raise ValueError("set either score.lidar or score.depth_images, not both")
+        if self.control_points is not None and self.depth_images is not None:
+            raise ValueError("score.control_points shift LiDAR tiles and cannot be used with score.depth_images")
+        return self
+
+    def source_files(self) -> list[Path | str]:
+        """The files of the reference, the control points and the baselines."""
+        named = [] if self.control_points is None else [self.control_points]
+        named += find_files(self.depth_images, DEPTH_IMAGE_SUFFIXES) if self.depth_images is not None else []
+        tiles = self.lidar or ()
+        return [
+            *find_tiles(tiles),
+            *find_remote_tiles(tiles),
+            *model_files(self.baselines, self.models),
+            *map(_path_or_url, named),
+        ]
+
+
+def _symmetric(values: tuple[float, ...]) -> tuple[float, ...]:
+    errors = sorted(set(values))
+    if 0.0 not in errors or errors != sorted(-value for value in errors):
+        raise ValueError("errors must be symmetric about 0 and include 0, for example [-1, 0, 1]")
+    return tuple(errors)
+
+
+_Errors = Annotated[tuple[float, ...], Field(min_length=3), AfterValidator(_symmetric)]
+
+
+_ANGLE_ERRORS_DEG = (-5.0, -2.0, -1.0, -0.5, -0.2, 0.0, 0.2, 0.5, 1.0, 2.0, 5.0)
+
+
+class SensitivityConfig(StageConfig):
+    """The injected errors."""
+
+    translation_m: _Errors = Field(
+        (-1.0, -0.5, -0.2, -0.1, 0.0, 0.1, 0.2, 0.5, 1.0),
+        description="Position errors of the src camera: along the baseline, across it, and up; symmetric about 0 (m)",
+    )
+    yaw_deg: _Errors = Field(_ANGLE_ERRORS_DEG, description="Yaw errors of the src camera; symmetric about 0 (deg)")
+    pitch_deg: _Errors = Field(_ANGLE_ERRORS_DEG, description="Pitch errors of the src camera; symmetric about 0 (deg)")
+    roll_deg: _Errors = Field(_ANGLE_ERRORS_DEG, description="Roll errors of the src camera; symmetric about 0 (deg)")
+    max_pairs_per_take: int = Field(6, ge=1, description="Largest number of pairs per flight line, evenly spaced (1)")
+    max_range_m: float | None = Field(
+        None,
+        gt=0.0,
+        description="Larger and missing depths count as this depth; default: depth.max_range_m (m)",
+    )
+
+
+class ReportConfig(StageConfig):
+    """Options of the report."""
+
+    title: str | None = Field(None, min_length=1, description="Heading of the page; default: the date of the flight")
+
+
+def _path_or_url(name: str) -> Path | str:
+    return name if is_url(name) else Path(name)

@@ -1,0 +1,252 @@
+"""Runs the stages of a workflow in order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
+from pipeline.engine.digests import digest_json
+from pipeline.engine.errors import InputError, TooManyFailuresError, UsageError, quote, run_checks
+from pipeline.engine.executors import DaskExecutor, local_executor
+from pipeline.engine.progress import ProgressReporter, say
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.runner import StageState, run_stage, stage_state
+from pipeline.engine.stage import Stage
+from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
+from stages.runs.earlier_settings import translate_settings
+from stages.runs.registry import CONFIG_MODELS, STAGES
+
+_FORMAT_1_WORKFLOW = "workflow.toml"
+
+
+def stored_sections(folder: RunFolder) -> Sections:
+    """The configuration stored in a run folder."""
+    if not folder.workflow:
+        raise UsageError(
+            "E-RUN-04",
+            "not a run folder",
+            where=str(folder.root),
+            expected="a folder that EpiTransfer created",
+            hint="check the path, or create one: epitransfer run --photos DIR --out RUN",
+        )
+    if folder.manifest["schema"] == 1 and (file := folder.root / _FORMAT_1_WORKFLOW).is_file():
+        return load_workflow(file, CONFIG_MODELS)
+    return folder.workflow
+
+
+def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
+    """Merges and validates layers of settings; says what became of those of earlier versions."""
+    translated = []
+    for origin, given in layers:
+        sections, notes = translate_settings(given)
+        for note in notes:
+            say(f"note: {note} ({origin})")
+        translated.append((origin, sections))
+    return resolve_configuration(translated, CONFIG_MODELS)
+
+
+def store_configuration(folder: RunFolder, configuration: Configuration) -> None:
+    """Stores the settings in a locked folder. For format 1, replacing the manifest is the whole migration."""
+    migrates = folder.manifest["schema"] == 1
+    folder.save_workflow(configuration.overrides)
+    if migrates:
+        say(f"note: the settings are now in manifest.json; the run's {_FORMAT_1_WORKFLOW} is not read again")
+
+
+def stored_configuration(folder: RunFolder) -> Configuration:
+    """The resolved configuration stored in a run folder."""
+    return resolve_configuration([("run folder", translate_settings(stored_sections(folder))[0])], CONFIG_MODELS)
+
+
+def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
+    """The state of each stage that is configured, or whose results a later workflow left in place."""
+    states = _configured_states(folder, configuration)
+    for name in STAGES.keys() - states.keys():
+        if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
+            states[name] = _configured_states(folder, _add_stage(configuration, name, record))[name]
+    return {name: states[name] for name in STAGES if name in states}
+
+
+def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any]) -> Configuration:
+    """The configuration with one more stage, set as when it ran."""
+    used = {key: entry["value"] for key, entry in record["config"].items()}
+    sections = {other: dict(section) for other, section in configuration.overrides.items()} | {name: used}
+    return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
+
+
+def _configured_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
+    """The state of each configured stage; every stage after a stale one is stale."""
+    states: dict[str, StageState] = {}
+    waits_for = ""
+    for name, stage in STAGES.items():
+        if name not in configuration.sections:
+            continue
+        state = stage_state(stage, folder, configuration)
+        if state.status == "fresh" and waits_for:
+            state = replace(state, status="stale", reason=f"{waits_for} must run first")
+        if state.status != "fresh" and not waits_for:
+            waits_for = name
+        states[name] = state
+    return states
+
+
+def warn_if_stale(folder: RunFolder, stage: str, table: str) -> None:
+    """Warns if a result is out of date, or from an earlier version; a folder without a workflow cannot be checked."""
+    if not folder.workflow:
+        return
+    records = folder.manifest["stages"]
+    if stage in records and records[stage]["version"] < STAGES[stage].version:
+        say(f"note: the {table} are from an earlier version of EpiTransfer, and are used as they are")
+    elif stale := describe_staleness(folder, stage, table):
+        say(f"warning: {stale}")
+    if stage == "fuse":
+        for text in describe_earlier_points(records):
+            say(f"warning: {text}")
+
+
+def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
+    """Why a result no longer fits its inputs and settings. Empty if it fits, or this version did not make it."""
+    record = folder.stage_record(stage)
+    if record is None or record["version"] < STAGES[stage].version:
+        return ""
+    configuration, update = stored_configuration(folder), f"epitransfer run --out {quote(folder.root)}"
+    if stage not in configuration.sections:
+        # A later workflow left the stage out, but its results are still there.
+        configuration = _add_stage(configuration, stage, record)
+        update = f"epitransfer {stage} {quote(folder.root)}"
+    state = _configured_states(folder, configuration)[stage]
+    if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
+        return ""
+    return f"the {table} are out of date ({state.reason}); update them: {update}"
+
+
+def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:
+    """Whether the stages up to `last` are as they were, apart from input files that no longer exist."""
+    for name in select_stages(configuration, None, last):
+        state, record = stage_state(STAGES[name], folder, configuration), folder.stage_record(name)
+        if record is None or not folder.is_intact(record):
+            return False
+        changed = {key for key, value in state.key_parts.items() if value != record["parts"].get(key)}
+        try:
+            check_sources(folder, configuration, name)
+        except InputError:
+            changed.discard("sources")
+        if changed:
+            return False
+    return True
+
+
+def select_stages(configuration: Configuration, first: str | None, last: str | None) -> list[str]:
+    """The stages of a workflow from `first` to `last`."""
+    names = [name for name in STAGES if name in configuration.sections]
+    for name in (first, last):
+        if name is not None and name not in names:
+            raise UsageError(
+                "E-RUN-05",
+                f"the workflow has no stage {name}",
+                expected=", ".join(names),
+                hint=f"add a section [{name}] to the workflow file" if name in STAGES else "choose one of these stages",
+            )
+    begin = names.index(first) if first else 0
+    end = names.index(last) + 1 if last else len(names)
+    if begin >= end:
+        raise UsageError(
+            "E-RUN-11",
+            f"--from {first} comes after --to {last}",
+            expected=", ".join(names),
+            hint=f"--from {last} --to {first}",
+        )
+    return names[begin:end]
+
+
+def run_stages(
+    folder: RunFolder,
+    configuration: Configuration,
+    names: Sequence[str],
+    *,
+    jobs: int,
+    scheduler: str | None = None,
+    forced: str | None = None,
+) -> dict[str, Any]:
+    """Runs stages that are not up to date, and `forced`; returns the record of each stage."""
+    reporter = ProgressReporter()
+    records: dict[str, Any] = {}
+    _check_before_changes(folder, configuration, names)
+    with folder.lock(), DaskExecutor(scheduler, folder.root) if scheduler else local_executor(jobs) as executor:
+        store_configuration(folder, configuration)
+        check = partial(_check_later_stages, folder, configuration, names)
+        if "ingest" not in names and len(names) > 1 and (ingested := folder.stage_record("ingest")):
+            check(ingested["facts"])
+        for name in names:
+            stage = _report_stage(folder) if name == "report" else STAGES[name]
+            record = folder.stage_record(name)
+            if record and name != forced and stage_state(stage, folder, configuration).status == "fresh":
+                reporter.print_message(f"{name:<12}up to date: {record['summary']}")
+            else:
+                executor.prepare("pipeline.report.page" if name == "report" else "stages.commands.workers")
+                record = run_stage(stage, folder, configuration, executor, reporter, check)
+                reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
+            records[name] = record
+            if name == "ingest":
+                check(record["facts"])
+        folder.digests.save()
+    _check_failures(records, configuration)
+    return records
+
+
+def _check_before_changes(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> None:
+    """Refuses a run that would replace some results and then stop, because its sources are gone."""
+    checks = [partial(check_sources, folder, configuration, name) for name in names]
+    if "ingest" not in names and {"match", "fuse"} & {*names}:
+        checks.append(partial(check_photos, folder))
+    if "match" in names and "pair" not in names:
+        checks.append(partial(check_pairs_can_be_matched, folder))
+    run_checks(*checks)
+
+
+def _report_stage(folder: RunFolder) -> Stage:
+    """The report, which does without the tables that stages of earlier versions did not write."""
+    unwritten = [
+        table
+        for name, stage in STAGES.items()
+        for table in stage.outputs
+        if (record := folder.stage_record(name)) and table not in record["outputs"]
+    ]
+    return replace(STAGES["report"], optional_inputs=(*STAGES["report"].optional_inputs, *unwritten))
+
+
+def _check_later_stages(
+    folder: RunFolder, configuration: Configuration, names: Sequence[str], facts: Mapping[str, Any]
+) -> None:
+    """Raises one error with the problems of all stages that may run, before the long ones start."""
+    # While ingest is running, the later stages still look fresh.
+    stored = folder.stage_record("ingest") or {}
+    may_run = any(
+        key != stored.get("place") and digest_json(value) != digest_json(stored.get("facts", {}).get(key))
+        for key, value in facts.items()
+    )
+    checks = []
+    for stage in (STAGES[name] for name in names if name != "ingest"):
+        may_run = may_run or stage_state(stage, folder, configuration).status != "fresh"
+        if may_run and stage.preflight:
+            checks.append(partial(stage.preflight, configuration.sections[stage.name], configuration.value, facts))
+    run_checks(*checks)
+
+
+def _check_failures(records: Mapping[str, Any], configuration: Configuration) -> None:
+    for name, record in records.items():
+        total, failed = record["items"]["total"], record["items"]["failed"]
+        allowed = configuration.sections[name].max_failed_share
+        if total and failed / total > allowed:
+            raise TooManyFailuresError(
+                "E-RUN-06",
+                f"{name}: too many photos or pairs failed; the run is otherwise complete",
+                found=f"{failed} of {total} failed",
+                expected=f"at most {allowed:.0%}",
+                hint=f"the warnings say why; to see them again: epitransfer run --out RUN --from {name} --to {name}"
+                if failed == total
+                else f"see the report: epitransfer report RUN; to accept this: --set {name}.max_failed_share=1",
+            )

@@ -1,0 +1,205 @@
+"""Tags of drones and cameras of several makers: attitudes, lenses, sensors, bands and calibration files."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pipeline.engine.errors import InputError
+from pipeline.geometry.cameras import Camera
+from pipeline.georeferencing.photo_sets import select_best_bands
+from pipeline.readers.photos import dji_tags
+from pipeline.readers.photos.calibration_files import parse_calibration
+from pipeline.readers.photos.camera_intrinsics import camera_from_tags
+from pipeline.readers.photos.photo_records import read_photo
+from pipeline.readers.photos.photo_tags import Exif, Xmp, read_xmp
+from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
+
+SKYDIO = {
+    "s:VehicleOrientationNED": "<s:Roll>1</s:Roll><s:Pitch>-5</s:Pitch><s:Yaw>99</s:Yaw>",
+    "s:CameraOrientationNED": '<rdf:Description s:Roll="0" s:Pitch="-20" s:Yaw="30"/>',
+    "s:CalibratedFocalLength": "<s:X>2400</s:X><s:Y>2402</s:Y>",
+    "s:CalibratedOpticalCenter": "<s:X>2010.5</s:X><s:Y>1530.25</s:Y>",
+    "s:DewarpData": "0.12,-0.23,0.09",
+}
+PERSPECTIVE = {
+    "c:PerspectiveFocalLength": "54/10",
+    "c:PrincipalPoint": "2.43,1.77",
+    "c:PerspectiveDistortion": "<rdf:Seq>"
+    + "".join(f"<rdf:li>{k}</rdf:li>" for k in (-0.1, 0.2, -0.3, 0.004, 0.005))
+    + "</rdf:Seq>",
+}
+
+
+def xmp(tags: dict[str, str]) -> Xmp:
+    return read_xmp(vendor_packet(tags))
+
+
+def pix4d(pitch: str) -> dict[str, str]:
+    return {"c:Yaw": "3000/100", "c:Pitch": pitch, "c:Roll": "0"}
+
+
+@pytest.mark.parametrize(
+    ("make", "model", "tags", "fixed"),
+    [
+        ("Camera", "XL715", pix4d("-20"), False),
+        ("Autel Robotics", "XL801", pix4d("-20"), False),
+        ("Autel Robotics", "XT705", pix4d("70"), False),
+        ("Skydio", "2", SKYDIO, False),
+        (
+            "Parrot",
+            "Anafi",
+            {"p:CameraYawDegree": "30", "p:CameraPitchDegree": "-20", "p:CameraRollDegree": "0"},
+            False,
+        ),
+        ("Sony", "RX1", pix4d("70"), True),
+    ],
+)
+def test_one_attitude_in_each_dialect(make: str, model: str, tags: dict[str, str], fixed: bool) -> None:
+    found = dji_tags.read_attitude(Exif(make, model), xmp(tags))
+    assert (found.yaw_deg, found.pitch_deg, found.roll_deg) == pytest.approx((30, -20, 0), abs=1e-9)
+    assert found.fixed_to_aircraft == fixed
+
+
+def test_skydio_lens_is_not_given_to_its_thermal_camera() -> None:
+    found = camera_from_tags(Exif(), xmp(SKYDIO), 4056, 3040).camera
+    assert found == Camera("brown", 4056, 3040, 2400, 2402, 2010.5, 1530.25, (0.12, -0.23, 0, 0, 0.09))
+    assert camera_from_tags(Exif(), xmp(SKYDIO), 1014, 760).camera.fx == pytest.approx(600, rel=0.01)
+    assert camera_from_tags(Exif(), xmp(SKYDIO | {"s:CameraSource": "INFRARED"}), 640, 512).is_guess
+
+
+@pytest.mark.parametrize("focal", ["54/10", "1440"])
+def test_perspective_tags(focal: str) -> None:
+    """Pixels of 3.75 micrometres."""
+    exif = Exif(focal_plane_px_per_mm=1 / 0.00375, pixel_size=(1280, 960))
+    tags = xmp(PERSPECTIVE | {"c:PerspectiveFocalLength": focal})
+    found = camera_from_tags(exif, tags, 640, 480).camera
+    assert (found.fx, found.cx, found.cy) == pytest.approx((720, 323.5, 235.5))
+    assert found.distortion == (-0.1, 0.2, 0.004, 0.005, -0.3)
+    retagged = camera_from_tags(replace(exif, pixel_size=(640, 480)), tags, 640, 480)
+    assert retagged.camera.fx == pytest.approx(720, rel=retagged.sigmas.focal)
+
+
+@given(
+    st.sampled_from([SKYDIO, PERSPECTIVE]),
+    st.integers(0, 20),
+    st.lists(st.floats().map(str) | st.just("1/0"), max_size=5).map(",".join),
+)
+def test_any_number_in_a_lens_tag_gives_a_possible_focal_length(tags: dict[str, str], which: int, text: str) -> None:
+    good = dict(xmp(tags).tags)
+    changed = Xmp(good | {list(good)[which % len(good)]: text})
+    assert 250 < camera_from_tags(Exif(focal_plane_px_per_mm=266.0), changed, 1280, 960).camera.fx < 12_800
+
+
+@pytest.mark.parametrize("size", [(5472, 3648), (4864, 3648), (5472, 3078)])
+def test_all_modes_of_a_sensor_have_one_focal_length(size: tuple[int, int]) -> None:
+    exif = Exif(model="L1D-20c", focal_mm=10.26, focal_35mm=28, pixel_size=size)
+    assert camera_from_tags(exif, Xmp(), *size).camera.fx == pytest.approx(4253, abs=1)
+
+
+def test_the_tele_lens_does_not_get_the_main_sensor() -> None:
+    found = camera_from_tags(Exif(model="M3E", focal_mm=29.85, focal_35mm=162), Xmp(), 4000, 3000)
+    assert found.camera.fx == pytest.approx(162 / 43.267 * 5000, rel=1e-4)
+    assert not found.is_guess
+    assert found.sigmas.readout_s > 0
+
+
+@pytest.mark.parametrize("tagged", [(5472, 3648), (4500, 3000)])
+def test_a_slightly_shrunk_photo(tagged: tuple[int, int]) -> None:
+    centre = {"CalibratedOpticalCenterX": "2736", "CalibratedOpticalCenterY": "1824"}
+    tags = Xmp(centre | {"DewarpData": "3660,3660,0,0,-0.2,0,0,0,0"})
+    assert camera_from_tags(Exif(pixel_size=tagged), tags, 4500, 3000).camera.fx == pytest.approx(3010, abs=0.5)
+
+
+@pytest.mark.parametrize(
+    ("model", "size", "shutter", "readout_ms", "sigma_ms"),
+    [
+        ("L2D-20c", (5280, 3956), "", 16.6, 5),
+        ("FC3582", (8064, 6048), "", 60, 5),
+        ("FC3582", (4032, 3024), "", 26, 5),
+        ("FC3582", (800, 600), "", 26, 20),
+        ("FC8482", (8064, 4536), "", 43, 5),
+        ("L1D-20c", (4864, 3648), "", 56, 5),
+        ("FC7203", (4000, 2250), "", 19, 5),
+        ("M3E", (5280, 3956), "Electronic", 0, 20),
+        ("new", (5280, 3956), "Mechanical", 0, 0),
+    ],
+)
+def test_readout_by_mode(model: str, size: tuple[int, int], shutter: str, readout_ms: float, sigma_ms: float) -> None:
+    found = camera_from_tags(Exif(model=model), Xmp({"ShutterType": shutter}), *size)
+    assert (1e3 * found.camera.readout_s, 1e3 * found.sigmas.readout_s) == pytest.approx((readout_ms, sigma_ms))
+
+
+@pytest.mark.parametrize("lead_s", [0, 18])
+def test_utc_at_exposure_may_hold_gps_time(lead_s: int) -> None:
+    true = datetime(2024, 6, 1, 15, 1, 12, 340_000, tzinfo=UTC)
+    tags = Xmp({"UTCAtExposure": (true + timedelta(seconds=lead_s)).isoformat()})
+    assert dji_tags.exposure_time(Exif(capture_time=datetime.fromisoformat("2024-06-01 20:31:11")), tags)[0] == true
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"DJI_20240601081203_0001_D": "", "DJI_20240601081203_0001_MS_G": "Green", "DJI_0001_MS_NIR": ""},
+        {"DJI_20240601081203_0001_W": "", "DJI_20240601081204_0001_T": "", "DJI_20240601081203_0001_Z_mast": ""},
+        {"IMG_0001_2": "Green", "IMG_0001_1": "Blue", "IMG_0001_7": "LWIR"},
+        {"IMG_0001_6": "Panchro", "IMG_0001_2": "Green"},
+        {"MAX_0001": "", "IRX_0001": ""},
+    ],
+)
+def test_the_best_band_of_an_exposure_is_used(tmp_path: Path, files: dict[str, str]) -> None:
+    records = []
+    for k, (name, band) in enumerate(files.items()):
+        tags, exif = vendor_packet({"c:BandName": band}), exif_block(taken=f"2024:06:01 08:12:0{3 + k % 2}")
+        records.append(read_photo(str(write_photo(tmp_path / f"{name}.JPG", xmp=tags, exif=exif))))
+    later = replace(records[1], location="later", time=datetime(2024, 6, 1, 9, tzinfo=UTC))
+    kept, text = select_best_bands([*reversed(records), later])
+    assert kept == [records[0], later]
+    assert "leaves out 1" in text
+    assert select_best_bands(records[1:2]) == (records[1:2], "")
+
+
+K, D = [310.5, 0, 201.25, 0, 311.5, 148.75, 0, 0, 1], [-0.1, 0.02, 0.001, -0.002, 0.003]
+CLEAN = f"image_width: 400\nimage_height: 300\ncamera_matrix: {K}\ndistortion_coefficients: {D}\n"
+ECHO = f"header: {{seq: N}}\nheight: 300\nwidth: 400\nD: {D}\nK: {K}\nroi: {{height: 0, width: 0}}\n---\n"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        CLEAN.encode("utf-16"),
+        (CLEAN.replace(": ", ":\t").replace("\n", "\r\n") + "# f\xfcr").encode("cp1252"),
+        CLEAN.replace("distortion_coefficients", "Dist-Coeffs").encode(),
+        (ECHO.replace("N", "1") + ECHO.replace("N", "2")).encode(),
+        json.dumps({"image_size": [400, 300], "mtx": [K[:3], K[3:6], K[6:]], "dist": [D]}, indent="\t").encode(),
+        f"cam0:\n intrinsics: [310.5,311.5,201.25,148.75]\n distortion_coeffs: {D}\n resolution: [400, 300]".encode(),
+        b"{w: 400, h: 300, fx: 310.5, fy: 311.5, cx: 201.25, cy: 148.75, k1: -0.1, k2: 0.02, k3: 3e-3, p1: 1e-3, p2: -2e-3}",  # noqa: E501
+    ],
+)
+def test_calibrations_as_people_save_them(data: bytes) -> None:
+    assert parse_calibration(data) == Camera("brown", 400, 300, 310.5, 311.5, 201.25, 148.75, tuple(D))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "cause"),
+    [
+        ("310.5, 0, 201.25, 0, 311.5", "4.5, 0, 201.25, 0, 4.5", "focal length"),
+        ("201.25", "1.25", "principal point"),
+        (str(K), str(K[::3] + K[1::3] + K[2::3]), "transposed"),
+        ("distortion_coefficients", "lens", "unknown key lens"),
+        (str(D), "[-0,1, 0,02, 0,001, -0,002]", "decimal comma in line 4"),
+        (str(D), "[-0,1, 0.02, 0.001, -0.002]", "decimal comma in line 4"),
+        ("image_width", "image_width: 800\nimage_width", "twice"),
+        ("image_width", "cam1: {K: [1, 1, 2, 2]}\nimage_width", "a second camera_matrix"),
+        pytest.param("400", "[" * 100_000, "levels of nesting", id="deep"),
+        pytest.param("400", " " * (1 << 20), "bytes in a calibration", id="large"),
+    ],
+)
+def test_a_doubtful_calibration_names_the_cause(old: str, new: str, cause: str) -> None:
+    with pytest.raises(InputError) as raised:
+        parse_calibration(CLEAN.replace(old, new).encode())
+    assert cause in f"{raised.value.message} {raised.value.found}"

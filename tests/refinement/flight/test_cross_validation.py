@@ -1,0 +1,140 @@
+"""A flight checks its own lens model and sigmas."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from pipeline._released.functions import lens_derivatives
+from pipeline.geometry.lens_residual import residual_terms
+from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
+from pipeline.refinement.flight.bundle_adjustment import refine_flight
+from pipeline.refinement.flight.refined_flight import covisible_pairs
+from pipeline.refinement.flight.self_check import describe_growth
+from pipeline.refinement.flight.survey_checks import warn_of_checkpoints
+from pipeline.refinement.flight.systematic_errors import model_systematic_errors, widen_drift
+from tests.support.truth.flight_errors import TRUE, redraw, relief, seen_by
+
+CENTRE = np.array([799.5, 599.5])
+PIXELS = np.random.default_rng(0).uniform(0.0, 2.0 * CENTRE, (20_000, 2))
+
+
+@pytest.fixture(scope="module")
+def drawn():
+    return redraw(1, frames=8, per_pair=100)
+
+
+def refined(drawn, move=lambda _, pixels: pixels, **options):
+    matches = [
+        replace(one, ref_px=move(one.pair.ref, one.ref_px), src_px=move(one.pair.src, one.src_px))
+        for one in drawn.matches
+    ]
+    tracks = [TrackShard.of(tracks_by_ref(matches, drawn.log.logged_poses))]
+    return refine_flight(drawn.log, tracks, covisible_pairs(drawn.log), **options)
+
+
+def control_points(drawn, error_m):
+    rng, points, velocities = np.random.default_rng(3), [], drawn.log.velocities()
+    for number, place in enumerate(rng.uniform((0.0, 0.0), (22.0, 35.0), (8, 1, 2))):
+        true = np.column_stack([place, relief(place)])
+        seen = {name: seen_by(pose, velocities[name], true)[0] for name, pose in drawn.truth.items()}
+        seen = {name: pixel + rng.normal(size=2) for name, pixel in seen.items() if TRUE.contains(pixel)}
+        surveyed = true[0] + error_m * rng.normal(size=3)
+        points.append(GroundControlPoint(str(number), surveyed, 0.02, tuple(seen), np.array([*seen.values()])))
+    return points
+
+
+def test_residual_terms_hold_nothing_that_the_lens_model_can_describe():
+    plain = replace(TRUE, distortion=(), cx=CENTRE[0], cy=CENTRE[1])
+    usual = lens_derivatives(plain, plain.rays(PIXELS)[:, :2]).reshape(-1, 9)
+    terms = residual_terms(PIXELS, 1600, 1200).reshape(-1, 9)
+    explained = usual @ np.linalg.lstsq(usual, terms, rcond=None)[0]
+    assert np.all(np.sum(explained**2, axis=0) < 0.02 * np.sum(terms**2, axis=0))
+
+
+def test_residual_distortion_has_an_inverse_and_survives_resizing():
+    camera = replace(TRUE, residual_distortion=(1e-4,) * 9)
+    rays = camera.rays(PIXELS)
+    assert np.sqrt(np.mean(np.sum((TRUE.project(rays) - PIXELS) ** 2, axis=1))) == pytest.approx(0.3, rel=0.1)
+    np.testing.assert_allclose(camera.project(rays), PIXELS, atol=0.02)
+    np.testing.assert_allclose(camera.resize(800, 600).rays((PIXELS + 0.5) / 2.0 - 0.5), rays, atol=1e-8)
+
+
+@pytest.mark.slow
+def test_residual_terms_are_freed_only_for_a_lens_that_needs_them(drawn):
+    def bent(_, pixels):
+        x, y = ((pixels - CENTRE) / 1000.0).T
+        return pixels + 4.0 * np.column_stack([(x * x + y * y) ** 2, x * x])
+
+    assert not refined(drawn).cameras["f00"].residual_distortion
+    flight, one = refined(drawn, bent), drawn.matches[-1]
+    one = replace(one, ref_px=bent("", one.ref_px), src_px=bent("", one.src_px))
+    without = {name: replace(camera, residual_distortion=()) for name, camera in flight.cameras.items()}
+    assert (
+        flight.pair(drawn.log, one).after.rms_px
+        < 0.8 * replace(flight, cameras=without).pair(drawn.log, one).after.rms_px
+    )
+
+
+@pytest.mark.slow
+def test_halves_that_disagree_make_the_sigmas_grow(drawn):
+    assert describe_growth(refined(drawn).check.facts()) == ""
+    # The second half was logged 8 m too high.
+    poses = {
+        n: replace(p, centre=p.centre + np.array([0.0, 0.0, 8.0 * (n >= "f08")]))
+        for n, p in drawn.log.logged_poses.items()
+    }
+    check = refined(replace(drawn, log=replace(drawn.log, logged_poses=poses))).check
+    assert check.heights.size == pytest.approx(8.0, rel=0.4)
+    assert check.factor > 1.5
+    assert "halves in height" in describe_growth(check.facts())
+
+
+@pytest.mark.slow
+def test_a_control_point_left_out_shows_its_own_error(drawn):
+    points = control_points(drawn, 0.0)
+    points[2] = replace(points[2], surveyed_m=points[2].surveyed_m + np.array([0.0, 0.0, 0.25]), sigma_vertical_m=0.2)
+    flight = refined(drawn, control=points)
+    assert flight.left_out[2].error_m == pytest.approx((0.0, 0.0, -0.25), abs=0.08)
+    assert flight.left_out[2].sigma_m == pytest.approx((0.03, 0.03, 0.2), abs=0.015)
+    assert flight.check.factor == 1.0
+
+
+@pytest.mark.slow
+def test_a_survey_that_is_worse_than_stated_makes_the_sigmas_grow(drawn):
+    good, bad = (refined(drawn, control=control_points(drawn, error_m)) for error_m in (0.02, 0.1))
+    assert good.check.factor == 1.0
+    assert bad.check.control.size == pytest.approx(0.1, rel=0.5)
+    assert np.all(np.diag(bad.frames["f04"].covariance) > 4.0 * np.diag(good.frames["f04"].covariance))
+    names = list(bad.errors.index)
+    blocks, known = bad.errors.covariance_blocks(*np.indices((len(names),) * 2))
+    assert known.all()
+    assert np.linalg.eigvalsh(blocks.swapaxes(1, 2).reshape(6 * len(names), -1))[0] > 0.0
+
+
+@pytest.mark.slow
+def test_the_scale_of_a_trajectory_is_in_the_sigma_of_each_baseline(drawn):
+    flight = refined(drawn, scale_sigma=0.1)
+    baseline = drawn.truth["f03"].centre - drawn.truth["f02"].centre
+    along = np.concatenate([np.zeros(3), -baseline, np.zeros(3), baseline]) / (baseline @ baseline)
+    assert np.sqrt(along @ flight.errors.joint("f02", "f03") @ along) == pytest.approx(0.1, rel=0.05)
+
+
+@pytest.mark.slow
+def test_a_checkpoint_that_does_not_count_is_named(drawn):
+    points = control_points(drawn, 0.0)
+    flight = refined(drawn, control=points[:4])
+    assert warn_of_checkpoints(points[4:], drawn.log, flight) == []
+    points[5] = replace(points[5], name="CHK-gate", surveyed_m=points[5].surveyed_m + 2.0)
+    assert "RMSE: CHK-gate (" in warn_of_checkpoints(points[4:], drawn.log, flight)[0]
+
+
+def test_a_drift_is_told_from_noise(drawn):
+    rng, n = np.random.default_rng(5), 600
+    model = model_systematic_errors([drawn.log.logged_poses["f00"]] * n, 2.0 * np.arange(n))
+    noise, drift, held = rng.normal(0.0, 0.2, (n, 3)), np.zeros((n, 3)), np.exp(-2.0 / 60.0)
+    for k in range(1, n):
+        drift[k] = held * drift[k - 1] + 0.6 * np.sqrt(1.0 - held**2) * rng.normal(size=3)
+    assert widen_drift(model, noise, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.3)
+    assert widen_drift(model, noise + drift, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.6, rel=0.2)

@@ -1,0 +1,58 @@
+"""Points datasets without a run."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+from pyproj import CRS
+
+from pipeline.points import geoparquet
+from pipeline.points.geoparquet import tile_table, write_dataset
+from pipeline.points.stac import TileFile
+
+COMPOUND = CRS("EPSG:32617+5703")
+COUNT = 120_000
+TILE_M = 250
+LOW, HIGH = np.array([704_200.0, 4_152_000.0]), np.array([704_500.0, 4_152_250.0])
+
+
+def synthetic_columns(count: int = COUNT, seed: int = 3) -> dict[str, object]:
+    """Columns of POINTS, rows in no order."""
+    rng = np.random.default_rng(seed)
+    xy = rng.uniform(LOW, HIGH, (count, 2)).round(3)
+    floats = {
+        name: rng.uniform(low, high, count).astype(np.float32)
+        for name, low, high in (
+            *((f"sigma_{axis}_m", 0.05, 0.5) for axis in "xyz"),
+            ("sigma_local_m", 0.01, 0.05),
+            *((name, -1e-3, 1e-3) for name in ("cov_xy", "cov_xz", "cov_yz")),
+            *(("u", 0, 4000), ("v", 0, 3000), ("depth_m", 10, 90), ("parallax_deg", 1, 9)),
+        )
+    }
+    colours = {name: rng.integers(0, 256, count).astype(np.uint8) for name in ("red", "green", "blue")}
+    instants = 1_717_229_523_000_000_000 + 10**9 * rng.integers(0, 900, count)
+    return {
+        "x": xy[:, 0],
+        "y": xy[:, 1],
+        "z": rng.normal(110.0, 5.0, count).round(3),
+        **floats,
+        **colours,
+        "quality": rng.integers(1, 5, count).astype(np.uint8),
+        "n_pairs": rng.integers(1, 9, count),
+        "n_frames": rng.integers(2, 10, count),
+        "frame_id": np.array([f"DJI_{i:04d}" for i in range(40)])[rng.integers(0, 40, count)],
+        "time": pa.array(instants).cast(pa.timestamp("ns", "UTC")),
+    }
+
+
+def tables_of(columns: dict[str, object]) -> Iterator[pa.Table]:
+    xyz = np.column_stack([columns[axis] for axis in "xyz"])
+    for name, rows in geoparquet.split_by_tile(xyz, TILE_M):
+        taken = {key: v.take(pa.array(rows)) if isinstance(v, pa.Array) else v[rows] for key, v in columns.items()}
+        yield tile_table(taken, name)
+
+
+def write_points(folder: Path, columns: dict[str, object], crs: CRS = COMPOUND) -> list[TileFile]:
+    folder.mkdir(parents=True)
+    return write_dataset(folder, tables_of(columns), crs)

@@ -1,0 +1,1 @@
+"""Generated scenes whose right result is known."""

@@ -1,0 +1,1 @@
+"""Oracles, planted errors, and comparisons with the truth."""

@@ -90,6 +90,8 @@ class Flight:
     # Of the frames that do not start from their logged poses
     first_poses: Mapping[str, FirstPose] = field(default_factory=dict)
     tie_points: Mapping[str, Floats] = field(default_factory=dict)  # (n, 3) column, row and depth (m), by frame
+    # Only if an adjustment is held to other poses than the logged ones, such as the log in the datum of control points
+    prior_poses: Mapping[str, MeasuredPose] = field(default_factory=dict)
 
     @classmethod
     def load(cls, context: Context, *inputs: str) -> Flight:
@@ -164,15 +166,23 @@ class Flight:
         poses = {name: replace(one, barometric_m=origin_m + one.centre[2]) for name, one in self.logged_poses.items()}
         return replace(self, logged_poses=poses)
 
-    def at_start(self) -> Flight:
-        """The flight with first poses and lenses in place of the logged ones, to guide a search."""
-        poses, cameras = dict(self.logged_poses), dict(self.cameras)
+    @property
+    def priors(self) -> Mapping[str, MeasuredPose]:
+        """The poses that an adjustment is held to; its frames are theirs."""
+        return self.prior_poses or self.logged_poses
+
+    def start_poses(self) -> dict[str, MeasuredPose]:
+        """The poses that guide a search, by frame: the first pose, or else the prior."""
+        poses = dict(self.priors)
         sigma, nothing = np.full(3, _FIRST_POSE_SIGMA_RAD), PoseSigmas(np.zeros(3), np.zeros(3))
         for name, first in self.first_poses.items():
             own = PoseSigmas(sigma * first.distance_m, sigma)
             poses[name] = MeasuredPose(first.rotation, first.centre, own, nothing, poses[name].time_s)
-            cameras[name] = first.camera
-        return replace(self, logged_poses=poses, cameras=cameras)
+        return poses
+
+    def start_cameras(self) -> dict[str, Camera]:
+        """The cameras that guide a search, by frame: the first lens, or else the given one."""
+        return {**self.cameras, **{name: first.camera for name, first in self.first_poses.items()}}
 
     def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> Flight:
         """Some frames and pairs. Workers get only those of their shard, so that their memory is limited."""
@@ -209,10 +219,10 @@ class Flight:
 
     def velocities(self) -> dict[str, Floats]:
         """(3,) m/s ENU of every frame, from the logged positions."""
-        centres = np.array([pose.centre for pose in self.logged_poses.values()]).reshape(-1, 3)
+        centres = np.array([pose.centre for pose in self.priors.values()]).reshape(-1, 3)
         times = self.time_s
-        found, _ = velocities(centres, np.array([times[name] for name in self.logged_poses], np.float64))
-        return dict(zip(self.logged_poses, found, strict=True))
+        found, _ = velocities(centres, np.array([times[name] for name in self.priors], np.float64))
+        return dict(zip(self.priors, found, strict=True))
 
     @property
     def time_s(self) -> dict[str, float]:

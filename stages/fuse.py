@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
-from functools import partial
 from typing import Any
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context, apply_to_one
+from pipeline.engine.stage import Context
 from pipeline.engine.tables import distinct_texts, parquet_files
 from pipeline.flight import Flight, pair_poses_from_table
-from pipeline.fusion.flight_fusion import FusionFolders, fuse_flight
+from pipeline.fusion.flight_fusion import FusionFolders, fuse_depths
 from pipeline.fusion.map_accuracy import summarize_accuracy
 from pipeline.fusion.observations import FusionInputs
 from pipeline.fusion.tile_fusion import FusionLimits
@@ -52,13 +51,9 @@ def run(config: FuseConfig, context: Context) -> str:
         context.cache,
         {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
     )
-
-    def each(function: Callable[[Any], Any], items: Iterable[Any], label: str, total: int) -> Iterable[Any]:
-        return context.map(partial(apply_to_one, function), items, shard=1, label=label, total=total)
-
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, config.tile_m)
-    written, counts, spread = fuse_flight(scene, parquet_files(context.input_path("depths")), limits, folders, each)
+    written, counts, spread = fuse_depths(scene, parquet_files(context.input_path("depths")), limits, folders, context)
     for name, number in asdict(counts).items():
         context.record_fact(name, number)
     rows = sum(tile.rows for tile in written)

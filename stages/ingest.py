@@ -19,9 +19,10 @@ from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.stream_extraction import extract_images, find_calibration, write_lidar_sweeps
+from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset
 from pipeline.orientation.log_checks import suggest_mount
-from pipeline.orientation.oriented_tables import admit_without_attitude, orient_frames
+from pipeline.orientation.oriented_tables import admit_without_attitude, orient_tables
 from pipeline.readers.files import as_list, find_logs, find_videos
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos.camera_intrinsics import read_calibration
@@ -84,7 +85,8 @@ def run(config: IngestConfig, context: Context) -> str:
             context.record_fact(CONVERSION, line.log.metadata[CONVERSION])
     context.check_later_stages()
     problems = [record.pose_problem for record in placed.records]
-    oriented = orient_frames(context, found.frames, found.cameras, root, found.origin, problems)
+    files = image_files(found.frames, root, context.output_path("images"), context.cache)
+    oriented = orient_tables(context, found.frames, found.cameras, files, found.origin, problems)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
     for name, table in oriented.tables.items():

@@ -31,7 +31,7 @@ from stages.runs.settings import MatchConfig
 
 def run(config: MatchConfig, context: Context) -> str:
     """Extracts the features of each image, matches the pairs and writes `matches`."""
-    flight = Flight.load(context, "cameras", "pairs", "images").with_orientation(context).at_start()
+    flight = Flight.load(context, "cameras", "pairs", "images").with_orientation(context)
     pairs = _guide_pairs(context, flight)
     matcher, band, method = _build_matcher(config, context)
     keyed = [(pair, digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed])) for pair in pairs]
@@ -82,7 +82,7 @@ def _guide_pairs(context: Context, flight: Flight) -> list[GuidedPair]:
     if not flight.first_poses:
         return guide_pairs(flight, places_from_table(remove_geoid_slope(context.read("frames"))), ground_m, {})
     # First poses depend on all photos, and stay on the axes of the flight.
-    places = {name: (None, pose.rotation) for name, pose in flight.logged_poses.items()}
+    places = {name: (None, pose.rotation) for name, pose in flight.start_poses().items()}
     if ground_m is not None and (origin := context.facts("ingest")["origin"]):
         ground_m -= origin["height_m"]
     rows = context.read("overlaps").to_pylist()

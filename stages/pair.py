@@ -58,7 +58,7 @@ def run(config: PairConfig, context: Context) -> str:
     context.record_fact("distances", distances)
     below = numpy_column(usable, "height_m") - scene.above_ground_m
     context.record_fact("ground_height_m", float(np.median(below)) if np.isfinite(below).any() else None)
-    flight = pairing_frames(start.at_start(), scene)
+    flight = pairing_frames(start, scene)
     rules = PairRules(
         distances["baseline_m"] if config.baseline_m == "auto" else config.baseline_m,
         float(np.radians(config.max_view_angle_deg)),

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context, apply_to_one
+from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, select
 from pipeline.geodesy.enu import LOCAL_WORLD
@@ -24,7 +23,7 @@ from pipeline.georeferencing.control_points import (
     is_checkpoint,
     load_surveyed_points,
 )
-from pipeline.refinement.control.datum_shift import check_shift, shift_to_control
+from pipeline.refinement.control.datum_shift import check_shift, shift_priors
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
@@ -51,8 +50,7 @@ def run(config: RefineConfig, context: Context) -> str:
         surveyed = find_control_points(context, "refine", named, datum, sigma_m, log.cameras)
     control = [point for point in surveyed if not is_checkpoint(point.name)]
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
-    start = log.at_start()
-    _, shifted = shift_to_control(log, control, start.logged_poses, start.cameras)
+    _, shifted = shift_priors(log, control, log.start_poses(), log.start_cameras())
     scale_sigma = config.trajectory_scale_sigma if ingested.get("world") == LOCAL_WORLD else 0.0
     joined, flight = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each), None
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
@@ -106,12 +104,8 @@ def _write_pairs(
     pairs: list[tuple[PairInliers, RefinedPair]] = []
 
     def rows() -> Iterator[pa.Table]:
-        for some, refined in context.map(
-            partial(apply_to_one, PairRefiner.refine_shard),
-            map(refiner, shards),
-            shard=1,
-            label="shards",
-            total=len(shards),
+        for some, refined in context.map_each(
+            PairRefiner.refine_shard, map(refiner, shards), "shards", total=len(shards)
         ):
             statistics.append(some.select(STATISTICS))
             pairs.extend(refined)

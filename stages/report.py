@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import operator
 import shutil
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import DENSE_POINTS
-from pipeline.engine.stage import Context, apply_to_one
+from pipeline.engine.stage import Context
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import is_url
 from pipeline.report.run_data import RunData
@@ -35,8 +36,11 @@ def run(config: ReportConfig, context: Context) -> str:
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     run_data = RunData({name: path for name, path in paths.items() if path.exists()}, records)
     folder = context.output_path("report")
-    halves = partial(_write_map, run_data, config.title, folder), partial(_describe, run_data, config.title)
-    results: list[Any] = list(context.map(partial(apply_to_one, operator.call), halves, shard=1, label="parts"))
+    halves: tuple[Callable[[], Any], ...] = (
+        partial(_write_map, run_data, config.title, folder),
+        partial(_describe, run_data, config.title),
+    )
+    results: list[Any] = list(context.map_each(operator.call, halves, "halves"))
     opening, (found, sections) = results
     (folder / "index.html").write_text(render_page(found, [opening, *sections]), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):

@@ -27,7 +27,7 @@ from rasterio.vrt import WarpedVRT
 from scipy.spatial.transform import Rotation
 
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.images.reading import read_colour
@@ -61,7 +61,7 @@ def cost(command: list[object], log: Path) -> dict[str, float]:
 def write(out: Path, *inputs: object) -> dict[str, float]:
     """Writes OUT/ortho.tif from flight, points and transform, in a new process and without cached previews."""
     job = out / "job.pickle"
-    job.write_bytes(pickle.dumps((*inputs, out / "ortho.tif", out / "ortho.sigma.tif", None, TileWork(), out)))
+    job.write_bytes(pickle.dumps((*inputs, out / "ortho.tif", out / "ortho.sigma.tif", None, Work(), out)))
     used = cost([sys.executable, "-c", _WRITE, job], out / "ortho.log")
     with rasterio.open(out / "ortho.tif") as file:
         return used | {"cell": file.res[0], "megapixels": round(file.width * file.height / 1e6)}

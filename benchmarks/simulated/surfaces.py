@@ -23,7 +23,7 @@ import shapely
 from benchmarks.simulated.changes import Site as GentleSite
 from benchmarks.simulated.changes import fly
 from pipeline.engine.tables import read_table
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.flight import relative_poses_from_table
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geometry.arrays import Floats
@@ -76,7 +76,7 @@ def example(folder: Path, run: Path, *, dense: bool) -> None:
         east, north, _ = transform.enu_from_crs(np.column_stack([xy, np.full(len(xy), points.middle[2])])).T
         return transform.crs_from_enu(np.column_stack([east, north, site.terrain.height(east, north)]))[:, 2]
 
-    terrain = build_terrain(points, TileWork())
+    terrain = build_terrain(points, Work())
     mapped = terrain.mapped
     xy, seen = middles(terrain.grid)[mapped], terrain.measured[mapped]
     error, covered = terrain.height[mapped] - ground(xy), shapely.contains_xy(built, xy)
@@ -101,7 +101,7 @@ def hillside(work: Path) -> None:
     """The terrain at two densities and on two slopes."""
     found = []
     for per_m2, slope in product((1.0, 10.0), (0.02, 0.4)):
-        terrain = build_terrain(terrain_scenes.hillside(work / f"{per_m2}-{slope}", per_m2, slope), TileWork())
+        terrain = build_terrain(terrain_scenes.hillside(work / f"{per_m2}-{slope}", per_m2, slope), Work())
         xy = middles(terrain.grid)[terrain.mapped] - terrain_scenes.CORNER
         error = terrain.height[terrain.mapped] - terrain_scenes.ground(xy, slope)
         found.append((xy, error, terrain.sigma_m[terrain.mapped]))

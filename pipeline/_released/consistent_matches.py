@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from pipeline._released.poses import at_start
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import in_front, linearise_epipolar
@@ -79,7 +80,7 @@ def _inliers_of_any(matched: PairInliers, pose: RelativePose, errors: Floats) ->
 
 def select_matches(log: Flight, matched: Iterable[PairInliers]) -> tuple[list[PairInliers], dict[str, str]]:
     """The matches of several pairs that agree with each other, and the reason by pair whose matches are not used."""
-    kept, reasons, start = [], {}, log.at_start()
+    kept, reasons, start = [], {}, at_start(log)
     for one in matched:
         some, reason = select_consistent_matches(start, one)
         kept.append(some.without_rays())

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from pipeline._released.work import orient_frames
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
@@ -14,7 +15,7 @@ from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.orientation.alignment import Reconstruction
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import orient
-from pipeline.orientation.oriented_tables import admit_without_attitude, orient_frames
+from pipeline.orientation.oriented_tables import admit_without_attitude
 from pipeline.orientation.view_graph import split_parts
 from pipeline.readers.photos.dji_tags import PhotoAttitude
 from pipeline.readers.photos.photo_records import PhotoRecord
@@ -48,7 +49,7 @@ def find_missing_attitudes(
 def reconstruct(context: Context, flight: Flight, names: Sequence[str]) -> list[Reconstruction]:
     """Matches neighbouring photos, given in order of time, and reconstructs their poses by connected group."""
     found = orient(context, flight.subset(names))
-    poses = found.flight.at_start().logged_poses.values()
+    poses = found.flight.start_poses().values()
     centres, rotations = np.array([pose.centre for pose in poses]), np.array([pose.rotation for pose in poses])
     parts = split_parts([one.link for one in found.links], len(names))
     return [Reconstruction(rows, centres[rows], rotations[rows]) for rows, _ in parts]

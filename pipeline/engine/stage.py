@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-import pickle
-import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache, partial
-from itertools import islice
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from pipeline.engine.config import Configuration
-from pipeline.engine.executors import Executor, SerialExecutor, limit_threads
-from pipeline.engine.progress import ProgressReporter, run_counted
+from pipeline.engine.executors import Executor
+from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, finished_file, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
+from pipeline.engine.work import Item, Work
 from schemas import TABLES
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 # A distance in metres, or the one that `pair` finds for the flight.
 AutoDistance = Annotated[float, Field(gt=0.0)] | Literal["auto"]
 
@@ -75,7 +71,7 @@ class Stage:
 
 
 @dataclass(slots=True)
-class Context:
+class Context(Work):
     """The only way for a stage to access the run folder. Its unfinished outputs are in `work`."""
 
     stage: Stage
@@ -89,6 +85,11 @@ class Context:
     warnings: list[str] = field(default_factory=list)
     is_repeated: bool = False  # whether the stage is up to date, and the user wants to run it again
     later_checks: Callable[[Mapping[str, Any]], None] | None = None  # preflights of later stages, given the facts
+
+    @property
+    def name(self) -> str:
+        """The name of the stage."""
+        return self.stage.name
 
     @property
     def cache(self) -> Path:
@@ -173,42 +174,6 @@ class Context:
         """Sets the number of items, and of those without a result."""
         self.items = {"total": total, "failed": failed}
 
-    def map(
-        self,
-        function: Callable[[Sequence[Item]], Result],
-        items: Iterable[Item],
-        *,
-        shard: int,
-        label: str,
-        here: bool = False,
-        total: int | None = None,
-    ) -> Iterator[Result]:
-        """Applies a picklable function to shards of items in parallel; the results keep their order.
-
-        With `here` everything runs in this process, for work on a GPU. With `total`, their number, items are made only
-        when a worker needs them.
-        """
-        if total is None:
-            items = list(items)
-            total = len(items)
-        source = iter(items)
-        shards = iter(lambda: list(islice(source, shard)), [])
-        executor = SerialExecutor() if here else self.executor
-        finished, job = self.scratch / "finished-items", self.scratch / f"{uuid.uuid4().hex}.pickle"
-        with self.reporter.progress(self.stage.name, label, total, finished):
-            if isinstance(executor, SerialExecutor):
-                yield from executor.map(partial(run_counted, finished, function), shards)
-                return
-            # The function often holds the whole flight. Workers read it once, and not with every shard.
-            with job.open("wb") as stream:
-                pickle.dump(function, stream, pickle.HIGHEST_PROTOCOL)
-            yield from executor.map(partial(_run_job, job, finished), shards)
-            job.unlink()
-
-    def map_each(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
-        """As `map`, for items that are shards already, such as those of an adjustment."""
-        return self.map(partial(apply_to_one, function), items, shard=1, label="adjustment")
-
     def map_to_dataset(
         self,
         name: str,
@@ -226,25 +191,6 @@ class Context:
         job = partial(_write_shard, self.output_path(name), name, function, shard)
         for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
             pass
-
-
-def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> Result:
-    """Applies a function to the only item of a shard."""
-    (item,) = items
-    return function(item)
-
-
-@lru_cache(maxsize=1)
-def _load_job(file: Path) -> Callable[[Any], Any]:
-    # For workers of a cluster: loading the function imports the numeric libraries.
-    limit_threads()
-    with file.open("rb") as stream:
-        function: Callable[[Any], Any] = pickle.load(stream)  # noqa: S301 - our own file, just written
-    return function
-
-
-def _run_job(file: Path, finished: Path, items: Sequence[Any]) -> Any:
-    return run_counted(finished, _load_job(file), items)
 
 
 def resolve_distance(value: float | str, context: Context, name: str) -> float:

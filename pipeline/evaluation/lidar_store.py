@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 import numpy as np
 from pyproj import CRS
@@ -14,6 +14,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EmptyResultError, ResourceError
 from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.geodesy.conversion_record import CONVERSION, check_same_conversion, conversion_warnings, rerun_command
 from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
@@ -190,8 +191,8 @@ class _StoreJob:
     folder: Path
 
 
-def build_return_store(
-    context_map: Callable[..., Iterator[Any]],
+def store_returns(
+    work: Work,
     local: LidarSurvey,
     centres_in_enu_m: Floats,
     max_range_m: float,
@@ -200,8 +201,7 @@ def build_return_store(
 ) -> ReturnStore:
     """Decodes every tile near the cameras (n, 3), ENU m, once, and stores the returns that they may see.
 
-    `context_map` is `Context.map`; the result does not depend on how it runs the work. Returns that are denser than the
-    pixels of the longest focal length on the highest ground are thinned.
+    Returns that are denser than the pixels of the longest focal length on the highest ground are thinned.
     """
     folder.mkdir(parents=True, exist_ok=True)
     masks, fits = {}, {}
@@ -218,7 +218,7 @@ def build_return_store(
     job = _StoreJob(local, masks, fits, float(spacing_m) if local.from_above else 0.0, folder)
     seen, entries = ReturnCounts(), [np.zeros(0, _INDEX)]
     try:
-        for part, came_by in context_map(partial(write_returns, job), items, shard=1, label="tiles"):
+        for part, came_by in work.map(partial(write_returns, job), items, shard=1, label="tiles"):
             entries.append(part)
             seen.add(came_by)
     except ResourceError:

@@ -29,7 +29,7 @@ from pipeline.evaluation.lidar_depth import (
     surface_spacing_m,
     visible_returns,
 )
-from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, build_return_store
+from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, store_returns
 from pipeline.flight import Flight, frame_covariances_from_table, numpy_column, numpy_columns
 from pipeline.geodesy.crs import CrsTransform, height_datum_hint
 from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
@@ -366,7 +366,7 @@ def load_lidar_reference(
     context.record_fact("lidar_heights", sorted({transform.height_note for transform in survey.transforms().values()}))
     focal_px = max(view.camera.focal_px for view in views)
     folder = context.scratch / "returns"
-    store = build_return_store(context.map, near, centres, max_range_m + margin_m, folder, focal_px)
+    store = store_returns(context, near, centres, max_range_m + margin_m, folder, focal_px)
     per_photo = not near.from_above and {view.frame_id for view in views} <= set(store.tile_names)
     context.record_fact("scan_per_photo", per_photo)
     return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo), near

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from pipeline.depth.estimation import DepthLimits, estimate_depths
 from pipeline.engine.tables import distinct_texts, read_table, write_table
+from pipeline.engine.work import Work
 from pipeline.flight import frames_of_pairs
 from pipeline.fusion.covariances import error_factors, group_covariances
 from pipeline.fusion.depth_observations import DepthObservations, world_points
@@ -29,9 +29,6 @@ from pipeline.geometry.transfer import VirtualView
 from pipeline.points.geoparquet import in_crs_units, write_dataset
 from pipeline.points.stac import TileFile
 
-# Applies a function to items, perhaps in several processes; also gets their name and number, for the progress.
-MapItems = Callable[[Callable[[Any], Any], Iterable[Any], str, int], Iterable[Any]]
-
 
 @dataclass(frozen=True, slots=True)
 class FusionFolders:
@@ -42,8 +39,8 @@ class FusionFolders:
     observations: Path
 
 
-def fuse_flight(
-    scene: FusionInputs, depths: Sequence[Path], limits: FusionLimits, folders: FusionFolders, run: MapItems
+def fuse_depths(
+    scene: FusionInputs, depths: Sequence[Path], limits: FusionLimits, folders: FusionFolders, work: Work
 ) -> tuple[list[TileFile], FusionCounts, list[DepthObservations]]:
     """Fuses the files of `depths`; returns the tiles, the counts, and a few observations from all over the flight."""
     flight = scene.flight
@@ -56,7 +53,7 @@ def fuse_flight(
     spill = partial(_spill_shard, spread_pairs, folders.scratch, limits.tile_m)
     spread: list[DepthObservations] = []
     frames: dict[str, set[int]] = {}
-    for some, by_tile in run(spill, map(subset, depths), "shards", len(depths)):
+    for some, by_tile in work.map_each(spill, map(subset, depths), "shards", total=len(depths)):
         spread += some
         for tile, seen in by_tile.items():
             frames.setdefault(tile, set()).update(seen.tolist())
@@ -64,15 +61,15 @@ def fuse_flight(
     size = {tile: sum(file.stat().st_size for file in (folders.scratch / tile).iterdir()) for tile in frames}
     names, tiles = list(flight.pose_covariances.index), sorted(size, key=lambda tile: (-size[tile], tile))
     items = ((tile, scene.subset(names[frame] for frame in sorted(frames[tile]))) for tile in tiles)
-    fused = list(run(partial(_fuse_tile, limits, folders), items, "tiles", len(tiles)))
+    fused = list(work.map_each(partial(_fuse_tile, limits, folders), items, "tiles", total=len(tiles)))
     written = sorted((tile for files, _ in fused for tile in files), key=attrgetter("name"))
     return written, FusionCounts.sum(counts for _, counts in fused), spread
 
 
 def _spill_shard(
-    spread_pairs: Collection[int], folder: Path, tile_m: int, part: tuple[Path, FusionInputs]
+    spread_pairs: Collection[int], folder: Path, tile_m: int, shard: tuple[Path, FusionInputs]
 ) -> tuple[list[DepthObservations], dict[str, Ints]]:
-    file, scene = part
+    file, scene = shard
     observed = make_observations(scene, read_table(file, "depths"))
     return spread_places(observed, spread_pairs), write_by_tile(observed, folder, f"{file.stem}.npy", tile_m)
 

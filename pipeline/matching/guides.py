@@ -43,12 +43,11 @@ def guide_pairs(
     ground_m: float | None,
     overlaps: Mapping[tuple[str, str], int],
 ) -> list[GuidedPair]:
-    """The pairs of a flight at its start; `overlaps` has the numbers of tie points by ref and src."""
+    """The pairs of a flight, under its start poses; `overlaps` has the numbers of tie points by ref and src."""
     points = select(start.tie_points, start.first_poses)
+    poses, cameras = start.start_poses(), start.start_cameras()
     images = {
-        name: _round_image(
-            PosedImage(file, start.cameras[name], start.logged_poses[name], *places[name], points.get(name))
-        )
+        name: _round_image(PosedImage(file, cameras[name], poses[name], *places[name], points.get(name)))
         for name, file in start.images.items()
     }
     needed, pairs = _needed_pairs(start, overlaps), []

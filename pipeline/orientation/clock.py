@@ -8,7 +8,7 @@ from functools import partial
 
 import numpy as np
 
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import epipolar_arc_distance
 from pipeline.geometry.poses import CameraPose
@@ -34,7 +34,7 @@ _PairRays = tuple[int, int, Floats, Floats]
 """Indices of two photos, and (n, 3) unit rays of their matches in each camera."""
 
 
-def correct_clock_offset(context: Context, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
+def correct_clock_offset(context: Work, photos: PhotoTimes, streams: LogStreams, match: ClockMatch) -> ClockMatch:
     """Corrects an unconfirmed clock offset so that the logged poses fit the matches, if the result is clear."""
     unknown = CameraPose(np.full((3, 3), np.nan), np.zeros(3))
     usable = {

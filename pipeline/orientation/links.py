@@ -20,7 +20,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_vector
-from pipeline.images.cache import read_working_copy
+from pipeline.images.cache import read_working_copy, write_cache_file
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import resize_quickly, to_full_pixels
 from pipeline.matching.features import Features, keep_features, mutual_matches, root_sift
@@ -124,9 +124,17 @@ def cache_features(cache: Path, extractor: LinkFeatures, photos: Sequence[Linked
 
 
 def link_photos(
-    cache: Path, extractor: LinkFeatures, couples: Sequence[Sequence[LinkedPhoto]], *, rectify: bool = False
+    cache: Path,
+    extractor: LinkFeatures,
+    couples: Sequence[Sequence[LinkedPhoto]],
+    *,
+    rectify: bool = False,
+    kept: Path | None = None,
 ) -> list[Link]:
-    """The links of those pairs of ref and src that overlap; with `rectify`, a few matches get a second look."""
+    """The links of those pairs of ref and src that overlap; with `rectify`, a few matches get a second look.
+
+    The folder `kept` keeps the matches. They do not depend on the lenses, so a call with other lenses only fits them.
+    """
     photos = {photo.file: photo for pair in couples for photo in pair}
 
     @lru_cache(maxsize=64)
@@ -137,10 +145,24 @@ def link_photos(
             # `cache_features` reports it.
             return _describe(Features.empty())
 
+    def match(ref: ImageFile, src: ImageFile, most: int) -> tuple[Floats, Floats]:
+        """The matches among the strongest features of each photo."""
+        file = kept / f"{ref.sha256[:24]}-{src.sha256[:24]}-{extractor.image_area_px}-{most}" if kept else None
+        if file and file.exists():
+            ref_px, src_px = np.fromfile(file).reshape(2, -1, 2)
+            return ref_px, src_px
+        matches = _match(*((pixels[:most], values[:most]) for pixels, values in (load(ref), load(src))))
+        if file:
+            write_cache_file(file, np.array(matches, np.float64).tobytes())
+        return matches
+
     links = []
     for ref, src in couples:
-        one, other = load(ref.file), load(src.file)
-        link = _link_strongest(ref, src, one, other) or fit_link(ref, src, *(matches := _match(one, other)))
+        counts = len(load(ref.file)[0]), len(load(src.file)[0])
+        link = None
+        if min(counts) > _STRONGEST:
+            link = _link_strongest(ref, src, *match(ref.file, src.file, _STRONGEST), _STRONGEST / min(counts))
+        link = link or fit_link(ref, src, *(matches := match(ref.file, src.file, max(counts))))
         if link is None and rectify:
             link = fit_link(ref, src, *_match_rectified(cache, ref, src, *matches))
         links.append(link)
@@ -159,12 +181,8 @@ def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[L
     ]
 
 
-def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, one: _Described, other: _Described) -> Link | None:
-    """The link by the strongest features, if it is a strong one."""
-    share = _STRONGEST / max(1, min(len(one[0]), len(other[0])))
-    if share >= 1.0:
-        return None
-    ref_px, src_px = _match(*((pixels[:_STRONGEST], values[:_STRONGEST]) for pixels, values in (one, other)))
+def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats, share: float) -> Link | None:
+    """The link from the matches (n, 2) among the strongest share of the features, if it is a strong one."""
     link = fit_link(ref, src, ref_px, src_px) if len(ref_px) >= _PLENTY else None
     return replace(link, n_matches=round(link.n_matches / share)) if link and link.n_matches >= 0.7 * _PLENTY else None
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight, FramePair
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS
@@ -64,7 +64,7 @@ class Orientation:
     focal_sigmas: Mapping[str, float] = field(default_factory=dict)  # Of each oriented frame's first lens, as a share
 
 
-def orient(context: Context, log: Flight) -> Orientation:
+def orient(context: Work, log: Flight) -> Orientation:
     """Orients a flight whose frames are in order of time; rotations that were not logged are NaN."""
     names = list(log.logged_poses)
     graph = ViewGraph.of(context, log)
@@ -95,7 +95,7 @@ def _count_misled(links: Sequence[Link], flight: Flight) -> int:
 
 
 def _fit_with_first_lenses(
-    context: Context, log: Flight, links: Sequence[Link], first: Mapping[str, FirstPose]
+    context: Work, log: Flight, links: Sequence[Link], first: Mapping[str, FirstPose]
 ) -> Orientation:
     """Fits links and model again. Where the camera turns much and moves little, a wrong lens misleads a link."""
     given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
@@ -131,7 +131,7 @@ def _confirming_links(links: Sequence[Link], log: Flight) -> list[LinkPoints]:
     return [found[row] for row in np.flatnonzero(good)]
 
 
-def fit_model(context: Context, log: Flight, links: Sequence[Link]) -> Orientation:
+def fit_model(context: Work, log: Flight, links: Sequence[Link]) -> Orientation:
     """First poses, lenses and tie points from links; raises an error if the positions are those of other photos."""
     names, logged = list(log.logged_poses), _stack(log.logged_poses)
     sigmas_m = [
@@ -153,7 +153,7 @@ def fit_model(context: Context, log: Flight, links: Sequence[Link]) -> Orientati
     if doubt > _SOME and (not off or np.quantile(off, 0.9) > _FAR_SHARE):
         raise _other_flight_error(contradicting, len(links))
     links = [link for link in links if names[link.ref] in first and names[link.src] in first]
-    found = intersect_links(links, replace(log, first_poses=first).at_start())
+    found = intersect_links(links, replace(log, first_poses=first))
     errors_px = [
         one.error_rad * (lens := log.cameras[names[one.link.ref]]).focal_px / pixel_size(lens) for one in found
     ]
@@ -216,7 +216,7 @@ def _other_flight_error(contradicting: int, total: int) -> MissingInformationErr
 
 
 def _adjust(
-    context: Context, log: Flight, links: Sequence[Link], sigma_m: float
+    context: Work, log: Flight, links: Sequence[Link], sigma_m: float
 ) -> tuple[dict[str, FirstPose], dict[str, float]]:
     """The first poses and lenses after a bundle adjustment of the links, and the sigmas of the focal lengths."""
     priors, cameras, sigmas, first = {}, {}, {}, {}
@@ -229,7 +229,7 @@ def _adjust(
         # Small features do not show a rolling shutter.
         cameras[name] = replace(pose.camera, readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
         sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
-    flight = replace(log, logged_poses=priors, cameras=cameras, lens_sigmas=sigmas)
+    flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
     problem = BundleProblem.from_flight(flight, _track_shards(context, log, links), run=context.map_each)
     problem, state, covariances = _solve(problem)
     lenses = problem.lenses
@@ -269,7 +269,7 @@ def _solve(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, Cova
     return problem, state, covariances
 
 
-def _track_shards(context: Context, log: Flight, links: Sequence[Link]) -> list[TrackShard]:
+def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[TrackShard]:
     """The tracks of each frame with a first pose: its features with their matches in all linked photos."""
     names, number = list(log.logged_poses), {name: k for k, name in enumerate(log.first_poses)}
     by_ref: dict[str, list[Link]] = {name: [] for name in number}

@@ -11,10 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, Flight, camera_pose_row, remove_geoid_slope
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.images.image_files import image_files
+from pipeline.images.image_files import ImageFile
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
 from pipeline.orientation.model import Orientation, orient
@@ -42,15 +42,19 @@ def admit_without_attitude(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
     ]
 
 
-def orient_frames(
-    context: Context, frames: pa.Table, cameras: pa.Table, root: str, origin: EnuFrame | None, problems: Sequence[str]
+def orient_tables(
+    work: Work,
+    frames: pa.Table,
+    cameras: pa.Table,
+    images: Mapping[str, ImageFile],
+    origin: EnuFrame | None,
+    problems: Sequence[str],
 ) -> OrientedTables:
     """Orients the usable frames; `problems` says for each frame why it has no attitude, if so.
 
     Raises an error if the photos match, but neither the log nor their positions give any of them an attitude.
     """
     rows, lenses = frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()}
-    images = image_files(frames, root, context.output_path("images"), context.cache)
     order = pc.sort_indices(frames, sort_keys=[("time", "ascending"), ("frame_id", "ascending")])
 
     def tables() -> dict[str, pa.Table]:
@@ -59,9 +63,7 @@ def orient_frames(
 
     def orient_rows() -> Orientation:
         now = tables()
-        return orient(
-            context, Flight.from_tables(now | {"frames": remove_geoid_slope(now["frames"]).take(order)}, images)
-        )
+        return orient(work, Flight.from_tables(now | {"frames": remove_geoid_slope(now["frames"]).take(order)}, images))
 
     found, overruled = orient_rows(), []
     if separate_turned_photos(rows, lenses, judge_log(found)):

@@ -89,9 +89,9 @@ def _contradicts(logged_m: float, measured_m: float, relative_error: float) -> b
 
 
 def pairing_frames(start: Flight, scene: SceneExtent) -> PairingFrames:
-    """The frames of a flight at its start."""
-    cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.cameras.items()}
-    different, poses = tuple(dict.fromkeys(cameras.values())), start.logged_poses.values()
+    """The frames of a flight, under its start poses."""
+    cameras = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in start.start_cameras().items()}
+    different, poses = tuple(dict.fromkeys(cameras.values())), start.start_poses().values()
     # Where the photos confirm the log, they also confirm level ground.
     points = select(start.tie_points, start.first_poses)
     return PairingFrames(

@@ -32,11 +32,12 @@ class LinkPoints:
 
 
 def intersect_links(links: Sequence[Link], flight: Flight) -> list[LinkPoints]:
-    """The tie points under the logged poses of a flight, whose order the indices of the links follow."""
-    names, found = list(flight.logged_poses), []
+    """The tie points under the start poses of a flight, whose order the indices of the links follow."""
+    poses, cameras = flight.start_poses(), flight.start_cameras()
+    names, found = list(poses), []
     for link in links:
-        ref, src = flight.logged_poses[names[link.ref]], flight.logged_poses[names[link.src]]
-        in_ref, in_src = link.rays(flight.cameras[names[link.ref]], flight.cameras[names[link.src]])
+        ref, src = poses[names[link.ref]], poses[names[link.src]]
+        in_ref, in_src = link.rays(cameras[names[link.ref]], cameras[names[link.src]])
         one, other, baseline = in_ref @ ref.rotation.T, in_src @ src.rotation.T, src.centre - ref.centre
         inverse_range, error = intersect_rays(one, other, baseline)
         usual = float(np.median(np.nan_to_num(error, nan=np.pi)))

@@ -10,7 +10,7 @@ from itertools import chain, islice
 import numpy as np
 from scipy.spatial import cKDTree
 
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import label_components
@@ -71,7 +71,7 @@ def scene_distance(links: Iterable[Link], centres: Floats) -> float:
 class ViewGraph:
     """The links between the photos of a flight, as far as they are known."""
 
-    context: Context
+    context: Work
     photos: Sequence[LinkedPhoto]  # In order of time
     links: dict[tuple[int, int], Link] = field(default_factory=dict)  # By ref and src
     undecoded: dict[int, str] = field(default_factory=dict)  # Why a photo cannot be read
@@ -79,7 +79,7 @@ class ViewGraph:
     _extracted: set[tuple[LinkFeatures, int]] = field(default_factory=set)
 
     @classmethod
-    def of(cls, context: Context, log: Flight) -> ViewGraph:
+    def of(cls, context: Work, log: Flight) -> ViewGraph:
         """The graph without links of a flight whose frames are in order of time."""
         poses = enumerate(log.logged_poses.items())
         return cls(context, [LinkedPhoto(k, log.images[name], log.cameras[name], pose) for k, (name, pose) in poses])
@@ -164,7 +164,9 @@ class ViewGraph:
         self._tried.update((extractor, pair) for pair in new)
         self._extract(extractor, sorted({k for pair in new for k in pair}))
         is_large = extractor == LARGE_FEATURES
-        work = partial(link_photos, self.context.cache, extractor, rectify=is_large)
+        work = partial(
+            link_photos, self.context.cache, extractor, rectify=is_large, kept=self.context.scratch / "links"
+        )
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
         for links in self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps"):
             self.links |= {(link.ref, link.src): link for link in links}

@@ -16,7 +16,7 @@ from scipy.ndimage import gaussian_filter
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.progress import say
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.rasters.grid import round_up
 from pipeline.rasters.terrain import TerrainModel
@@ -46,16 +46,14 @@ class _Levels:
     numbers: range  # their heights, in steps
 
 
-def trace_contours(
-    terrain: TerrainModel, interval: ContourInterval | None, cell: float | None, work: TileWork
-) -> Contours:
+def trace_contours(terrain: TerrainModel, interval: ContourInterval | None, cell: float | None, work: Work) -> Contours:
     """The contours, as smooth as on cells of that size. The default interval suits relief and accuracy."""
     levels, cell = _choose_levels(terrain, interval), max(cell or 0.0, terrain.grid.cell)
     cells = min(_SMOOTHING * cell / terrain.grid.cell, max(terrain.grid.shape))
     height = np.ma.array(gaussian_filter(terrain.height, cells, mode="nearest"), mask=~terrain.mapped)
     tracer = contourpy.contour_generator(*terrain.grid.centres(), height, line_type="Separate")
     trace = partial(_trace_level, terrain, tracer, levels, cell)
-    lines = [line for some in work.here().map(trace, levels.numbers, "contour levels") for line in some]
+    lines = [line for some in work.map_each(trace, levels.numbers, "contour levels", here=True) for line in some]
     if not lines:
         raise EmptyResultError(
             "E-EXPORT-13", "no contour crosses the terrain",

@@ -12,7 +12,7 @@ from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import say
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
@@ -143,10 +143,10 @@ def _membrane(layer: AnyArray) -> AnyArray:
     return np.where(known, values, filled)
 
 
-def write_surface(points: PointDataset, path: Path, cell: float | None = None, work: TileWork | None = None) -> Grid:
+def write_surface(points: PointDataset, path: Path, cell: float | None = None, work: Work | None = None) -> Grid:
     """Writes the surface model: height, its sigma and the number of points; cells without points are empty."""
     check_good_points(points)
-    work, usual = work or TileWork(), cell_size(points)
+    work, usual = work or Work(), cell_size(points)
     grid = Grid.covering(points.box, cell or usual)
     check_size(grid, points.crs, MOST_HEIGHTS)
     if grid.cell < usual / 3.0:
@@ -155,7 +155,7 @@ def write_surface(points: PointDataset, path: Path, cell: float | None = None, w
             f"--cell {usual * metres_per_unit(points.crs)[0]:.2g} suits these points"
         )
     bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
-    tiles = work.map(partial(_surface_tile, points), covered_tiles(points, grid), "tiles of the surface")
+    tiles = work.map_each(partial(_surface_tile, points), covered_tiles(points, grid), "tiles of the surface")
     write_cog(path, points.crs, grid, bands, tiles)
     return grid
 

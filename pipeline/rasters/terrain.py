@@ -14,7 +14,7 @@ from pyproj import CRS
 from scipy import ndimage
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.points.geoparquet import PointDataset, coordinates
@@ -70,7 +70,7 @@ class TerrainModel:
         return (off_m < GROUND_M) & (table.column("quality").to_numpy() < WORST_QUALITY)
 
 
-def build_terrain(points: PointDataset, work: TileWork) -> TerrainModel:
+def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
     """Finds the ground tile by tile, and fills the gaps."""
     check_good_points(points)
     units, extent = metres_per_unit(points.crs), np.subtract(points.box[2:], points.box[:2])
@@ -81,7 +81,7 @@ def build_terrain(points: PointDataset, work: TileWork) -> TerrainModel:
     grid = Grid.covering(points.box, round_up(max(cell, finest, np.sqrt(extent.prod() / _MOST_CELLS))))
     layers, has_points = np.full((3, *grid.shape), np.nan, np.float32), np.zeros(grid.shape, bool)
     tiles = covered_tiles(points, grid, _GROUND_TILE_CELLS)
-    for tile in work.map(partial(find_ground, points), tiles, "tiles of the ground"):
+    for tile in work.map_each(partial(find_ground, points), tiles, "tiles of the ground"):
         place = grid.slices(tile.window)
         layers[:, *place], has_points[place] = tile.layers, tile.has_points
     measured = np.isfinite(layers[0])
@@ -143,11 +143,11 @@ def _outline(has_points: Bools) -> Bools:
     return closed[margin:-margin, margin:-margin] != outside
 
 
-def write_terrain(terrain: TerrainModel, path: Path, grid: Grid, work: TileWork) -> None:
+def write_terrain(terrain: TerrainModel, path: Path, grid: Grid, work: Work) -> None:
     """Writes height, its sigma, and whether a cell is filled, on any grid."""
     bands = (Band("height", unit_symbols(terrain.crs)[1]), SIGMA_BAND, Band("filled", "1 where no ground was seen"))
     # Sending the model to workers would take longer than the work.
-    tiles = work.here().map(partial(_terrain_tile, terrain), grid.tiles(TILE_CELLS), "tiles of the terrain")
+    tiles = work.map_each(partial(_terrain_tile, terrain), grid.tiles(TILE_CELLS), "tiles of the terrain", here=True)
     write_cog(path, terrain.crs, grid, bands, tiles)
 
 

@@ -13,8 +13,8 @@ from typing import Any
 from pipeline.engine.digests import digest_remote
 from pipeline.engine.errors import remote_errors
 from pipeline.engine.progress import count_item
-from pipeline.engine.stage import Context
 from pipeline.engine.storage import find_filesystem
+from pipeline.engine.work import Work
 from pipeline.readers.files import is_url, source_error
 
 # Files per shard, and how many a process copies at once: most of the time is spent waiting.
@@ -41,7 +41,7 @@ def _escape(name: str) -> str:
     return name.replace("%", "%25").replace(":", "%3A") if name.strip(".") else "%" + name.replace(".", "2E")
 
 
-def copy_remote_files(context: Context, locations: Sequence[str]) -> list[str]:
+def copy_remote_files(context: Work, locations: Sequence[str]) -> list[str]:
     """Copies the URLs among the locations, if they are new or have changed; returns the paths of all files."""
     paths = [_copy_path(location, context.cache) if is_url(location) else location for location in locations]
     new = []

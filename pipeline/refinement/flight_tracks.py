@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.tables import write_table
+from pipeline.engine.work import Map
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.tracks import connect_features, distinct_pixels, join_tracks, number_features
@@ -24,7 +25,6 @@ from pipeline.refinement.feature_tracks import (
     tracks_by_ref,
     with_tracks,
 )
-from pipeline.refinement.flight.bundle_problem import Map
 from pipeline.refinement.match_shards import MatchShard
 from pipeline.refinement.pair.refined_pair import NO_INLIER
 from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
@@ -110,7 +110,9 @@ class FlightTracks:
 def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
     """Writes a `_StoredShard`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
     shard, file = job
-    pairs = [one.without_rays() for one in replace(shard, log=shard.log.at_start()).load()]
+    pairs = [
+        one.without_rays() for one in replace(shard, log=replace(shard.log, cameras=shard.log.start_cameras())).load()
+    ]
     frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(shard.log.logged_poses)})
     feature = number_features(frames[:, 0], pixels)
     file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))

@@ -18,7 +18,7 @@ from pipeline.engine.export_settings import Product
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, read_table
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints, write_colmap_model
 from pipeline.exports.contours import write_contours
 from pipeline.exports.files import add_style, file_beside_error, new_file, refuse_existing, temporary_folder_beside
@@ -80,7 +80,7 @@ class Exporter:
         # The workers of a cluster see only the run folder.
         shared = self._folder.cache if isinstance(self._executor, DaskExecutor) else request.to.absolute()
         with temporary_folder_beside(shared) as scratch:
-            summary = write(_Job(request, overwrite, points, TileWork(self._executor, ProgressReporter(), scratch)))
+            summary = write(_Job(request, overwrite, points, Work(self._executor, ProgressReporter(), scratch)))
         return Export(request.to, request.product, summary)
 
     def _points(self, job: _Job) -> str:
@@ -213,7 +213,7 @@ class _Job:
     request: ExportRequest
     overwrite: bool
     points: PointDataset
-    work: TileWork
+    work: Work
 
     @property
     def cell(self) -> float | None:

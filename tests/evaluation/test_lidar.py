@@ -9,11 +9,12 @@ import laspy
 import numpy as np
 import pyproj
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError, UsageError
+from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_depth import (
     NEIGHBOURS,
     HeightField,
@@ -24,7 +25,7 @@ from pipeline.evaluation.lidar_depth import (
     reference_depth,
     visible_returns,
 )
-from pipeline.evaluation.lidar_store import LidarSurvey, build_return_store
+from pipeline.evaluation.lidar_store import LidarSurvey, store_returns
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.cameras import Camera
@@ -37,7 +38,7 @@ from pipeline.simulation import survey as simulation
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import CAMERA as LENS
 from pipeline.simulation.site import Site
-from tests.support.files.lidar_files import all_returns, in_turn, some_points, write_tile
+from tests.support.files.lidar_files import all_returns, some_points, write_tile
 
 EVERYWHERE = np.full(2, -1e12), np.full(2, 1e12)
 CAMERA = Camera("pinhole", 800, 600, 700.0, 700.0, 399.5, 299.5)
@@ -94,6 +95,7 @@ def test_a_truncated_tile_is_an_input_error(tmp_path: Path, suffix: str, share: 
 
 @given(st.lists(st.tuples(st.integers(0, 600), st.integers(0, 255)), min_size=1, max_size=4), st.booleans())
 @settings(max_examples=60, deadline=None)
+@example([(138, 127)], False)  # a huge scale of x
 def test_a_damaged_tile_never_shows_a_traceback(changes: list[tuple[int, int]], cut: bool) -> None:
     data = bytearray(damaged_base())
     for place, value in changes:
@@ -291,9 +293,7 @@ def test_returns_near_cameras_come_in_the_local_frame(tmp_path: Path) -> None:
     paths = [enu_tile(tmp_path / "a.laz", enu[:2000]), enu_tile(tmp_path / "b.laz", enu[2000:])]
     local = LidarSurvey(tuple(map(read_tile, paths)), FRAME, -33.0, "ellipsoidal")
     centres = np.array([[0.0, 0.0, 30.0], [60.0, 10.0, 30.0]])
-    found = build_return_store(in_turn, local, centres, 50.0, tmp_path / "store", focal_px=1e6).near_cameras(
-        centres, 50.0
-    )
+    found = store_returns(Work(), local, centres, 50.0, tmp_path / "store", focal_px=1e6).near_cameras(centres, 50.0)
     near = np.min([np.hypot(*(enu - c)[:, :2].T) for c in centres], axis=0) <= 50.0
     assert len(found) == near.sum()
     assert cKDTree(found).query(enu[near])[0].max() < 0.002

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import laspy
@@ -11,8 +12,9 @@ import numpy as np
 import pytest
 
 from pipeline.engine.errors import EmptyResultError, InputError, ResourceError
+from pipeline.engine.work import Work
 from pipeline.evaluation import lidar_store as module
-from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, build_return_store
+from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, store_returns
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.readers.lidar.tiles import LidarTile, read_header, read_tile
 from tests.support.files.lidar_files import in_turn
@@ -58,7 +60,7 @@ def near(points: np.ndarray, centres: np.ndarray) -> np.ndarray:
 
 
 def stored(folder: Path, local: LidarSurvey, spread: Callable[..., Iterator[Any]] = in_turn) -> ReturnStore:
-    return build_return_store(spread, local, CENTRES, REACH_M, folder, focal_px=100.0)
+    return store_returns(SimpleNamespace(map=spread), local, CENTRES, REACH_M, folder, focal_px=100.0)
 
 
 def test_sparse_returns_are_those_of_the_tiles(tmp_path: Path) -> None:
@@ -148,7 +150,7 @@ def test_a_copc_tile(shared: Path, tmp_path: Path) -> None:
         tile = LidarTile(path, IdentityTransform().crs.to_wkt(), int(header.point_count), lower, upper)
         centre, reach = np.mean([lower, upper], axis=0)[None], (upper[0] - lower[0]) / 5.0
         local = LidarSurvey((tile,))
-        store = build_return_store(in_turn, local, centre, reach, tmp_path / str(number), focal_px=1e6)
+        store = store_returns(Work(), local, centre, reach, tmp_path / str(number), focal_px=1e6)
         found = store.near_cameras(centre, reach)
         las = laspy.read(path)
         whole = np.column_stack([las.x, las.y, las.z])[~np.isin(las.classification, (7, 18))]

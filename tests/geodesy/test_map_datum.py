@@ -23,7 +23,7 @@ from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.georeferencing.control_points import GroundControlPoint, control_datum_facts, load_surveyed_points
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import run_transform
-from pipeline.refinement.control.datum_shift import check_shift, shift_pose, shift_to_control
+from pipeline.refinement.control.datum_shift import check_shift, shift_pose, shift_priors
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
@@ -115,7 +115,7 @@ def adjust(
     pixels = np.stack([seen_in(truth[name], PLACES_M)[0] for name in marked], axis=1)
     control = spoil([GroundControlPoint(f"p{i}", at, 0.02, marked, pixels[i]) for i, at in enumerate(PLACES_M)])
     # One frame has no first pose.
-    _, shifted = shift_to_control(log, control, dict(list(log.logged_poses.items())[:-1]), log.cameras)
+    _, shifted = shift_priors(log, control, dict(list(log.logged_poses.items())[:-1]), log.cameras)
     found = refine_flight(shifted, [tracks], covisible_pairs(log), control=control)
     refined = {name: frame.placed for name, frame in found.frames.items()}
     warnings = check_gcps(control, shifted, found, "")[1] + check_shift(log, refined, "", same_heights=False)[1]

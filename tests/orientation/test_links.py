@@ -1,5 +1,7 @@
 """The pose of a link from exact geometry."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
@@ -7,7 +9,9 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.images.image_files import ImageFile
-from pipeline.orientation.links import LinkedPhoto, fit_link
+from pipeline.matching.features import Features
+from pipeline.orientation import links
+from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, LinkFeatures, fit_link, link_photos
 
 CAMERA = Camera("pinhole", 640, 480, 450.0, 450.0, 319.5, 239.5)
 
@@ -30,3 +34,25 @@ def test_low_relief_decides_between_the_two_poses_of_a_plane(seed):
     )
     baseline = (src.centre - ref.centre) @ ref.rotation
     assert fit_link(*photos, *pixels).direction == pytest.approx(baseline / np.linalg.norm(baseline), abs=0.1)
+
+
+@pytest.mark.parametrize("count", [300, 900])
+def test_other_lenses_fit_the_kept_matches_and_give_the_same_link_as_new_ones(tmp_path, monkeypatch, count):
+    rng = np.random.default_rng(0)
+    poses = [CameraPose(enu_from_cam(0.0, -np.pi / 2, 0.0), np.array([east, 0.0, 50.0])) for east in (0.0, 8.0)]
+    points, descriptors = rng.uniform((-20, -20, 0), (25, 20, 8), (count, 3)), rng.integers(0, 255, (count, 128), "u1")
+    ones = np.ones(count, np.float32)
+    found = [Features(CAMERA.project((points - one.centre) @ one.rotation), descriptors, ones, ones) for one in poses]
+    monkeypatch.setattr(LinkFeatures, "read", lambda _, photo, __: found[photo.index])
+
+    def link(camera, kept):
+        pair = [LinkedPhoto(k, ImageFile(str(k), str(k)), camera, poses[k]) for k in (1, 0)]
+        return link_photos(tmp_path, SMALL_FEATURES, [pair], kept=kept)[0]
+
+    longer = replace(CAMERA, fx=520.0, fy=520.0)
+    first, new = link(CAMERA, tmp_path), link(longer, None)
+    monkeypatch.delattr(links, "mutual_matches")
+    again = link(longer, tmp_path)
+    assert (again.spread, again.n_matches) == (new.spread, new.n_matches)
+    assert np.array_equal(again.ref_px, new.ref_px)
+    assert again.spread == pytest.approx(first.spread * 450.0 / 520.0, rel=0.05)

@@ -12,7 +12,7 @@ from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.exports import las
 from pipeline.exports.contours import write_contours
 from pipeline.points.geoparquet import PointDataset
@@ -33,7 +33,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def terrain(run: Path) -> TerrainModel:
-    return build_terrain(PointDataset(run / "points"), TileWork())
+    return build_terrain(PointDataset(run / "points"), Work())
 
 
 def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
@@ -59,7 +59,7 @@ def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: 
 
 def test_tiles_leave_no_seams(run: Path, terrain: TerrainModel, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terrain_module, "_GROUND_TILE_CELLS", 80)
-    tiled = build_terrain(PointDataset(run / "points"), TileWork())
+    tiled = build_terrain(PointDataset(run / "points"), Work())
     assert np.quantile(np.abs(tiled.height - terrain.height), 0.999) < 0.1
 
 
@@ -83,7 +83,7 @@ def test_ground_has_class_2(run: Path, tmp_path: Path, name: str, monkeypatch: p
 def test_bare_hills_are_ground(tmp_path: Path, count: int) -> None:
     xy = np.random.default_rng(0).uniform(0.0, 120.0, (count, 2))
     points = write_heights(tmp_path / "points", xy, 3.0 * np.sin(xy / 14.0).prod(axis=1))
-    is_ground = build_terrain(points, TileWork()).is_ground
+    is_ground = build_terrain(points, Work()).is_ground
     assert sum(is_ground(table).sum() for table in points.tables()) > 0.9 * count
 
 
@@ -97,7 +97,7 @@ def test_a_few_points_are_exported_but_give_no_terrain(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("name", "interval", "step_m"), [("c.gpkg", 1, 1.0), ("c.dxf", "2ft", 0.6096)])
 def test_contours_lie_on_the_ground(terrain: TerrainModel, tmp_path: Path, name: str, interval, step_m: float) -> None:
-    write_contours(trace_contours(terrain, ContourInterval.parse(interval), None, TileWork()), tmp_path / name)
+    write_contours(trace_contours(terrain, ContourInterval.parse(interval), None, Work()), tmp_path / name)
     lines = geopandas.read_file(tmp_path / name)
     xyz = shapely.get_coordinates(lines.geometry, include_z=True)
     assert np.median(np.abs(xyz[:, 2] - ground(xyz[:, :2] - CORNER))) < 0.03
@@ -113,11 +113,11 @@ def test_contours_lie_on_the_ground(terrain: TerrainModel, tmp_path: Path, name:
 
 def test_intervals_that_do_not_suit(terrain: TerrainModel, capsys: pytest.CaptureFixture[str]) -> None:
     for interval, warns in ((None, False), (ContourInterval(0.1), True)):
-        trace_contours(terrain, interval, None, TileWork())
+        trace_contours(terrain, interval, None, Work())
         assert ("finer than the heights allow" in capsys.readouterr().err) == warns
     for size, error in ((0.001, UsageError), (500.0, EmptyResultError)):
         with pytest.raises(error, match="--interval"):
-            trace_contours(terrain, ContourInterval(size), None, TileWork())
+            trace_contours(terrain, ContourInterval(size), None, Work())
 
 
 def test_options_are_metres_in_a_crs_in_feet(tmp_path: Path) -> None:

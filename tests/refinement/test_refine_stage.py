@@ -99,6 +99,7 @@ class FakeContext:
         *,
         shard: int,
         label: str,
+        here: bool = False,  # noqa: ARG002
         total: int | None = None,
     ) -> Iterator[Any]:
         assert label

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import AnyArray, Singles
@@ -66,7 +66,7 @@ def write_orthophoto(
     path: Path,
     sigma_path: Path,
     cell: float | None,
-    work: TileWork,
+    work: Work,
     cache: Path,
 ) -> str:
     """Writes both rasters from the mapped photos, in the CRS of the points; returns a summary.
@@ -86,13 +86,15 @@ def write_orthophoto(
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
     if pixel_type == _COLOUR:
-        colours, details = zip(*work.map(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
+        colours, details = zip(*work.map_each(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
         site = prefer_sharp_photos(balance_exposure(site, colours), details)
     parts = ((tile, site.subset(tile.padded(MARGIN_CELLS).box)) for tile in surface_grid.tiles(_TILE_PX[zoom] // zoom))
     sigmas: list[RasterTile] = []
 
     def tiles() -> Iterator[RasterTile]:
-        for picture, sigma in work.map(partial(_render_tile, job), (one for one in parts if one[1].views), "tiles"):
+        for picture, sigma in work.map_each(
+            partial(_render_tile, job), (one for one in parts if one[1].views), "tiles"
+        ):
             if np.isfinite(sigma.values).any():
                 sigmas.append(sigma)
                 yield picture

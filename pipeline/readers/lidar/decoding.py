@@ -139,7 +139,7 @@ def _filter_returns(
     classes, withheld = np.asarray(chunk.classification)[rows], np.asarray(chunk.withheld, np.bool_)[rows]
     seen.by_class += np.bincount(classes, minlength=_CLASSES)
     seen.withheld += int(np.count_nonzero(withheld))
-    kept: Bools = ~np.isin(classes, NOISE_CLASSES) & ~withheld & np.isfinite(points[2])
+    kept: Bools = ~np.isin(classes, NOISE_CLASSES) & ~withheld & np.isfinite(points).all(axis=0)
     return points if kept.all() else points[:, kept]
 
 

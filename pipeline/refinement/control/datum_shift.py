@@ -27,10 +27,10 @@ _LEVEL_SIGMAS = 3.0
 _MOST_LEVEL_M = 50.0
 
 
-def shift_to_control(
+def shift_priors(
     log: Flight, control: Sequence[GroundControlPoint], poses: Mapping[str, CameraPose], cameras: Mapping[str, Camera]
 ) -> tuple[Floats, Flight]:
-    """The shift (3,) from the log to the control points, ENU m, and the flight with its logged poses shifted.
+    """The shift (3,) from the log to the control points, ENU m, and the flight with the shifted log as its priors.
 
     `poses` and `cameras` are first estimates by frame, in the datum of the log; frames may be missing. The shifted log
     leaves the absolute height free, and also the level position if the control points contradict it.
@@ -45,7 +45,7 @@ def shift_to_control(
     sigma_m = tuple((free * _FREE_M).tolist())
     moved = {name: replace(shift_pose(pose, shift), datum_sigma_m=sigma_m) for name, pose in log.logged_poses.items()}
     first = {name: shift_pose(pose, shift) for name, pose in log.first_poses.items()}
-    return shift, replace(log, logged_poses=moved, first_poses=first)
+    return shift, replace(log, prior_poses=moved, first_poses=first)
 
 
 def shift_pose(pose: Pose, shift_m: Floats) -> Pose:

@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
@@ -16,14 +17,7 @@ from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covarianc
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import GcpError
 from pipeline.refinement.feature_tracks import TrackShard
-from pipeline.refinement.flight.bundle_problem import (
-    DONE,
-    FAR_SIGMAS,
-    ROBUST_SCALE,
-    AdjustmentState,
-    BundleProblem,
-    Map,
-)
+from pipeline.refinement.flight.bundle_problem import DONE, FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import (
     choose_residual_terms,
     compare_control,
@@ -72,7 +66,7 @@ def refine_flight(
     tracks = [shard for shard in tracks if shard.frames]
     if not tracks and not control:
         return logged_flight(log, near)
-    names = list(log.logged_poses)
+    names = list(log.priors)
     problem = BundleProblem.from_flight(log, tracks, control, run)
     try:
         state, covariances, noise, left_out = _solve_problem(problem)
@@ -176,8 +170,8 @@ def logged_flight(log: Flight, near: Ints) -> RefinedFlight:
     lenses = LensCalibration.from_flight(log)
     covariance = np.diag(lenses.sigma[lenses.unknown] ** 2)
     main, _ = lenses.main_errors(covariance)
-    frames = {name: RefinedFrame(pose, frame_covariance(pose)) for name, pose in log.logged_poses.items()}
-    errors = PoseCovariances.from_measured_poses(log.logged_poses, near)
+    frames = {name: RefinedFrame(pose, frame_covariance(pose)) for name, pose in log.priors.items()}
+    errors = PoseCovariances.from_measured_poses(log.priors, near)
     lens_errors = lenses.errors_by_frame(main, covariance, list(frames))
     return RefinedFlight(frames, errors, dict(log.cameras), (), 1.0, lens_errors=lens_errors)
 
@@ -219,9 +213,9 @@ def _errors(
         blocks[:, 3:, 3:] += by_scale_m[one, :, None] * by_scale_m[other, None] - (check.factor**2 - 1.0) * offset
         if check.lens_factor > check.factor:
             blocks[:] += (1.0 - (check.factor / check.lens_factor) ** 2) * by_main[one] @ by_main[other].swapaxes(1, 2)
-    shared_rad = [COMMON_SIGMA_PX / log.cameras[name].focal_px for name in log.logged_poses]
+    shared_rad = [COMMON_SIGMA_PX / log.cameras[name].focal_px for name in log.priors]
     own[:, range(3), range(3)] += np.array(shared_rad)[:, None] ** 2
-    return PoseCovariances.with_lens_errors(list(log.logged_poses), own, near, between, by_main)
+    return PoseCovariances.with_lens_errors(list(log.priors), own, near, between, by_main)
 
 
 def _estimates(

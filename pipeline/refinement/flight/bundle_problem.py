@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
+from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
@@ -66,10 +66,6 @@ _MOST_PHOTOS = 50
 _VAGUE_FOCAL, _OPEN_FOCAL_INFLATION = 0.15, 9.0
 
 
-# Applies a function to items, perhaps in several processes; the results keep their order.
-Map = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
-
-
 @dataclass(slots=True)
 class AdjustmentState:
     """Current values of all unknowns."""
@@ -116,8 +112,8 @@ class BundleProblem:
         cls, log: Flight, tracks: Sequence[TrackShard], control: Sequence[GroundControlPoint] = (), run: Map = map
     ) -> BundleProblem:
         """The problem with the accuracies of the log."""
-        names, poses, time_s = list(log.logged_poses), list(log.logged_poses.values()), log.time_s
-        first_m = np.array([pose.centre for pose in log.at_start().logged_poses.values()])
+        names, poses, time_s = list(log.priors), list(log.priors.values()), log.time_s
+        first_m = np.array([pose.centre for pose in log.start_poses().values()])
         shared = model_systematic_errors(poses, np.array([time_s[name] for name in names]), first_m)
         turn_sigma_rad = _turn_sigmas(log)
         own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
@@ -141,8 +137,8 @@ class BundleProblem:
 
     def with_first_poses(self, log: Flight) -> BundleProblem:
         """The problem with a start, and with a first estimate of the log's noise from its distance to that start."""
-        rows = np.flatnonzero([name in log.first_poses for name in log.logged_poses])
-        poses = [log.first_poses[name] for name in log.logged_poses if name in log.first_poses]
+        rows = np.flatnonzero([name in log.first_poses for name in log.priors])
+        poses = [log.first_poses[name] for name in log.priors if name in log.first_poses]
         rotation, centre = self.logged.rotation.copy(), self.logged.centre.copy()
         rotation[rows], centre[rows] = [pose.rotation for pose in poses], [pose.centre for pose in poses]
         lens = np.zeros((len(self.lenses.cameras), len(LENS_PARAMETERS)))
@@ -595,7 +591,7 @@ def _turn_sigmas(log: Flight) -> Floats:
     """
     rolling = [
         log.cameras[name].readout_s > 0.0 or (name in log.lens_sigmas and log.lens_sigmas[name].readout_s > 0.0)
-        for name in log.logged_poses
+        for name in log.priors
     ]
-    unsteady = [float(np.max(pose.own.gimbal_rad)) for pose in log.logged_poses.values()]
+    unsteady = [float(np.max(pose.own.gimbal_rad)) for pose in log.priors.values()]
     return _TURN_SHARE * np.array(unsteady) * np.array(rolling)

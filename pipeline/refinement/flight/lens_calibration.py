@@ -61,7 +61,7 @@ class LensCalibration:
     def from_flight(cls, log: Flight) -> LensCalibration:
         """The lenses as given; a lens without stated accuracy counts as exact."""
         exact = LensSigmas(0.0, 0.0, 0.0, 0.0, 0.0)
-        cameras = {name: replace(log.cameras[name], turn_rad=(0.0, 0.0, 0.0)) for name in log.logged_poses}
+        cameras = {name: replace(log.cameras[name], turn_rad=(0.0, 0.0, 0.0)) for name in log.priors}
         sigmas = {camera: log.lens_sigmas.get(name, exact) for name, camera in cameras.items()}
         different = tuple(sigmas)
         return cls(

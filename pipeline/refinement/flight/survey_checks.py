@@ -26,7 +26,7 @@ def check_gcps(
     points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight, where: str
 ) -> tuple[dict[str, Any], list[str]]:
     """Statistics and warnings about the control points of a refined flight; raises an error if they do not fit."""
-    logged, seen = log.logged_poses, SurveyedFlight(points, _with_refined_poses(log, refined))
+    logged, seen = log.priors, SurveyedFlight(points, _with_refined_poses(log, refined))
     before_px = reprojection_errors_px(replace(log, refined_poses=logged), seen.frames, seen.surveyed_m, seen.pixels)
     residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where)
     moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)

@@ -202,7 +202,7 @@ def robust_cost(found: Floats, scale: float) -> float:
 
 def refined_flight(log: Flight, found: Sequence[PairInliers]) -> RefinedFlight:
     """As the stages do it: a matcher fits each pair, then the flight is adjusted."""
-    fitted, poses = [], log.at_start().logged_poses
+    fitted, poses = [], log.start_poses()
     for one in found:
         prior = relative_pose(poses[one.pair.ref], poses[one.pair.src])
         fitted.append(one.take(np.flatnonzero(fit_pair(one.rays, prior, np.inf, one.focal_px, LEAST_MATCHES).inlier)))

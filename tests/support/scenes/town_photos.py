@@ -10,7 +10,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from pipeline.engine.tile_work import TileWork
+from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import AnyArray, Floats
@@ -69,10 +69,10 @@ class Town:
     points: PointDataset
     transform: FrameTransform
 
-    def write(self, cell: float | None = None, work: TileWork | None = None, name: str = "ortho") -> Path:
+    def write(self, cell: float | None = None, work: Work | None = None, name: str = "ortho") -> Path:
         """Writes NAME.tif and NAME.sigma.tif."""
         paths = self.folder / f"{name}.tif", self.folder / f"{name}.sigma.tif"
-        write_orthophoto(self.flight, self.points, self.transform, *paths, cell, work or TileWork(), self.folder)
+        write_orthophoto(self.flight, self.points, self.transform, *paths, cell, work or Work(), self.folder)
         return paths[0]
 
 

@@ -1,0 +1,121 @@
+"""The one way to spread work over processes: in shards, whose results keep their order."""
+
+from __future__ import annotations
+
+import pickle
+import uuid
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from functools import cached_property, lru_cache, partial
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, TypeVar
+
+from pipeline.engine.executors import Executor, SerialExecutor, limit_threads
+from pipeline.engine.progress import ProgressReporter, run_counted
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+# All that a solver needs of `Work`: its `map_each`, or Python's `map`.
+Map = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+
+
+class Work:
+    """Where an algorithm runs its shards and keeps its files. By default: in this process, silently, in a new folder.
+
+    The `Context` of a stage is a `Work` too, so algorithms need no run folder.
+    """
+
+    def __init__(
+        self, executor: Executor | None = None, reporter: ProgressReporter | None = None, scratch: Path | None = None
+    ) -> None:
+        self.executor: Executor = executor or SerialExecutor()
+        self.reporter, self._scratch = reporter, scratch
+
+    @property
+    def name(self) -> str:
+        """What the progress calls this work."""
+        return "export"
+
+    @property
+    def scratch(self) -> Path:
+        """A temporary folder that all workers can use."""
+        return self._scratch or Path(self._own_folder.name)
+
+    @property
+    def cache(self) -> Path:
+        """A folder of content-addressed files."""
+        return self.scratch
+
+    @cached_property
+    def _own_folder(self) -> TemporaryDirectory[str]:
+        return TemporaryDirectory(prefix="epitransfer.", ignore_cleanup_errors=True)
+
+    def map(
+        self,
+        function: Callable[[Sequence[Item]], Result],
+        items: Iterable[Item],
+        *,
+        shard: int,
+        label: str,
+        here: bool = False,
+        total: int | None = None,
+    ) -> Iterator[Result]:
+        """Applies a picklable function to shards of items in parallel; the results keep their order.
+
+        With `here` everything runs in this process, for work on a GPU. With `total`, their number, items are made only
+        when a worker needs them.
+        """
+        if total is None:
+            items = list(items)
+            total = len(items)
+        source = iter(items)
+        shards = iter(lambda: list(islice(source, shard)), [])
+        executor = SerialExecutor() if here else self.executor
+        finished, job = self.scratch / "finished-items", self.scratch / f"{uuid.uuid4().hex}.pickle"
+        with self.reporter.progress(self.name, label, total, finished) if self.reporter else nullcontext():
+            if isinstance(executor, SerialExecutor):
+                yield from executor.map(partial(run_counted, finished, function), shards)
+                return
+            # The function often holds the whole flight. Workers read it once, and not with every shard.
+            with job.open("wb") as stream:
+                pickle.dump(function, stream, pickle.HIGHEST_PROTOCOL)
+            yield from executor.map(partial(_run_job, job, finished), shards)
+            job.unlink()
+
+    def map_each(
+        self,
+        function: Callable[[Item], Result],
+        items: Iterable[Item],
+        label: str = "adjustment",
+        *,
+        here: bool = False,
+        total: int | None = None,
+    ) -> Iterator[Result]:
+        """As `map`, for items that are shards already, such as tiles."""
+        if total is None:
+            items = list(items)
+            total = len(items)
+        # Starting workers takes longer than one item.
+        here = here or total == 1
+        return self.map(partial(apply_to_one, function), items, shard=1, label=label, here=here, total=total)
+
+
+def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> Result:
+    """Applies a function to the only item of a shard."""
+    (item,) = items
+    return function(item)
+
+
+@lru_cache(maxsize=1)
+def _load_job(file: Path) -> Callable[[Any], Any]:
+    # For workers of a cluster: loading the function imports the numeric libraries.
+    limit_threads()
+    with file.open("rb") as stream:
+        function: Callable[[Any], Any] = pickle.load(stream)  # noqa: S301 - our own file, just written
+    return function
+
+
+def _run_job(file: Path, finished: Path, items: Sequence[Any]) -> Any:
+    return run_counted(finished, _load_job(file), items)

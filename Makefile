@@ -31,7 +31,7 @@ help:
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
-	@echo "make results                 write the tables of docs/results.md"
+	@echo "make results                 write the tables of docs/results/"
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
 	@echo "make pictures                write the picture of the README"
@@ -149,7 +149,7 @@ results: $(READY) example room/workflow.toml
 	$(BIN)/epitransfer run room/workflow.toml --out runs/room --jobs $(JOBS)
 	$(MAKE) data FLIGHTS=kitti
 	$(BIN)/python -m benchmarks.flights.real_depths "$${OUT:-runs/results}" $(OPTIONS)
-	$(BIN)/python docs/results.py docs/results.md "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
+	$(BIN)/python docs/results.py docs/results "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:

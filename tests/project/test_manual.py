@@ -1,6 +1,7 @@
 """The examples of the manual run, and its links lead somewhere."""
 
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -30,9 +31,28 @@ def anchors(page: Path) -> set[str]:
 
 def test_links_lead_to_pages_and_headings() -> None:
     broken = []
-    for page in (*DOCS.parent.glob("*.md"), *DOCS.glob("*.md"), *DOCS.glob("inputs/*.md")):
+    # `make docs` writes these two folders.
+    pages = [page for page in DOCS.rglob("*.md") if page.relative_to(DOCS).parts[0] not in {"reference", "site"}]
+    for page in (*DOCS.parent.glob("*.md"), *pages):
         for file, anchor in re.findall(r"\]\(([\w./-]+\.\w+|(?=#))#?([\w-]*)\)", page.read_text("utf-8")):
             target = page.parent / (file or page.name)
             if not target.exists() or (anchor and anchor not in anchors(target)):
-                broken.append(f"{page.name}: {file}#{anchor}")
+                broken.append(f"{page.relative_to(DOCS.parent)}: {file}#{anchor}")
     assert broken == []
+
+
+def test_pages_that_the_sources_name_exist() -> None:
+    folders = [DOCS.parent / name for name in ("pipeline", "stages", "workflows", "benchmarks")]
+    files = [file for folder in folders for file in folder.rglob("*") if file.suffix in {".py", ".toml", ".jinja"}]
+    named = {page for file in files for page in re.findall(r"\bdocs/([\w/]+\.md)", file.read_text("utf-8"))}
+    assert "limits.md" in named
+    assert {page for page in named if not (DOCS / page).exists()} == set()
+
+
+def test_make_results_replaces_only_the_text_between_its_marks(tmp_path: Path) -> None:
+    script, folder = runpy.run_path(str(DOCS / "results.py")), shutil.copytree(DOCS / "results", tmp_path / "results")
+    script["write_blocks"](folder, {name: [f"new {name}"] for name in script["PAGES"]})
+    for name, page in script["PAGES"].items():
+        old, new = ((root / page).read_text("utf-8") for root in (DOCS / "results", folder))
+        assert f"{script['BEGIN'].format(name)}\n\nnew {name}\n\n{script['END'].format(name)}" in new
+        assert re.split(r"(?s)<!--.*?<!-- end", new) == re.split(r"(?s)<!--.*?<!-- end", old)

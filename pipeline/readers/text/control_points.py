@@ -292,5 +292,5 @@ def _collect_points(
 def _invalid_gcp_error(where: str, found: str, expected: str) -> InputError:
     return InputError(
         "E-CONTROL-01", "invalid list of control points", where=where, found=found, expected=expected,
-        hint="use the format of OpenDroneMap's gcp_list.txt (see docs/inputs/text_files.md)",
+        hint="use the format of OpenDroneMap's gcp_list.txt (see docs/control_points.md)",
     )  # fmt: skip

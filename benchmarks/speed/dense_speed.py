@@ -2,7 +2,7 @@
 
 usage: python -m benchmarks.speed.dense_speed PEER.py RUN [RUN ...]
 
-PEER.py is `prototypes/second_pass/second_pass.py` of the shared folder. Its time is that of its depth maps alone; ours
+PEER.py is a script that is not part of this repository. Its time is that of its depth maps alone; ours
 is that of the whole command. Ground cells are counted on the peer's grid. Each RUN gets new dense results. Needs Linux.
 """
 

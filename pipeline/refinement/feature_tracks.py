@@ -1,4 +1,4 @@
-"""Inliers of a pair, and feature tracks: pixels of a ref frame with their matches in the frames paired with it."""
+"""Inliers of a pair, and what the adjustment takes of the tracks: features of ref, with the frames paired with it."""
 
 from __future__ import annotations
 

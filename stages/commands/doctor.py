@@ -26,7 +26,7 @@ CHECKED_GEOIDS = ("egm96", "egm2008")
 
 
 def command(as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False) -> None:
-    """Checks versions, optional parts, weights, PROJ grids, GPU, disk and memory."""
+    """Checks versions, optional packages, weights, PROJ grids, GPU, disk and memory."""
     found = {
         "python": platform.python_version(),
         "packages": {name: importlib.metadata.version(name) for name in PACKAGES},

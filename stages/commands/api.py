@@ -232,7 +232,12 @@ def _path(location: Location) -> Path:
 
 def _jobs(jobs: int | None) -> int:
     if jobs is not None and not (isinstance(jobs, int) and jobs >= 1):
-        raise UsageError("E-API-01", "invalid jobs", found=repr(jobs), expected="at least 1, or None for all cores")
+        raise UsageError(
+            "E-API-01",
+            "invalid jobs",
+            found=repr(jobs),
+            expected="at least 1, or None for one per core, if the memory allows",
+        )
     return jobs or default_jobs()
 
 

@@ -31,9 +31,6 @@ from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.readers.logs.colmap import HALF_PIXEL
 
-COLMAP_SUFFIX = ".colmap"
-"""Suffix of a folder with a COLMAP model."""
-
 # COLMAP's mapper drops observations with a larger error too.
 _LARGEST_ERROR_PX = 4.0
 _NOTABLE_SHIFT_PX = 0.5

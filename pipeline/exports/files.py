@@ -12,9 +12,7 @@ import lazrs
 from pyproj import CRS
 
 from pipeline.engine.errors import ResourceError, UsageError
-
-# GDAL and CAD programs read their CRS from FILE.prj.
-_FORMATS_WITHOUT_CRS = (".csv", ".dxf")
+from pipeline.exports.formats import CRS_FILE, FORMATS
 
 
 def refuse_existing(path: Path, *, overwrite: bool) -> None:
@@ -59,7 +57,7 @@ def new_file(target: Path, crs: CRS, *, overwrite: bool) -> Iterator[Path]:
     refuse_existing(target, overwrite=overwrite)
     with temporary_folder_beside(target, lazrs.LazrsError) as folder:
         path = folder / target.name
-        if target.suffix.lower() in _FORMATS_WITHOUT_CRS:
+        if any(one.fits(target) and CRS_FILE in one.companions for one in FORMATS):
             _add_crs(path, target, crs)
         yield path
         # An export may take long.

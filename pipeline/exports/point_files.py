@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -11,18 +9,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from pipeline.engine.errors import UsageError
-from pipeline.exports.colmap_model import COLMAP_SUFFIX
+from pipeline.engine.export_settings import Product
 from pipeline.exports.files import add_style, new_file
-from pipeline.exports.geopackage import write_gpkg
-from pipeline.exports.las import GroundTest, write_copc, write_las
+from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
+from pipeline.exports.las import GroundTest
 from pipeline.exports.styles import surface_style
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
-from pipeline.rasters.surface import write_surface
 from schemas import POINTS
 from schemas.points import GEOMETRY
 
-_SURFACE = ".tif"
+DATASET_FORMATS = tuple(one for one in FORMATS if one.kind is FormatKind.POINTS or Product.SURFACE in one.products)
+"""The formats whose writers need only the points."""
+
 # 0.1 mm, less than the sigma of any point.
 _COORDINATE_DECIMALS = 4
 _COORDINATES = ("x", "y", "z")
@@ -33,32 +31,17 @@ _PLY_TYPES = {"double": "double", "float": "float", "uint8": "uchar", "int64": "
 _PLY_DTYPES = {"double": "<f8", "float": "<f4", "uchar": "u1", "int": "<i4"}
 
 
-def find_writer(target: Path) -> Callable[[PointDataset, Path], object]:
-    """The writer for the suffix of a file."""
-    write = next((write for suffix, write in WRITERS.items() if target.name.lower().endswith(suffix)), None)
-    if write is None:
-        raise UsageError(
-            "E-EXPORT-01",
-            "unknown export format",
-            where=str(target),
-            found=target.suffix or "no suffix",
-            expected=", ".join((*WRITERS, COLMAP_SUFFIX)),
-            hint=f"--to {target.with_suffix('.laz')}",
-        )
-    return write
-
-
 def export_points(
     points: PointDataset, target: Path, *, overwrite: bool = False, is_ground: GroundTest | None = None
 ) -> int:
     """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
-    write: Callable[..., object] = find_writer(target)
+    chosen = find_format(target, among=DATASET_FORMATS)
     with new_file(target, points.crs, overwrite=overwrite) as path:
         if is_ground is None:
-            write(points, path)
+            chosen.write(points, path)
         else:
-            write(points, path, is_ground=is_ground)
-        if target.suffix.lower() == _SURFACE:
+            chosen.write(points, path, is_ground=is_ground)
+        if STYLE_FILE in chosen.companions:
             add_style(path, target, surface_style(points))
     return points.rows
 
@@ -133,16 +116,3 @@ def _csv_column(name: str, column: pa.ChunkedArray) -> pa.ChunkedArray:
         formula = pc.match_substring_regex(column, _FORMULA)
         return pc.if_else(formula, pc.binary_join_element_wise("'", column, ""), column)
     return column
-
-
-WRITERS: dict[str, Callable[[PointDataset, Path], object]] = {
-    ".copc.laz": write_copc,
-    ".laz": partial(write_las, compressed=True),
-    ".las": partial(write_las, compressed=False),
-    ".ply": write_ply,
-    ".gpkg": write_gpkg,
-    ".csv": write_csv,
-    ".parquet": write_parquet,
-    _SURFACE: write_surface,
-}
-"""Writer by suffix."""

@@ -18,6 +18,7 @@ from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.run_folder import STATE_FOLDER, RunFolder, write_json
 from pipeline.engine.versions import source_digest
+from pipeline.exports.formats import describe_formats
 from stages.commands.export_requests import Export, ExportRequest, check_request
 
 if TYPE_CHECKING:
@@ -29,15 +30,7 @@ _RECORDS = Path(STATE_FOLDER, "exports.json")
 
 def command(
     run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder.")],
-    to: Annotated[
-        Path,
-        typer.Option(
-            "--to",
-            metavar="FILE",
-            help="Points: .copc.laz, .laz, .las, .ply, .gpkg, .csv or .parquet. Surface, terrain, orthophoto: .tif. "
-            "Contours: .gpkg or .dxf. A COLMAP model: a .colmap folder.",
-        ),
-    ],
+    to: Annotated[Path, typer.Option("--to", metavar="FILE", help=describe_formats())],
     crs: Annotated[
         str | None, typer.Option(metavar="EPSG:N", help="CRS of the file; default: that of the run.")
     ] = None,

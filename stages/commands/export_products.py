@@ -19,9 +19,9 @@ from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, read_table
 from pipeline.engine.work import Work
-from pipeline.exports.colmap_model import ModelPoints, write_colmap_model
-from pipeline.exports.contours import write_contours
+from pipeline.exports.colmap_model import ModelPoints
 from pipeline.exports.files import add_style, file_beside_error, new_file, refuse_existing, temporary_folder_beside
+from pipeline.exports.formats import SIGMA_FILE, ExportFormat
 from pipeline.exports.point_files import export_points
 from pipeline.exports.styles import surface_style
 from pipeline.flight import Flight
@@ -35,9 +35,9 @@ from pipeline.rasters.contours import trace_contours
 from pipeline.rasters.geotiff import own_band_names
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
-from pipeline.rasters.surface import MOST_HEIGHTS, write_surface
-from pipeline.rasters.terrain import TerrainModel, build_terrain, write_terrain
-from stages.commands.export_requests import LAS_SUFFIXES, Export, ExportRequest
+from pipeline.rasters.surface import MOST_HEIGHTS
+from pipeline.rasters.terrain import TerrainModel, build_terrain
+from stages.commands.export_requests import Export, ExportRequest
 from stages.runs.archived_runs import check_photos
 from stages.runs.results import has_dense_points, open_points, open_result
 from stages.runs.workflow import stored_configuration
@@ -65,6 +65,7 @@ class Exporter:
         if request.is_model:
             return Export(request.to, request.product, self._model(request, overwrite=overwrite))
         refuse_existing(request.to, overwrite=overwrite)
+        request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
         points = select_quality(self._open_points(self._run, request.crs, dense=dense), request.max_quality)
         write = {
@@ -87,7 +88,7 @@ class Exporter:
         if not job.points.is_dense and has_dense_points(self._run):
             say("note: writing the sparse points; for the dense ones, add --product dense")
         is_ground = None
-        if job.is_las:
+        if job.format.has_classes:
             try:
                 is_ground = self._terrain_model(job).is_ground
             except EmptyResultError:
@@ -98,12 +99,13 @@ class Exporter:
     def _ground_points(self, job: _Job) -> str:
         is_ground = self._terrain_model(job).is_ground
         ground = SelectedPoints(job.points, is_ground)
-        export_points(ground, job.request.to, overwrite=job.overwrite, is_ground=is_ground if job.is_las else None)
+        classes = is_ground if job.format.has_classes else None
+        export_points(ground, job.request.to, overwrite=job.overwrite, is_ground=classes)
         return f"{ground.rows} ground points of {job.source}"
 
     def _surface(self, job: _Job) -> str:
         with job.new_file() as path:
-            grid = write_surface(job.points, path, job.cell, job.work)
+            grid = job.format.write(job.points, path, job.cell, job.work)
             add_style(path, job.request.to, surface_style(job.points))
         return f"surface from {job.source}, {job.describe(grid)}"
 
@@ -114,23 +116,22 @@ class Exporter:
         with job.new_file() as path:
             terrain = self._terrain_model(job)
             grid = grid or terrain.grid
-            write_terrain(terrain, path, grid, job.work)
+            job.format.write(terrain, path, grid, job.work)
             add_style(path, job.request.to, surface_style(SelectedPoints(job.points, terrain.is_ground)))
         return f"terrain from {job.source}, {job.describe(grid)}; {1.0 - terrain.measured_share:.0%} filled"
 
     def _contours(self, job: _Job) -> str:
         with job.new_file() as path:
             contours = trace_contours(self._terrain_model(job), job.request.interval, job.cell, job.work)
-            write_contours(contours, path)
+            job.format.write(contours, path)
         return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {job.source}"
 
     def _orthophoto(self, job: _Job) -> str:
-        # They import numba, which is slow.
-        from pipeline.rasters.ortho.orthophoto import write_orthophoto  # noqa: PLC0415
+        # It imports numba, which is slow.
         from pipeline.rasters.ortho.views import mapped_frames  # noqa: PLC0415
 
         folder, target = self._folder, job.request.to
-        sigma = target.with_suffix(".sigma.tif")
+        sigma = SIGMA_FILE.beside(target)
         if os.path.lexists(sigma) and not "".join(own_band_names(sigma)).startswith("sigma"):
             raise file_beside_error(sigma, target, "the sigmas")
         self._check_ground()
@@ -148,7 +149,7 @@ class Exporter:
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
             beside = path.with_name(sigma.name)
-            return write_orthophoto(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
+            return job.format.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
 
     def _model(self, request: ExportRequest, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses")
@@ -158,7 +159,7 @@ class Exporter:
             # Only for its error: the tracks need the rows of all points.
             select_quality(points, request.max_quality)
             mapped = ModelPoints(points, self._transform(points), request.max_quality)
-        images, count = write_colmap_model(self._run, request.to, mapped, overwrite=overwrite)
+        images, count = request.format.write(self._run, request.to, mapped, overwrite=overwrite)
         if mapped is None:
             say(f"note: the model gets its points and georeference from fuse: epitransfer run --out {self._run}")
         return f"{images} images, {count} points"
@@ -221,8 +222,8 @@ class _Job:
         return self.request.cell_m and self.request.cell_m / float(metres_per_unit(self.points.crs)[0])
 
     @property
-    def is_las(self) -> bool:
-        return self.request.to.suffix.lower() in LAS_SUFFIXES
+    def format(self) -> ExportFormat:
+        return self.request.format
 
     @property
     def source(self) -> str:

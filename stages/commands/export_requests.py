@@ -8,19 +8,8 @@ from pathlib import Path
 from pipeline.engine.errors import UsageError
 from pipeline.engine.export_settings import ContourInterval, Product
 from pipeline.engine.run_folder import output_name
+from pipeline.exports.formats import ExportFormat, FormatKind, find_format
 
-LAS_SUFFIXES = (".copc.laz", ".laz", ".las")
-_POINTS = (*LAS_SUFFIXES, ".ply", ".gpkg", ".csv", ".parquet")
-_RASTERS, _MODEL = (".tif", ".tiff"), ".colmap"
-# Without --product, the first one that has the suffix.
-_SUFFIXES = {
-    Product.POINTS: (*_POINTS, _MODEL),
-    Product.DENSE: _POINTS,
-    Product.SURFACE: _RASTERS,
-    Product.TERRAIN: (*_RASTERS, *_POINTS),
-    Product.ORTHOPHOTO: _RASTERS,
-    Product.CONTOURS: (".gpkg", ".dxf"),
-}
 _SMALLEST_CELL_M, _LARGEST_CELL_M = 1e-6, 1e3
 
 
@@ -36,14 +25,19 @@ class ExportRequest:
     max_quality: int | None
 
     @property
+    def format(self) -> ExportFormat:
+        """Its row in the table of formats."""
+        return find_format(self.to, self.product)
+
+    @property
     def is_raster(self) -> bool:
-        """Whether the file is a GeoTIFF."""
-        return self.to.suffix.lower() in _RASTERS
+        """Whether the file is a raster."""
+        return self.format.kind is FormatKind.RASTER
 
     @property
     def is_model(self) -> bool:
         """Whether it is a folder with a COLMAP model."""
-        return self.to.suffix.lower() == _MODEL
+        return self.format.kind is FormatKind.MODEL
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +61,8 @@ def check_request(
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
     _check_destination(run, to)
     levels = None if interval is None else ContourInterval.parse(interval)
-    request = ExportRequest(to, _choose_product(to, product), crs, cell_m, levels, max_quality)
+    usual = find_format(to, product).products[0]
+    request = ExportRequest(to, Product(product or usual), crs, cell_m, levels, max_quality)
     contours = request.product is Product.CONTOURS
     checks = (
         ("--cell", cell_m, request.is_raster or contours, "this option only for a .tif file or for contours"),
@@ -79,21 +74,6 @@ def check_request(
         if value is not None and not valid:
             raise UsageError("E-EXPORT-11", f"invalid {option}", where=str(to), found=str(value), expected=expected)
     return request
-
-
-def _choose_product(to: Path, product: str | None) -> Product:
-    offered = {one: suffixes for one, suffixes in _SUFFIXES.items() if product in (None, one)}
-    if not offered:
-        raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))
-    for one, suffixes in offered.items():
-        if to.suffix.lower() in suffixes:
-            return one
-    known = list(dict.fromkeys(suffix for suffixes in offered.values() for suffix in suffixes))
-    raise UsageError(
-        "E-EXPORT-01", "unknown export format" + (f" for {product}" if product else ""), where=str(to),
-        found=to.suffix or "no suffix", expected=", ".join(known),
-        hint=f"--to {to.parent / (to.stem or 'map')}{known[0].removeprefix('.copc')}",
-    )  # fmt: skip
 
 
 def _check_destination(run: Path, to: Path) -> None:

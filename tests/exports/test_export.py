@@ -21,13 +21,13 @@ from typer.testing import CliRunner
 
 from pipeline.engine.errors import InputError, ResourceError, UsageError
 from pipeline.exports.las import gps_time, to_wkt1
-from pipeline.exports.point_files import WRITERS, export_points
+from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints, run_transform
 from stages.commands.export import command
-from tests.support.files.point_files import COMPOUND, synthetic_columns, write_points
+from tests.support.files.point_files import COMPOUND, SUFFIXES, synthetic_columns, write_points
 from tests.support.flights import epitransfer
 
 COUNT = 6000
@@ -125,7 +125,7 @@ class TestLas:
     def test_points_without_a_time_have_gps_time_zero(self, tmp_path: Path) -> None:
         columns = synthetic_columns(20) | {"time": pa.nulls(20, pa.timestamp("ns", "UTC"))}
         write_points(tmp_path / "points", columns)
-        for suffix in WRITERS:
+        for suffix in SUFFIXES:
             if suffix != ".tif":
                 export_points(PointDataset(tmp_path / "points"), tmp_path / f"p{suffix}")
         assert not np.any(laspy.read(tmp_path / "p.laz").gps_time)
@@ -307,13 +307,13 @@ class TestParquet:
 
 
 class TestEveryFormat:
-    @pytest.mark.parametrize("suffix", list(WRITERS))
+    @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_same_points_same_bytes(self, points: Path, tmp_path: Path, suffix: str) -> None:
         for name in ("a", "b"):
             export_points(PointDataset(points), tmp_path / f"{name}{suffix}")
         assert (tmp_path / f"a{suffix}").read_bytes() == (tmp_path / f"b{suffix}").read_bytes()
 
-    @pytest.mark.parametrize("suffix", list(WRITERS))
+    @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_a_failure_leaves_the_old_file_and_nothing_else(self, tmp_path: Path, suffix: str) -> None:
         write_points(tmp_path / "points", synthetic_columns(500))
         broken = max((tmp_path / "points").iterdir())
@@ -328,14 +328,14 @@ class TestEveryFormat:
         assert [path.name for path in out.iterdir()] == [f"p{suffix}"]
         assert (out / f"p{suffix}").read_text() == "the last export"
 
-    @pytest.mark.parametrize("suffix", list(WRITERS))
+    @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_no_folder_to_write_to(self, points: Path, tmp_path: Path, suffix: str) -> None:
         with pytest.raises(ResourceError) as caught:
             export_points(PointDataset(points), tmp_path / "absent" / f"p{suffix}")
         assert caught.value.exit_code == 6
 
     def test_full_disk(self, points: Path, tmp_path: Path) -> None:
-        assert fill_disk(points, tmp_path, 4_000, *WRITERS) == [f"{suffix}=E-EXPORT-02" for suffix in WRITERS]
+        assert fill_disk(points, tmp_path, 4_000, *SUFFIXES) == [f"{suffix}=E-EXPORT-02" for suffix in SUFFIXES]
 
     def test_disk_full_when_only_the_spatial_index_is_missing(self, points: Path, tmp_path: Path) -> None:
         export_points(PointDataset(points), tmp_path / "whole.gpkg")
@@ -365,7 +365,7 @@ def test_command_says_what_it_wrote(points: Path, tmp_path: Path) -> None:
 class TestFilesInTheWay:
     """No file is overwritten but the one that --overwrite names."""
 
-    @pytest.mark.parametrize("suffix", list(WRITERS))
+    @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_an_existing_file_stays_unless_the_user_says_so(self, points: Path, tmp_path: Path, suffix: str) -> None:
         target = tmp_path / f"p{suffix}"
         target.write_text("mine")

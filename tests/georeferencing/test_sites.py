@@ -13,10 +13,11 @@ import pytest
 from pyproj import CRS, Transformer
 
 from pipeline.engine.errors import UsageError
-from pipeline.exports.point_files import WRITERS, export_points
+from pipeline.exports.point_files import export_points
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
+from tests.support.files.point_files import SUFFIXES
 from tests.support.flights import epitransfer, moved
 from tests.support.ingesting import ingest
 
@@ -137,7 +138,7 @@ def test_a_flight_anywhere_becomes_points_and_exports(
         # Edges of the box run along the grid, which is turned against the meridians near the poles.
         assert latitude.min() - 0.001 < south < latitude.min() + 1e-8
         assert latitude.max() - 1e-8 < north < latitude.max() + 0.001
-    for suffix in WRITERS:
+    for suffix in SUFFIXES:
         assert export_points(PointDataset(run / "points"), tmp_path / f"points{suffix}") == len(table)
     assert CRS(geopandas.read_file(tmp_path / "points.gpkg").crs).sub_crs_list[0].to_epsg() == code
 

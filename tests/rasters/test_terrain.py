@@ -14,7 +14,7 @@ from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.work import Work
 from pipeline.exports import las
-from pipeline.exports.contours import write_contours
+from pipeline.exports.formats import find_format
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters import terrain as terrain_module
 from pipeline.rasters.contours import trace_contours
@@ -97,7 +97,8 @@ def test_a_few_points_are_exported_but_give_no_terrain(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("name", "interval", "step_m"), [("c.gpkg", 1, 1.0), ("c.dxf", "2ft", 0.6096)])
 def test_contours_lie_on_the_ground(terrain: TerrainModel, tmp_path: Path, name: str, interval, step_m: float) -> None:
-    write_contours(trace_contours(terrain, ContourInterval.parse(interval), None, Work()), tmp_path / name)
+    contours = trace_contours(terrain, ContourInterval.parse(interval), None, Work())
+    find_format(tmp_path / name, "contours").write(contours, tmp_path / name)
     lines = geopandas.read_file(tmp_path / name)
     xyz = shapely.get_coordinates(lines.geometry, include_z=True)
     assert np.median(np.abs(xyz[:, 2] - ground(xyz[:, :2] - CORNER))) < 0.03

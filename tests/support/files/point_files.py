@@ -7,11 +7,14 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
+from pipeline.exports.point_files import DATASET_FORMATS
 from pipeline.points import geoparquet
 from pipeline.points.geoparquet import tile_table, write_dataset
 from pipeline.points.stac import TileFile
 
 COMPOUND = CRS("EPSG:32617+5703")
+# What `export_points` writes.
+SUFFIXES = [one.suffixes[0] for one in DATASET_FORMATS]
 COUNT = 120_000
 TILE_M = 250
 LOW, HIGH = np.array([704_200.0, 4_152_000.0]), np.array([704_500.0, 4_152_250.0])

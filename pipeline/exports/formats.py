@@ -1,0 +1,125 @@
+"""The table of export formats. A new format needs one row here, and its writer."""
+
+from __future__ import annotations
+
+import importlib
+import pkgutil
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from pipeline.engine.errors import UsageError
+from pipeline.engine.export_settings import Product
+from pipeline.engine.extras import EXTRAS
+
+
+class FormatKind(Enum):
+    """What a file holds; the value is its name in the help."""
+
+    POINTS = "Points"
+    MODEL = "A folder with a COLMAP model"
+    RASTER = "Rasters"
+    LINES = "Contours"
+
+
+@dataclass(frozen=True, slots=True)
+class Companion:
+    """A file beside an export, with the same stem."""
+
+    suffix: str
+    meaning: str
+    is_needed: bool = True  # if not, the export also works when a file of the user has this name
+
+    def beside(self, path: Path) -> Path:
+        """Its path for an exported file."""
+        return path.with_suffix(self.suffix)
+
+
+# GDAL and CAD programs read the CRS from it.
+CRS_FILE = Companion(".prj", "the CRS")
+STYLE_FILE = Companion(".qml", "the style for QGIS", is_needed=False)
+SIGMA_FILE = Companion(".sigma.tif", "the sigmas")
+
+
+@dataclass(frozen=True, slots=True)
+class ExportFormat:
+    """One way to write products. The writers of one product and kind take the same arguments."""
+
+    suffixes: tuple[str, ...]
+    kind: FormatKind
+    products: tuple[Product, ...]  # the first is the default
+    writer: str  # "module:function", so that checks and `--help` import no writer
+    options: Mapping[str, object] = field(default_factory=dict, hash=False)  # more arguments of the writer
+    companions: tuple[Companion, ...] = ()
+    has_classes: bool = False  # the writer takes `is_ground`
+    extra: str | None = None  # the key in `EXTRAS` of the packages that the writer needs
+
+    def fits(self, path: Path) -> bool:
+        """Whether a file has one of the suffixes."""
+        return bool(path.suffix) and path.name.lower().endswith(self.suffixes)
+
+    def check_installed(self) -> None:
+        """Raises a ModuleNotFoundError if an optional package is missing."""
+        for module in EXTRAS[self.extra].modules if self.extra else ():
+            importlib.import_module(module)
+
+    def write(self, *arguments: object, **named: object) -> Any:
+        """Imports the writer and calls it."""
+        return pkgutil.resolve_name(self.writer)(*arguments, **self.options, **named)
+
+
+# Of the terrain, these formats get the points on the ground.
+_points = partial(ExportFormat, kind=FormatKind.POINTS, products=(Product.POINTS, Product.DENSE, Product.TERRAIN))
+_geotiff = partial(ExportFormat, (".tif", ".tiff"), FormatKind.RASTER)
+_contours = partial(ExportFormat, kind=FormatKind.LINES, products=(Product.CONTOURS,))
+
+FORMATS = (
+    _points((".copc.laz",), writer="pipeline.exports.las:write_copc", has_classes=True, extra="gis"),
+    _points((".laz",), writer="pipeline.exports.las:write_las", options={"compressed": True}, has_classes=True),
+    _points((".las",), writer="pipeline.exports.las:write_las", options={"compressed": False}, has_classes=True),
+    _points((".ply",), writer="pipeline.exports.point_files:write_ply"),
+    _points((".gpkg",), writer="pipeline.exports.geopackage:write_gpkg"),
+    _points((".csv",), writer="pipeline.exports.point_files:write_csv", companions=(CRS_FILE,)),
+    _points((".parquet",), writer="pipeline.exports.point_files:write_parquet"),
+    ExportFormat((".colmap",), FormatKind.MODEL, (Product.POINTS,), "pipeline.exports.colmap_model:write_colmap_model"),
+    _geotiff((Product.SURFACE,), "pipeline.rasters.surface:write_surface", companions=(STYLE_FILE,)),
+    _geotiff((Product.TERRAIN,), "pipeline.rasters.terrain:write_terrain", companions=(STYLE_FILE,)),
+    _geotiff((Product.ORTHOPHOTO,), "pipeline.rasters.ortho.orthophoto:write_orthophoto", companions=(SIGMA_FILE,)),
+    _contours((".gpkg",), writer="pipeline.exports.contours:write_contours_gpkg"),
+    _contours((".dxf",), writer="pipeline.exports.contours:write_contours_dxf", companions=(CRS_FILE,)),
+)
+"""A file gets the first row that fits its name and takes the product."""
+
+
+def find_format(path: Path, product: str | None = None, among: Sequence[ExportFormat] = FORMATS) -> ExportFormat:
+    """The format of a file; raises a UsageError if the product is unknown or has no such format."""
+    if product is not None:
+        if product not in list(Product):
+            raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))
+        # The formats made for this product come first: the hint names one.
+        wanted = Product(product)
+        among = sorted((one for one in among if wanted in one.products), key=lambda one: one.products[0] != wanted)
+    for one in among:
+        if one.fits(path):
+            return one
+    known = list_suffixes(among)
+    raise UsageError(
+        "E-EXPORT-01", "unknown export format" + (f" for {product}" if product else ""), where=str(path),
+        found=path.suffix or "no suffix", expected=", ".join(known),
+        hint=f"--to {path.parent / (path.stem or 'map')}{known[0].removeprefix('.copc')}",
+    )  # fmt: skip
+
+
+def list_suffixes(formats: Iterable[ExportFormat]) -> list[str]:
+    """The suffixes of these formats, each once."""
+    return list(dict.fromkeys(suffix for one in formats for suffix in one.suffixes))
+
+
+def describe_formats() -> str:
+    """All suffixes by kind, for the help."""
+    return " ".join(
+        f"{kind.value}: {', '.join(list_suffixes(one for one in FORMATS if one.kind is kind))}." for kind in FormatKind
+    )

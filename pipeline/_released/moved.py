@@ -81,6 +81,8 @@ MOVED = {
     "pipeline.points.dense_tiles": "pipeline.stereo.dense_tiles",
     "pipeline.points.depth_observations": "pipeline.fusion.depth_observations",
     "pipeline.points.export_files": "pipeline.exports.files",
+    "pipeline.points.export_files:add_style": "pipeline._released.export_formats",
+    "pipeline.points.export_files:file_beside_error": "pipeline.exports.companions",
     "pipeline.points.exports": "pipeline.exports.point_files",
     "pipeline.points.exports:COLMAP_SUFFIX": "pipeline._released.export_formats",
     "pipeline.points.exports:SCALE_M": "pipeline.exports.las",

@@ -12,7 +12,8 @@ import lazrs
 from pyproj import CRS
 
 from pipeline.engine.errors import ResourceError, UsageError
-from pipeline.exports.formats import CRS_FILE, FORMATS
+from pipeline.exports.companions import CompanionFiles
+from pipeline.exports.formats import CRS_FILE, FORMATS, ExportFormat
 
 
 def refuse_existing(path: Path, *, overwrite: bool) -> None:
@@ -52,42 +53,32 @@ def temporary_folder_beside(target: Path, *failures: type[Exception]) -> Iterato
 
 
 @contextmanager
-def new_file(target: Path, crs: CRS, *, overwrite: bool) -> Iterator[Path]:
-    """A temporary path to write to. After the `with` block, this file and those beside it move to the target."""
+def new_file(
+    target: Path,
+    crs: CRS,
+    *,
+    overwrite: bool,
+    export_format: ExportFormat | None = None,
+    companions: CompanionFiles | None = None,
+) -> Iterator[Path]:
+    """A temporary path to write to. After the `with` block, this file and those beside it move to the target.
+
+    The default format is the first with the suffix of the target.
+    """
     refuse_existing(target, overwrite=overwrite)
+    export_format = export_format or next((one for one in FORMATS if one.fits(target)), None)
+    wanted, companions = export_format.companions if export_format else (), companions or CompanionFiles(target)
     with temporary_folder_beside(target, lazrs.LazrsError) as folder:
         path = folder / target.name
-        if any(one.fits(target) and CRS_FILE in one.companions for one in FORMATS):
-            _add_crs(path, target, crs)
+        if CRS_FILE in wanted:
+            CRS_FILE.beside(path).write_bytes(f"{crs.to_wkt('WKT2_2019')}\n".encode())
+        companions.check(wanted, path)
         yield path
         # An export may take long.
         refuse_existing(target, overwrite=overwrite)
+        companions.check(wanted, path)
         path.replace(target)
+        companions.place(path)
         for file in folder.iterdir():
             if file.is_file() and file.name.startswith(f"{target.stem}."):
                 file.replace(target.with_name(file.name))
-
-
-def add_style(path: Path, target: Path, style: str) -> None:
-    """Adds a QGIS style to a `new_file`, unless its target has one."""
-    if not os.path.lexists(target.with_suffix(".qml")):
-        path.with_suffix(".qml").write_text(style, encoding="utf-8")
-
-
-def _add_crs(path: Path, target: Path, crs: CRS) -> None:
-    present, text = target.with_suffix(".prj"), f"{crs.to_wkt('WKT2_2019')}\n".encode()
-    if not os.path.lexists(present):
-        path.with_suffix(".prj").write_bytes(text)
-    elif not present.is_file() or present.read_bytes().strip() != text.strip():
-        raise file_beside_error(present, target, "the CRS")
-
-
-def file_beside_error(present: Path, target: Path, what: str) -> UsageError:
-    """The error for a file of the user that has the name of one that belongs to the target."""
-    return UsageError(
-        "E-EXPORT-05",
-        f"cannot write {what}: {present.name} already exists with other content",
-        where=str(present),
-        expected=f"no such file, or one with {what} of this export",
-        hint=f"move this file away, or choose another name for {target.name}; --overwrite replaces only {target.name}",
-    )

@@ -10,10 +10,11 @@ import pyarrow.compute as pc
 from pyarrow import csv
 
 from pipeline.engine.export_settings import Product
-from pipeline.exports.files import add_style, new_file
+from pipeline.exports.companions import CompanionFiles
+from pipeline.exports.files import new_file
 from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
 from pipeline.exports.las import GroundTest
-from pipeline.exports.styles import surface_style
+from pipeline.exports.styles import write_surface_style
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
 from schemas import POINTS
 from schemas.points import GEOMETRY
@@ -32,17 +33,22 @@ _PLY_DTYPES = {"double": "<f8", "float": "<f4", "uchar": "u1", "int": "<i4"}
 
 
 def export_points(
-    points: PointDataset, target: Path, *, overwrite: bool = False, is_ground: GroundTest | None = None
+    points: PointDataset,
+    target: Path,
+    *,
+    overwrite: bool = False,
+    is_ground: GroundTest | None = None,
+    companions: CompanionFiles | None = None,
 ) -> int:
     """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
     chosen = find_format(target, among=DATASET_FORMATS)
-    with new_file(target, points.crs, overwrite=overwrite) as path:
+    with new_file(target, points.crs, overwrite=overwrite, export_format=chosen, companions=companions) as path:
         if is_ground is None:
             chosen.write(points, path)
         else:
             chosen.write(points, path, is_ground=is_ground)
         if STYLE_FILE in chosen.companions:
-            add_style(path, target, surface_style(points))
+            write_surface_style(points, path)
     return points.rows
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
+from pipeline.exports.formats import STYLE_FILE
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.points.geoparquet import PointDataset
@@ -87,6 +88,11 @@ def _class_edges(heights: Floats) -> list[float]:
 def surface_style(points: PointDataset) -> str:
     """A QGIS style that shows the first band of a surface, its heights; QGIS would mix all bands to one colour."""
     return _QML.format(raster_renderer(_sample_heights(points), unit_symbols(points.crs)[1]))
+
+
+def write_surface_style(points: PointDataset, raster: Path) -> None:
+    """Writes the style beside a raster of these points."""
+    STYLE_FILE.beside(raster).write_text(surface_style(points), encoding="utf-8")
 
 
 def raster_renderer(values: AnyArray, unit: str = "") -> str:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -16,16 +15,14 @@ from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import default_jobs
-from pipeline.engine.run_folder import STATE_FOLDER, RunFolder, write_json
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.versions import source_digest
 from pipeline.exports.formats import describe_formats
+from stages.commands.export_records import ExportRecords
 from stages.commands.export_requests import Export, ExportRequest, check_request
 
 if TYPE_CHECKING:
     from pipeline.engine.config import Configuration
-
-
-_RECORDS = Path(STATE_FOLDER, "exports.json")
 
 
 def command(
@@ -86,7 +83,7 @@ def export_product(
 
 def check_exports(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     """The files of the section `[export]`; raises what is wrong with them, before the stages run."""
-    config, records = configuration.sections["export"], _read_records(folder)
+    config, records = configuration.sections["export"], ExportRecords(folder)
     requests: list[ExportRequest] = []
     for file in config.files:
         to = Path(config.folder or folder.root / "exports") / file.to.replace("\\", "/")
@@ -98,7 +95,7 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
             )
         if any(other.to == to for other in requests):
             raise UsageError("E-EXPORT-14", f"export.files lists {file.to} twice", hint="give each file its own name")
-        if os.path.lexists(to) and _record_name(folder, to) not in records:
+        if os.path.lexists(to) and "key" not in records.of(to):
             raise _in_the_way(to)
         requests.append(request)
     return requests
@@ -111,37 +108,29 @@ def run_exports(
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     done: list[Export] = []
+    records = ExportRecords(folder)
+
+    def is_unchanged(request: ExportRequest) -> bool:
+        return records.of(request.to).get("sha256") == _digest(folder, request)
 
     def write(request: ExportRequest) -> None:
-        name, exists = _record_name(folder, request.to), os.path.lexists(request.to)
-        record, key = records.get(name, {}), _export_key(folder, request)
+        exists, record, key = os.path.lexists(request.to), records.of(request.to), _export_key(folder, request)
         if exists and record.get("key") == key:
             done.append(Export(request.to, request.product, f"up to date: {record['summary']}"))
             return
-        if exists and record.get("sha256") != _digest(folder, request):
+        if exists and not is_unchanged(request):
             raise _in_the_way(request.to)
         request.to.parent.mkdir(parents=True, exist_ok=True)
-        done.append(exporter.write(request, overwrite=exists))
-        records[name] = {"key": key, "sha256": _digest(folder, request), "summary": done[-1].summary}
-        write_json(folder.root / _RECORDS, records)
+        namesakes = (one for one in requests if one is not request and one.to.stem == request.to.stem)
+        same_crs = [one.to for one in namesakes if one.crs == request.crs and is_unchanged(one)]
+        done.append(exporter.write(request, overwrite=exists, same_crs=same_crs))
+        records.update(request.to, key=key, sha256=_digest(folder, request), summary=done[-1].summary)
 
     with folder.lock(), open_exporter(folder.root, jobs, scheduler) as exporter:
-        records = _read_records(folder)
+        requests = check_exports(folder, configuration)
         # One file that fails does not keep the others from being written.
-        run_checks(*(partial(write, request) for request in check_exports(folder, configuration)))
+        run_checks(*(partial(write, request) for request in requests))
     return done
-
-
-def _read_records(folder: RunFolder) -> dict[str, Mapping[str, Any]]:
-    try:
-        return json.loads((folder.root / _RECORDS).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return {}
-
-
-def _record_name(folder: RunFolder, path: Path) -> str:
-    """A name that stays when the run folder moves."""
-    return (path.relative_to(folder.root) if path.is_relative_to(folder.root) else path).as_posix()
 
 
 def _export_key(folder: RunFolder, request: ExportRequest) -> str:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -16,14 +15,16 @@ from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.executors import DaskExecutor, Executor, local_executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.progress import ProgressReporter, pluralize, say
-from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.run_folder import MANIFEST, RunFolder
 from pipeline.engine.tables import count_rows, read_table
 from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints
-from pipeline.exports.files import add_style, file_beside_error, new_file, refuse_existing, temporary_folder_beside
+from pipeline.exports.companions import CompanionFiles
+from pipeline.exports.files import new_file, refuse_existing, temporary_folder_beside
 from pipeline.exports.formats import SIGMA_FILE, ExportFormat
+from pipeline.exports.las import GroundTest
 from pipeline.exports.point_files import export_points
-from pipeline.exports.styles import surface_style
+from pipeline.exports.styles import write_surface_style
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
@@ -32,11 +33,11 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import points_transform
 from pipeline.points.selection import SelectedPoints, select_quality
 from pipeline.rasters.contours import trace_contours
-from pipeline.rasters.geotiff import own_band_names
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import MOST_HEIGHTS
 from pipeline.rasters.terrain import TerrainModel, build_terrain
+from stages.commands.export_records import ExportRecords
 from stages.commands.export_requests import Export, ExportRequest
 from stages.runs.archived_runs import check_photos
 from stages.runs.results import has_dense_points, open_points, open_result
@@ -60,8 +61,8 @@ class Exporter:
         self._open_points = cache(open_points)
         self._terrains: dict[tuple[object, ...], TerrainModel] = {}
 
-    def write(self, request: ExportRequest, *, overwrite: bool) -> Export:
-        """Writes one file."""
+    def write(self, request: ExportRequest, *, overwrite: bool, same_crs: Collection[Path] = ()) -> Export:
+        """Writes one file. `same_crs` names other files that the caller writes in the same CRS."""
         if request.is_model:
             return Export(request.to, request.product, self._model(request, overwrite=overwrite))
         refuse_existing(request.to, overwrite=overwrite)
@@ -78,11 +79,24 @@ class Exporter:
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
+        companions = CompanionFiles(request.to, ExportRecords(self._folder).companions(request.to), same_crs)
         # The workers of a cluster see only the run folder.
         shared = self._folder.cache if isinstance(self._executor, DaskExecutor) else request.to.absolute()
-        with temporary_folder_beside(shared) as scratch:
-            summary = write(_Job(request, overwrite, points, Work(self._executor, ProgressReporter(), scratch)))
+        with self._recording(companions), temporary_folder_beside(shared) as scratch:
+            summary = write(
+                _Job(request, overwrite, points, Work(self._executor, ProgressReporter(), scratch), companions)
+            )
         return Export(request.to, request.product, summary)
+
+    @contextmanager
+    def _recording(self, companions: CompanionFiles) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            # A run that is read-only, or cut down to its points, can still be exported.
+            if companions.changes and (self._folder.root / MANIFEST).is_file():
+                with suppress(OSError):
+                    ExportRecords(self._folder).update_companions(companions.target, companions.changes)
 
     def _points(self, job: _Job) -> str:
         if not job.points.is_dense and has_dense_points(self._run):
@@ -93,20 +107,19 @@ class Exporter:
                 is_ground = self._terrain_model(job).is_ground
             except EmptyResultError:
                 say("note: the points have no classes, because no ground was found")
-        export_points(job.points, job.request.to, overwrite=job.overwrite, is_ground=is_ground)
+        job.write_points(job.points, is_ground)
         return job.source
 
     def _ground_points(self, job: _Job) -> str:
         is_ground = self._terrain_model(job).is_ground
         ground = SelectedPoints(job.points, is_ground)
-        classes = is_ground if job.format.has_classes else None
-        export_points(ground, job.request.to, overwrite=job.overwrite, is_ground=classes)
+        job.write_points(ground, is_ground if job.format.has_classes else None)
         return f"{ground.rows} ground points of {job.source}"
 
     def _surface(self, job: _Job) -> str:
         with job.new_file() as path:
             grid = job.format.write(job.points, path, job.cell, job.work)
-            add_style(path, job.request.to, surface_style(job.points))
+            write_surface_style(job.points, path)
         return f"surface from {job.source}, {job.describe(grid)}"
 
     def _terrain(self, job: _Job) -> str:
@@ -117,7 +130,7 @@ class Exporter:
             terrain = self._terrain_model(job)
             grid = grid or terrain.grid
             job.format.write(terrain, path, grid, job.work)
-            add_style(path, job.request.to, surface_style(SelectedPoints(job.points, terrain.is_ground)))
+            write_surface_style(SelectedPoints(job.points, terrain.is_ground), path)
         return f"terrain from {job.source}, {job.describe(grid)}; {1.0 - terrain.measured_share:.0%} filled"
 
     def _contours(self, job: _Job) -> str:
@@ -130,10 +143,7 @@ class Exporter:
         # It imports numba, which is slow.
         from pipeline.rasters.ortho.views import mapped_frames  # noqa: PLC0415
 
-        folder, target = self._folder, job.request.to
-        sigma = SIGMA_FILE.beside(target)
-        if os.path.lexists(sigma) and not "".join(own_band_names(sigma)).startswith("sigma"):
-            raise file_beside_error(sigma, target, "the sigmas")
+        folder = self._folder
         self._check_ground()
         check_photos(folder)
         if not self._points_fit_poses():
@@ -148,7 +158,7 @@ class Exporter:
         flight = flight.subset(mapped_frames(depths, flight.pairs))
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
-            beside = path.with_name(sigma.name)
+            beside = SIGMA_FILE.beside(path)
             return job.format.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
 
     def _model(self, request: ExportRequest, *, overwrite: bool) -> str:
@@ -215,6 +225,7 @@ class _Job:
     overwrite: bool
     points: PointDataset
     work: Work
+    companions: CompanionFiles
 
     @property
     def cell(self) -> float | None:
@@ -233,4 +244,14 @@ class _Job:
         return f"{grid.columns} x {grid.rows} cells of {grid.cell:.3g} {unit_symbols(self.points.crs)[0]}"
 
     def new_file(self) -> AbstractContextManager[Path]:
-        return new_file(self.request.to, self.points.crs, overwrite=self.overwrite)
+        return new_file(
+            self.request.to,
+            self.points.crs,
+            overwrite=self.overwrite,
+            export_format=self.format,
+            companions=self.companions,
+        )
+
+    def write_points(self, points: PointDataset, is_ground: GroundTest | None) -> None:
+        to = self.request.to
+        export_points(points, to, overwrite=self.overwrite, is_ground=is_ground, companions=self.companions)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,6 +14,8 @@ from pyproj import CRS
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.exports.companions import CompanionFiles
 from pipeline.exports.formats import CRS_FILE, FORMATS, ExportFormat
+
+_TEMPORARY = ".epitransfer-"
 
 
 def refuse_existing(path: Path, *, overwrite: bool) -> None:
@@ -37,7 +39,7 @@ def temporary_folder_beside(target: Path, *failures: type[Exception]) -> Iterato
     """
     faults: tuple[type[Exception], ...] = (OSError, *failures)
     try:
-        with TemporaryDirectory(prefix=".epitransfer-", dir=target.parent, ignore_cleanup_errors=True) as folder:
+        with TemporaryDirectory(prefix=_TEMPORARY, dir=target.parent, ignore_cleanup_errors=True) as folder:
             yield Path(folder)
     except faults as error:
         # On Windows: the file is open in another program, which the command says.
@@ -50,6 +52,38 @@ def temporary_folder_beside(target: Path, *failures: type[Exception]) -> Iterato
             found=str(error),
             hint="check that the folder exists and is writable, and that the disk is not full",
         ) from error
+
+
+def is_vacant(folder: Path) -> bool:
+    """Whether a folder is missing or empty. The temporary folder of a killed command does not count."""
+    return not folder.exists() or (folder.is_dir() and all(one.name.startswith(_TEMPORARY) for one in folder.iterdir()))
+
+
+@contextmanager
+def new_folder(target: Path) -> Iterator[Path]:
+    """A temporary folder to write files to. After the `with` block, all of them are in the target, which is vacant."""
+    if not target.is_dir():
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with temporary_folder_beside(target) as temporary:
+            # Only its owner may read the temporary folder itself.
+            folder = temporary / target.name
+            folder.mkdir()
+            yield folder
+            folder.replace(target)
+        return
+    # A folder that exists must stay the same one: it may be the working directory, a link or a mount point.
+    with temporary_folder_beside(target / "*") as folder:
+        yield folder
+        files = sorted(folder.iterdir())
+        try:
+            for file in files:
+                file.replace(target / file.name)
+        except BaseException:
+            for file in files:
+                if not file.exists():
+                    with suppress(OSError):
+                        (target / file.name).unlink()
+            raise
 
 
 @contextmanager

@@ -32,14 +32,11 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     """Writes the changes into a new folder, and returns the content of its `changes.json`."""
     # Slow to import, and `--help` does not need them.
     from pipeline.engine.run_folder import write_json  # noqa: PLC0415
+    from pipeline.exports.files import new_folder  # noqa: PLC0415
     from pipeline.measuring.changes import SIGNIFICANT, compare_surfaces, write_changed_points, write_changes  # noqa: PLC0415
     from pipeline.report.change_report import render_change_report  # noqa: PLC0415
 
-    if out.exists() and (not out.is_dir() or any(out.iterdir())):
-        raise UsageError(
-            "E-COMPARE-02", "the output folder is not empty", where=str(out), expected="a new or empty folder",
-            hint="choose another --out",
-        )  # fmt: skip
+    _check_vacant(out)
     _check_heights(before, after)
     # Dense points also cover trees and plain roofs. Against sparse ones, these would count as changes.
     has_dense = [has_dense_points(run) for run in (before, after)]
@@ -49,7 +46,6 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     first = open_points(before, dense=dense)
     second = open_points(after, first.crs, dense=dense)
     changes = compare_surfaces(first, second)
-    out.mkdir(parents=True, exist_ok=True)
     changed = changes.labels > 0
     added, added_sigma = changes.volume(changed & (changes.change_m > 0.0))
     removed, removed_sigma = changes.volume(changed & (changes.change_m < 0.0))
@@ -77,11 +73,24 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
         "map_shift_m": changes.shift_m,
         "areas": [asdict(area) for area in changes.areas],
     }
-    write_changes(changes, first.crs, out / "changes.tif")
-    write_changed_points(changes, second, out / "points.parquet")
-    (out / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
-    write_json(out / "changes.json", found)
+    with new_folder(out) as folder:
+        write_changes(changes, first.crs, folder / "changes.tif")
+        write_changed_points(changes, second, folder / "points.parquet")
+        (folder / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
+        write_json(folder / "changes.json", found)
+        # A comparison may take long.
+        _check_vacant(out)
     return found
+
+
+def _check_vacant(out: Path) -> None:
+    from pipeline.exports.files import is_vacant  # noqa: PLC0415
+
+    if not is_vacant(out):
+        raise UsageError(
+            "E-COMPARE-02", "the output folder is not empty", where=str(out), expected="a new or empty folder",
+            hint="choose another --out",
+        )  # fmt: skip
 
 
 def _check_heights(*runs: Path) -> None:

@@ -10,6 +10,7 @@ import rasterio
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.measuring.changes import SurfaceChanges, compare_surfaces
+from pipeline.report import change_report
 from tests.support.flights import epitransfer
 from tests.support.scenes.changed_hills import MIDDLE, PILE, PIT, flown
 
@@ -64,3 +65,26 @@ def test_the_command(tmp_path: Path) -> None:
     assert len(told["areas"]) >= 2
     again = epitransfer("compare", tmp_path / "a", tmp_path / "b", "--out", tmp_path / "out")
     assert (again.returncode, "E-COMPARE-02" in again.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_the_same_command_works_after_ctrl_c(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, exists: bool) -> None:
+    def interrupt(*_: object) -> str:
+        raise KeyboardInterrupt
+
+    flown(tmp_path / "a", 1)
+    flown(tmp_path / "b", 2, later=True)
+    out = tmp_path / "out"
+    if exists:
+        # A killed command has left this.
+        (out / ".epitransfer-1").mkdir(parents=True)
+        monkeypatch.chdir(out)
+    words = "compare", tmp_path / "a", tmp_path / "b", "--out", "." if exists else out
+    before = sorted(tmp_path.rglob("*"))
+    with monkeypatch.context() as patch:
+        patch.setattr(change_report, "render_change_report", interrupt)
+        assert epitransfer(*words).returncode == 130
+    assert sorted(tmp_path.rglob("*")) == before
+    assert epitransfer(*words).returncode == 0
+    assert {path.name for path in out.glob("[!.]*")} == {"changes.json", "changes.tif", "points.parquet", "report.html"}
+    assert out.stat().st_mode == (tmp_path / "a").stat().st_mode

@@ -24,6 +24,7 @@ from pyproj import CRS
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.readers.gps_time import GPS_EPOCH, LEAP_DAYS
 
 GroundTest = Callable[[pa.Table], Bools]
 """Which points of a table lie on the ground."""
@@ -46,16 +47,8 @@ _EXTRA_DIMENSIONS = (
 )
 _COLOURS = ("red", "green", "blue")
 _COLUMNS = (*(column for column, *_ in _EXTRA_DIMENSIONS), *_COLOURS, "time")
-_UNIX_DAY, _GPS_DAY = date(1970, 1, 1), date(1980, 1, 6)
+_UNIX_DAY = date(1970, 1, 1)
 _ADJUSTED_GPS_S = 1_000_000_000
-# Days from which UTC was one second further behind GPS time (IERS Bulletin C).
-_LEAP_DAYS = tuple(
-    date(year, month, 1)
-    for year, month in (
-        *((1981, 7), (1982, 7), (1983, 7), (1985, 7), (1988, 1), (1990, 1), (1991, 1), (1992, 7), (1993, 7)),
-        *((1994, 7), (1996, 1), (1997, 7), (1999, 1), (2006, 1), (2009, 1), (2012, 7), (2015, 7), (2017, 1)),
-    )
-)
 # PROJ reads a vertical part of this datum type (2002) as the third axis of an ellipsoidal CRS.
 _ELLIPSOID_WKT1 = 'VERT_CS["Ellipsoid ({0})",VERT_DATUM["Ellipsoid",2002],UNIT["{0}",{1:.15g}],AXIS["Up",UP]]'
 # Bits in the options of extra bytes: the record states their minimum and maximum.
@@ -72,9 +65,9 @@ def write_las(points: PointDataset, path: Path, *, compressed: bool, is_ground: 
 
 def gps_time(times_ns: Ints) -> Floats:
     """Adjusted standard GPS time (n,) in s (LAS 1.4, type 1): GPS seconds minus 1e9, from ns since 1970 UTC."""
-    leap_ns = np.array([(day - _UNIX_DAY).days * 86_400 * 10**9 for day in _LEAP_DAYS])
+    leap_ns = np.array([int(day.timestamp()) * 10**9 for day in LEAP_DAYS])
     leap_s = np.searchsorted(leap_ns, times_ns, side="right")
-    return (times_ns - (_GPS_DAY - _UNIX_DAY).days * 86_400 * 10**9 - _ADJUSTED_GPS_S * 10**9) / 1e9 + leap_s
+    return (times_ns - (int(GPS_EPOCH.timestamp()) + _ADJUSTED_GPS_S) * 10**9) / 1e9 + leap_s
 
 
 def to_wkt1(crs: CRS) -> str:

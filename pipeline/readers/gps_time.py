@@ -11,14 +11,16 @@ from pipeline.geometry.arrays import Floats, Ints
 from pipeline.readers.flight_log import NS_PER_S, NS_PER_US, UNIX_EPOCH, unix_us
 
 GPS_EPOCH = datetime(1980, 1, 6, tzinfo=UTC)
-# GPS minus UTC, seconds, and the date it began (IERS Bulletin C 30, 36, 43, 49, 52).
-LEAP_SECONDS = (
-    (datetime(2017, 1, 1, tzinfo=UTC), 18),
-    (datetime(2015, 7, 1, tzinfo=UTC), 17),
-    (datetime(2012, 7, 1, tzinfo=UTC), 16),
-    (datetime(2009, 1, 1, tzinfo=UTC), 15),
-    (datetime(2006, 1, 1, tzinfo=UTC), 14),
+# Days from which UTC was one second further behind GPS time (IERS Bulletin C).
+LEAP_DAYS = tuple(
+    datetime(year, month, 1, tzinfo=UTC)
+    for year, month in (
+        *((1981, 7), (1982, 7), (1983, 7), (1985, 7), (1988, 1), (1990, 1), (1991, 1), (1992, 7), (1993, 7)),
+        *((1994, 7), (1996, 1), (1997, 7), (1999, 1), (2006, 1), (2009, 1), (2012, 7), (2015, 7), (2017, 1)),
+    )
 )
+# The date and GPS minus UTC in seconds, the latest first. An earlier date in a log is that of a clock that was not set.
+LEAP_SECONDS = tuple((day, seconds) for seconds, day in enumerate(LEAP_DAYS, 1) if day.year >= 2006)[::-1]
 # Expiry date of the IERS list of 2026-07-06, as in the time zone database.
 LEAP_SECONDS_VALID_UNTIL = datetime(2027, 6, 28, tzinfo=UTC)
 _WEEK_S = 604_800.0

@@ -115,7 +115,14 @@ class TestLas:
 
     @pytest.mark.parametrize(
         ("instant", "leap"),
-        [("2024-06-01", 18), ("2016-12-31", 17), ("2017-01-01", 18), ("2012-06-30", 15), ("1980-01-06", 0)],
+        [
+            ("2024-06-01", 18),
+            ("2016-12-31", 17),
+            ("2017-01-01", 18),
+            ("2000-01-01", 13),
+            ("2012-06-30", 15),
+            ("1980-01-06", 0),
+        ],
     )
     def test_gps_time_counts_leap_seconds(self, instant: str, leap: int) -> None:
         day = datetime.fromisoformat(instant).replace(tzinfo=UTC)

@@ -44,7 +44,9 @@ def command(
     max_quality: Annotated[
         int | None, typer.Option(metavar="N", help="Use only points of this quality or better: 1 best to 4 worst.")
     ] = None,
-    jobs: Annotated[int | None, typer.Option(min=1, help="Number of processes; default: all cores.")] = None,
+    jobs: Annotated[
+        int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+    ] = None,
     scheduler: Annotated[str | None, typer.Option(metavar="ADDRESS", help="A Dask scheduler to run on.")] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
 ) -> None:

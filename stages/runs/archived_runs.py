@@ -62,7 +62,9 @@ def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -
                 moved = _find_moved(folder, name) if key == "photos" and name == value else None
                 raise InputError(
                     "E-FILE-01", "an input file or folder does not exist, or is empty; the run was not changed",
-                    where=name, expected=f"the files of {stage}.{key}; status, export, volume and report need none",
+                    where=name,
+                    expected=f"the files of {stage}.{key}; status, volume, report and export need none, "
+                    "but an orthophoto needs the photos",
                     hint=f"if they were moved, add: --set {stage}.{key}={quote(moved or 'PATH')}",
                 )  # fmt: skip
 

@@ -23,8 +23,8 @@ help:
 	@echo "make coverage                run the tests and list the share of lines that they reach"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files"
-	@echo "make bench                   compare speed and accuracy with OpenCV and COLMAP, and the matchers"
-	@echo "make bench-poses             test refinement with known pose errors, real photos and a large flight"
+	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
+	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-logs              compare all log formats"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
 	@echo "make bench-limits            try large inputs, below and beyond each limit"
@@ -91,17 +91,12 @@ lint: $(READY)
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-# Takes some minutes. Networks need weights (`epitransfer models fetch`). Real photo sets are read from $EPITRANSFER_SHARED or ../shared.
+# Takes some minutes. Networks need weights (`epitransfer models fetch`).
 bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.speed.kernels
-	$(BIN)/python -m benchmarks.simulated.sfm example
 	$(BIN)/python -m benchmarks.simulated.match_errors example
 
-# Refinement with known pose errors, and on real photos.
-bench-poses: $(READY) example/workflow.toml
-	rm -rf runs/planted runs/real
-	$(BIN)/python -m benchmarks.simulated.refined example runs/planted
-	$(BIN)/python -m benchmarks.flights.real_refined runs/real
+bench-poses: $(READY)
 	$(BIN)/python -m benchmarks.speed.big_flight
 
 # The example flight from every kind of log, compared with the one from tagged photos. Takes some minutes.
@@ -153,4 +148,4 @@ results: $(READY) example room/workflow.toml
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room planted real logs careless flights damaged results windows coverage) $(VENV)
+	rm -rf example room $(addprefix runs/,example room logs careless flights damaged results windows coverage) $(VENV)

@@ -12,12 +12,12 @@ import numpy as np
 import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 
-from benchmarks.flights.real_truth import Depths, cameras, placed
 from pipeline.engine.digests import digest_file
+from pipeline.engine.tables import read_table
 from pipeline.evaluation.baseline_models import BASELINES, BaselineOptions, FoundModel, find_model_folder, find_models
 from pipeline.evaluation.metrics import error_sums, is_gross, metrics_by_name
 from pipeline.evaluation.reference import FrameDepthImage
-from pipeline.flight import numpy_column, numpy_columns
+from pipeline.flight import Flight, camera_poses_from_table, numpy_column, numpy_columns
 from pipeline.geometry.arrays import Floats
 from pipeline.readers.lidar.depth_images import read_depth_image
 
@@ -38,16 +38,20 @@ def nearest_depths(image_m: Floats, pixels: Floats) -> Floats:
 def default_figures(run: Path, depth_images: Path, units_per_m: float) -> dict[str, Any]:
     """The scores of the depths, the same by `nearest_depths`, and those of the fused points in their best photos."""
     metrics = json.loads((run / "scores" / "metrics.json").read_text(encoding="utf-8"))
-    depths, lenses = Depths.of(run), cameras(run)
+    tables = {name: read_table(run / f"{name}.parquet", name) for name in ("frames", "refined_cameras")}
+    lenses = Flight.from_tables(tables).cameras
+    depths = pq.read_table(run / "depths", filters=[("method", "=", "epitransfer")])
+    depth_m, ref_px = numpy_column(depths, "depth_m").astype(np.float64), numpy_columns(depths, ("u", "v"))
+    frame, kept = numpy_column(depths, "frame_id"), numpy_column(depths, "kept")
     points = pq.read_table(run / "points", columns=["x", "y", "z", "u", "v", "frame_id", "quality"])
     xyz, pixels = numpy_columns(points, ("x", "y", "z")), numpy_columns(points, ("u", "v"))
     best_frame, worst = numpy_column(points, "frame_id"), numpy_column(points, "quality") == 4
-    nearest = np.full(len(depths.depth), np.nan)
+    nearest = np.full(len(depth_m), np.nan)
     fused, reference = np.full((2, len(xyz)), np.nan)
-    for name, pose in placed(run).items():
+    for name, pose in camera_poses_from_table(read_table(run / "poses.parquet", "poses")).items():
         image = read_depth_image(str(depth_images / f"{name}.png"), units_per_m)
-        rows = (depths.frame_id == name) & depths.kept
-        nearest[rows] = nearest_depths(image, depths.ref_px[rows])
+        rows = (frame == name) & kept
+        nearest[rows] = nearest_depths(image, ref_px[rows])
         rows = best_frame == name
         found = FrameDepthImage(lenses[name], image, metrics["truth"]["max_range_m"]).depths_at(pixels[rows])
         reference[rows] = np.where(found.valid, found.depth_m, np.nan)
@@ -55,7 +59,7 @@ def default_figures(run: Path, depth_images: Path, units_per_m: float) -> dict[s
     gross, published = is_gross(fused, reference), metrics["methods"]["epitransfer"]
     return {
         "depths": {**published["all"], "gross_share": published["gross_share"]["all"]},
-        "nearest": _errors(depths.depth, nearest),
+        "nearest": _errors(depth_m, nearest),
         "calibration": metrics["calibration"],
         "reference_error": metrics["truth"]["error"],
         "points": {

@@ -22,7 +22,7 @@ from scipy.spatial import cKDTree
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.support.map_scores import read_views, stage_facts
-from benchmarks.support.match_sets import epitransfer, shared_folder
+from benchmarks.support.photo_sets import epitransfer, shared_folder
 from pipeline.geometry.arrays import Floats
 from pipeline.points.geoparquet import PointDataset
 

@@ -16,7 +16,7 @@ from typing import Any
 from benchmarks.flights.depth_figures import NetworkDepths, default_figures, paper_figures
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.kitti_scans import UNITS_PER_M
-from benchmarks.support.match_sets import epitransfer, shared_folder, write_hololens
+from benchmarks.support.photo_sets import epitransfer, shared_folder, write_hololens
 from pipeline.engine.errors import MissingDependencyError
 from pipeline.evaluation.scoring import to_json
 from pipeline.matching.networks.weights import find_matcher_weights

@@ -15,9 +15,8 @@ from pathlib import Path
 import pycolmap
 import yaml
 
-from benchmarks.support.colmap_side import SEED
-
 LONG_SIDE_PX = 1600
+_SEED = 0
 _NEIGHBOURS = 12
 
 
@@ -58,7 +57,7 @@ def main(flight: Path, work: Path) -> None:
         if trajectory.exists():
             _write_positions(database, trajectory)
     verification = pycolmap.TwoViewGeometryOptions()
-    verification.ransac.random_seed = SEED
+    verification.ransac.random_seed = _SEED
     pycolmap.match_spatial(
         database,
         pycolmap.FeatureMatchingOptions(num_threads=1, use_gpu=False),
@@ -67,7 +66,7 @@ def main(flight: Path, work: Path) -> None:
         pycolmap.Device.cpu,
     )
     (work / "models").mkdir()
-    options = pycolmap.GlobalPipelineOptions(num_threads=1, random_seed=SEED)
+    options = pycolmap.GlobalPipelineOptions(num_threads=1, random_seed=_SEED)
     pycolmap.global_mapping(database, flight / "photos", work / "models", options)
 
 

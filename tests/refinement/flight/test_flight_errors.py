@@ -7,19 +7,19 @@ import pytest
 
 from tests.support.truth.flight_errors import depth_errors, redraw
 
-# The errors of one flight have much in common: shares of four flights scatter by about 15 %.
-DRAWS = 4
+# The depths of a refined flight share one error of scale. So the RMS of 40 flights scatters by 1 / sqrt(80) = 11 %.
+DRAWS = 40
 
 
 @pytest.mark.slow
 def test_depths_are_off_as_their_sigmas_say_and_refinement_helps() -> None:
     """With errors of lens, shutter, clock, attitude and a drifting receiver."""
-    median = {}
+    flights, median = [redraw(seed) for seed in range(DRAWS)], {}
     for mode in ("flight", "none"):
-        found = [depth_errors(redraw(seed), mode) for seed in range(DRAWS)]
-        within = [[np.mean(np.abs(errors) < n * sigmas) for n in (1, 2)] for errors, sigmas in found]
-        one, two = np.mean(within, axis=0)
-        assert 0.3 < one < 0.95
-        assert two > 0.8
+        found = [depth_errors(flight, mode) for flight in flights]
+        in_sigmas = np.concatenate([np.abs(errors) / sigmas for errors, sigmas in found])
+        assert 0.8 < np.sqrt(np.mean(in_sigmas**2)) < 1.2, mode
+        assert 0.6 < np.mean(in_sigmas < 1.0) < 0.8, mode
+        assert np.mean(in_sigmas < 2.0) > 0.9, mode
         median[mode] = np.mean([np.median(np.abs(errors)) for errors, _ in found])
     assert median["flight"] < 0.25 * median["none"]

@@ -5,24 +5,26 @@ BIN := $(VENV)/bin
 JOBS ?= $(shell $(BIN)/python -c 'from pipeline.engine.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
 CORE := $(VENV)/.core
 READY := $(VENV)/.ready
+PYTEST = -m pytest -n $(JOBS) --dist worksteal
+SLOW := slow or real
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
 override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 export WORKFLOW OUT CLONES
 
-.PHONY: help example run data test test-fast test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
+.PHONY: help example run data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
 	@echo "make data                    download eight public flights into flights/ (or copy them from CLONES=folder)"
-	@echo "make test                    run the tests"
-	@echo "make test-fast               run the quick tests only, without whole runs"
+	@echo "make test                    run the quick tests"
+	@echo "make test-slow               run the other tests: the slow ones, and those on real data"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
-	@echo "make coverage                run the tests and list the share of lines that they reach"
+	@echo "make coverage                list the share of lines that the quick tests reach (ALL=1 for all tests)"
 	@echo "make lint                    check style, types and imports"
-	@echo "make fuzz                    test every reader with 10,000 damaged files"
+	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-logs              compare all log formats"
@@ -65,10 +67,10 @@ data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 test: $(READY)
-	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal
+	$(BIN)/python $(PYTEST) -m 'not ($(SLOW))'
 
-test-fast: $(READY)
-	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal -m 'not slow and not real'
+test-slow: $(READY)
+	$(BIN)/python $(PYTEST) -m '$(SLOW)'
 
 test-data: $(CORE)
 	$(BIN)/python -m tests.support.real_data
@@ -78,12 +80,12 @@ test-windows: $(CORE)
 
 coverage: $(READY)
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -n $(JOBS) --dist worksteal
+	$(BIN)/coverage run $(PYTEST) $(if $(ALL),,-m 'not ($(SLOW))')
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered
 
 fuzz: $(READY)
-	EPITRANSFER_FUZZ=10000 $(BIN)/python -m pytest -n $(JOBS) -m fuzz
+	EPITRANSFER_FUZZ=10000 $(BIN)/python $(PYTEST) -m 'fuzz or hypothesis'
 
 lint: $(READY)
 	$(BIN)/ruff check .

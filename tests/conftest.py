@@ -1,7 +1,6 @@
-"""Fixtures shared by all tests, and the choice of those that `make test-fast` leaves out."""
+"""Fixtures shared by all tests, and the checks of their marks."""
 
 import gc
-import inspect
 import multiprocessing
 import os
 import shutil
@@ -9,9 +8,7 @@ import socket
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from functools import cache
 from pathlib import Path
-from types import CodeType
 
 import pytest
 
@@ -40,41 +37,12 @@ sys.dont_write_bytecode = False
 # Without keys, the S3 client would ask the network for some.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
-PROJECT = Path(__file__).resolve().parents[1]
-
-# A time limit per example fails on a busy machine and says nothing about the code. The seed is fixed.
-settings.register_profile("project", deadline=None, derandomize=True)
+# A time limit per example fails on a busy machine and says nothing about the code.
+# The seed is fixed, except in `make fuzz`.
+settings.register_profile("project", deadline=None, derandomize=not fuzzing.mutations_wanted(0))
 settings.load_profile("project")
 
-# Code that uses one of these names starts a process, runs stages or renders a flight.
-_SLOW_NAMES = frozenset(
-    {"subprocess", "multiprocessing", "CliRunner", "run_stages", "Renderer", "write_example", "LocalCluster", "torch"}
-)
-# These test modules compute for many seconds without any of those names.
-_SLOW_MODULES = frozenset({
-    "bag_writers", "careless_inputs", "clocks", "cloud_comparison", "control_points", "export", "features",
-    "flow_field", "guided", "ingest_video", "local_world", "matchers", "missing_attitudes", "monodepth", "photo_damage",
-    "refine_flight", "refine_pair", "simulated_indoor", "simulation", "simulation_lawn", "subpixel", "sweeps",
-    "tracker", "volume", "map_datum", "runner", "depth", "robust_adjustment", "dense_surfaces", "gross_errors",
-    "tile_damage", "transfer", "units", "orthophoto", "terrain", "sites", "position_trust",
-})  # fmt: skip
 _NO_REAL_DATA = "needs real data"
-_TEST_CODE = (str(PROJECT / "tests"), str(PROJECT / "benchmarks"))
-
-
-def _names_in(code: CodeType) -> set[str]:
-    return set(code.co_names).union(*(_names_in(inner) for inner in code.co_consts if isinstance(inner, CodeType)))
-
-
-def _names_used(function: object, seen: set[object]) -> set[str]:
-    """The names that a test or fixture uses, itself or through other functions of the tests."""
-    if not inspect.isfunction(function := inspect.unwrap(function)) or function in seen:
-        return set()
-    seen.add(function)
-    if not function.__code__.co_filename.startswith(_TEST_CODE):
-        return {function.__module__} & {"stages.commands.app"}
-    names = _names_in(function.__code__)
-    return names.union(*(_names_used(function.__globals__.get(name), seen) for name in names))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -87,21 +55,6 @@ def pytest_collection() -> Iterator[None]:
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Adds the marks `slow`, `real` and `fuzz` before `-m` selects by them."""
-    names_used = cache(lambda function: _names_used(function, set()))
-    for item in items:
-        fixtures = [definitions[-1].func for definitions in item._fixtureinfo.name2fixturedefs.values()]
-        names = set().union(*map(names_used, (item.function, *fixtures)))
-        if item.path.stem.removeprefix("test_") in _SLOW_MODULES or names & {*_SLOW_NAMES, "stages.commands.app"}:
-            item.add_marker(pytest.mark.slow)
-        if "shared" in item.fixturenames:
-            item.add_marker(pytest.mark.real)
-        if "mutations_wanted" in names:
-            item.add_marker(pytest.mark.fuzz)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -136,6 +89,12 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
         return (yield)
     finally:
         _running.pop()
+
+
+def pytest_runtest_setup(item: pytest.Function) -> None:
+    """Keeps real data out of `make test`, so that it does the same on every machine."""
+    if "shared" in item.fixturenames and not item.get_closest_marker("real"):
+        pytest.fail("use the fixture `shared` only in a test with @pytest.mark.real")
 
 
 @pytest.fixture(scope="session")

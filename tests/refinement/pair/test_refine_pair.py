@@ -669,7 +669,7 @@ def test_a_log_that_is_off_by_twenty_sigmas_is_told_and_mended(way: str) -> None
         assert wider > 1.0
 
 
-@settings(max_examples=15, derandomize=True)
+@settings(max_examples=15)
 @given(seed=st.integers(0, 10_000), yaw_deg=st.floats(0.0, 360.0), pitch_deg=st.floats(-90.0, -10.0))
 def test_any_flight_s_pair_is_refined_or_refused_for_a_reason(seed: int, yaw_deg: float, pitch_deg: float) -> None:
     rng = np.random.default_rng(seed)

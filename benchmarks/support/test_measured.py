@@ -7,6 +7,8 @@ import pytest
 
 from benchmarks.support.measured import measured
 
+pytestmark = pytest.mark.slow
+
 _WORK = """
 import subprocess, sys, time
 if len(sys.argv) == 1:

@@ -142,6 +142,7 @@ def test_matches_lie_where_the_truth_puts_them_within_their_covariance(redrawn: 
 # --- the truth
 
 
+@pytest.mark.slow
 def test_the_map_between_its_pixels_is_the_scene(flight: Flight) -> None:
     truth, site = flight.truth, Site.from_seed(SEED)
     camera = CAMERA.resize(640, 480)
@@ -169,6 +170,7 @@ def test_a_plane_is_sampled_exactly_and_outlines_sky_and_outside_are_dropped() -
     )
 
 
+@pytest.mark.slow
 def test_legs_and_neighbours(flight: Flight) -> None:
     truth = flight.truth
     assert truth.leg("DJI_0001", "DJI_0003") == "forward"
@@ -179,6 +181,7 @@ def test_legs_and_neighbours(flight: Flight) -> None:
     assert not truth.neighbours("DJI_0004", "DJI_0005"), "the last of one leg and the first of the next"
 
 
+@pytest.mark.slow
 def test_a_true_match_has_no_reprojection_error(flight: Flight) -> None:
     ref, src = (flight.truth.poses[name] for name in ("DJI_0002", "DJI_0001"))
     camera = Camera("pinhole", 640, 480, 450.0, 450.0, 320.0, 240.0)
@@ -193,6 +196,7 @@ def test_an_example_without_truth_is_named(tmp_path: Path) -> None:
         FlightTruth.of(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_method_that_was_not_run_is_named(flight: Flight, tmp_path: Path) -> None:
     run = tmp_path / "run"
     given = load_workflow(flight.example / "workflow.toml", CONFIG_MODELS)

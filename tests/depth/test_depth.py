@@ -196,6 +196,7 @@ def test_pixel_noise_goes_through_the_lens_of_src_alone(camera: Camera) -> None:
         assert np.ptp(slope[:, 0, 0]) > 0.1 * slope[:, 0, 0].min(), "the lens matters here"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cameras", [(PLAIN, PLAIN), (LENS, WIDE), (WIDE, LENS)])
 @pytest.mark.parametrize("method", METHODS)
 def test_the_sigma_of_the_pixels_is_that_of_redrawn_src_pixels(method: str, cameras: tuple[Camera, Camera]) -> None:

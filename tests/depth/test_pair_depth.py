@@ -49,6 +49,7 @@ def test_sigmas_fit_the_errors_of_wrong_poses(given: dict) -> None:
     assert 0.46 < np.sqrt(np.mean(np.concatenate(errors) ** 2)) < 1.59
 
 
+@pytest.mark.slow
 def test_pairs_without_depth_are_errors(given: dict) -> None:
     for change in (
         {"src_pose": given["ref_pose"]},

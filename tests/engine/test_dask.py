@@ -16,6 +16,8 @@ from pipeline.engine import executors
 from pipeline.engine.errors import ResourceError
 from pipeline.engine.executors import DaskExecutor
 
+pytestmark = pytest.mark.slow
+
 distributed = pytest.importorskip("distributed")
 # The functions below have to be known to the cluster.
 PROJECT = str(Path(__file__).parents[2])

@@ -75,6 +75,7 @@ def test_the_web_without_its_package_names_the_extra(monkeypatch: pytest.MonkeyP
             files.find_images(served.environment["AWS_ENDPOINT_URL"])
 
 
+@pytest.mark.slow
 def test_workers_with_other_code_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     distributed = pytest.importorskip("distributed")
     with distributed.LocalCluster(n_workers=1, host="127.0.0.1", dashboard_address=None) as cluster:

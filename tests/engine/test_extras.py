@@ -72,6 +72,7 @@ def test_the_command_that_needs_a_package_names_the_one_that_installs_it(
     assert {*shlex.split(done.stderr.partition("pip install")[2])} == {*project["optional-dependencies"][extra]}
 
 
+@pytest.mark.slow
 def test_a_video_beside_the_photos_does_not_hide_them(small_flight: Path, tmp_path: Path) -> None:
     photos = shutil.copytree(small_flight / "photos", tmp_path / "photos")
     (photos / "DJI_0099.MP4").write_bytes(b"\0\0\0\x18ftypmp42" + bytes(64))

@@ -17,6 +17,7 @@ from tests.support.fuzzing import mutations_wanted
 PROJECT = Path(__file__).parents[2]
 
 
+@pytest.mark.fuzz
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="needs Linux and a C compiler")
 def test_faults_at_counted_calls(small_flight: Path, tmp_path: Path) -> None:

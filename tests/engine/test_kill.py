@@ -20,6 +20,8 @@ import pytest
 
 from tests.support.flights import PROGRAM, epitransfer, leftovers, outputs, processes_of, write_small_flight
 
+pytestmark = pytest.mark.slow
+
 JOBS = 2
 
 
@@ -110,7 +112,6 @@ def working_time(workflow: Path, run: Path) -> float:
         return time.monotonic() - began
 
 
-@pytest.mark.slow
 def test_killed_in_any_stage_the_outputs_are_those_of_an_undisturbed_run(
     small_flight: Path, small_run: Path, tmp_path: Path
 ) -> None:
@@ -128,7 +129,6 @@ def test_killed_in_any_stage_the_outputs_are_those_of_an_undisturbed_run(
     assert list(run.glob(".epitransfer/work/*")) == []
 
 
-@pytest.mark.slow
 def test_one_killed_worker_ends_the_run_with_a_reason(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     workflow, run = small_flight / "workflow.toml", tmp_path / "run"
     with started(workflow, run) as process:
@@ -141,7 +141,6 @@ def test_one_killed_worker_ends_the_run_with_a_reason(small_flight: Path, small_
     assert outputs(run) == outputs(small_run)
 
 
-@pytest.mark.slow
 def test_workers_end_with_a_parent_that_was_killed(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     """Kill -9 of the main process alone: its workers do not linger, nor write beside the run that carries on."""
     workflow, run = small_flight / "workflow.toml", tmp_path / "run"
@@ -157,7 +156,6 @@ def test_workers_end_with_a_parent_that_was_killed(small_flight: Path, small_run
     assert leftovers(run) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["group", "main"])
 def test_an_interrupt_ends_at_once_and_without_a_traceback(small_flight: Path, tmp_path: Path, target: str) -> None:
     """Ctrl-C goes to the whole group, a supervisor's signal to the main process."""

@@ -37,6 +37,7 @@ def test_each_process_gets_a_gibibyte(tmp_path: Path, monkeypatch, groups, files
     assert machine.default_jobs() == jobs
 
 
+@pytest.mark.slow
 def test_the_peak_memory_includes_workers_and_forgets_earlier_stages() -> None:
     size = psutil.Process().memory_info().rss + (50 << 20)
     code = f"held = b'x' * {size}; print(flush=True); input()"

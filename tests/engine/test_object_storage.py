@@ -47,6 +47,7 @@ def remote_workflow(flight: Path, name: str, place: Path) -> Path:
     return place
 
 
+@pytest.mark.slow
 def test_a_flight_in_a_bucket_gives_the_same_bytes(
     storage: Storage, small_flight: Path, small_run: Path, tmp_path: Path
 ) -> None:
@@ -78,6 +79,7 @@ def test_a_flight_in_a_bucket_gives_the_same_bytes(
     assert [name for name in storage.fetched if name.endswith(".JPG")] == [changed]
 
 
+@pytest.mark.slow
 def test_storage_that_is_away(
     storage: Storage, closed_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,6 +93,7 @@ def test_storage_that_is_away(
     assert "E-FILE-05" in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_log_in_a_bucket(storage: Storage, small_flight: Path, tmp_path: Path) -> None:
     workflow = remote_workflow(small_flight, "workflow_bin.toml", tmp_path / "workflow.toml")
     done = epitransfer("run", workflow, "--out", tmp_path / "run", "--to", "ingest", "--jobs", 1)
@@ -104,6 +107,7 @@ def test_a_folder_that_is_not_in_the_bucket(storage: Storage, tmp_path: Path) ->
     assert "s3://bucket/nowhere" in missing.stderr
 
 
+@pytest.mark.slow
 def test_storage_that_breaks_off_while_a_log_is_read(storage: Storage, small_flight: Path, tmp_path: Path) -> None:
     workflow = remote_workflow(small_flight, "workflow_bin.toml", tmp_path / "workflow.toml")
     storage.breaks_off = ".BIN"

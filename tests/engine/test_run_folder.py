@@ -199,6 +199,7 @@ def _open_at_once(root: Path, queue: object) -> None:
         queue.put(error.code)  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 def test_many_runs_begun_at_once_on_a_new_folder(tmp_path: Path) -> None:
     context = get_context("fork")
     for attempt in range(5):

@@ -32,6 +32,7 @@ SLOW = (
 )
 
 
+@pytest.mark.fuzz
 def test_fuzz_tables(small_run: Path, tmp_path: Path) -> None:
     """Every table of a run; page checksums show most damage."""
     files = {name: parquet_files(small_run / output_name(name)) for name in TABLES}
@@ -47,6 +48,8 @@ def test_fuzz_tables(small_run: Path, tmp_path: Path) -> None:
     assert all(outcome["refused"] for outcome in outcomes.values())
 
 
+@pytest.mark.fuzz
+@pytest.mark.slow
 def test_fuzz_a_run_folder(small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     files = [
         path.relative_to(small_run)

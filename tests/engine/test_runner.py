@@ -59,6 +59,7 @@ def test_a_lost_or_changed_output_is_stale(tmp_path: Path) -> None:
     assert status(folder, configuration())[1] == ("stale", "an output is missing or was changed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", [SerialExecutor(), ProcessExecutor(2), ProcessExecutor(3)])
 def test_bytes_do_not_depend_on_the_executor(tmp_path: Path, executor: Executor) -> None:
     reference, other = RunFolder(tmp_path / "reference"), RunFolder(tmp_path / "other")
@@ -76,6 +77,7 @@ def watch_shard(file: Path, items: Sequence[int]) -> list[int]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", [SerialExecutor(), ProcessExecutor(2)])
 def test_progress_moves_within_a_shard_and_ends_at_the_number_of_items(tmp_path: Path, executor: Executor) -> None:
     file = tmp_path / "finished"
@@ -100,6 +102,7 @@ class Killed(BaseException):
     """Stands for a kill: nothing may catch it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", range(14))
 def test_a_kill_at_any_rename_is_finished_or_undone(
     tmp_path: Path, moment: int, monkeypatch: pytest.MonkeyPatch
@@ -204,6 +207,7 @@ def crash(item: int) -> int:
     return item
 
 
+@pytest.mark.slow
 def test_a_killed_worker_is_a_resource_error() -> None:
     with ProcessExecutor(2) as executor, pytest.raises(ResourceError, match="E-EXEC-01"):
         list(executor.map(crash, range(5)))
@@ -213,6 +217,7 @@ def refuse(item: int) -> int:
     raise InputError("E-TEST-02", "bad", where="here", hint="mend it")
 
 
+@pytest.mark.slow
 def test_an_error_keeps_its_fields_across_processes() -> None:
     with ProcessExecutor(1) as executor, pytest.raises(InputError) as caught:
         list(executor.map(refuse, [1]))

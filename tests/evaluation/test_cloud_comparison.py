@@ -433,6 +433,7 @@ class TestLevelOfDetection:
         # Neighbouring cylinders overlap: some 1,500 independent ones, four sigmas of their share.
         assert 0.027 < 1.0 - found["within_lod_share"] < 0.073
 
+    @pytest.mark.real
     @pytest.mark.parametrize(("shared", "low", "high"), [(True, 0.02, 0.08), (False, 0.2, 0.4)])
     def test_errors_in_common_do_not_average_away(self, shared: bool, low: float, high: float) -> None:
         """Patches of 5 m with an error each, as of a frame's pose: taken for independent they look like change."""

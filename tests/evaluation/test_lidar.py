@@ -93,6 +93,7 @@ def test_a_truncated_tile_is_an_input_error(tmp_path: Path, suffix: str, share: 
         all_returns(read_tile(path))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 600), st.integers(0, 255)), min_size=1, max_size=4), st.booleans())
 @settings(max_examples=60, deadline=None)
 @example([(138, 127)], False)  # a huge scale of x

@@ -78,6 +78,7 @@ def test_neither_processes_nor_order_change_them(tmp_path: Path) -> None:
     assert np.array_equal(one.near_cameras(CENTRES, REACH_M), other.near_cameras(CENTRES, REACH_M))
 
 
+@pytest.mark.slow
 def test_dense_returns_are_thinned_to_some_that_are_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     dense = ground(400_000, 4, reach=40.0)
     local = tiles(tmp_path, dense)

@@ -244,6 +244,7 @@ def holds(bounds: np.ndarray | None, truth: float) -> bool:
     return bool(bounds[0, 0] <= truth <= bounds[0, 1])
 
 
+@pytest.mark.slow
 def test_intervals_over_frames_hold_the_truth() -> None:
     rng = np.random.default_rng(6)
     truth = math.sqrt(2.0 / math.pi) * math.hypot(0.05, 0.03)

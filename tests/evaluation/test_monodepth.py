@@ -65,6 +65,7 @@ def refused(kind: type[EpiTransferError], *arguments: Any) -> EpiTransferError:
 # --- depth maps ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_depth_map_has_the_images_own_size(name: str, tiny: Path, image: Bytes) -> None:
     network = MonoDepth(find_models([name], tiny)[0], "cpu")
@@ -89,6 +90,7 @@ class _Seeing(torch.nn.Module):
         return SimpleNamespace(predicted_depth=(pixel_values[:, 0] * self.spread + self.mean) * 255.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("axis", [0, 1])
 def test_a_depth_lies_at_the_pixel_it_was_seen_at(
@@ -119,6 +121,7 @@ def test_a_depth_lies_at_the_pixel_it_was_seen_at(
     assert np.abs(differences).max() < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("size", [(150, 200), (97, 61)])
 def test_resizing_is_that_of_the_library(
@@ -181,6 +184,7 @@ def test_a_depth_that_is_none_spreads_no_further_than_its_neighbours(bad: float)
 # --- the baselines of a run ---
 
 
+@pytest.mark.slow
 def test_depths_at_pixels_of_a_photo(tiny: Path, image: Bytes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "socket", None)  # whoever asked the network would fail
     setting = BaselineOptions.resolve(NAMES, tiny, "cpu")
@@ -200,6 +204,7 @@ def test_depths_at_pixels_of_a_photo(tiny: Path, image: Bytes, tmp_path: Path, m
         assert json.dumps(model.provenance)
 
 
+@pytest.mark.slow
 def test_no_baseline_loads_nothing(tmp_path: Path) -> None:
     code = (
         "import sys, stages.score; from pipeline.evaluation.baseline_models import BaselineOptions\n"
@@ -210,6 +215,7 @@ def test_no_baseline_loads_nothing(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_a_device_that_is_not_there(tiny: Path) -> None:
     with pytest.raises(UsageError, match="E-DEVICE-01"):
         BaselineOptions.resolve(NAMES, tiny, "abacus")
@@ -226,6 +232,7 @@ def laid(folder: Path, source: Path) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_places_in_their_order(tiny: Path, nowhere: Path) -> None:
     source = tiny / "zoedepth"
     hub = nowhere / "hub" / "models--Intel--zoedepth-nyu-kitti"
@@ -241,6 +248,7 @@ def test_places_in_their_order(tiny: Path, nowhere: Path) -> None:
     assert model_files(["zoedepth"]) == []
 
 
+@pytest.mark.slow
 def test_a_stated_model_serves_its_baseline_only(tiny: Path) -> None:
     error = refused(InputError, ["depth-anything-v2"], tiny / "zoedepth")
     assert (error.code, error.exit_code) == ("E-BASELINE-02", 3)
@@ -288,12 +296,14 @@ def told(folder: Path, baseline: str = "depth-anything-v2") -> EpiTransferError:
     return caught.value
 
 
+@pytest.mark.slow
 def test_relative_depth_is_refused(copied: Path) -> None:
     changed(copied, depth_estimation_type="relative")
     error = told(copied)
     assert (error.code, error.found, error.expected) == ("E-BASELINE-03", "depth_estimation_type 'relative'", "metric")
 
 
+@pytest.mark.slow
 def test_another_architecture_is_refused(copied: Path) -> None:
     assert told(copied, "zoedepth").code == "E-BASELINE-02"
     changed(copied, architectures=None)
@@ -312,6 +322,7 @@ DAMAGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_folder_that_is_not_whole_is_refused(damage: str, copied: Path) -> None:
     DAMAGES[damage](copied)
@@ -328,6 +339,7 @@ def loading(folder: Path) -> EpiTransferError:
     return caught.value
 
 
+@pytest.mark.slow
 def test_tensors_that_do_not_fit_are_refused(copied: Path) -> None:
     """Else transformers draws what is missing at random, and depths would be noise."""
     tensors = load_file(copied / baseline_models.WEIGHTS)
@@ -344,6 +356,7 @@ def test_tensors_that_do_not_fit_are_refused(copied: Path) -> None:
     assert "max_depth" in loading(copied).found
 
 
+@pytest.mark.slow
 def test_an_image_processor_that_is_none_is_refused(copied: Path) -> None:
     (copied / baseline_models.PROCESSOR).write_text('{"image_processor_type": "NoSuchProcessor"}')
     assert "Unrecognized image processor" in loading(copied).found

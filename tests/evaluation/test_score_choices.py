@@ -66,7 +66,6 @@ def test_networks_are_columns_of_the_same_tables(small_run: Path, tmp_path: Path
     assert all(told["facts"]["baselines"][name]["untrained"] for name in names), "random, and said so"
 
 
-@pytest.mark.slow
 def test_two_control_points_are_too_few_and_figures_without_them_stand_beside(
     small_flight: Path, small_run: Path, tmp_path: Path
 ) -> None:

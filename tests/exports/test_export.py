@@ -129,6 +129,7 @@ class TestLas:
         want = (day - datetime(1980, 1, 6, tzinfo=UTC)).total_seconds() + leap - 1e9
         assert gps_time(np.array([int(day.timestamp()) * 10**9])) == pytest.approx([want])
 
+    @pytest.mark.slow
     def test_points_without_a_time_have_gps_time_zero(self, tmp_path: Path) -> None:
         columns = synthetic_columns(20) | {"time": pa.nulls(20, pa.timestamp("ns", "UTC"))}
         write_points(tmp_path / "points", columns)
@@ -139,6 +140,7 @@ class TestLas:
 
 
 class TestCopc:
+    @pytest.mark.slow
     def test_each_level_adds_detail(self, points: Path, table: pa.Table, tmp_path: Path) -> None:
         export_points(PointDataset(points), tmp_path / "p.copc.laz")
         with laspy.CopcReader.open(tmp_path / "p.copc.laz") as reader:
@@ -314,6 +316,7 @@ class TestParquet:
 
 
 class TestEveryFormat:
+    @pytest.mark.slow
     @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_same_points_same_bytes(self, points: Path, tmp_path: Path, suffix: str) -> None:
         for name in ("a", "b"):
@@ -341,9 +344,11 @@ class TestEveryFormat:
             export_points(PointDataset(points), tmp_path / "absent" / f"p{suffix}")
         assert caught.value.exit_code == 6
 
+    @pytest.mark.slow
     def test_full_disk(self, points: Path, tmp_path: Path) -> None:
         assert fill_disk(points, tmp_path, 4_000, *SUFFIXES) == [f"{suffix}=E-EXPORT-02" for suffix in SUFFIXES]
 
+    @pytest.mark.slow
     def test_disk_full_when_only_the_spatial_index_is_missing(self, points: Path, tmp_path: Path) -> None:
         export_points(PointDataset(points), tmp_path / "whole.gpkg")
         size = (tmp_path / "whole.gpkg").stat().st_size
@@ -372,6 +377,7 @@ def test_command_says_what_it_wrote(points: Path, tmp_path: Path) -> None:
 class TestFilesInTheWay:
     """No file is overwritten but the one that --overwrite names."""
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("suffix", SUFFIXES)
     def test_an_existing_file_stays_unless_the_user_says_so(self, points: Path, tmp_path: Path, suffix: str) -> None:
         target = tmp_path / f"p{suffix}"

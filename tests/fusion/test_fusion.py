@@ -88,6 +88,7 @@ def test_fused_points_are_as_far_off_as_they_say(seen: str) -> None:
     assert np.mean(square) == pytest.approx(3.0, abs=3.0 * np.sqrt(6.0 / draws))
 
 
+@pytest.mark.slow
 def test_what_frames_share_cannot_be_averaged_away() -> None:
     flight = Flight([(b, a) for a, b in combinations(range(5), 2)])
     observed = flight.observed()
@@ -324,6 +325,7 @@ def test_the_surest_one_may_be_the_mistake() -> None:
     assert np.flatnonzero(~sound).tolist() == np.unique(track[point == 1]).tolist()
 
 
+@pytest.mark.slow
 def test_right_observations_hardly_ever_disagree() -> None:
     flight = Flight([(b, a) for a, b in combinations(range(5), 2)], keypoint_px=0.5)
     errors, rng = flight.errors(), np.random.default_rng(5)

@@ -146,6 +146,7 @@ def test_tiles_do_not_show_in_the_points(small_run: Path, in_tiles: tuple[Path, 
     assert np.mean(moved > 1e-6) < 0.01
 
 
+@pytest.mark.slow
 def test_points_of_too_few_pairs_are_left_out_and_cubes_keep_their_surest(small_run: Path, tmp_path: Path) -> None:
     whole = points_of(small_run)
     run = copied(small_run, tmp_path / "run")

@@ -99,6 +99,7 @@ class TestGridConvergence:
 
 
 class TestOutputCrs:
+    @pytest.mark.slow
     @settings(deadline=None, max_examples=60)
     @given(latitudes, longitudes, st.floats(-100.0, 5000.0))
     def test_auto_round_trips_anywhere(self, lat: float, lon: float, h: float) -> None:

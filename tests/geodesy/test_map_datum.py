@@ -56,6 +56,7 @@ def ingest_facts(site: tuple[float, float], datum: str) -> dict[str, Any]:
     return {"origin": {"longitude_deg": site[0], "latitude_deg": site[1], "height_m": 30.0}, "height_datum": datum}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("datum", "geoid"), [("takeoff", 40.0), ("unknown", None), ("ellipsoidal", None)])
 @pytest.mark.parametrize(
     ("head", "site", "code", "heights", "unit_m"),
@@ -122,6 +123,7 @@ def adjust(
     return np.array([refined[name].centre - pose.centre for name, pose in truth.items()]), warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("up_m", [-90.0, 90.0, -1500.0])
 def test_a_height_offset_changes_nothing(up_m: float) -> None:
     errors_m, warnings = adjust((0.0, 0.0, up_m))
@@ -150,6 +152,7 @@ def test_one_wrong_point_does_not_spoil_the_offset() -> None:
     assert "p0" in warning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -231,7 +234,6 @@ def test_heights_are_as_logged_until_control_points_give_them_a_datum(
     assert epitransfer(*export).returncode == 0
 
 
-@pytest.mark.slow
 def test_points_change_their_crs_without_the_record_of_ingest(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     manifest = json.loads((run / "manifest.json").read_text())

@@ -35,6 +35,7 @@ def converted(points: PointDataset, crs: str) -> PointDataset:
     return convert_points(points, crs, None, {"ingest": {}, "refine": {}, "fuse": {}})[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own", [CRS("EPSG:32617+5703"), CRS("EPSG:32617+5773"), CRS(32617).to_3d()], ids=range(3))
 def test_exports_in_feet(tmp_path: Path, own: CRS) -> None:
     columns = synthetic_columns(300) | {"z": np.full(300, 100.0)}
@@ -63,6 +64,7 @@ def test_a_run_stores_feet(tmp_path: Path) -> None:
     assert [stored.schema.field(name).metadata[b"unit"] for name in ("x", "z", "sigma_x_m")] == [b"ftUS", b"m", b"m"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crs", ["EPSG:3857", "EPSG:6595+6360", "EPSG:6595+5703"])
 def test_areas_and_volumes_are_on_the_ground(tmp_path: Path, crs: str) -> None:
     points, outline = converted(site(tmp_path, 1), crs), ring(-15.0, 9.5)
@@ -88,6 +90,7 @@ def test_a_surface_without_heights_is_an_error(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("a.*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.laz", pytest.param("a.copc.laz", marks=pytest.mark.slow)])
 def test_las_headers_state_only_what_is_true(tmp_path: Path, name: str) -> None:
     write_points(tmp_path / "points", synthetic_columns(300))

@@ -13,6 +13,8 @@ from pipeline.geometry.poses import MeasuredPose, PoseSigmas, relative_pose
 from pipeline.geometry.transfer import VirtualView, dlt_depth, transfer_depths_with_sigma
 from tests.support.truth.oracles import enu_from_gimbal
 
+pytestmark = pytest.mark.slow
+
 DEG = np.pi / 180.0
 OWN = PoseSigmas(np.full(3, 0.053), np.array([0.25, 0.08, 0.08]) * DEG)
 COMMON = PoseSigmas(np.zeros(3), np.array([0.25, 0.0, 0.0]) * DEG)
@@ -113,7 +115,6 @@ def legs() -> dict[str, dict[str, Errors]]:
     return {leg: redrawn(leg, 1) for leg in WAYS}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leg", WAYS)
 @pytest.mark.parametrize("method", ["adaptive", "dlt"])
 def test_sigma_covers_the_truth_as_often_as_it_says(legs: dict[str, dict[str, Errors]], leg: str, method: str) -> None:
@@ -125,7 +126,6 @@ def test_sigma_covers_the_truth_as_often_as_it_says(legs: dict[str, dict[str, Er
     assert np.mean(errors.kept) > 0.85
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leg", WAYS)
 def test_adaptive_is_the_most_accurate_on_the_points_that_both_keep(
     legs: dict[str, dict[str, Errors]], leg: str
@@ -137,13 +137,11 @@ def test_adaptive_is_the_most_accurate_on_the_points_that_both_keep(
     assert 0.03 < adaptive.median < 0.06
 
 
-@pytest.mark.slow
 def test_a_lateral_view_keeps_nothing_on_the_sideways_leg(legs: dict[str, dict[str, Errors]]) -> None:
     assert np.mean(legs["sideways"]["lateral"].kept) < 0.001
     assert np.mean(legs["forward"]["lateral"].kept) > 0.1
 
 
-@pytest.mark.slow
 def test_adaptive_keeps_more_than_any_fixed_view(legs: dict[str, dict[str, Errors]]) -> None:
     for leg in WAYS:
         share = {name: float(np.mean(errors.kept)) for name, errors in legs[leg].items()}

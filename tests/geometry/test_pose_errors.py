@@ -77,6 +77,7 @@ def posed(at: CameraPose, own: PoseSigmas = OWN, common: PoseSigmas = COMMON) ->
     return MeasuredPose(at.rotation, at.centre, own, common)
 
 
+@pytest.mark.slow
 @given(angles, angles, centres, centres)
 def test_the_relative_pose_moves_with_both_cameras(
     ref_deg: tuple[float, ...], src_deg: tuple[float, ...], ref_m: tuple[float, ...], src_m: tuple[float, ...]

@@ -143,6 +143,7 @@ def test_adaptive_without_covariance_is_the_midpoint_s_depth(scene: Scene) -> No
     np.testing.assert_allclose(found, midpoint_depth(scene.ref, scene.src, scene.pose), rtol=1e-9)
 
 
+@pytest.mark.slow
 @given(scene=scenes())
 def test_adaptive_is_the_best_plane_of_the_full_covariance(scene: Scene) -> None:
     found = with_sigma(scene.ref, scene.src, scene.pose, VirtualView.ADAPTIVE)
@@ -164,6 +165,7 @@ def test_adaptive_is_the_best_plane_of_the_full_covariance(scene: Scene) -> None
         np.testing.assert_allclose(found.normal[i], normal, rtol=1e-7, atol=1e-7 * float(np.linalg.norm(normal)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("view", "direction"), FIXED)
 @given(scene=scenes(), baseline=st.floats(0.1, 30.0))
 def test_a_fixed_view_s_variance_is_that_of_its_plane(

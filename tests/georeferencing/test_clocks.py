@@ -75,6 +75,7 @@ def shown(time_s: Floats, offset_s: float, tick_s: float, drift: float = 0.0) ->
 
 
 class TestIntervals:
+    @pytest.mark.slow
     @pytest.mark.parametrize("tick_s", [0.001, 0.1, 1.0])
     @pytest.mark.parametrize("lost", [(), (0,), (7,), (23,), (3, 4, 5, 15)])
     def test_lost_photos_and_spare_triggers(self, tick_s: float, lost: tuple[int, ...]) -> None:
@@ -110,6 +111,7 @@ class TestIntervals:
         assert found.rival is None
         assert found.event.tolist() == list(range(18))
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("tick_s", [0.001, 1.0])
     def test_drift_over_a_long_flight(self, tick_s: float) -> None:
         rng = np.random.default_rng(5)
@@ -137,6 +139,7 @@ class TestIntervals:
         told = [k for k, others in enumerate(found.alternatives) if len(others)]
         assert told == [9]
 
+    @pytest.mark.slow
     @settings(max_examples=15)
     @given(
         st.integers(0, 10_000),
@@ -191,6 +194,7 @@ def wrong_in_silence(kind: str, tick_s: float, seed: int) -> tuple[int, int, int
 class TestSilentErrors:
     """Flights by the dozen: wrong events without a word are as good as none, and refusals few."""
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("tick_s", [0.001, 1.0])
     @pytest.mark.parametrize(("kind", "refusals"), [("distance", 2), ("timed", 3), ("quick", 3), ("bursts", 1)])
     def test_flights(self, kind: str, refusals: int, tick_s: float) -> None:
@@ -209,6 +213,7 @@ class TestSilentErrors:
             assert found.event[k] == kept[k] or kept[k] in others
         assert 1 <= sum(bool(len(others)) for others in found.alternatives) <= 8
 
+    @pytest.mark.slow
     def test_a_beat_among_hundreds(self) -> None:
         # Only where a perfectly regular flight begins and ends tells its offset: both are known, or they are not.
         time_s = 2.0 * np.arange(640)

@@ -215,6 +215,7 @@ def test_the_attitude_is_the_optical_axis_in_enu(video: Path, tmp_path: Path) ->
         assert rotation[2, 2] < -0.3  # looks down
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("spacing_m", "frames"), [(0.25, 91), (10.0, 3), (1000.0, 1)])
 def test_spacing(video: Path, tmp_path: Path, spacing_m: float, frames: int) -> None:
     subtitles(video, rtk_cue, 1.0)
@@ -266,6 +267,7 @@ def test_two_videos_of_one_name(video: Path, film: bytes, tmp_path: Path) -> Non
 # --- subtitles that do not ---
 
 
+@pytest.mark.slow
 def test_no_attitude_anywhere(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     for mount in ({}, {"mount": {"pitch_deg": -90}}):
@@ -510,6 +512,7 @@ def workflow(place: Path, **keys: str) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_a_video_of_the_example_flight_is_paired_and_matched(small_flight: Path, tmp_path: Path) -> None:
     """A picture a second: the flight's photos, with subtitles of what their tags log."""
     tags = ingest_photos(small_flight / "photos").rows("frames")
@@ -557,6 +560,7 @@ def test_what_stops_the_command(
     assert not (tmp_path / "run" / "frames.parquet").exists()
 
 
+@pytest.mark.slow
 def test_rows_without_a_lens_or_attitude_end_with_exit_8(
     video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -59,6 +59,7 @@ def test_two_sites_are_refused_and_both_are_named(tmp_path: Path) -> None:
     assert "their own folder" in error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [(0.0001, 0.0), (37.5, 101.7), (40.5, -78.3), (-90.0, 0.0)])
 def test_a_stray_photo_is_a_row_that_says_so(tmp_path: Path, place: tuple[float, float]) -> None:
     alone = ingest(photos(tmp_path / "alone", line(0.2, 6)))
@@ -84,6 +85,7 @@ def test_a_stray_photo_needs_no_geoid(tmp_path: Path) -> None:
     assert found.rows("frames")[0]["height_m"] == pytest.approx(120.0)
 
 
+@pytest.mark.slow
 def test_large_flights_are_one_site(tmp_path: Path) -> None:
     for name, places in {
         "corridor": line(200.0, 40),
@@ -110,6 +112,7 @@ def test_seams_of_the_globe_are_no_distance(tmp_path: Path, place: tuple[float, 
 # --- the whole chain, anywhere ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "code"),
     [((86.0, 20.0), 5041), ((-0.0006, 180.0), 32701)],

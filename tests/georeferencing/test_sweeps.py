@@ -112,6 +112,7 @@ def test_a_damaged_pose_places_nothing(tmp_path: Path) -> None:
     assert list((tmp_path / "sweeps").iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voxel_m", [0.05, 0.3])
 def test_tiles_hold_one_mean_per_voxel_however_the_work_is_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voxel_m: float

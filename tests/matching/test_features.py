@@ -57,6 +57,7 @@ def same(a: Features, b: Features) -> bool:
     return all(getattr(a, name).tobytes() == getattr(b, name).tobytes() for name in names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shrink", [1.0, 2.0, 2.5])
 def test_keypoints_lie_where_the_spots_are_at_any_size(shrink: float) -> None:
     """Half a pixel lost in resizing, or the detector's own quarter pixel, would show in the mean."""
@@ -167,6 +168,7 @@ def test_in_pieces_the_strongest_are_those_of_the_whole(
         assert same(features, expected)
 
 
+@pytest.mark.slow
 def test_sift_in_pieces_finds_what_it_finds_in_one(monkeypatch: pytest.MonkeyPatch) -> None:
     image = texture(np.random.default_rng(21), 1200, 900)
     extractor = SiftExtractor(1600, 100_000)
@@ -190,6 +192,7 @@ def test_sift_in_pieces_finds_what_it_finds_in_one(monkeypatch: pytest.MonkeyPat
     assert np.mean(distance < 20.0) > 0.99, "and the descriptors are alike"
 
 
+@pytest.mark.slow
 def test_the_strongest_of_all_pieces_are_kept_in_the_pixels_of_the_image_as_given(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -305,6 +308,7 @@ def test_features_from_the_cache_are_those_that_were_made(tmp_path: Path, monkey
     assert len(cached(cache)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [1, 2, 3, 8])
 def test_stored_features_are_each_image_s_own(tmp_path: Path, batch: int) -> None:
     """Some already cached, one without texture: nobody gets the features of its neighbour in the batch."""
@@ -337,6 +341,7 @@ def test_an_image_that_cannot_be_read_is_named_and_stores_nothing(tmp_path: Path
     assert cached(tmp_path / "cache") == []
 
 
+@pytest.mark.slow
 def test_a_damaged_cache_is_made_again(tmp_path: Path) -> None:
     photo, cache = as_found(textured(tmp_path / "a.png")), tmp_path / "cache"
     extractor = SiftExtractor(320, 100)

@@ -66,6 +66,7 @@ def of_pose(turn_deg: Sequence[float], centre: Sequence[float]) -> RelativePose:
 # --- estimators ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("picture", range(2))
 @pytest.mark.parametrize("name", HOMOGRAPHIES)
 def test_dis_finds_known_motions(name: str, picture: int) -> None:
@@ -208,6 +209,7 @@ def check_plane(of: Plane, estimator: FlowEstimator, longest_px: int, median_px:
     assert np.median(np.linalg.norm(start - truth, axis=1)[good]) > 10 * median_px
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("longest_px", "median_px"), [(1600, 0.1), (600, 0.15)])
 def test_dis_on_a_plane_through_two_lenses(ground: Plane, longest_px: int, median_px: float) -> None:
     check_plane(ground, DisFlow(), longest_px, median_px)
@@ -220,6 +222,7 @@ def test_raft_on_a_plane_through_two_lenses(raft: RaftFlow) -> None:
     check_plane(plane(colour=True), replace(raft, iterations=8), 400, 0.45)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong_deg", [(2.0, -2.0, 3.0), (-3.0, 3.0, 0.0)])
 def test_a_pose_wrong_by_degrees_still_finds_the_motion(ground: Plane, wrong_deg: tuple[float, float, float]) -> None:
     turn = rotation_from_vector(np.radians(wrong_deg))
@@ -233,6 +236,7 @@ def test_a_pose_wrong_by_degrees_still_finds_the_motion(ground: Plane, wrong_deg
     assert np.median(np.linalg.norm(found.src_px - truth, axis=1)[good]) < 0.15
 
 
+@pytest.mark.slow
 def test_tiles_agree_with_the_image_in_one_piece(ground: Plane) -> None:
     ref_px = grid_points(ground.ref.image, 3000, 1600)
     whole, tiled = (matched(ground, DisFlow(tile_px=tile), ref_px) for tile in (1024, 300))
@@ -243,6 +247,7 @@ def test_tiles_agree_with_the_image_in_one_piece(ground: Plane) -> None:
     assert np.quantile(apart, 0.99) < 0.15
 
 
+@pytest.mark.slow
 def test_pixels_do_not_depend_on_which_others_are_asked_for(ground: Plane) -> None:
     ref_px = np.random.default_rng(0).uniform((-20, -20), (820, 620), (400, 2))
     dense = compute_flow_field(ground.ref, ground.src, ground.pose, DisFlow(tile_px=300), LONGEST_PX, NEAREST_M)
@@ -259,6 +264,7 @@ def test_pixels_do_not_depend_on_which_others_are_asked_for(ground: Plane) -> No
     assert dense.sample(np.empty((0, 2)))[0].shape == (0, 2)
 
 
+@pytest.mark.slow
 def test_the_number_of_threads_changes_nothing(ground: Plane) -> None:
     ref_px = grid_points(ground.ref.image, 500, 1600)
     before = cv2.getNumThreads()
@@ -273,6 +279,7 @@ def test_the_number_of_threads_changes_nothing(ground: Plane) -> None:
     assert found[0].forward_backward_error_px.tobytes() == found[1].forward_backward_error_px.tobytes()
 
 
+@pytest.mark.slow
 def test_an_unrelated_image_is_not_consistent(ground: Plane) -> None:
     other = PairImage(ground.src.camera, grey(noise_image(640, 1000, 9)))
     ref_px = grid_points(ground.ref.image, 2000, 1600)
@@ -298,6 +305,7 @@ class Still:
         return [np.zeros((*pair[0].shape[:2], 2), np.float32) for pair in pairs]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("colour", [False, True])
 @pytest.mark.parametrize("longest_px", [5000, 500])
 def test_without_motion_the_matches_are_those_of_the_pose(longest_px: int, *, colour: bool) -> None:
@@ -314,6 +322,7 @@ def test_without_motion_the_matches_are_those_of_the_pose(longest_px: int, *, co
     assert np.all(found.forward_backward_error_px[both] == 0.0)
 
 
+@pytest.mark.slow
 def test_only_tiles_that_are_asked_for_are_run(ground: Plane) -> None:
     estimator = Still()
     dense = compute_flow_field(ground.ref, ground.src, ground.pose, estimator, 5000, 5.0)
@@ -325,6 +334,7 @@ def test_only_tiles_that_are_asked_for_are_run(ground: Plane) -> None:
     assert len(estimator.sizes) == 6
 
 
+@pytest.mark.slow
 def test_the_same_image_twice_stays_where_it_is() -> None:
     camera = Camera("brown", 700, 500, 600.0, 600.0, 352.0, 251.0, (-0.1, 0.01, 0.0, 0.0, 0.0))
     view = PairImage(camera, grey(noise_image(500, 700)))
@@ -336,6 +346,7 @@ def test_the_same_image_twice_stays_where_it_is() -> None:
     assert found.forward_backward_error_px.max() < 0.01
 
 
+@pytest.mark.slow
 def test_a_turn_without_a_baseline_is_removed_exactly() -> None:
     """50 deg about the optical axis: no estimator finds it by itself."""
     camera = Camera("pinhole", 700, 700, 600.0, 600.0, 349.5, 349.5)
@@ -353,6 +364,7 @@ def test_a_turn_without_a_baseline_is_removed_exactly() -> None:
     assert np.quantile(error[known], 0.98) < 0.1
 
 
+@pytest.mark.slow
 def test_images_without_texture_cross_without_a_crash(ground: Plane) -> None:
     black = [PairImage(view.camera, np.zeros_like(view.image)) for view in (ground.ref, ground.src)]
     assert len(grid_points(black[0].image, 500, 1600)) == 0
@@ -363,6 +375,7 @@ def test_images_without_texture_cross_without_a_crash(ground: Plane) -> None:
 # --- where it starts ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("depth_m", [9.0, 20.0, 60.0, 1e6])
 def test_the_depth_at_which_the_images_look_alike_is_found(depth_m: float) -> None:
     camera = Camera("pinhole", 640, 480, 520.0, 520.0, 319.5, 239.5)

@@ -162,6 +162,7 @@ def test_angles_about_the_baseline_are_equal_for_both_views_of_a_point() -> None
     assert (src.polar > ref.polar).all()
 
 
+@pytest.mark.slow
 def test_the_width_of_the_band_is_that_of_redrawn_poses() -> None:
     """The turn of the epipolar plane at the nearest range, over 4000 redraws of pose and pixels, in sigmas."""
     rng = np.random.default_rng(8)
@@ -185,6 +186,7 @@ def test_the_width_of_the_band_is_that_of_redrawn_poses() -> None:
     np.testing.assert_allclose(band.azimuth_tolerance / BAND.sigmas, spread, rtol=0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [(-15.0, 0.0, 0.3), (15.0, 0.0, 0.3), (0.0, 15.0, 0.0), (-5.0, 0.0, 0.0)])
 def test_the_band_is_wide_enough_whichever_way_and_however_far(offset: tuple[float, float, float]) -> None:
     """Forward, backward and sideways, over all ranges looked for: true matches stay inside the band."""

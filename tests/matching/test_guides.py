@@ -6,6 +6,7 @@ from pipeline.matching.tracker import Tracker
 from stages.commands.app import run as command_line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("photos", ["simulated", pytest.param("real", marks=pytest.mark.real)])
 def test_another_datum_and_crs_take_over_the_matches_of_a_new_run(photos, request, tmp_path, monkeypatch):
     if photos == "real":

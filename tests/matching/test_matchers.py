@@ -118,6 +118,7 @@ class MatcherSuite:
         assert low < np.median(np.linalg.norm(error, axis=1)) < high
         np.testing.assert_allclose(np.median(error, axis=0), 0.0, atol=self.bias_px)
 
+    @pytest.mark.slow
     def test_none_is_made_out_of_reach(self, setting: MatcherOptions) -> None:
         (of, logged), matcher = photos(), setting.build([])
         ref, src = views(matcher, of.images, of.cameras)
@@ -147,17 +148,20 @@ class MatcherSuite:
         for pixels in (found.ref_px[found.inlier], found.src_px[found.inlier]):
             assert len(np.unique(np.round(pixels), axis=0)) == len(pixels)
 
+    @pytest.mark.slow
     def test_the_same_twice_and_after_a_journey_to_another_process(self, setting: MatcherOptions) -> None:
         first, again = found_by(setting), matched(pickle.loads(pickle.dumps(setting)))  # noqa: S301
         for name in ("ref_px", "src_px", "score", "covariance_px2", "inlier"):
             assert getattr(first, name).tobytes() == getattr(again, name).tobytes()
 
+    @pytest.mark.slow
     def test_images_of_unequal_size(self, setting: MatcherOptions) -> None:
         found, (of, _) = matched(setting, unequal=True), photos(unequal=True)
         error = np.linalg.norm(of.errors(found.ref_px, found.src_px), axis=1)[found.inlier]
         assert len(error) > 0.5 * self.fewest
         assert np.mean(error < self.pixel) > 0.95
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("black", [(True, True), (True, False), (False, True)])
     def test_a_black_image_matches_nothing(self, setting: MatcherOptions, black: tuple[bool, bool]) -> None:
         setting = halved(setting)
@@ -168,6 +172,7 @@ class MatcherSuite:
         assert found.inlier.sum() == 0
         assert found.ref_px.shape == found.src_px.shape
 
+    @pytest.mark.slow
     def test_the_same_image_twice_has_no_parallax_to_speak_of(self, setting: MatcherOptions) -> None:
         """A duplicate of a photo under a pose of its own: points at infinity or none, never an error."""
         setting = halved(setting)

@@ -153,6 +153,7 @@ def test_a_black_image_matches_nothing() -> None:
             assert found.covariance_px2.shape == (0, 3)
 
 
+@pytest.mark.slow
 def test_the_fit_of_the_patches_brings_a_match_nearer_and_knows_how_near() -> None:
     """Matched at half the size and fitted on the whole image, under poses with an error."""
     rng = np.random.default_rng(20)

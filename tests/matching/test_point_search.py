@@ -35,6 +35,7 @@ def draw(camera, pose):
     return cv2.remap(TEXTURE, places, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_WRAP).clip(0, 255).astype(np.uint8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lens", CAMERAS)
 @pytest.mark.parametrize("centre", [(4.0, 1.0, 0.0), (0.0, 0.0, -3.0), (0.3, 0.0, 3.0)])
 def test_any_motion_finds_a_box_that_no_tie_point_shows(lens, centre):

@@ -106,6 +106,7 @@ def test_a_known_shift_is_found_through_gain_and_offset(shift: tuple[float, floa
     assert np.linalg.norm(np.median((found.src_px - at - shift)[found.inlier], axis=0)) < 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("turn_deg", "scale"), [(0.0, 1.0), (15.0, 1.0), (-15.0, 1.15), (10.0, 0.85)])
 @pytest.mark.parametrize("predicted", [True, False])
 def test_rounded_positions_are_refined_under_turn_and_scale(turn_deg: float, scale: float, predicted: bool) -> None:
@@ -176,6 +177,7 @@ def test_images_of_different_sizes_are_brought_to_the_size_matched_at() -> None:
 # --- the covariance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", [2.0, 5.0, 10.0])
 @pytest.mark.parametrize("setting", [PLAIN])
 def test_the_covariance_tells_the_errors_that_noise_makes(noise: float, setting: int) -> None:
@@ -191,6 +193,7 @@ def test_the_covariance_tells_the_errors_that_noise_makes(noise: float, setting:
     assert 0.8 < sigma / np.sqrt(np.mean((found.src_px - at)[found.inlier] ** 2)) < 1.8
 
 
+@pytest.mark.slow
 def test_more_noise_means_a_larger_covariance() -> None:
     texture, at = Texture.seeded(8), points()
     sigmas = []
@@ -290,6 +293,7 @@ def test_nothing_to_refine_and_images_smaller_than_a_patch() -> None:
     left_alone(refined(image, image, points(1), points(1), [np.zeros((1, 2, 2))], PLAIN), points(1))
 
 
+@pytest.mark.slow
 @settings(max_examples=15)
 @given(
     st.lists(st.tuples(*[st.floats(-30.0, 350.0)] * 4), min_size=1, max_size=8),

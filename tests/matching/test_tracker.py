@@ -121,6 +121,7 @@ def _panels(of: PlanePhotos) -> tuple[Bytes, Bytes]:
     return images[0], images[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["upside down", "another place", "black", "panels", "yaw 20 deg off"])
 def test_what_cannot_be_matched_gives_few_matches_and_is_left_to_another_matcher(case: str) -> None:
     of, other = photos(), plane_photos(np.random.default_rng(21))
@@ -170,6 +171,7 @@ def test_each_cell_gives_its_strongest_pixel() -> None:
         assert value == cell.max()
 
 
+@pytest.mark.slow
 def test_the_stage_leaves_pairs_to_sift_and_says_so(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

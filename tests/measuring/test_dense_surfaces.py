@@ -40,6 +40,7 @@ def test_each_point_is_in_one_tile_of_the_surface(tmp_path: Path) -> None:
     assert np.nansum(count) == len(xy)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("width_m", [0.4, 1.5])
 def test_sigmas_of_volumes_hold_for_shared_errors(tmp_path: Path, width_m: float) -> None:
     """Sixteen cones; the wider errors reach farther than the run states."""

@@ -18,6 +18,7 @@ def measured(folder: Path, seed: int, scale: ScaleErrors = EXACT) -> list[Volume
     return measure_volumes(site(folder, seed), read_areas(file, COMPOUND), scale)
 
 
+@pytest.mark.slow
 def test_a_pile_and_a_pit(tmp_path: Path) -> None:
     """Their errors are those of repeated measurements."""
     true = np.pi * 8.0**2 / 3.0 * np.array([4.0, -2.0])

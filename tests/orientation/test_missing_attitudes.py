@@ -80,6 +80,7 @@ def test_the_photos_replace_attitudes_that_are_all_zero(survey: tuple[Path, Traj
     check_attitudes(ingest(changed(folder, all_zero, tmp_path / "photos")).tables["frames"], true_poses)
 
 
+@pytest.mark.slow
 def test_a_photo_of_another_place_gets_a_reason(survey: tuple[Path, Trajectory], tmp_path: Path) -> None:
     folder, _ = survey
     photos = changed(folder, without_attitude, tmp_path / "photos")

@@ -77,6 +77,7 @@ OVERRULED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_tags_give_the_clean_map(survey: Survey, clean: Path, tmp_path: Path, damage: str) -> None:
     out = tmp_path / "run"
@@ -91,6 +92,7 @@ def test_damaged_tags_give_the_clean_map(survey: Survey, clean: Path, tmp_path: 
     assert max(difference.distance_sigmas, difference.height_sigmas) < 1.0, difference
 
 
+@pytest.mark.slow
 def test_a_wrong_compass_does_not_make_the_camera_unsteady(survey: Survey, clean: Path, tmp_path: Path) -> None:
     assert run(write_damaged(survey[0], tmp_path / "photos", "yaw"), tmp_path / "run", last="ingest") == 0
     columns = [f"own_sigma_{angle}_deg" for angle in ("yaw", "pitch", "roll")]
@@ -98,6 +100,7 @@ def test_a_wrong_compass_does_not_make_the_camera_unsteady(survey: Survey, clean
     assert after.equals(before)
 
 
+@pytest.mark.slow
 def test_two_processes_orient_to_the_same_bytes(survey: Survey, tmp_path: Path) -> None:
     photos = write_damaged(survey[0], tmp_path / "photos", "half_attitudes")
     assert run(photos, tmp_path / "one", last="refine") == 0
@@ -107,6 +110,7 @@ def test_two_processes_orient_to_the_same_bytes(survey: Survey, tmp_path: Path) 
     assert outputs(tmp_path / "one") == outputs(tmp_path / "two")
 
 
+@pytest.mark.slow
 def test_without_refinement_the_poses_are_the_logged_ones(survey: Survey, clean: Path, tmp_path: Path) -> None:
     photos, out = write_damaged(survey[0], tmp_path / "photos", "half_attitudes"), tmp_path / "run"
     assert run(photos, out, "--set", "refine.mode=none", last="refine") == 0
@@ -129,6 +133,7 @@ def test_two_photos_with_a_wrong_yaw_are_enough(survey: Survey, clean: Path, tmp
     assert difference.distance_sigmas < 1.0
 
 
+@pytest.mark.slow
 def test_a_fisheye_that_no_tag_names_is_found(clean: Path, tmp_path: Path) -> None:
     lens = Camera("fisheye", SMALL.width, SMALL.height, 280.0, 280.0, 239.5, 179.5, (0.0,) * 4)
     (tmp_path / "rendered").mkdir()
@@ -140,6 +145,7 @@ def test_a_fisheye_that_no_tag_names_is_found(clean: Path, tmp_path: Path) -> No
     assert median_height(tmp_path / "run") == pytest.approx(median_height(clean), abs=2.5)
 
 
+@pytest.mark.slow
 def test_unrelated_photos_are_refused(survey: Survey, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     noise = np.random.default_rng(0).integers(0, 256, (FRAMES, 90, 120), np.uint8)
     pictures = [Image.fromarray(cv2.resize(one, (SMALL.width, SMALL.height))) for one in noise]
@@ -156,6 +162,7 @@ def test_positions_of_other_photos_are_refused(
     assert "the logged positions do not belong to these photos" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [None, "yaw"])
 def test_a_hover_is_refused(build_once, tmp_path: Path, capsys: pytest.CaptureFixture[str], damage: str | None) -> None:
     photos = build_once("hover", lambda folder: write_survey(folder, size=0.002))
@@ -198,6 +205,7 @@ def test_coarse_depths_follow_a_slope_and_ignore_a_wrong_point() -> None:
     assert interpolate_inverse_depths(points, SMALL, pixels[80:]) == pytest.approx(inverse[80:], rel=0.01)
 
 
+@pytest.mark.slow
 def test_an_open_focal_length_is_refused_and_the_hint_works(survey, clean, tmp_path, capsys):
     photos = write_damaged(survey[0], tmp_path / "photos", "no_focal_length")
     for photo in photos.iterdir():

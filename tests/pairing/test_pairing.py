@@ -120,6 +120,7 @@ def brute_margin(
     return float(distance[mask].min())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("camera", [PLAIN, LENS], ids=["pinhole", "brown"])
 @pytest.mark.parametrize("roi", ["ground", "image", (0.2, 0.5, 0.9, 1.0)], ids=["ground", "image", "box"])
 def test_margins_are_those_of_a_painted_region(camera: Camera, roi: str | tuple[float, ...]) -> None:
@@ -315,6 +316,7 @@ def test_every_pixel_is_in_its_own_image(camera: Camera) -> None:
 # --- candidates ---
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(seed=st.integers(0, 10**6), n=st.integers(0, 600), nearest=st.floats(0.0, 3.0), width=st.floats(0.0, 4.0))
 def test_candidates_are_those_of_all_pairs_in_order(seed: int, n: int, nearest: float, width: float) -> None:

@@ -136,6 +136,7 @@ def test_stac_item_has_no_place_on_earth(points: Path) -> None:
     assert described["properties"]["pc:count"] == 3000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", SUFFIXES)
 def test_every_format_takes_it(points: Path, tmp_path: Path, suffix: str) -> None:
     path = tmp_path / f"p{suffix}"
@@ -218,6 +219,7 @@ def sweep_ground(folder: Path, points: np.ndarray | None = None) -> int:
     return write_sweeps([Sweep(0, seen, np.zeros(len(seen)))], still, folder / "sweeps" / "bag-00", max_range_m=200.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wkt", [None, LOCAL_CRS_WKT, LOCAL.to_wkt("WKT1_GDAL"), 'LOCAL_CS["mine",UNIT["metre",1]]'])
 def test_tiles_in_the_frame_of_the_poses_need_no_crs_on_earth(tmp_path: Path, wkt: str | None) -> None:
     path = write_local(tmp_path / "a.laz", ground(), wkt)
@@ -255,6 +257,7 @@ def test_a_tile_in_a_frame_of_its_own_does_not_meet_a_flight_on_earth(tmp_path: 
     assert CRS(read_tile(path, local=True).crs_wkt) == LOCAL
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", ["local", "earth"])
 def test_without_tiles_the_runs_own_sweeps_are_the_reference(tmp_path: Path, world: str) -> None:
     returns = sweep_ground(tmp_path)
@@ -295,6 +298,7 @@ def test_sweeps_elsewhere_and_on_nothing_matched_are_told_in_metres(tmp_path: Pa
         score.run(ScoreConfig(lidar=str(high)), local_context(tmp_path))
 
 
+@pytest.mark.slow
 def test_a_ceiling_hides_nothing_below_it(tmp_path: Path) -> None:
     # The ground of the scene under a ceiling five metres above the cameras: as columns, it would hide all.
     under = np.concatenate([ground(), moved(ground(), up_m=HEIGHT_M + 5.0)])

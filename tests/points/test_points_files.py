@@ -227,6 +227,7 @@ class TestOtherPrograms:
         assert CRS.from_json(crs[1]) == COMPOUND
         assert count[0] == inside(columns)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("check", ["all", "bbox", "compression", "row-group", "spatial"])
     def test_gpio_check(self, largest: Path, gpio_home: Path, check: str) -> None:
         done = run_gpio(gpio_home, "check", check, str(largest))
@@ -234,6 +235,7 @@ class TestOtherPrograms:
         # `all` counts one failure, the one that test_gpio_spec looks at.
         assert "✗" not in done.stdout or check == "all"
 
+    @pytest.mark.slow
     def test_gpio_spec(self, largest: Path, gpio_home: Path) -> None:
         done = run_gpio(gpio_home, "check", "spec", "--json", str(largest))
         checks = json.loads(done.stdout[done.stdout.index("{") :])["checks"]

@@ -8,10 +8,12 @@ import sys
 from pathlib import Path
 
 import laspy
+import pytest
 
 DOCS = Path(__file__).parents[2] / "docs"
 
 
+@pytest.mark.slow
 def test_the_python_page_runs_as_a_script(small_flight: Path, tmp_path: Path) -> None:
     shutil.copytree(small_flight / "photos", tmp_path / "photos")
     blocks = re.findall(r"```python\n(.*?)```", (DOCS / "python.md").read_text("utf-8"), re.DOTALL)

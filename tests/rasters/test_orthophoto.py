@@ -95,6 +95,7 @@ def test_exposures_are_balanced(tmp_path: Path) -> None:
     assert 0.9 < ratio.mean() < 1.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dtype", "bands", "scale"), [("uint16", [1], 300.0), ("uint16", [0, 1, 2], 300.0), ("float32", [1], -0.1)]
 )

@@ -57,12 +57,14 @@ def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: 
     assert 3.0 * edge < middle < 3.5
 
 
+@pytest.mark.slow
 def test_tiles_leave_no_seams(run: Path, terrain: TerrainModel, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terrain_module, "_GROUND_TILE_CELLS", 80)
     tiled = build_terrain(PointDataset(run / "points"), Work())
     assert np.quantile(np.abs(tiled.height - terrain.height), 0.999) < 0.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["p.las", "p.copc.laz"])
 def test_ground_has_class_2(run: Path, tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(las, "_BRANCH_POINTS", 3000)

@@ -54,6 +54,7 @@ def test_a_folder_with_a_broken_log_gives_the_others(small_flight: Path, tmp_pat
         ingest(small_flight / "bare", logs=str(tmp_path / "broken.tlog"), camera=camera)
 
 
+@pytest.mark.real
 def test_a_log_that_places_nothing_is_told(small_flight: Path, shared: Path) -> None:
     other = shared / "data" / "logs" / "px4_ulg" / "foxglove" / "test_ulog.ulg"
     logs = (str(small_flight / "logs" / "flight.BIN"), str(other))

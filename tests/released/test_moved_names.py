@@ -81,6 +81,7 @@ print(pipeline.readers.dji_tags.read_xmp.__name__, photos.PhotoRecord.__name__, 
     assert done.stdout == "read_xmp PhotoRecord 32\n", done.stderr
 
 
+@pytest.mark.slow
 def test_the_project_imports_nothing_from_an_old_place():
     def exists(module):
         return (PROJECT / f"{module.replace('.', '/')}.py").is_file()

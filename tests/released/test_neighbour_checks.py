@@ -22,6 +22,7 @@ def run(name: str, flight: Path, folder: Path) -> Result:
     return run_case(case, Flights(flight, flight), folder / "case")
 
 
+@pytest.mark.slow
 def test_the_mount_in_the_hint_gives_the_right_depths(small_flight: Path, tmp_path: Path) -> None:
     result = run("mount 90 deg off", small_flight, tmp_path)
     assert result.verdict == "right"
@@ -35,6 +36,7 @@ def test_the_mount_in_the_hint_gives_the_right_depths(small_flight: Path, tmp_pa
     assert depth_errors(out, {"": FlightTruth.of(small_flight)}, lambda pixels: pixels).verdict == "right"
 
 
+@pytest.mark.slow
 def test_the_error_names_the_wrong_datum(small_flight: Path, tmp_path: Path) -> None:
     result = run("wrong height datum", small_flight, tmp_path)
     assert result.code == 4
@@ -42,6 +44,7 @@ def test_the_error_names_the_wrong_datum(small_flight: Path, tmp_path: Path) -> 
     assert "--set ingest.height_datum=navd88" in result.said
 
 
+@pytest.mark.slow
 def test_resized_photos_give_the_right_depths(small_flight: Path, tmp_path: Path) -> None:
     assert run("photos at half size", small_flight, tmp_path).verdict == "right"
 
@@ -79,6 +82,7 @@ def test_a_common_rotation_is_found(offset_deg: tuple[float, float, float]) -> N
     assert np.degrees(np.arccos((np.trace(rest) - 1.0) / 2.0)) < 5.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise_deg", [0.1, 1.0, 4.0])
 def test_noise_is_no_common_rotation(noise_deg: float) -> None:
     for seed in range(5):

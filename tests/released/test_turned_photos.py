@@ -44,6 +44,7 @@ def names(flight: Path) -> list[str]:
     return sorted(photo.stem for photo in (flight / "photos").glob("*.JPG"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("which", "quarters", "rewritten"),
     [
@@ -70,6 +71,7 @@ def test_turned_photos_are_named_and_get_their_own_attitude(
     assert found.items == (len(rows), 0)
 
 
+@pytest.mark.slow
 def test_a_flight_of_turned_photos_gives_the_right_depths(small_flight: Path, tmp_path: Path) -> None:
     photos = turned(small_flight, tmp_path / "photos", dict.fromkeys(names(small_flight), 1), rewritten=True)
     done = epitransfer("run", "--photos", photos, "--out", tmp_path / "run", "--jobs", 1, "--to", "fuse")

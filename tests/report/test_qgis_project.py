@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import numpy as np
 import pyarrow.parquet as pq
+import pytest
 import rasterio
 import shapely
 from defusedxml import ElementTree
@@ -50,6 +51,7 @@ def test_gdal_finds_the_heights_of_the_points_in_the_rasters(small_run: Path) ->
     assert np.nanmedian(found["overlap (photos)"]) >= 2
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(
     st.lists(st.tuples(st.floats(-60.0, 60.0), st.floats(-60.0, 60.0)), min_size=1, max_size=40),

@@ -364,6 +364,7 @@ def test_a_report_is_stale_when_what_it_tells_changed(reported: Path) -> None:
     manifest.write_text(kept, encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_the_page_s_libraries_wait_until_a_page_is_written() -> None:
     told = "import sys, stages.report; print([m for m in ('plotly', 'jinja2', 'torch') if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", told], capture_output=True, text=True, check=True)

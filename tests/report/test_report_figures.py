@@ -103,6 +103,7 @@ def test_typed_arrays_keep_gaps_and_rows_and_refuse_what_plotly_does_not_know() 
 # Painting
 
 
+@pytest.mark.slow
 @given(
     st.integers(0, 1279), st.integers(0, 959), st.sampled_from([(1280, 960), (1600, 1200), (4000, 3000), (480, 360)])
 )

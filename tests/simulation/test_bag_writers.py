@@ -120,6 +120,7 @@ def test_written_flights_are_the_same_bytes(recording: SimulatedLog, bag: Path, 
         assert hashlib.sha256(one.read_bytes()).digest() == hashlib.sha256(other.read_bytes()).digest(), one.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("camera", [
     Camera("pinhole", 640, 480, 500.0, 501.0, 320.0, 240.0),
     Camera("fisheye", 640, 480, 500.0, 501.0, 320.0, 240.0, (0.01, -0.02, 0.003, 0.0)),

@@ -130,6 +130,7 @@ def points_of(sweep: Any) -> np.ndarray:
 # ---- the bag
 
 
+@pytest.mark.slow
 def test_the_bag_holds_what_the_summary_says(indoor: IndoorSummary, bag: dict[str, list[Any]]) -> None:
     counts = {topic: len(messages) for topic, messages in bag.items()}
     assert counts == {
@@ -149,6 +150,7 @@ def test_the_bag_holds_what_the_summary_says(indoor: IndoorSummary, bag: dict[st
     assert {pose.header.frame_id for pose in bag["/vrpn_client_node/rig/pose"]} == {"mocap"}
 
 
+@pytest.mark.slow
 def test_motion_capture_is_y_up_and_errs_as_it_says(truth: Truth, body: Body, bag: dict[str, list[Any]]) -> None:
     # Carried at 1.3 to 1.7 m: that is y in motion capture's frame.
     heights = np.array([pose.pose.position.y for pose in bag["/vrpn_client_node/rig/pose"]])
@@ -169,6 +171,7 @@ def test_motion_capture_is_y_up_and_errs_as_it_says(truth: Truth, body: Body, ba
     assert truth.scene["pose_noise"]["sigma_deg"] == 0.05
 
 
+@pytest.mark.slow
 def test_images_and_calibration(truth: Truth, bag: dict[str, list[Any]]) -> None:
     assert [stamp(image) for image in bag["/camera/image_raw/compressed"]] == truth.time_ns.tolist()
     for image, info in zip(bag["/camera/image_raw/compressed"], bag["/camera/camera_info"], strict=True):
@@ -184,6 +187,7 @@ def test_images_and_calibration(truth: Truth, bag: dict[str, list[Any]]) -> None
         np.testing.assert_allclose(info.d, truth.camera.distortion)
 
 
+@pytest.mark.slow
 def test_neighbouring_frames_obey_the_epipolar_geometry_of_the_true_poses(
     truth: Truth, bag: dict[str, list[Any]]
 ) -> None:
@@ -240,6 +244,7 @@ def placed(sweep: Any, body: Body) -> np.ndarray:
     return np.einsum("nij,nj->ni", rotation, np.column_stack([points[axis] for axis in "xyz"]).astype(float)) + centre
 
 
+@pytest.mark.slow
 def test_sweeps_agree_with_the_exact_depth(truth: Truth, body: Body, bag: dict[str, list[Any]]) -> None:
     sweeps = bag["/velodyne_points"]
     for index in range(FRAMES):
@@ -253,6 +258,7 @@ def test_sweeps_agree_with_the_exact_depth(truth: Truth, body: Body, bag: dict[s
         assert np.mean(off > 0.15) < 0.15
 
 
+@pytest.mark.slow
 def test_sweeps_have_rings_and_times_of_a_vlp_16(bag: dict[str, list[Any]]) -> None:
     for sweep in bag["/velodyne_points"][::20]:
         points = points_of(sweep)
@@ -270,6 +276,7 @@ def test_sweeps_have_rings_and_times_of_a_vlp_16(bag: dict[str, list[Any]]) -> N
     np.testing.assert_allclose(stamps, 100_000_000, atol=2000)
 
 
+@pytest.mark.slow
 def test_depths_from_the_sweeps_are_the_exact_ones_also_beside_what_stands_in_the_way(
     truth: Truth, body: Body, bag: dict[str, list[Any]], tmp_path: Path
 ) -> None:
@@ -318,6 +325,7 @@ def test_rays_from_inside_always_meet_something() -> None:
     assert hits.face[-6:-1].tolist() == [RIGHT, FRONT, TOP, LEFT, BACK]
 
 
+@pytest.mark.slow
 def test_same_seed_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "scan_times_s", lambda: np.array([0.2, 0.3]))
     for name in ("a", "b"):
@@ -333,6 +341,7 @@ def test_same_seed_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert a["bag/bag.db3"] != c["bag/bag.db3"]
 
 
+@pytest.mark.slow
 def test_the_workflow_names_what_is_there(indoor: IndoorSummary, bag: dict[str, list[Any]]) -> None:
     workflow = tomllib.loads((indoor.directory / "workflow.toml").read_text())
     assert list(workflow) == ["ingest", "pair", "match", "refine", "depth", "fuse", "score", "report"]

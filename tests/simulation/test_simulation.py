@@ -318,6 +318,7 @@ def test_photos_carry_the_logged_pose(made: Path, site: Site) -> None:
         np.testing.assert_allclose(lens, written.distortion, atol=1e-9)
 
 
+@pytest.mark.slow
 def test_the_true_lens_and_shutter_are_beside_the_poses(made: Path, tmp_path: Path) -> None:
     facts = json.loads((made / "truth" / "camera.json").read_text())
     lenses = [
@@ -434,6 +435,7 @@ def test_the_workflow_names_what_is_there(made: Path) -> None:
     assert workflow["ingest"]["geoid"] == UNDULATION_M
 
 
+@pytest.mark.slow
 def test_bytes_do_not_depend_on_the_processes(tmp_path: Path) -> None:
     tiny = CAMERA.resize(160, 120)
     for jobs in (1, 2):

@@ -12,6 +12,7 @@ from pipeline.simulation.renderer import CAMERA, Renderer, Shader, camera_rays
 from tests.support.scenes.lawn import Crown, lawn_site
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(st.floats(0.3, 5.0), st.floats(-1.0, 2.0), st.integers(0, 2**32 - 1))
 def test_a_crown_is_met_where_rays_enter_it(radius: float, lift: float, seed: int) -> None:
@@ -42,6 +43,7 @@ def rough(grey: Floats) -> float:
     return float((grey - cv2.GaussianBlur(grey, (0, 0), 12)).std())
 
 
+@pytest.mark.slow
 def test_the_contrast_is_low_but_not_nothing() -> None:
     site = lawn_site(7)
     poses = simulate_trajectory(site.terrain, 8, 7)

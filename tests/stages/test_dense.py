@@ -16,7 +16,7 @@ from pipeline.readers.files import find_images
 from pipeline.stereo import dense_photos, dense_tiles
 from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")]
+pytestmark = pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
 SIZE = ("--set", "dense.max_image_px=320")
 
 
@@ -105,6 +105,7 @@ def test_two_processes_write_the_same_bytes(dense_run, small_run, tmp_path):
     assert outputs(run_dense(copied(small_run, tmp_path / "run"), "--jobs", 2)) == outputs(dense_run)
 
 
+@pytest.mark.slow
 def test_a_cluster_writes_the_same_bytes_and_exports(dense_run, small_run, tmp_path):
     distributed, run = pytest.importorskip("distributed"), copied(small_run, tmp_path / "run")
     options = {"n_workers": 2, "threads_per_worker": 1, "host": "127.0.0.1", "dashboard_address": None}
@@ -117,6 +118,7 @@ def test_a_cluster_writes_the_same_bytes_and_exports(dense_run, small_run, tmp_p
     assert (tmp_path / "there.tif").read_bytes() == (tmp_path / "here.tif").read_bytes()
 
 
+@pytest.mark.slow
 def test_an_interrupted_stage_repeats_no_search(dense_run, small_run, tmp_path, monkeypatch):
     run, calls, search = copied(small_run, tmp_path / "run"), [], dense_photos.search_depths
 
@@ -133,6 +135,7 @@ def test_an_interrupted_stage_repeats_no_search(dense_run, small_run, tmp_path, 
     assert len(calls) == 6 + 1
 
 
+@pytest.mark.slow
 def test_a_tile_in_many_pieces_has_the_same_points_in_the_same_order(dense_run, small_run, tmp_path, monkeypatch):
     monkeypatch.setattr(dense_tiles, "_PIECE_ROWS", 2000)
     runs = dense_run, run_dense(copied(small_run, tmp_path / "run"))

@@ -16,8 +16,6 @@ from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.view_selection import plan_views
 from pipeline.stereo.views import PinholeView
 
-pytestmark = pytest.mark.slow
-
 BROWN = Camera("brown", 320, 240, 260.0, 263.0, 163.0, 117.0, (-0.15, 0.04, 0.002, -0.001, 0.0))
 FISHEYE = Camera("fisheye", 320, 240, 175.0, 175.0, 160.0, 120.0, (0.02, -0.01, 0.0, 0.0))
 ROLLING = replace(BROWN, readout_s=0.05, turn_rad=(0.01, -0.015, 0.01))
@@ -94,6 +92,7 @@ def test_depths_and_sigmas_fit_the_truth(camera, centres, filled, median):
     assert np.median((error / sigma)[known]) > 0.15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 5])
 @pytest.mark.parametrize("pond", [lambda k, points: texture(k + 2, points), lambda *_: 90.0], ids=["waves", "plain"])
 def test_water_stays_empty(pond, count):

@@ -98,6 +98,7 @@ def test_other_weights_are_refused_with_their_names() -> None:
         assert caught.value.where == "somewhere.pth"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [SMALL, LARGE], ids=["small", "large"])
 @pytest.mark.parametrize(("height", "width"), [(64, 64), (17, 90), (1, 1), (75, 131)])
 def test_any_size_gives_a_finite_flow_of_that_size(kind: RaftArchitecture, height: int, width: int) -> None:
@@ -108,6 +109,7 @@ def test_any_size_gives_a_finite_flow_of_that_size(kind: RaftArchitecture, heigh
     assert torch.isfinite(flow).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [SMALL, LARGE], ids=["small", "large"])
 def test_a_batch_gives_what_its_items_give_alone(kind: RaftArchitecture) -> None:
     raft = seeded(kind)

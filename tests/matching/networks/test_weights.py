@@ -270,6 +270,7 @@ def test_a_file_of_something_else(tmp_path: Path, suffix: str, data: bytes) -> N
         load_state(stated(put(tmp_path / f"a{suffix}", data)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["zip", "legacy", "safetensors"])
 def test_a_damaged_file_is_refused_or_read_but_never_a_bug(tmp_path: Path, kind: str) -> None:
     """With its own digest stated, damage reaches the readers."""

@@ -157,6 +157,7 @@ def test_an_mcap_without_an_index(tmp_path: Path, options: dict[str, Any]) -> No
     assert [("no usable index" in loss) for loss in log.losses] == ([True] if "use_statistics" in options else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compression", ["none", "lz4", "zstd"])
 def test_the_beginning_of_a_chunk_that_was_cut_off(tmp_path: Path, compression: str) -> None:
     """One chunk for all, as the Go tools write: its beginning is as good as ever."""
@@ -455,6 +456,7 @@ def fuzzed(data: bytes, path: Path, share: int = 1, seed: int = 0) -> None:
     assert outcomes["whole"] + outcomes["partial"] > 0
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz_a_real_ros1_bag(shared: Path, tmp_path: Path) -> None:
     real = shared / "data/bags/kapture_t265/trimmed_locoffice.bag"
@@ -462,6 +464,7 @@ def test_fuzz_a_real_ros1_bag(shared: Path, tmp_path: Path) -> None:
     survives(read_bag, real.read_bytes(), tmp_path / "whole.bag", 4, 1)
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz_a_real_mcap(shared: Path, tmp_path: Path) -> None:
     real = shared / "data/bags/evo/nav2_turtlebot.mcap"
@@ -469,6 +472,8 @@ def test_fuzz_a_real_mcap(shared: Path, tmp_path: Path) -> None:
     survives(read_bag, real.read_bytes(), tmp_path / "whole.mcap", 4, 1)
 
 
+@pytest.mark.fuzz
+@pytest.mark.slow
 def test_fuzz_compressed_and_foreign_containers(tmp_path: Path) -> None:
     for share, path in (
         (4, write_ros1(tmp_path / "bz2.bag", fixes(1), "bz2", 1000)),
@@ -480,6 +485,7 @@ def test_fuzz_compressed_and_foreign_containers(tmp_path: Path) -> None:
         fuzzed(path.read_bytes(), path, share)
 
 
+@pytest.mark.fuzz
 def test_fuzz_foxglove(tmp_path: Path) -> None:
     rows: list[Row] = []
     for n in range(12):
@@ -495,6 +501,7 @@ def test_fuzz_foxglove(tmp_path: Path) -> None:
         fuzzed(path.read_bytes(), path, 4)
 
 
+@pytest.mark.fuzz
 def test_fuzz_metadata(tmp_path: Path) -> None:
     folder = write_folder(tmp_path / "bag", fixes()[:3])
 

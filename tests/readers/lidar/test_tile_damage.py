@@ -51,6 +51,8 @@ def old_tile(path: Path, count: int) -> Path:
     return path
 
 
+@pytest.mark.fuzz
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["a.las", "a.laz", "old.laz"])
 def test_fuzz_tiles(tmp_path: Path, kind: str) -> None:
     path = tmp_path / kind
@@ -59,6 +61,7 @@ def test_fuzz_tiles(tmp_path: Path, kind: str) -> None:
     assert outcomes["refused"] > 0
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz_a_real_copc_tile(shared: Path, tmp_path: Path) -> None:
     data = (shared / "data/lidar/pdal/1.2-with-color.copc.laz").read_bytes()

@@ -204,6 +204,7 @@ def test_a_lying_count_ends(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("file", ["images.bin", "cameras.bin", "images.txt", "cameras.txt"])
 def test_fuzz_a_model(tmp_path: Path, file: str) -> None:
     many = model(images=tuple(f"DJI_{number:04}.JPG" for number in range(40)))

@@ -523,6 +523,7 @@ def test_which_files_are_logs() -> None:
 # Fuzzing and size
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz_of_a_real_log(shared: Path, tmp_path: Path) -> None:
     data = (optional(shared / REAL)).read_bytes()
@@ -533,12 +534,14 @@ def test_fuzz_of_a_real_log(shared: Path, tmp_path: Path) -> None:
     assert sum(whole.values()) == max(wanted // 50, 3)
 
 
+@pytest.mark.fuzz
 def test_fuzz_of_a_simulated_log(simulated: Path, tmp_path: Path) -> None:
     wanted = mutations_wanted()
     outcomes = survives(read, simulated.read_bytes()[:60_000], tmp_path / "part.BIN", wanted, seed=2)
     assert outcomes["refused"] < 0.2 * wanted
 
 
+@pytest.mark.fuzz
 def test_fuzz_of_a_text_log(tmp_path: Path) -> None:
     lines = ["FMT, 140, 17, ATT, QccC, TimeUS,Roll,Pitch,Yaw", "FMT, 141, 31, POS, QLLf, TimeUS,Lat,Lng,Alt"]
     for t in second(200, 20_000):

@@ -246,6 +246,7 @@ def test_nothing_left(tmp_path: Path) -> None:
         read(tmp_path, "a,b,c", "1,2,3")
 
 
+@pytest.mark.slow
 @given(st.one_of(st.binary(max_size=300), st.text(max_size=200).map(lambda t: f"{HEADER}\n{row(0)}\n{t}".encode())))
 def test_any_bytes(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
     path = tmp_path_factory.getbasetemp() / "any.csv"
@@ -254,6 +255,7 @@ def test_any_bytes(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> Non
         check(dji_csv.read(str(path)))
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz(shared: Path, tmp_path: Path) -> None:
     data = (shared / REAL).read_bytes()

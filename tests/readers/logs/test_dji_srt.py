@@ -356,6 +356,7 @@ def test_any_bytes(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> Non
         read(tmp_path_factory.getbasetemp(), data)
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 @pytest.mark.parametrize(
     ("name", "size"),

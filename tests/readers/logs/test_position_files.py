@@ -188,6 +188,7 @@ def test_dji_records_name_the_way_to_a_csv(tmp_path: Path, name: str, head: byte
         read_log(str(tmp_path / name))
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 @pytest.mark.parametrize(
     ("head", "row"),

@@ -521,6 +521,7 @@ def test_no_message_is_refused(tmp_path: Path, data: bytes) -> None:
     assert str(path) in caught.value.where
 
 
+@pytest.mark.fuzz
 def test_fuzz_of_a_written_log(tmp_path: Path) -> None:
     """Every kind of message, in both versions, damaged anywhere."""
     link = flown(10.0, 24.0)
@@ -534,6 +535,7 @@ def test_fuzz_of_a_written_log(tmp_path: Path) -> None:
     assert outcomes["partial"] > 0.5 * sum(outcomes.values())
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 def test_fuzz_of_a_real_log(shared: Path, tmp_path: Path) -> None:
     data = (shared / REAL).read_bytes()

@@ -203,6 +203,7 @@ def test_the_format_is_told_by_its_first_line(head: str, known: bool) -> None:
     assert is_format(head.encode(), "any.txt") == known
 
 
+@pytest.mark.slow
 @given(st.one_of(st.text(max_size=200), st.binary(max_size=200).map(lambda data: data.decode("latin-1"))))
 def test_any_line_after_good_ones(tmp_path_factory: pytest.TempPathFactory, junk: str) -> None:
     folder = tmp_path_factory.getbasetemp()
@@ -307,6 +308,8 @@ def test_a_year_that_no_clock_reaches_is_an_invalid_line(tmp_path: Path) -> None
     assert log.losses[0].startswith("1 of 30 lines are invalid and were left out: 9 (time")
 
 
+@pytest.mark.real
+@pytest.mark.fuzz
 def test_fuzz_a_trajectory(shared: Path, tmp_path: Path) -> None:
     matrices = np.loadtxt(shared / "data/truth/hololens/poses.txt").reshape(-1, 4, 4)[:80]
     written_csv(tmp_path / "t.csv", [f"{n:05}.png" for n in range(80)], matrices[:, :3, :3], matrices[:, :3, 3])

@@ -383,6 +383,7 @@ def test_the_format_is_told_by_its_magic(written: Path) -> None:
     assert not is_format(b"\xa3\x95\x80", "flight.ulg")
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200), st.integers(0, 400))
 def test_any_bytes_in_a_log(written: Path, tmp_path_factory: pytest.TempPathFactory, junk: bytes, at: int) -> None:
     data = written.read_bytes()[:12_000]
@@ -391,6 +392,7 @@ def test_any_bytes_in_a_log(written: Path, tmp_path_factory: pytest.TempPathFact
     assert sum(log.counts.values()) >= sum(read_bytes(tmp_path_factory.getbasetemp(), data).counts.values()) - 2
 
 
+@pytest.mark.fuzz
 @pytest.mark.real
 @pytest.mark.parametrize("name", REAL)
 def test_fuzz_a_real_log(shared: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
@@ -404,6 +406,7 @@ def test_fuzz_a_real_log(shared: Path, tmp_path: Path, capsys: pytest.CaptureFix
     assert capsys.readouterr().out.count("\n") == 2
 
 
+@pytest.mark.fuzz
 def test_fuzz_a_written_log(written: Path, tmp_path: Path) -> None:
     outcomes = survives(read, written.read_bytes()[:20_000], tmp_path / "flight.ulg", mutations_wanted())
     assert outcomes["partial"] > outcomes["refused"]

@@ -123,6 +123,7 @@ def test_all_photos_from_one_spot(tmp_path: Path) -> None:
     assert len({(row["east_m"], row["north_m"], row["up_m"]) for row in rows}) == 1
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.data())
 def test_damaged_bytes_never_raise(tmp_path: Path, data: st.DataObject) -> None:

@@ -101,6 +101,7 @@ def test_bad_calibration_files(data: bytes) -> None:
         parse_calibration(data, "camera.yaml")
 
 
+@pytest.mark.slow
 @given(st.one_of(st.binary(max_size=200), st.text(max_size=200).map(str.encode)))
 def test_calibration_of_any_bytes(data: bytes) -> None:
     with pytest.raises(InputError):

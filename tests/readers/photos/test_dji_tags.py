@@ -254,6 +254,7 @@ def test_any_tag_text_is_judged(tags: dict[str, str]) -> None:
     dji_tags.exposure_time(Exif(), Xmp(tags))
 
 
+@pytest.mark.slow
 def test_a_count_of_thousands_of_millions_ends(tmp_path: Path) -> None:
     """A damaged count of the MakerNotes makes the EXIF library loop for hours."""
     maker = {"CameraYaw": 1.0, "CameraPitch": -2.0, "CameraRoll": 0.0}

@@ -85,6 +85,8 @@ def outcome(path: Path) -> str:
     return "read"
 
 
+@pytest.mark.fuzz
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SOURCES)
 def test_damaged_photos(tmp_path: Path, kind: str) -> None:
     count = mutations_wanted()

@@ -161,6 +161,7 @@ def test_refusals_and_limits(tmp_path: Path, why: str) -> None:
     assert why in caught.value.message + caught.value.found
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 @pytest.mark.parametrize("suffix", [*SUFFIXES, "dbf", "shx", "prj"])
 def test_damaged_files(tmp_path: Path, suffix: str) -> None:

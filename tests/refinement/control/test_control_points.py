@@ -111,6 +111,7 @@ def test_the_first_line_is_a_crs_in_any_of_three_forms(line: str, epsg: int) -> 
     np.testing.assert_allclose(same.transform(10.0, 20.0), (10.0, 20.0), atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "code", "line"),
     [
@@ -150,6 +151,7 @@ def test_any_rows(text: str) -> None:
         check(parse_control_points(f"{HEAD}{ROW}\n{text}".encode(), "gcp_list.txt"))
 
 
+@pytest.mark.fuzz
 def test_damaged_lists_are_read_or_refused() -> None:
     data = (HEAD + "\n".join(f"{ROW[:-1]}{i}".replace("738668", f"73866{i}") for i in range(8))).encode()
     refused = 0
@@ -527,6 +529,7 @@ def test_control_points_remove_what_all_frames_get_wrong_alike() -> None:
     assert not warnings
 
 
+@pytest.mark.slow
 def test_the_more_points_the_less_is_left_open() -> None:
     sigma = [np.sqrt(np.mean(held(1, points).sigmas()[:, 3:] ** 2)) for points in (0, 1, 2, 5)]
     assert 1.0 < sigma[0] < 2.5
@@ -557,6 +560,7 @@ def test_one_wrong_point_among_five_loses_its_say(how: str) -> None:
     assert "gcp0" in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "said"), [("pixels swapped", "column and row are swapped"), ("points permuted", "check photo, column, row")]
 )
@@ -588,7 +592,6 @@ def test_control_points_need_a_flight() -> None:
     assert RefineConfig(mode="flight", control_points="gcp_list.txt").control_sigma_m == 0.02
 
 
-@pytest.mark.slow
 def test_a_run_with_control_points(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     run, gcp = copied(small_run, tmp_path / "run"), tmp_path / "gcp_list.txt"
     shutil.copy(small_flight / "gcp_list.txt", gcp)

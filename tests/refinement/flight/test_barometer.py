@@ -9,7 +9,6 @@ from pipeline.flight import FramePair
 from pipeline.refinement.flight.systematic_errors import BAROMETER, model_systematic_errors
 from tests.support.scenes.refinement_scenes import Errors, log_of, logged, matches_by_pair, placement, refined_flight
 
-pytestmark = pytest.mark.slow
 FRAMES, TOO_LOW = 12, 0.06
 
 

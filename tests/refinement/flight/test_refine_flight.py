@@ -749,6 +749,7 @@ def test_planted_values_are_off_as_their_sigmas_say() -> None:
 # --- bad input ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_a_position_that_jumps_is_told_and_recovered(way: str) -> None:
     def jump(errors: Errors) -> None:
@@ -884,6 +885,7 @@ def test_over_water_few_matches_at_random_do_no_harm(way: str, seed: int) -> Non
     assert np.linalg.norm(off(it.found.frames["f03"].placed, it.truth["f03"])[:3]) < 1.0 * DEG
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "reach_px"), [(0.3, 10.0), (0.6, 10.0), (0.3, 100.0)])
 @pytest.mark.parametrize("way", WAYS)
 def test_wrong_matches_do_no_harm(way: str, share: float, reach_px: float) -> None:
@@ -1000,6 +1002,7 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain(monkeypatch: pytest.MonkeyPatch) -> None:
     """No lens model is exact, however many photos there are; but each photo's own matches stay as good as they are."""
     monkeypatch.setattr(bundle_problem, "_MOST_PHOTOS", 16)

@@ -76,6 +76,7 @@ def test_a_drifting_compass_does_not_turn_the_flight() -> None:
     assert flight.noise_factors["yaw"] < 1.5
 
 
+@pytest.mark.slow
 def test_steps_that_raise_the_cost_are_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
     rng, truth = np.random.default_rng(3), straight(4)
     pairs, solve = chained(list(truth)), LinearSystem.solve

@@ -571,6 +571,7 @@ def confidently_wrong(scenes: Sequence[Scene], least_refined: float) -> list[flo
     return [value for value in values if value > FIVE_SIGMAS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_sixty_per_cent_wrong_within_the_prior_s_band(way: str) -> None:
     scenes = [scene(seed, way, count=300, spoilt=within_px(0.6, 30.0)) for seed in range(20)]
@@ -631,6 +632,7 @@ def cars(share: float, *steps_m: Sequence[float], left_px: float = 0.0) -> Calla
     return moved
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_m", [(0.0, 1.0, 0.0), (2.0, 2.0, 0.0), (-4.0, 1.0, 0.0)])
 @pytest.mark.parametrize("way", WAYS)
 def test_a_third_of_the_matches_on_one_moving_thing(way: str, step_m: tuple[float, ...]) -> None:

@@ -20,6 +20,7 @@ from tests.support import flights
 from tests.support.scenes.volume_scenes import areas
 
 
+@pytest.mark.slow
 def test_a_run_in_a_thread_is_silent_and_has_the_bytes_of_the_command(
     small_run: Path, tmp_path: Path, capfd, caplog, monkeypatch
 ) -> None:
@@ -69,6 +70,7 @@ def test_only_results_that_are_out_of_date_warn(small_run: Path, tmp_path: Path,
         run.points()
 
 
+@pytest.mark.slow
 def test_errors_are_ours(small_run: Path, tmp_path: Path) -> None:
     run, start = epitransfer.open_run(small_run), partial(epitransfer.run, photos=tmp_path, out=tmp_path / "run")
     for call, text in (

@@ -64,6 +64,7 @@ def add_bad_photos(photos: Path) -> list[str]:
     return sorted(path.stem for path in photos.glob("BAD_*"))
 
 
+@pytest.mark.slow
 def test_bad_photos_are_rows_and_the_good_ones_go_on(
     small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
 ) -> None:
@@ -117,6 +118,7 @@ def test_all_photos_from_one_spot(tmp_path: Path, spoken: Callable[..., Spoken])
     assert "the camera must move between photos" in err
 
 
+@pytest.mark.slow
 def test_photos_without_texture(small_flight: Path, tmp_path: Path, spoken: Callable[..., Spoken]) -> None:
     """Water or snow: valid photos in which nothing can be matched."""
     (tmp_path / "photos").mkdir()
@@ -155,6 +157,7 @@ def test_two_photos_of_the_same_bytes(small_flight: Path, tmp_path: Path, spoken
     assert any("(1)" in pair for pair in pairs)
 
 
+@pytest.mark.slow
 def test_a_photo_that_is_gone_after_ingest(small_flight: Path, tmp_path: Path, spoken: Callable[..., Spoken]) -> None:
     photos = photos_of(small_flight, tmp_path)
     run = tmp_path / "run"
@@ -287,6 +290,7 @@ def test_files_that_may_not_grow(largest: int, jobs: int, small_flight: Path, sm
     assert leftovers(tmp_path / "run") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_score_finds_the_disk_full(jobs: int, small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
@@ -393,6 +397,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 @pytest.mark.parametrize("table", READERS)
 def test_a_damaged_table_is_named_and_nothing_else_is_touched(
@@ -424,6 +429,7 @@ def test_changed_bytes_inside_a_table_do_not_pass_for_data(
     assert str((run / table).parent if "/" in table else run / table) in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["truncated", "missing"])
 def test_a_damaged_run_is_mended_by_the_whole_command(
     damage: str, small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
@@ -436,6 +442,7 @@ def test_a_damaged_run_is_mended_by_the_whole_command(
     assert outputs(run) == outputs(small_run)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "{\x00", "[1]"])
 def test_damaged_bookkeeping_costs_time_not_results(
     text: str, small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
@@ -475,6 +482,7 @@ def test_points_that_are_damaged_are_not_exported(
     assert list(tmp_path.glob("points*")) == []
 
 
+@pytest.mark.slow
 def test_names_that_shells_and_queries_trip_over(
     small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
 ) -> None:
@@ -489,6 +497,7 @@ def test_names_that_shells_and_queries_trip_over(
     assert set(names) >= set(pq.read_table(small_run / "relative_poses.parquet").column("pair_id").to_pylist())
 
 
+@pytest.mark.slow
 def test_a_flight_over_water_in_between(
     small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
 ) -> None:

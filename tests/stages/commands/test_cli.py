@@ -61,6 +61,7 @@ def test_every_command_has_help(name: str, capsys: pytest.CaptureFixture[str]) -
     assert undescribed == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [("--help",), ("--version",), ("nosuch",), ()])
 def test_nothing_heavy_is_loaded_before_a_command_is_known(arguments: tuple[str, ...]) -> None:
     code = (
@@ -373,7 +374,6 @@ def _impatient(client: Any, address: str, **_: object) -> Any:
     return client(address, timeout=0.5)
 
 
-@pytest.mark.slow
 def test_a_scheduler_that_does_not_answer(
     small_flight: Path,
     closed_port: int,
@@ -441,6 +441,7 @@ def test_a_progress_line_is_json_where_there_is_no_terminal(
     assert {line["stage"] for line in lines} == {"ingest"}
 
 
+@pytest.mark.slow
 def test_the_installed_command_is_this_one(small_run: Path) -> None:
     script = Path(sys.executable).parent / "epitransfer"
     if not script.exists():

@@ -142,6 +142,7 @@ def stated(path: Path) -> str:
     return f"{path}#sha256={hashlib.sha256(path.read_bytes()).hexdigest()}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "jobs"), [("xfeat", 1), ("raft", 1), ("xfeat", 2)])
 def test_a_truncated_file_is_named_with_the_remedy(
     name: str, jobs: int, paired: Path, tmp_path: Path, say: Callable[..., Said]
@@ -272,6 +273,7 @@ def check_black_pairs(photos: Path, run: Path, say: Callable[..., Said], **value
     assert err.count("up to date") == 6
 
 
+@pytest.mark.slow
 def test_a_black_photo_has_no_dense_inliers_and_the_others_lead_to_points(
     small_flight: Path, tmp_path: Path, say: Callable[..., Said]
 ) -> None:

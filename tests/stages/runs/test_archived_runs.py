@@ -74,6 +74,7 @@ def test_reading_gives_the_stored_results_and_changes_nothing(name: str, capsys:
     assert tree(Path(name)) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [*POINTS, *(f"{name}-scored" for name in POINTS)])
 def test_the_report_leaves_the_results(name: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     # As if a later fuse wrote one more table for the report.
@@ -98,6 +99,7 @@ def test_the_report_leaves_the_results(name: str, capsys: Capture, monkeypatch: 
     assert (manifest["schema"], manifest["versions"]["numpy"]) == (2, np.__version__)
 
 
+@pytest.mark.slow
 @both_formats
 def test_run_loses_nothing_without_the_photos_and_its_hint_works(name: str, capsys: Capture) -> None:
     before = tree(Path(name))

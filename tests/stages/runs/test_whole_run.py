@@ -92,12 +92,14 @@ def test_the_manifest_tells_every_stage(small_run: Path) -> None:
 # --- the same bytes every way ---
 
 
+@pytest.mark.slow
 def test_two_processes_give_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     done = epitransfer("run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", 2)
     assert done.returncode == 0, done.stderr
     assert outputs(tmp_path / "run") == outputs(small_run)
 
 
+@pytest.mark.slow
 def test_added_photos_only_match_their_own_pairs(small_flight: Path, tmp_path: Path) -> None:
     photos = sorted((small_flight / "photos").glob("*.JPG"))
     # The second memory card has the same names, which changes every frame_id.
@@ -130,6 +132,7 @@ def test_added_photos_only_match_their_own_pairs(small_flight: Path, tmp_path: P
     assert "reused" not in other.stderr
 
 
+@pytest.mark.slow
 def test_a_dask_cluster_gives_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     distributed = pytest.importorskip("distributed")
     with distributed.LocalCluster(
@@ -143,6 +146,7 @@ def test_a_dask_cluster_gives_the_same_bytes(small_flight: Path, small_run: Path
     assert outputs(tmp_path / "run") == outputs(small_run)
 
 
+@pytest.mark.slow
 def test_stage_by_stage_gives_the_same_bytes(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     assert command_line(["ingest", str(run), "--workflow", str(small_flight / "workflow.toml"), "--jobs", "1"]) == 0
@@ -174,6 +178,7 @@ def again(
     return ran(text)
 
 
+@pytest.mark.slow
 def test_only_the_stages_that_read_a_changed_key_run_again(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -190,6 +195,7 @@ def test_only_the_stages_that_read_a_changed_key_run_again(
     assert leftovers(run) == []
 
 
+@pytest.mark.slow
 def test_from_and_to_choose_stages(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -202,6 +208,7 @@ def test_from_and_to_choose_stages(
     assert again(capsys, small_flight, tmp_path / "other", "--from", "depth", expected=3) == {}
 
 
+@pytest.mark.slow
 def test_a_lost_output_is_made_again_alone(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -224,6 +231,7 @@ def test_another_photo_changes_all_that_follows(
     assert pq.read_metadata(run / "frames.parquet").num_rows == 5
 
 
+@pytest.mark.slow
 def test_photos_that_moved_are_found_and_nothing_else_runs_again(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -295,6 +303,7 @@ def test_every_export_opens_with_all_points(
     assert {p.name for p in tmp_path.iterdir() if p.is_file()} <= {path.name, "points.prj"}
 
 
+@pytest.mark.slow
 def test_two_cameras_in_one_flight(small_flight: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Every other photo by a camera of another size: pairs across the two give depths too."""
     other = write_small_flight(tmp_path / "other", camera=SMALL.resize(360, 270))
@@ -314,6 +323,7 @@ def test_two_cameras_in_one_flight(small_flight: Path, tmp_path: Path, capsys: p
     assert metrics["methods"]["epitransfer"]["all"]["abs_rel"] < 0.1
 
 
+@pytest.mark.slow
 def test_a_photo_that_changes_between_stages_stops_them_and_leaves_nothing(small_flight: Path, tmp_path: Path) -> None:
     photos, run = tmp_path / "photos", tmp_path / "run"
     shutil.copytree(small_flight / "photos", photos)
@@ -335,6 +345,7 @@ def test_a_photo_that_changes_between_stages_stops_them_and_leaves_nothing(small
     assert outputs(run) == outputs(undisturbed)
 
 
+@pytest.mark.slow
 def test_card_folders_that_count_from_1_again_go_through_the_whole_chain(small_flight: Path, tmp_path: Path) -> None:
     """As drones write them after 999 photos; a control point list has to name the folder then."""
     flight = copied(small_flight, tmp_path / "flight")

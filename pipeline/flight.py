@@ -10,7 +10,6 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.engine.stage import Context
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
@@ -25,7 +24,7 @@ from pipeline.geometry.poses import (
     velocities,
 )
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation, rotation_from_quaternion
-from pipeline.images.image_files import ImageFile, image_files
+from pipeline.images.image_files import ImageFile
 from schemas import PAIRS, POSE_COVARIANCES, POSES
 
 _POSITION = ("east_m", "north_m", "up_m")
@@ -94,17 +93,6 @@ class Flight:
     prior_poses: Mapping[str, MeasuredPose] = field(default_factory=dict)
 
     @classmethod
-    def load(cls, context: Context, *inputs: str) -> Flight:
-        """The flight from `frames` and other inputs of a stage; `images` needs the facts of ingest."""
-        tables = {name: context.read(name) for name in ("frames", *inputs) if name != "images"}
-        if "images" not in inputs:
-            return cls.from_tables(tables)
-        photo_root = str(context.facts("ingest")["photo_root"])
-        return cls.from_tables(
-            tables, image_files(tables["frames"], photo_root, context.input_path("images"), context.cache)
-        )
-
-    @classmethod
     def from_tables(cls, tables: Mapping[str, pa.Table], images: Mapping[str, ImageFile] | None = None) -> Flight:
         """The flight from `frames` and any of `cameras`, `refined_cameras`, `poses`, `pose_covariances`, `pairs`."""
         frames = tables["frames"]
@@ -146,12 +134,9 @@ class Flight:
             turn_rad_s,
         )
 
-    def with_orientation(self, context: Context) -> Flight:
-        """The flight with its first poses and tie points; older run folders have none."""
-        if "orientation" not in context.facts("ingest"):
-            return self
-        frames, poses, points = (context.read(name) for name in ("frames", "first_poses", "tie_points"))
-        lenses = cameras_from_table(context.read("first_cameras"))
+    def with_first_poses(self, frames: pa.Table, poses: pa.Table, cameras: pa.Table, points: pa.Table) -> Flight:
+        """The flight with the tables `first_poses`, `first_cameras` and `tie_points` of its `frames`."""
+        lenses = cameras_from_table(cameras)
         camera_ids = dict(zip(numpy_column(frames, "frame_id"), numpy_column(frames, "camera_id"), strict=True))
         first = {}
         for row, pose in zip(poses.to_pylist(), _camera_poses(poses), strict=True):

@@ -16,9 +16,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from pipeline.engine.config import MAX_FAILED_SHARE
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
 from pipeline.engine.extras import missing_package_error
-from pipeline.engine.stage import StageConfig
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.georeferencing.exposure_marks import assign_marks
 from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
@@ -286,7 +286,7 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     records = _accept_missing_attitudes(georeference(records, streams, {}, marks=assignment.mark_by_photo).records)
     frames = build_tables(records, marks, root="", height_datum=AUTO, geoid=None, assignment=assignment).frames
     usable = list(compress(records, frames.column("usable").to_pylist()))
-    if len(usable) < max(_LEAST_PHOTOS, (1.0 - StageConfig().max_failed_share) * len(records)):
+    if len(usable) < max(_LEAST_PHOTOS, (1.0 - MAX_FAILED_SHARE) * len(records)):
         return _explain_too_few(records, frames, has_logs=bool(logs)), []
     frames = frames.filter(frames.column("usable"))
     extent_m = float(np.linalg.norm(np.ptp(numpy_columns(frames, ("east_m", "north_m", "up_m")), axis=0)))

@@ -14,14 +14,15 @@ import pyarrow.parquet as pq
 from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import DenseFacts, FuseFacts
 from pipeline.engine.progress import count_item, pluralize
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
-from pipeline.engine.stage import Context, resolve_distance
+from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, numpy_columns, split_by_pair
-from pipeline.geodesy.conversion_record import CONVERSION, check_same_conversion
+from pipeline.geodesy.conversion_record import check_same_conversion
 from pipeline.geodesy.crs import MetricTransform
-from pipeline.geodesy.map_datum import MAP_DATUM, map_facts, map_geoid
+from pipeline.geodesy.map_datum import map_geoid
 from pipeline.geometry.arrays import Floats
 from pipeline.images.reading import shrunk_size
 from pipeline.points.reprojection import run_transform
@@ -29,6 +30,7 @@ from pipeline.stereo.dense_photos import DenseJob, PhotoYield
 from pipeline.stereo.dense_tiles import TileShare, write_tile
 from pipeline.stereo.view_selection import ViewPlan, plan_views
 from pipeline.stereo.views import PinholeView, count_levels
+from stages.runs.loading import load_flight, load_map_facts, resolve_farthest
 from stages.runs.settings import DenseConfig
 
 Result = TypeVar("Result")
@@ -60,7 +62,7 @@ def run(config: DenseConfig, context: Context) -> str:
 
 
 def _plan(config: DenseConfig, context: Context) -> tuple[DenseJob, list[ViewPlan]]:
-    flight = Flight.load(context, "refined_cameras", "poses", "pose_covariances", "pairs", "images")
+    flight = load_flight(context, "refined_cameras", "poses", "pose_covariances", "pairs", "images")
     transform = _transform_of_points(context)
     seeds = _read_seeds(flight, context.input_path("depths"), context.setting("depth.methods")[0])
     if not seeds:
@@ -76,20 +78,17 @@ def _plan(config: DenseConfig, context: Context) -> tuple[DenseJob, list[ViewPla
         name: PinholeView.from_camera(camera, flight.refined_poses[name], lenses[name].velocity_m_s, levels)
         for name, camera in cameras.items()
     }
-    range_m = resolve_distance(context.setting("depth.max_range_m"), context, "farthest_m")
+    range_m = resolve_farthest(context, context.setting("depth.max_range_m"))
     folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
     job = DenseJob(flight, lenses, views, levels, range_m, transform, context.setting("fuse.tile_m"), *folders)
     return job, list(plan_views(views, seeds))
 
 
 def _transform_of_points(context: Context) -> MetricTransform:
-    """The conversion that the sparse points have; records the same facts about it."""
-    facts, of_fuse = map_facts(context.facts("ingest"), context.facts("refine")), context.facts("fuse")
+    """The conversion that the sparse points have."""
+    facts = load_map_facts(context)
     geoid = map_geoid(context.setting("ingest.geoid"), facts)
-    check_same_conversion(of_fuse.get(CONVERSION), geoid)
-    for key in ("crs", "heights", CONVERSION, MAP_DATUM):
-        if key in of_fuse:
-            context.record_fact(key, of_fuse[key])
+    check_same_conversion(context.facts_of(FuseFacts).conversion, geoid)
     return MetricTransform(run_transform(context.setting("ingest.crs"), geoid, facts))
 
 
@@ -137,17 +136,21 @@ def _summarize(context: Context, plans: Sequence[ViewPlan], yields: Sequence[Pho
     maps, photos = len(plans) - len(empty), context.read("frames").num_rows
     filled = sum(one.filled for one in yields) / maps
     spacing_m = float(np.median(np.concatenate([one.spacings_m for one in yields])))
-    facts = {
-        "photos": photos,
-        "maps": maps,
-        "frames_without_map": empty,
-        "filled_share": filled,
-        "points": rows,
-        "spacing_m": spacing_m,
-        "correlation_m": _CORRELATED_SPACINGS * spacing_m,
-    }
-    for key, value in facts.items():
-        context.record_fact(key, value)
+    sparse = context.facts_of(FuseFacts)
+    facts = DenseFacts(
+        map_datum=sparse.map_datum,
+        crs=sparse.crs,
+        heights=sparse.heights,
+        conversion=sparse.conversion,
+        photos=photos,
+        maps=maps,
+        frames_without_map=empty,
+        filled_share=filled,
+        points=rows,
+        spacing_m=spacing_m,
+        correlation_m=_CORRELATED_SPACINGS * spacing_m,
+    )
+    context.record_facts(facts)
     context.record_item_counts(len(plans), len(empty))
     if filled < _POOR_FILL and (hint := _refine_hint(context)):
         context.warn(f"only {100.0 * filled:.0f} % of the pixels have a depth; {hint}")

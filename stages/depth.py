@@ -9,11 +9,13 @@ import numpy as np
 from pipeline.depth.estimation import DepthLimits, measure_parts
 from pipeline.depth.tables import DepthInputs, estimate_shards
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.stage import Context, resolve_distance
+from pipeline.engine.facts import DepthFacts
+from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows, parquet_files
 from pipeline.flight import Flight, numpy_column, relative_poses_from_table
 from pipeline.geometry.transfer import VirtualView
 from pipeline.refinement.pair.refined_pair import FLIGHT
+from stages.runs.loading import load_flight, resolve_farthest
 from stages.runs.settings import DepthConfig
 
 
@@ -21,8 +23,8 @@ def run(config: DepthConfig, context: Context) -> str:
     """Computes the depths of all inliers and writes `depths`."""
     relative = context.read("relative_poses")
     errors_px = numpy_column(relative, "median_after_px")
-    flight = Flight.load(context, "refined_cameras", "poses", "pairs")
-    max_range_m = resolve_distance(config.max_range_m, context, "farthest_m")
+    flight = load_flight(context, "refined_cameras", "poses", "pairs")
+    max_range_m = resolve_farthest(context, config.max_range_m)
     inputs = DepthInputs(
         config.methods,
         VirtualView(config.virtual_view),
@@ -37,19 +39,17 @@ def run(config: DepthConfig, context: Context) -> str:
     shards = [inputs.subset(file) for file in parquet_files(context.input_path("matches"))]
     context.map_to_dataset("depths", estimate_shards, shards, shard=1, label="shards")
     summary = _summary(context.output_path("depths"), config)
-    _record_facts(context, flight, config.methods[0])
+    context.record_facts(_collect_facts(context, flight, config.methods[0]))
     return summary
 
 
-def _record_facts(context: Context, flight: Flight, method: str) -> None:
-    """Records how much of the flight became a map, and the image size that residuals refer to."""
+def _collect_facts(context: Context, flight: Flight, method: str) -> DepthFacts:
+    """How much of the flight became a map, and the image size that residuals refer to."""
     counts = count_rows(context.output_path("depths"), ("pair_id", "method", "kept"))
     parts = measure_parts({(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()})
-    context.record_fact("photos", context.read("frames").num_rows)
-    context.record_fact("mapped", sum(parts))
-    context.record_fact("parts", parts)
     cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
-    context.record_fact("long_side_px", int(np.median([max(camera.width, camera.height) for camera in cameras])))
+    long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
+    return DepthFacts(photos=context.read("frames").num_rows, mapped=sum(parts), parts=parts, long_side_px=long_side_px)
 
 
 def _summary(folder: Path, config: DepthConfig) -> str:

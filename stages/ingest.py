@@ -8,17 +8,18 @@ from itertools import chain
 
 import numpy as np
 
+from pipeline.engine.facts import Conversion, IngestFacts, require
 from pipeline.engine.stage import Context
 from pipeline.geodesy.conversion_record import CONVERSION
 from pipeline.georeferencing import ingest
 from pipeline.georeferencing.constant_attitudes import check_attitudes_known, drop_unmeasured_attitudes
 from pipeline.georeferencing.exposure_marks import assign_marks
-from pipeline.georeferencing.ingest_findings import record_facts, report_warnings, summary
+from pipeline.georeferencing.ingest_findings import collect_facts, list_problems, photos_with_notes, summary
 from pipeline.georeferencing.ingest_tables import build_tables, clock_row, track_tables
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import Mount, select_streams
 from pipeline.georeferencing.photo_poses import georeference
-from pipeline.georeferencing.stream_extraction import extract_images, find_calibration, write_lidar_sweeps
+from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps, find_calibration
 from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset
 from pipeline.orientation.log_checks import suggest_mount
@@ -48,7 +49,10 @@ def run(config: IngestConfig, context: Context) -> str:
     )
     sources = read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader)
     lines = [source.streams for source in sources]
-    images = extract_images(context, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0)
+    extracted = context.output_path("images")
+    images = extract_stream_images(
+        context, extracted, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0
+    )
     logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
     records = ingest.read_photos(context, photos, calibration or next(filter(None, logged), None))
     marks, unread = ingest.read_exposure_marks(photos)
@@ -77,27 +81,29 @@ def run(config: IngestConfig, context: Context) -> str:
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
     context.write("clocks", found.clocks)
     lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-    written = write_lidar_sweeps(context, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
-    context.record_fact("sweep_points", written)
-    record_facts(context, found, placed, root)
+    sweeps = context.output_path("sweeps")
+    written = extract_sweeps(context, sweeps, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
+    facts = collect_facts(found, placed, root) | IngestFacts(sweep_points=written)
     for line in lines:
         if CONVERSION in line.log.metadata:
-            context.record_fact(CONVERSION, line.log.metadata[CONVERSION])
-    context.check_later_stages()
+            facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
+    context.check_later_stages(facts)
     problems = [record.pose_problem for record in placed.records]
-    files = image_files(found.frames, root, context.output_path("images"), context.cache)
+    files = image_files(found.frames, root, extracted, context.cache)
     oriented = orient_tables(context, found.frames, found.cameras, files, found.origin, problems)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
     for name, table in oriented.tables.items():
         context.write(name, table)
-    for name, fact in oriented.facts.items():
-        context.record_fact(name, fact)
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
     found = replace(found, frames=oriented.tables["frames"], cameras=oriented.tables["cameras"])
-    report_warnings(context, found, placed, lines, unread, stated=clock_offset_s is not None)
-    replaced = oriented.facts["orientation"]["attitudes_from_photos"]
+    for text in list_problems(found, placed, lines, unread):
+        context.warn(text)
+    facts |= IngestFacts.of(oriented.facts) | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed)))
+    context.record_facts(facts)
+    context.record_item_counts(found.frames.num_rows, found.frames.column("usable").to_pylist().count(False))
+    replaced = require(facts.orientation).attitudes_from_photos
     return summary(found) + (f", {replaced} with attitudes from the photos" if replaced else "")
 
 

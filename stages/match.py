@@ -12,8 +12,9 @@ import pyarrow as pa
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import IngestFacts, MatchFacts, PairFacts, require
 from pipeline.engine.progress import count_item, pluralize
-from pipeline.engine.stage import Context, resolve_distance
+from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows
 from pipeline.flight import Flight, places_from_table, remove_geoid_slope
 from pipeline.geometry.epipolar import EpipolarTolerance
@@ -26,12 +27,13 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.matching.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
 from pipeline.matching.pair_matching import matches_table
 from pipeline.pairing import round_coarsely
+from stages.runs.loading import add_orientation, load_flight, resolve_nearest
 from stages.runs.settings import MatchConfig
 
 
 def run(config: MatchConfig, context: Context) -> str:
     """Extracts the features of each image, matches the pairs and writes `matches`."""
-    flight = Flight.load(context, "cameras", "pairs", "images").with_orientation(context)
+    flight = add_orientation(context, load_flight(context, "cameras", "pairs", "images"))
     pairs = _guide_pairs(context, flight)
     matcher, band, method = _build_matcher(config, context)
     keyed = [(pair, digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed])) for pair in pairs]
@@ -54,7 +56,7 @@ def run(config: MatchConfig, context: Context) -> str:
     empty = len(pairs) - len({pair_id for pair_id, _, inlier in counts if inlier})
     by_sift = len({pair_id for pair_id, name, _ in counts if name == SIFT}) if config.matcher == TRACK else 0
     context.record_item_counts(len(pairs), empty)
-    if not inliers and context.facts("ingest").get("orientation", {}).get("overlaps") == 0:
+    if not inliers and (oriented := context.facts_of(IngestFacts).orientation) and oriented.overlaps == 0:
         raise EmptyResultError(
             "E-MATCH-01",
             "the photos do not show the same ground from different places",
@@ -71,20 +73,21 @@ def run(config: MatchConfig, context: Context) -> str:
             hint="if there are few matches: --set match.matcher=sift; if there are many, check the gimbal angles "
             "(epitransfer inspect PHOTOS), then allow larger pose errors: --set match.band_sigmas=10",
         )
-    context.record_fact("pairs_by_sift", by_sift)
+    weights = [one.sha256 for one in band.options.weights]
+    context.record_facts(MatchFacts(device=band.options.device, weights=weights, pairs_by_sift=by_sift))
     notes = f", {by_sift} matched by SIFT" if by_sift else ""
     notes += f", {empty} without inliers" if empty else ""
     return f"{inliers} inliers of {found} matches in {pluralize(len(pairs), 'pair')}{notes}"
 
 
 def _guide_pairs(context: Context, flight: Flight) -> list[GuidedPair]:
-    ground_m = context.facts("pair")["ground_height_m"]
+    ground_m = context.facts_of(PairFacts).ground_height_m
     if not flight.first_poses:
         return guide_pairs(flight, places_from_table(remove_geoid_slope(context.read("frames"))), ground_m, {})
     # First poses depend on all photos, and stay on the axes of the flight.
     places = {name: (None, pose.rotation) for name, pose in flight.start_poses().items()}
-    if ground_m is not None and (origin := context.facts("ingest")["origin"]):
-        ground_m -= origin["height_m"]
+    if ground_m is not None and (origin := context.facts_of(IngestFacts).origin):
+        ground_m -= origin.height_m
     rows = context.read("overlaps").to_pylist()
     return guide_pairs(
         flight, places, ground_m, {(row["frame_id"], row["other_frame_id"]): row["n_tie_points"] for row in rows}
@@ -98,10 +101,8 @@ def _build_matcher(config: MatchConfig, context: Context) -> tuple[PairMatcher, 
     weights = find_matcher_weights(config.matcher, config.weights)
     device = choose_matcher_device(config.matcher, config.device)
     digests = [found.sha256 for found in weights]
-    context.record_fact("device", device)
-    context.record_fact("weights", digests)
-    facts = context.facts("pair")
-    scene_m, ground_m = facts["distances"]["scene_m"], facts["ground_height_m"]
+    facts = context.facts_of(PairFacts)
+    scene_m, ground_m = require(require(facts.distances).scene_m), facts.ground_height_m
     tracker = Tracker(
         config.max_image_px,
         config.spacing_px,
@@ -111,9 +112,7 @@ def _build_matcher(config: MatchConfig, context: Context) -> tuple[PairMatcher, 
         None if ground_m is None else 0.0,
     )
     limits = SearchLimits(
-        EpipolarTolerance(
-            config.band_sigmas, config.sigma_px, resolve_distance(config.nearest_m, context, "nearest_m")
-        ),
+        EpipolarTolerance(config.band_sigmas, config.sigma_px, resolve_nearest(context, config.nearest_m)),
         config.consensus_px,
         config.max_image_px,
     )

@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import Distances, IngestFacts, MeasuredScene, PairFacts, require
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight, numpy_column
@@ -37,6 +38,7 @@ from pipeline.pairing import (
     suggest_limits,
 )
 from schemas import PAIRS
+from stages.runs.loading import add_orientation
 from stages.runs.settings import PairConfig
 
 
@@ -45,34 +47,26 @@ def run(config: PairConfig, context: Context) -> str:
     frames = context.read("frames")
     usable = frames.filter(frames.column("usable"))
     usable = usable.take(pc.sort_indices(usable, sort_keys=[("time", "ascending"), ("frame_id", "ascending")]))
-    start = Flight.from_tables({"frames": usable, "cameras": context.read("cameras")}).with_orientation(context)
+    start = add_orientation(context, Flight.from_tables({"frames": usable, "cameras": context.read("cameras")}))
     given_m = None if config.above_ground_m == "auto" else float(config.above_ground_m)
-    scene = find_scene(usable, start, context.facts("ingest").get("scene") or {}, given_m)
+    scene = find_scene(usable, start, context.facts_of(IngestFacts).scene or MeasuredScene(), given_m)
     if scene.warning:
         context.warn(scene.warning)
-    if scene.is_assumed:
-        context.record_fact("assumed_above_ground_m", ASSUMED_ABOVE_GROUND_M)
-    distances = flight_distances(scene.distance_m)
-    if start.first_poses and start.tie_points:
-        distances = cover_tie_points(distances, start)
-    context.record_fact("distances", distances)
-    below = numpy_column(usable, "height_m") - scene.above_ground_m
-    context.record_fact("ground_height_m", float(np.median(below)) if np.isfinite(below).any() else None)
+    usual = flight_distances(scene.distance_m)
+    distances = Distances.of(cover_tie_points(usual, start) if start.first_poses and start.tie_points else usual)
     flight = pairing_frames(start, scene)
     rules = PairRules(
-        distances["baseline_m"] if config.baseline_m == "auto" else config.baseline_m,
+        require(distances.baseline_m) if config.baseline_m == "auto" else config.baseline_m,
         float(np.radians(config.max_view_angle_deg)),
         config.min_overlap,
         config.epipole_margin_px,
         config.roi,
-        distances["farthest_m"] if config.max_range_m == "auto" else config.max_range_m,
+        distances.farthest_m if config.max_range_m == "auto" else config.max_range_m,
         scene.distance_m,
     )
     wider = _wider_rules(rules, config)
     found, is_forward = select_for_any_motion(flight, rules, wider.epipole_margin_px)
-    if is_forward:
-        context.record_fact("forward_motion", True)
-    found = keep_best_pairs(found, flight.centre, distances["scene_m"])
+    found = keep_best_pairs(found, flight.centre, scene.distance_m)
     if start.first_poses:
         index = {name: k for k, name in enumerate(start.logged_poses)}
         rows = context.read("overlaps").to_pylist()
@@ -86,6 +80,14 @@ def run(config: PairConfig, context: Context) -> str:
         unusable = frames.filter(pc.invert(frames.column("usable"))).column("problem").to_pylist()
         raise _no_pairs_error(found, flight, rules, scene, unusable)
     context.write("pairs", table)
+    below = numpy_column(usable, "height_m") - scene.above_ground_m
+    facts = PairFacts(
+        assumed_above_ground_m=ASSUMED_ABOVE_GROUND_M if scene.is_assumed else None,
+        distances=distances,
+        ground_height_m=float(np.median(below)) if np.isfinite(below).any() else None,
+        forward_motion=is_forward or None,
+    )
+    context.record_facts(facts)
     return (
         f"{pluralize(selected, 'pair')} of {pluralize(usable.num_rows, 'frame')}, "
         f"{_format_range(rules.baseline_m)} apart; {scene} ({table.num_rows - selected} candidates rejected)"

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.facts import CheckpointErrors, ControlFit, IngestFacts, RefineFacts, require
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
@@ -16,12 +17,12 @@ from pipeline.flight import Flight, select
 from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import TAKEOFF
+from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
-    expected_map_facts,
-    find_control_points,
     is_checkpoint,
     load_surveyed_points,
+    with_expected_datum,
 )
 from pipeline.refinement.control.datum_shift import check_shift, shift_priors
 from pipeline.refinement.feature_tracks import PairInliers
@@ -33,15 +34,16 @@ from pipeline.refinement.match_shards import MatchShard, PairRefiner, match_shar
 from pipeline.refinement.pair.refined_pair import FLIGHT, PAIR, RefinedFrame, RefinedPair
 from pipeline.refinement.pair.relative_pose import best_frame_poses
 from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
-from pipeline.refinement.refinement_summary import STATISTICS, format_summary, list_warnings, refinement_statistics
+from pipeline.refinement.refinement_summary import STATISTICS, format_summary, list_warnings, measure_refinement
+from stages.runs.loading import add_orientation, find_control_points, load_flight
 from stages.runs.settings import RefineConfig
 
 
 def run(config: RefineConfig, context: Context) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
-    log = Flight.load(context, "cameras", "pairs").with_orientation(context)
-    if (ingested := context.facts("ingest")).get("height_datum") == TAKEOFF and ingested["origin"]:
-        log = log.with_barometric_heights(ingested["origin"]["height_m"])
+    log = add_orientation(context, load_flight(context, "cameras", "pairs"))
+    if (ingested := context.facts_of(IngestFacts)).height_datum == TAKEOFF and ingested.origin:
+        log = log.with_barometric_heights(ingested.origin.height_m)
     near = covisible_pairs(log)
     shards = match_shards(log, parquet_files(context.input_path("matches")))
     surveyed: list[GroundControlPoint] = []
@@ -51,7 +53,7 @@ def run(config: RefineConfig, context: Context) -> str:
     control = [point for point in surveyed if not is_checkpoint(point.name)]
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
     _, shifted = shift_priors(log, control, log.start_poses(), log.start_cameras())
-    scale_sigma = config.trajectory_scale_sigma if ingested.get("world") == LOCAL_WORLD else 0.0
+    scale_sigma = config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
     joined, flight = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each), None
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     if config.mode == FLIGHT:
@@ -63,29 +65,31 @@ def run(config: RefineConfig, context: Context) -> str:
     context.write("poses", poses_table(frames, final.cameras))
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
-    facts = refinement_statistics(statistics, flight)
+    facts = measure_refinement(statistics, flight)
     warnings = list_warnings(facts)
     if flight is not None and control:
-        facts["control_points"], found_wrong = check_gcps(control, shifted, flight, str(named))
-        warnings = [*found_wrong, *_check_shift(context, log, flight, str(named)), *warnings]
+        residuals, found_wrong = check_gcps(control, shifted, flight, str(named))
+        shift_m, unexpected = _check_shift(context, log, flight, str(named))
+        facts |= RefineFacts(control_points=ControlFit.of(residuals), control_shift_m=np.round(shift_m, 3).tolist())
+        warnings = [*found_wrong, *unexpected, *warnings]
     if flight is not None and checkpoints:
         facts |= _checkpoint_facts(checkpoints, log, flight, config.control_sigma_m)
         warnings += warn_of_checkpoints(checkpoints, log, flight)
     for warning in warnings:
         context.warn(warning)
-    for name, value in facts.items():
-        context.record_fact(name, value)
+    context.record_facts(facts)
     return format_summary(pluralize(len(log.pairs), "pair"), config.mode, facts)
 
 
 def _checkpoint_facts(
     points: Sequence[GroundControlPoint], log: Flight, flight: RefinedFlight, sigma_m: float
-) -> dict[str, Any]:
+) -> RefineFacts:
     from pipeline.evaluation.checkpoints import checkpoint_metrics  # noqa: PLC0415 - slow, and most flights have none
 
     errors = checkpoint_errors(points, log, flight)
     left_out = sorted({one.name for one in points} - {one.name for one in errors})
-    return {"checkpoints": checkpoint_metrics(errors, sigma_m), "checkpoints_left_out": left_out}
+    found = checkpoint_metrics(errors, sigma_m)
+    return RefineFacts(checkpoints=CheckpointErrors.of(found) if found else None, checkpoints_left_out=left_out)
 
 
 def _write_pairs(
@@ -115,17 +119,18 @@ def _write_pairs(
     return pa.concat_tables(statistics), best_frame_poses(final.frames, pairs) if mode == PAIR else final.frames
 
 
-def _check_shift(context: Context, log: Flight, flight: RefinedFlight, where: str) -> list[str]:
-    """Records how far the control points moved the flight from its log; returns a warning if that is unexpected."""
-    logged, surveyed = (MapDatum.from_facts(facts) for facts in (context.facts("ingest"), context.recorded_facts))
+def _check_shift(context: Context, log: Flight, flight: RefinedFlight, where: str) -> tuple[Floats, list[str]]:
+    """How far the control points moved the flight from its log, and a warning if that is unexpected."""
+    logged = MapDatum.from_facts(context.facts_of(IngestFacts))
+    surveyed = require(RefineFacts.of(context.recorded_facts).map_datum)
     poses = {name: frame.placed for name, frame in flight.frames.items()}
-    shift_m, warnings = check_shift(log, poses, where, same_heights=logged.frame_heights == surveyed.frame_heights)
-    context.record_fact("control_shift_m", np.round(shift_m, 3).tolist())
-    return warnings
+    return check_shift(log, poses, where, same_heights=logged.frame_heights == surveyed.frame_heights)
 
 
 def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
     """Checks that the control points can be read and converted to the ENU frame."""
     if config.control_points is not None:
         datum, geoid = config.control_height_datum, setting("ingest.geoid")
-        load_surveyed_points(config.control_points, datum, expected_map_facts(setting, facts), geoid, "refine")
+        load_surveyed_points(
+            config.control_points, datum, with_expected_datum(setting, IngestFacts.of(facts)), geoid, "refine"
+        )

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pipeline.engine.facts import ReportFacts
 from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import DENSE_POINTS
 from pipeline.engine.stage import Context
@@ -72,9 +73,8 @@ def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], lis
 
 def _keep_page_with_photos(context: Context) -> None:
     """Without the photos, their figures cannot be made again: the last page that had them stays."""
-    context.record_fact("photos_missing", True)
-    earlier = context.folder.stage_record("report") or {}
-    name = "with_photos.html" if earlier.get("facts", {}).get("photos_missing") else "index.html"
+    context.record_facts(ReportFacts(photos_missing=True))
+    name = "with_photos.html" if context.folder.facts.report.photos_missing else "index.html"
     if (page := context.folder.output_path("report") / name).is_file():
         shutil.copyfile(page, context.output_path("report") / "with_photos.html")
         context.print_message("note: photos are missing; the earlier page is kept as report/with_photos.html")

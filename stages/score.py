@@ -9,23 +9,15 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, run_checks
+from pipeline.engine.facts import BaselineModel, HeightErrors, IngestFacts, ScoreFacts
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.baseline_models import BaselineOptions
-from pipeline.evaluation.checkpoints import ReferenceShift, evaluate_control_points
-from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
-from pipeline.evaluation.depth_samples import DenseSampleSource, MapSampleSource, MatchSampleSource, distinct_values
+from pipeline.evaluation.checkpoints import ReferenceShift
+from pipeline.evaluation.cloud_comparison import FusedPointIndex
+from pipeline.evaluation.depth_samples import MapSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.evaluation.reference import (
-    DepthImages,
-    FrameView,
-    LidarReference,
-    check_heights,
-    check_lidar_transforms,
-    load_depth_images,
-    load_frame_views,
-    load_lidar_reference,
-)
+from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference, check_lidar_transforms
 from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
 from pipeline.evaluation.scoring import (
     Scores,
@@ -38,11 +30,21 @@ from pipeline.evaluation.scoring import (
     summarize_scores,
     to_json,
 )
-from pipeline.flight import Flight
-from pipeline.georeferencing.control_points import expected_map_facts, load_surveyed_points
+from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
+from stages.runs.loading import load_flight
 from stages.runs.results import has_dense_points
+from stages.runs.score_inputs import (
+    check_heights,
+    evaluate_control_points,
+    load_cloud_scoring,
+    load_dense_samples,
+    load_depth_images,
+    load_frame_views,
+    load_lidar_reference,
+    load_match_samples,
+)
 from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the LiDAR around them. Slow frames get small shards, so that progress is shown.
@@ -78,13 +80,15 @@ def run(config: ScoreConfig, context: Context) -> str:
         reference, tiles = load_lidar_reference(
             context, config.lidar, config.lidar_height_datum, views, config.max_range_m, margin_m
         )
-    context.record_fact("correspondence", config.correspondence)
     job = _scoring_job(config, context, reference, tiles, shift)
     shard = min(max(len(views) // _SHARDS, _FEWEST_PER_SHARD), _MOST_PER_SHARD)
     if config.baselines or config.correspondence == "dense":
         shard = _SLOW_PER_SHARD
     found = score_run(context, job, views, folder, shard)
-    n_matches, n_visible, n_scored = _record_facts(context, views, found[0])
+    n_matches, n_visible, n_scored = (
+        sum(getattr(score, name) for score in found[0].frames) for name in ("n_matches", "n_visible", "n_scored")
+    )
+    blind = _find_blind_frames(context, views, found[0])
     if not n_scored:
         raise EmptyResultError(
             "E-SCORE-04", "no matched point has a reference depth to compare with",
@@ -111,8 +115,17 @@ def run(config: ScoreConfig, context: Context) -> str:
     }
     if shift is not None:
         metrics["without_control"] = {**run_metrics(job, found[1]), "checkpoints": checkpoints}
-    # The last scores are those of the points as delivered, without the shift by control points.
-    context.record_fact("heights", height_accuracy(found[-1].frames))
+    facts = ScoreFacts(
+        correspondence=config.correspondence,
+        baselines={model.baseline: BaselineModel.of(model.provenance) for model in job.baselines.models} or None,
+        matches=n_matches,
+        matches_with_reference=n_scored,
+        frames_that_see_no_truth=blind,
+        # The last scores are those of the points as delivered, without the shift by control points.
+        heights=HeightErrors.of(height_accuracy(found[-1].frames)),
+    )
+    context.record_facts(facts)
+    context.record_item_counts(len(views), 0)
     summary = summarize_scores(metrics)
     if has_dense_points(context.folder.root):
         metrics["dense"] = _score_dense(context, job, shard)
@@ -154,45 +167,36 @@ def _scoring_job(
 ) -> ScoringJob:
     dense = config.correspondence == "dense"
     baselines = BaselineOptions.resolve(config.baselines, config.models, context.setting("match.device"))
-    if config.baselines:
-        context.record_fact("baselines", {model.baseline: model.provenance for model in baselines.models})
     accuracy = ReferenceAccuracy()
     if isinstance(reference, DepthImages):
-        pairs = [(pair.ref, pair.src) for pair in Flight.load(context, "pairs").pairs.values()]
+        pairs = [(pair.ref, pair.src) for pair in load_flight(context, "pairs").pairs.values()]
         accuracy = measure_accuracy(reference, load_frame_views(context, set(reference.images)), pairs)
     return ScoringJob(
         reference,
-        DenseSampleSource.load(context, config.dense_matcher) if dense else MatchSampleSource.load(context),
+        load_dense_samples(context, config.dense_matcher) if dense else load_match_samples(context),
         config.max_range_m,
         baselines,
-        Flight.load(context, "images").images if config.baselines else {},
+        load_flight(context, "images").images if config.baselines else {},
         shift,
-        CloudScoring.load(context, tiles, config.max_range_m, config.lidar_sigma_m),
+        load_cloud_scoring(context, tiles, config.max_range_m, config.lidar_sigma_m),
         accuracy.with_stated(config.registration_sigma_px, config.lidar_sigma_m),
     )
 
 
-def _record_facts(context: Context, views: Sequence[FrameView], found: Scores) -> tuple[int, ...]:
-    """Records facts about the scores; returns the numbers of matches, visible measurements and scored pixels."""
+def _find_blind_frames(context: Context, views: Sequence[FrameView], found: Scores) -> list[str]:
+    """The frames that show no part of the reference; warns of them."""
     blind = [view.frame_id for view, score in zip(views, found.frames, strict=True) if not score.n_visible]
-    counts = tuple(
-        sum(getattr(score, name) for score in found.frames) for name in ("n_matches", "n_visible", "n_scored")
-    )
-    context.record_item_counts(len(views), 0)
-    context.record_fact("matches", counts[0])
-    context.record_fact("matches_with_reference", counts[2])
-    context.record_fact("frames_that_see_no_truth", blind)
     if blind:
         context.warn(
             f"{len(blind)} of {len(views)} frames show no part of the reference data and "
             f"are not scored, for example {blind[0]}"
         )
-    return counts
+    return blind
 
 
 def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
     """Checks that baselines, matcher, reference and control points are available and fit the flight."""
-    geoid = setting("ingest.geoid")
+    geoid, ingested = setting("ingest.geoid"), IngestFacts.of(facts)
 
     def check_networks() -> None:
         BaselineOptions.resolve(config.baselines, config.models, setting("match.device"))
@@ -203,11 +207,13 @@ def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping
         if config.depth_images is not None:
             find_files(config.depth_images, DEPTH_IMAGE_SUFFIXES)
         else:
-            check_lidar_transforms(config.lidar, config.lidar_height_datum, expected_map_facts(setting, facts), geoid)
+            check_lidar_transforms(
+                config.lidar, config.lidar_height_datum, with_expected_datum(setting, ingested), geoid
+            )
 
     def check_control() -> None:
         if config.control_points is not None:
-            expected = expected_map_facts(setting, facts)
+            expected = with_expected_datum(setting, ingested)
             load_surveyed_points(config.control_points, config.control_height_datum, expected, geoid, "score")
 
     run_checks(check_networks, check_reference, check_control)

@@ -6,9 +6,10 @@ from dataclasses import replace
 from itertools import chain, islice
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import ScoreFacts, SensitivityFacts
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
-from pipeline.evaluation.depth_samples import DepthOptions, evenly_spaced_rows
+from pipeline.evaluation.depth_samples import evenly_spaced_rows
 from pipeline.evaluation.scoring import to_json
 from pipeline.evaluation.sensitivity import (
     ACROSS,
@@ -22,7 +23,9 @@ from pipeline.evaluation.sensitivity import (
     split_flight_lines,
     summarize_tolerance,
 )
-from pipeline.flight import Flight, pair_poses_from_table
+from pipeline.flight import pair_poses_from_table
+from stages.runs.loading import load_flight
+from stages.runs.score_inputs import load_depth_options
 from stages.runs.settings import SensitivityConfig
 
 _PAIRS_PER_SHARD = 2
@@ -30,16 +33,16 @@ _PAIRS_PER_SHARD = 2
 
 def run(config: SensitivityConfig, context: Context) -> str:
     """Injects errors into some pairs of each flight line; writes `sensitivity.json`."""
-    options = DepthOptions.load(context)
+    options = load_depth_options(context)
     options = replace(options, max_range_m=config.max_range_m or options.limits.max_range_m)
-    scores, dense = context.input_path("scores"), context.facts("score").get("correspondence") == "dense"
+    scores, dense = context.input_path("scores"), context.facts_of(ScoreFacts).correspondence == "dense"
     reference = ReferenceTable.of(scores, context.input_path("depths"), options.methods[0], dense=dense)
     if dense:
         context.warn(
             "sensitivity compares with the depths of this run, not with LiDAR; to compare with LiDAR, set "
             "score.correspondence=sparse and run again"
         )
-    flight, with_reference = Flight.load(context, "refined_cameras", "poses", "pairs"), reference.pairs()
+    flight, with_reference = load_flight(context, "refined_cameras", "poses", "pairs"), reference.pairs()
     flight = replace(flight, pairs={name: pair for name, pair in flight.pairs.items() if name in with_reference})
     if not flight.pairs:
         raise _no_reference_error(reference, 0)
@@ -61,7 +64,7 @@ def run(config: SensitivityConfig, context: Context) -> str:
     if not any(row["n"] for row in rows):
         raise _no_reference_error(reference, len(pairs))
     context.record_item_counts(len(pairs), 0)
-    context.record_fact("reference", reference.kind)
+    context.record_facts(SensitivityFacts(reference=reference.kind))
     limits = error_tolerance(rows, options.methods[0], reference.kind)
     result = {"reference": reference.kind, "method": options.methods[0], "withstood": limits, "curves": rows}
     (context.output_path("sensitivity") / "sensitivity.json").write_text(to_json(result), encoding="utf-8")

@@ -16,7 +16,8 @@ from pathlib import Path
 import numpy as np
 
 from benchmarks.support.measured import measured
-from pipeline.geodesy.map_datum import map_facts
+from pipeline.engine.run_folder import RunFolder
+from pipeline.geodesy.map_datum import with_map_datum
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.reprojection import run_transform
 from pipeline.simulation.flight_truth import configured, facts
@@ -30,7 +31,10 @@ def compare(script: str, run: Path, scratch: Path) -> str:
     cost = measured([*PROGRAM, "run", "--out", run, *only_dense, "--jobs", "1"], scratch / "log")
     sys.argv[1:] = str(run), str(scratch)
     peer, ingest = runpy.run_path(script), configured(run, "ingest")
-    transform = run_transform(ingest["crs"], ingest["geoid"], map_facts(facts(run, "ingest"), facts(run, "refine")))
+    recorded = RunFolder(run).facts
+    transform = run_transform(
+        ingest["crs"], ingest["geoid"], with_map_datum(recorded.ingest, recorded.refine.map_datum)
+    )
     points = transform.enu_from_crs(np.vstack([*map(coordinates, PointDataset(run / "dense" / "points").tables())]))
     ours, theirs = peer["raster"](points, points[:, 2], peer["coarse"]), peer["after"]
     return (

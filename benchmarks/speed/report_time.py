@@ -21,10 +21,10 @@ from pipeline.engine.executors import SerialExecutor, keep_freed_memory, limit_t
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.stage import Context
-from pipeline.flight import Flight
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import image_files
 from pipeline.images.reading import read_colour
+from stages.runs.loading import load_flight
 from stages.runs.registry import STAGES
 from stages.runs.workflow import stored_configuration
 
@@ -44,7 +44,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as work:
         context = Context(stage, folder, stored_configuration(folder), SerialExecutor(), ProgressReporter(), Path(work))
         context.output_path("report").mkdir()
-        camera = next(iter(Flight.load(context, "refined_cameras").cameras.values()))
+        camera = next(iter(load_flight(context, "refined_cameras").cameras.values()))
         camera.project(camera.rays(np.zeros((1, 2))))
         root = context.records()["ingest"]["facts"]["photo_root"]
         images = list(image_files(context.read("frames"), root, folder.output_path("images"), folder.cache).values())

@@ -20,6 +20,8 @@ from pipeline.engine.text_encodings import decode_text
 from pipeline.engine.workflow_text import parse_toml
 
 Sections = dict[str, dict[str, Any]]
+# The default of `max_failed_share` in every stage.
+MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
 _MAX_SHOWN_CHARACTERS = 200
 _METRES = re.compile(r"\s*+([-+]?[\d.,]++(?:[eE][-+]?\d+)?|nan|[-+]?inf)\s*+m?\s*+")

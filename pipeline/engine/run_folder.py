@@ -17,6 +17,7 @@ from filelock import FileLock, Timeout
 
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
+from pipeline.engine.facts import RunFacts
 from pipeline.engine.manifests import MANIFEST_VERSION, PROGRAM, read_manifest, with_checksum
 from pipeline.engine.storage import move
 from pipeline.engine.versions import installed_versions
@@ -62,6 +63,11 @@ class RunFolder:
     def workflow(self) -> dict[str, dict[str, Any]]:
         """The configuration of the last run without default values, by section."""
         return self.manifest.get("workflow", {})
+
+    @property
+    def facts(self) -> RunFacts:
+        """The facts that the stages recorded."""
+        return RunFacts.from_records(self.manifest.get("stages", {}))
 
     def output_path(self, name: str) -> Path:
         """The path of a table or dataset."""

@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from pipeline.engine.config import Configuration
+from pipeline.engine.config import MAX_FAILED_SHARE, Configuration
 from pipeline.engine.executors import Executor
+from pipeline.engine.facts import IngestFacts, StageFacts
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, finished_file, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
@@ -21,6 +22,7 @@ from schemas import TABLES
 
 # A distance in metres, or the one that `pair` finds for the flight.
 AutoDistance = Annotated[float, Field(gt=0.0)] | Literal["auto"]
+_Facts = TypeVar("_Facts", bound=StageFacts)
 
 
 class StageConfig(BaseModel):
@@ -29,7 +31,7 @@ class StageConfig(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
 
     max_failed_share: float = Field(
-        default=0.5,
+        default=MAX_FAILED_SHARE,
         ge=0.0,
         le=1.0,
         description="Largest share of failed items; above it the run ends with exit code 8 (1)",
@@ -142,8 +144,12 @@ class Context(Work):
         _check_declared(key, self.stage.reads_settings)
         return self.configuration.value(key)
 
-    def facts(self, stage: str) -> Mapping[str, Any]:
+    def facts_of(self, kind: type[_Facts]) -> _Facts:
         """The facts that an earlier stage recorded."""
+        return kind.of(self.facts(kind.stage))
+
+    def facts(self, stage: str) -> Mapping[str, Any]:
+        """The facts that an earlier stage recorded, as JSON."""
         _check_declared(stage, self.stage.reads_facts)
         return (self.folder.stage_record(stage) or {}).get("facts", {})
 
@@ -152,14 +158,19 @@ class Context(Work):
         found = {stage: self.folder.stage_record(stage) for stage in self.stage.reads_records}
         return {stage: record for stage, record in found.items() if record is not None}
 
+    def record_facts(self, facts: StageFacts) -> None:
+        """Stores facts in the manifest, beside those that the stage has recorded so far."""
+        for key, value in facts.to_json().items():
+            self.record_fact(key, value)
+
     def record_fact(self, key: str, value: Any) -> None:
         """Stores a JSON value in the manifest: an assumption, a count or a source."""
         self.recorded_facts[key] = value
 
-    def check_later_stages(self) -> None:
-        """Runs the preflights of the later stages on the facts recorded so far; ingest calls it before long work."""
+    def check_later_stages(self, facts: IngestFacts | None = None) -> None:
+        """Runs the preflights of the later stages on these facts, or those recorded so far, before long work."""
         if self.later_checks is not None:
-            self.later_checks(self.recorded_facts)
+            self.later_checks(self.recorded_facts if facts is None else facts.to_json())
 
     def print_message(self, text: str) -> None:
         """Prints one line on stderr."""
@@ -191,11 +202,6 @@ class Context(Work):
         job = partial(_write_shard, self.output_path(name), name, function, shard)
         for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
             pass
-
-
-def resolve_distance(value: float | str, context: Context, name: str) -> float:
-    """A setting in metres; for "auto" the distance of that name in the facts of `pair`."""
-    return float(context.facts("pair")["distances"][name] if value == "auto" else value)
 
 
 def _check_declared(name: str, declared: Sequence[str]) -> None:

@@ -52,6 +52,11 @@ class Work:
     def _own_folder(self) -> TemporaryDirectory[str]:
         return TemporaryDirectory(prefix="epitransfer.", ignore_cleanup_errors=True)
 
+    def warn(self, text: str) -> None:
+        """Prints a warning on stderr, if there is a reporter."""
+        if self.reporter:
+            self.reporter.print_message(f"warning: {text}")
+
     def map(
         self,
         function: Callable[[Sequence[Item]], Result],

@@ -10,17 +10,9 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.evaluation.reference import flight_height_datum
 from pipeline.flight import Flight
-from pipeline.geodesy.map_datum import map_facts
 from pipeline.geometry.arrays import Floats
-from pipeline.georeferencing.control_points import (
-    GroundControlPoint,
-    find_control_points,
-    is_checkpoint,
-    load_surveyed_points,
-)
+from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import (
     FEWEST_POINTS,
     GcpError,
@@ -78,25 +70,13 @@ def fit_reference_shift(points: Sequence[GroundControlPoint], flight: Flight, wh
     return ReferenceShift(shift, covariance, control_m, tuple(residuals), tuple(errors), without, tuple(warnings))
 
 
-def evaluate_control_points(
-    context: Context, location: str, height_datum: str | None, sigma_m: float
-) -> tuple[ReferenceShift, dict[str, Any], dict[str, Any] | None]:
-    """The shift of the reference from at least three control points, and the errors at the points.
+def control_metrics(
+    points: Sequence[GroundControlPoint], shift: ReferenceShift, used_m: Floats, sigma_m: float
+) -> tuple[dict[str, Any], dict[str, Any] | None]:
+    """`control_points` and `checkpoints` of metrics.json, and `checkpoints` without the shift.
 
-    These are `control_points` and `checkpoints` of metrics.json, and `checkpoints` without the shift.
+    Points at the positions `used_m` (n, 3), which refine has used, are no checkpoints.
     """
-    flight_height_datum(context)
-    flight = Flight.load(context, "refined_cameras", "poses", "pose_covariances")
-    points = find_control_points(context, "score", location, height_datum, sigma_m, flight.cameras)
-    shift = fit_reference_shift(points, flight, location)
-    for warning in shift.warnings:
-        context.warn(warning)
-    used_m = np.zeros((0, 3))
-    if (refined_with := context.setting("refine.control_points")) is not None:
-        datum, geoid = context.setting("refine.control_height_datum"), context.setting("ingest.geoid")
-        facts = map_facts(context.facts("ingest"), context.facts("refine"))
-        listed, places_m, _ = load_surveyed_points(refined_with, datum, facts, geoid, "refine")
-        used_m = places_m[[not is_checkpoint(point.name) for point in listed.points]]
     independent = {point.name for point in independent_points(points, used_m)}
     with_shift, without = (
         [error for error in errors if error.name in independent] for errors in (shift.errors, shift.errors_without)
@@ -107,7 +87,7 @@ def evaluate_control_points(
         # For the map.
         metrics["by_point"][point.name]["position_m"] = point.surveyed_m.tolist()
     checkpoints = checkpoint_metrics(with_shift, sigma_m, independent=False)
-    return shift, {"control_points": metrics, "checkpoints": checkpoints}, checkpoint_metrics(without, sigma_m)
+    return {"control_points": metrics, "checkpoints": checkpoints}, checkpoint_metrics(without, sigma_m)
 
 
 def independent_points(marks: Sequence[GroundControlPoint], used_m: Floats) -> list[GroundControlPoint]:

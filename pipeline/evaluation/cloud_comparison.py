@@ -16,7 +16,6 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from scipy.spatial import cKDTree
 
-from pipeline.engine.stage import Context
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.lidar_store import LidarSurvey, box_in_crs
 from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns
@@ -488,19 +487,6 @@ class CloudScoring:
     max_range_m: float  # largest distance from the camera that is scored
     survey_covariance: Floats | None  # (3, 3) covariance of a return, m^2, ENU; None if unknown
 
-    @staticmethod
-    def load(
-        context: Context, survey: LidarSurvey | None, max_range_m: float, lidar_sigma_m: float | None
-    ) -> CloudScoring | None:
-        """The settings of a run; None without points or tiles. `lidar_sigma_m` is the stated sigma of a return."""
-        folder = context.input_path("points")
-        if survey is None or not folder.exists():
-            return None
-        points = FusedPointIndex.from_folder(folder, survey)
-        covariance = _survey_covariance(survey.tiles, lidar_sigma_m)
-        context.record_fact("returns_carry_covariance", covariance is not None)
-        return CloudScoring(points, max_range_m, covariance)
-
     def near_frames(self, frames: Sequence[FrameView]) -> PointCloud:
         """The fused points near some frames."""
         centres = np.array([frame.pose.centre for frame in frames])
@@ -533,7 +519,7 @@ class CloudScoring:
         return sums, m3c2_distances(points, own, reference, near.spacing_m, translation_covariance)
 
 
-def _survey_covariance(tiles: Sequence[LidarTile], stated_sigma_m: float | None) -> Floats | None:
+def return_covariance(tiles: Sequence[LidarTile], stated_sigma_m: float | None) -> Floats | None:
     """The (3, 3) covariance of a return, m^2, as stated or from the first returns of each tile; None if unknown."""
     if stated_sigma_m is not None:
         return stated_sigma_m**2 * np.eye(3)

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -14,21 +13,18 @@ import pyarrow.compute as pc
 
 from pipeline.depth.estimation import DepthLimits, MethodDepths, estimate_depths
 from pipeline.engine.errors import InputError
-from pipeline.engine.stage import Context, resolve_distance
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.metrics import has_depth
 from pipeline.evaluation.reference import FrameReference, FrameView
-from pipeline.flight import Flight, FramePair, numpy_column, relative_poses_from_table
+from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
-from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.matches import MatchRays, SeenLens
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView
 from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.flow_matcher import DenseMatcher
 from pipeline.matching.matcher import PairImage, SearchLimits
-from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
-from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.matching.matcher_factory import MatcherOptions
 from pipeline.matching.pair_matching import match_pair
 
 
@@ -137,13 +133,6 @@ class MatchSampleSource:
     depths: Path  # folder of the dataset `depths`
     methods: tuple[str, ...]  # every method in it, the published one first
 
-    @staticmethod
-    def load(context: Context) -> MatchSampleSource:
-        """The depths of a run."""
-        depths, published = context.input_path("depths"), context.setting("depth.methods")[0]
-        methods = sorted(distinct_values(depths, "depths", "method"), key=lambda name: (name != published, name))
-        return MatchSampleSource(depths, tuple(methods))
-
     def for_frames(self, frames: Sequence[FrameView]) -> DepthSamples:
         """Reads the samples of some frames."""
         ids = pa.array([frame.frame_id for frame in frames])
@@ -175,18 +164,6 @@ class DepthOptions:
     virtual_baseline_m: float  # distance of a lateral or vertical view
     limits: DepthLimits
     max_range_m: float = np.inf  # for `sensitivity`: larger depths are set to this distance
-
-    @staticmethod
-    def load(context: Context) -> DepthOptions:
-        """The settings of the stage `depth`."""
-        relative, miss = (context.setting(f"depth.{name}") for name in ("max_relative_sigma", "max_miss_sigmas"))
-        range_m = resolve_distance(context.setting("depth.max_range_m"), context, "farthest_m")
-        return DepthOptions(
-            tuple(context.setting("depth.methods")),
-            VirtualView(context.setting("depth.virtual_view")),
-            context.setting("depth.virtual_baseline_m"),
-            DepthLimits(relative, range_m, miss),
-        )
 
     def estimate(self, method: str, rays: MatchRays, pose: RelativePose, median_error_rad: float) -> MethodDepths:
         """The depths of a pair's matches by one method; `median_error_rad` is the median epipolar error of the pair."""
@@ -234,28 +211,6 @@ class DenseSampleSource:
     epipolar_error_px: Mapping[str, float]  # median epipolar error by pair_id
     matcher: MatcherOptions  # "raft" or "dis", with weights and device
     search: SearchLimits
-
-    @staticmethod
-    def load(context: Context, matcher: str) -> DenseSampleSource:
-        """The settings of a run, for the matcher "raft" or "dis"."""
-
-        def match(key: str) -> Any:
-            return context.setting(f"match.{key}")
-
-        relative = context.read("relative_poses")
-        errors_px = np.nan_to_num(numpy_column(relative, "median_after_px")).tolist()
-        weights = find_matcher_weights(matcher, match("weights"))
-        device = choose_matcher_device(matcher, match("device"))
-        nearest_m = resolve_distance(match("nearest_m"), context, "nearest_m")
-        tolerance = EpipolarTolerance(match("band_sigmas"), match("sigma_px"), nearest_m)
-        return DenseSampleSource(
-            DepthOptions.load(context),
-            Flight.load(context, "refined_cameras", "poses", "pairs", "images"),
-            relative_poses_from_table(relative),
-            dict(zip(numpy_column(relative, "pair_id"), errors_px, strict=True)),
-            MatcherOptions(matcher, match("max_image_px"), weights=weights, device=device),
-            SearchLimits(tolerance, match("consensus_px"), match("max_image_px")),
-        )
 
     @property
     def methods(self) -> tuple[str, ...]:

@@ -13,12 +13,9 @@ from pyproj import CRS
 from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EmptyResultError, ResourceError
-from pipeline.engine.stage import Context
 from pipeline.engine.work import Work
-from pipeline.geodesy.conversion_record import CONVERSION, check_same_conversion, conversion_warnings, rerun_command
 from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
-from pipeline.geodesy.map_datum import map_facts, map_geoid
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.readers.lidar.decoding import (
@@ -87,20 +84,6 @@ class LidarSurvey:
     frame: EnuFrame | None = None  # local frame; None for tiles that are already in it
     geoid: GeoidSetting = None  # geoid height in metres, a grid file, or None, as configured
     height_datum: str = LOCAL  # height datum of the frame
-
-    @classmethod
-    def for_run(cls, context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> Self:
-        """Tiles with the frame and the geoid of a run; warns if their conversion could be more accurate."""
-        facts = map_facts(context.facts("ingest"), context.facts("refine"))
-        geoid = map_geoid(context.setting("ingest.geoid"), facts, context.setting("ingest.crs"))
-        control = context.facts("refine").get(CONVERSION) or facts.get(CONVERSION)
-        check_same_conversion(control, geoid)
-        survey = cls(tiles, EnuFrame(**facts["origin"]), geoid, height_datum)
-        for transform in survey.transforms().values():
-            if isinstance(transform, CrsTransform):
-                for text in conversion_warnings(transform, rerun_command("score"), control):
-                    context.warn(f"LiDAR: {text}")
-        return survey
 
     @property
     def from_above(self) -> bool:

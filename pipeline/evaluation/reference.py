@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
@@ -15,7 +14,8 @@ import pyarrow.parquet as pq
 from scipy import ndimage
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError, run_checks
-from pipeline.engine.stage import Context
+from pipeline.engine.facts import IngestFacts, Json
+from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_depth import (
     AERIAL_SPREAD,
     CLOSE_RANGE_SPREAD,
@@ -30,10 +30,10 @@ from pipeline.evaluation.lidar_depth import (
     visible_returns,
 )
 from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, store_returns
-from pipeline.flight import Flight, frame_covariances_from_table, numpy_column, numpy_columns
+from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import CrsTransform, height_datum_hint
-from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.map_datum import MAP_DATUM, MapDatum, map_facts
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
+from pipeline.geodesy.map_datum import MapDatum, frame_at
 from pipeline.geodesy.vertical_datums import (
     ELLIPSOIDAL,
     UNCONVERTIBLE,
@@ -46,9 +46,8 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.readers.files import find_remote_tiles, find_tiles
-from pipeline.readers.lidar.depth_images import find_depth_images, read_depth_image
+from pipeline.readers.lidar.depth_images import read_depth_image
 from pipeline.readers.lidar.tiles import read_tile
-from pipeline.readers.remote_copies import copy_remote_files
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +58,6 @@ class FrameView:
     camera: Camera
     pose: CameraPose
     covariance: Floats  # (6, 6) covariance of the pose: rotation (rad) and position (m), ENU
-
-
-def load_frame_views(context: Context, wanted: set[str]) -> list[FrameView]:
-    """The wanted frames with their cameras and poses, in the order of `poses`."""
-    flight = Flight.load(context, "refined_cameras", "poses")
-    covariances = frame_covariances_from_table(context.read("poses"))
-    return [
-        FrameView(frame_id, flight.cameras[frame_id], pose, covariances[frame_id])
-        for frame_id, pose in flight.refined_poses.items()
-        if frame_id in wanted
-    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,64 +268,36 @@ FrameReference = FrameReturns | FrameDepthImage
 """The reference as seen by one frame."""
 
 
-def _load_survey(context: Context, lidar: str | tuple[str, ...] | None, height_datum: str | None) -> LidarSurvey:
-    """Reads the headers of the tiles; without `lidar`, those of the run's own sweeps."""
-    if lidar is None:
-        found = sorted(context.input_path("sweeps").rglob("*.laz"))
-        if not found:
-            raise _missing_reference_error()
-        return LidarSurvey(tuple(read_tile(path, local=True) for path in found))
-    datum = flight_height_datum(context)
-    copies = map(Path, copy_remote_files(context, find_remote_tiles(lidar)))
-    tiles = tuple(read_tile(path, height_datum, local=datum is None) for path in (*find_tiles(lidar), *copies))
-    if datum is None:
-        return LidarSurvey(tiles)
-    return LidarSurvey.for_run(context, tiles, datum)
-
-
-def check_lidar(lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: Mapping[str, Any]) -> None:
+def check_lidar(lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: IngestFacts | Json) -> None:
     """Raises the errors of `load_lidar_reference` about the tiles before the run starts."""
     if lidar is None:
-        if not facts.get("sweep_points"):
-            raise _missing_reference_error()
+        if not IngestFacts.of(facts).sweep_points:
+            raise missing_reference_error()
         return
     run_checks(
-        lambda: None if is_local(facts) else _check_datums([MapDatum.from_facts(facts).frame_heights]),
+        lambda: None if is_local(facts) else check_datums([MapDatum.from_facts(facts).frame_heights]),
         lambda: [read_tile(path, height_datum, local=is_local(facts)) for path in find_tiles(lidar)],
         lambda: find_remote_tiles(lidar),
     )
 
 
 def check_lidar_transforms(
-    lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: Mapping[str, Any], geoid: float | str | None
+    lidar: str | tuple[str, ...] | None, height_datum: str | None, facts: IngestFacts | Json, geoid: float | str | None
 ) -> None:
     """As `check_lidar`; also checks that the tiles can be converted to the local frame, which may need a geoid."""
     check_lidar(lidar, height_datum, facts)
-    if lidar is not None and facts.get("origin"):
+    if lidar is not None and (origin := IngestFacts.of(facts).origin):
         tiles = tuple(read_tile(path, height_datum) for path in find_tiles(lidar))
-        LidarSurvey(tiles, EnuFrame(**facts["origin"]), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
+        LidarSurvey(tiles, frame_at(origin), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
 
 
-def is_local(facts: Mapping[str, Any]) -> bool:
+def is_local(facts: IngestFacts | Json) -> bool:
     """Whether the run has a local frame without a position on earth."""
-    return bool(facts.get("world", EARTH) == LOCAL_WORLD)
+    return IngestFacts.of(facts).world == LOCAL_WORLD
 
 
-def flight_height_datum(context: Context) -> str | None:
-    """The height datum of the flight, which must be comparable; None in a local frame."""
-    if is_local(context.facts("ingest")):
-        return None
-    facts = map_facts(context.facts("ingest"), context.facts("refine"))
-    if MAP_DATUM in facts:
-        datums = [MapDatum.from_facts(facts).frame_heights]
-    else:
-        frames = context.read("frames")
-        datums = sorted(set(frames.filter(frames.column("usable")).column("height_datum").to_pylist()))
-    _check_datums(datums)
-    return str(datums[0])
-
-
-def _check_datums(datums: Sequence[str]) -> None:
+def check_datums(datums: Sequence[str]) -> None:
+    """Raises an error unless the flight has one height datum, which can be compared with that of LiDAR."""
     if len(datums) != 1 or datums[0] in UNCONVERTIBLE:
         raise MissingInformationError(
             "E-SCORE-02", "the flight's heights cannot be compared with LiDAR heights", where="[score]",
@@ -347,40 +307,22 @@ def _check_datums(datums: Sequence[str]) -> None:
         )  # fmt: skip
 
 
-def load_lidar_reference(
-    context: Context,
-    lidar: str | tuple[str, ...] | None,
-    height_datum: str | None,
-    views: Sequence[FrameView],
-    max_range_m: float,
-    margin_m: float,
+def build_lidar_reference(
+    work: Work, survey: LidarSurvey, views: Sequence[FrameView], max_range_m: float, margin_m: float
 ) -> tuple[LidarReference, LidarSurvey]:
-    """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight."""
-    survey = _load_survey(context, lidar, height_datum)
+    """The reference from the returns of a survey, and its tiles near the flight."""
     centres = np.array([view.pose.centre for view in views])
     near = replace(survey, tiles=survey.overlapping(centres, max_range_m + margin_m))
     if not near.tiles:
         raise _no_overlap_error(survey, centres, max_range_m)
-    context.record_fact("lidar", "the run's own sweeps" if lidar is None else "tiles named")
-    context.record_fact("lidar_tiles", {"given": len(survey.tiles), "used": len(near.tiles)})
-    context.record_fact("lidar_heights", sorted({transform.height_note for transform in survey.transforms().values()}))
     focal_px = max(view.camera.focal_px for view in views)
-    folder = context.scratch / "returns"
-    store = store_returns(context, near, centres, max_range_m + margin_m, folder, focal_px)
+    store = store_returns(work, near, centres, max_range_m + margin_m, work.scratch / "returns", focal_px)
     per_photo = not near.from_above and {view.frame_id for view in views} <= set(store.tile_names)
-    context.record_fact("scan_per_photo", per_photo)
     return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo), near
 
 
-def load_depth_images(context: Context, location: str, units_per_metre: float, max_range_m: float) -> DepthImages:
-    """The reference from depth images of the photos, in a folder or glob."""
-    times = Flight.load(context).time_ns
-    found, gap_s = find_depth_images(location, {name: None if t is None else t * 1e-9 for name, t in times.items()})
-    context.record_fact("depth_images", {"frames": len(times), "with_depth": len(found), "largest_gap_s": gap_s})
-    return DepthImages(found, units_per_metre, max_range_m)
-
-
-def _missing_reference_error() -> UsageError:
+def missing_reference_error() -> UsageError:
+    """The error of a run that has neither tiles nor sweeps."""
     return UsageError(
         "E-SCORE-06", "no reference data to compare the depths with", where="score.lidar",
         found="no LiDAR tiles, and no LiDAR scans in the run",
@@ -425,14 +367,19 @@ _MOST_ROWS = 100_000
 _COLUMNS = ["frame_id", "u", "v", "depth_m", "reference_m"]
 
 
-def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path) -> None:
-    """Raises an error if a wrong height datum separates the points from LiDAR; warns about other differences."""
+def compare_heights(
+    work: Work, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path, facts: IngestFacts
+) -> None:
+    """Raises an error if a wrong height datum separates the points from LiDAR; warns about other differences.
+
+    `facts` come from `with_map_datum`.
+    """
     above_m, height_m = median_height_difference(views, pixels)
     if survey.frame is None or abs(above_m) < max(_LEAST_M, _LEAST_SHARE * height_m):
         return
     found = f"the points lie {abs(above_m):.1f} m {'above' if above_m > 0.0 else 'below'} the LiDAR (median)"
-    if MAP_DATUM in map_facts(context.facts("ingest"), context.facts("refine")):
-        context.warn(f"{found}; the scores include this difference. Check the height datums of map and LiDAR")
+    if facts.map_datum:
+        work.warn(f"{found}; the scores include this difference. Check the height datums of map and LiDAR")
         return
     for transform in survey.transforms().values():
         if not isinstance(transform, CrsTransform) or not is_orthometric(transform.crs_datum):
@@ -446,7 +393,7 @@ def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameVi
                     where="ingest.height_datum", found=f"{found}, and the geoid height is {undulation_m:.1f} m",
                     expected="points on the LiDAR surface", hint=f"--set ingest.height_datum={datum}",
                 )  # fmt: skip
-    context.warn(f"{found}; the scores include this difference. Check ingest.height_datum, or add score.control_points")
+    work.warn(f"{found}; the scores include this difference. Check ingest.height_datum, or add score.control_points")
 
 
 def median_height_difference(views: Sequence[FrameView], pixels: Path) -> tuple[float, float]:

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from scipy.linalg import block_diag
 
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.cloud_comparison import CloudScoring, CloudSums, RandomSample, m3c2_metrics
@@ -333,7 +333,7 @@ def _table(scored: ScoredPixels) -> pa.Table:
     )
 
 
-def score_run(context: Context, job: ScoringJob, views: Sequence[FrameView], folder: Path, shard: int) -> list[Scores]:
+def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder: Path, shard: int) -> list[Scores]:
     """Scores the frames of a run, `shard` at once, and writes `pixels.parquet`.
 
     With a shift, the first scores and the pixels are those with it, the second scores those without it.

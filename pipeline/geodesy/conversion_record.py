@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
 
@@ -10,13 +10,15 @@ import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import Conversion, Json
 from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
+from pipeline.geodesy.enu import AUTO_DATUM
+from pipeline.geodesy.map_datum import frame_at
 from pipeline.geodesy.operations import grids_command
 from pipeline.geodesy.units import horizontal_part
 from pipeline.geodesy.vertical_datums import GeoidSetting
 
-# The fact in which a stage records its conversion: of a positions file, of control points, or of the map.
+# The key of the conversion of a positions file in the metadata of its log.
 CONVERSION = "conversion"
 # Versions of PROJ agree much better than this.
 _SAME_M = 0.01
@@ -28,7 +30,7 @@ def rerun_command(stage: str) -> str:
 
 
 def record_conversion(transform: CrsTransform, stage: str = "fuse") -> dict[str, Any]:
-    """The conversion as a fact of a stage."""
+    """The JSON of a `Conversion`."""
     site, operation = transform.frame, transform.operation
     datum = site.datum if site.epoch is None else f"{site.datum} at epoch {site.epoch:.2f}"
     if site.datum == AUTO_DATUM:
@@ -51,24 +53,24 @@ def record_conversion(transform: CrsTransform, stage: str = "fuse") -> dict[str,
     }
 
 
-def _repeat(record: Mapping[str, Any], geoid: GeoidSetting) -> CrsTransform:
+def _repeat(record: Conversion, geoid: GeoidSetting) -> CrsTransform:
     """A recorded conversion with the grids of today."""
-    frame = EnuFrame(**record["frame"])
-    return CrsTransform(CRS(record["crs"]), frame, record["frame_heights"], geoid, record["height_datum"])
+    return CrsTransform(CRS(record.crs), frame_at(record.frame), record.frame_heights, geoid, record.height_datum)
 
 
-def shares_datum(crs: CRS, record: Mapping[str, Any] | None) -> bool:
+def shares_datum(crs: CRS, record: Conversion | Json | None) -> bool:
     """Whether a recorded conversion has the horizontal datum of a CRS."""
-    return record is not None and horizontal_part(CRS(record["crs"])).datum == horizontal_part(crs).datum
+    return record is not None and horizontal_part(CRS(Conversion.of(record).crs)).datum == horizontal_part(crs).datum
 
 
-def conversion_warnings(transform: CrsTransform, again: str, control: Mapping[str, Any] | None = None) -> Iterator[str]:
+def conversion_warnings(transform: CrsTransform, again: str, control: Conversion | Json | None = None) -> Iterator[str]:
     """What makes a conversion less accurate than it could be; `again` says how to repeat it.
 
     `control` is the record of the control points or the positions file. Errors cancel on the way back to its datums.
     """
+    control = None if control is None else Conversion.of(control)
     operations = [] if shares_datum(transform.crs, control) else [transform.operation]
-    for geoid in () if control and control["height_datum"] == transform.crs_datum else transform.geoids:
+    for geoid in () if control and control.height_datum == transform.crs_datum else transform.geoids:
         operation = geoid.operation(transform.frame)
         if geoid.is_borrowed(transform.frame):
             fix = f" Run `{grids_command(operation.missing_grids)}`, then {again}" if operation.missing_grids else ""
@@ -91,24 +93,26 @@ def conversion_warnings(transform: CrsTransform, again: str, control: Mapping[st
             )
 
 
-def map_warnings(transform: CrsTransform, again: str, control: Mapping[str, Any] | None) -> Iterator[str]:
+def map_warnings(transform: CrsTransform, again: str, control: Conversion | Json | None) -> Iterator[str]:
     """The warnings of the whole way to a map: from `control`, if there is one, and then to its CRS."""
     yield from conversion_warnings(transform, again, control)
     if control is not None:
+        control = Conversion.of(control)
         surveyed = _repeat(control, transform.geoid)
-        yield from conversion_warnings(surveyed, rerun_command(control["stage"]), record_conversion(transform))
+        yield from conversion_warnings(surveyed, rerun_command(control.stage), record_conversion(transform))
 
 
-def check_same_conversion(record: Mapping[str, Any] | None, geoid: GeoidSetting) -> None:
+def check_same_conversion(record: Conversion | Json | None, geoid: GeoidSetting) -> None:
     """Refuses to build on a recorded conversion that gives other coordinates today."""
     if record is None:
         return
+    record = Conversion.of(record)
     now = _repeat(record, geoid)
-    moved_m = float(np.linalg.norm(now.enu_from_crs(np.array(record["origin"]))))
+    moved_m = float(np.linalg.norm(now.enu_from_crs(np.array(record.origin))))
     if moved_m > _SAME_M:
         raise MissingInformationError(
             "E-CRS-10", f"the run was made with other grids or settings; its coordinates would move by {moved_m:.2f} m",
             found=f"{now.operation.describe()}; {now.height_note}",
-            expected=f"{record['operation']}; {record['heights']}",
-            hint=grids_command(missing) if (missing := now.operation.missing_grids) else rerun_command(record["stage"]),
+            expected=f"{record.operation}; {record.heights}",
+            hint=grids_command(missing) if (missing := now.operation.missing_grids) else rerun_command(record.stage),
         )  # fmt: skip

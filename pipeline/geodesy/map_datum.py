@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, Self
+from typing import Self
 
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import IngestFacts, Json, Origin, RecordedDatum, require
 from pipeline.geodesy.crs import crs_height_datum, horizontal_map_crs, parse_crs
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
 from pipeline.geodesy.operations import find_operation
 from pipeline.geodesy.units import horizontal_part
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, Geoid, GeoidSetting, is_orthometric
-
-# The fact in which a stage records a `MapDatum`. Without it, the fact `height_datum` of ingest holds.
-MAP_DATUM = "map_datum"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,11 +26,12 @@ class MapDatum:
     position_datum: str = AUTO_DATUM  # the modern datum that control points give a frame without a stated one
 
     @classmethod
-    def from_facts(cls, facts: Mapping[str, Any]) -> Self:
-        """The datum in the facts of ingest, or in those that `map_facts` returns."""
-        if MAP_DATUM in facts:
-            return cls(**facts[MAP_DATUM])
-        source = facts["height_datum"]
+    def from_facts(cls, facts: IngestFacts | Json) -> Self:
+        """The datum in the facts of ingest, or in those that `with_map_datum` returns."""
+        facts = IngestFacts.of(facts)
+        if facts.map_datum:
+            return cls(**facts.map_datum.to_json())
+        source = require(facts.height_datum)
         # Ingest has converted orthometric heights to ellipsoidal ones.
         return cls(source, ELLIPSOIDAL if is_orthometric(source) else source)
 
@@ -55,29 +53,35 @@ class MapDatum:
                 datum = CRS.from_epsg(code).name
         return cls(heights, frame_heights, horizontal_map_crs(crs, frame).to_wkt(), datum)
 
-    def to_facts(self) -> dict[str, Any]:
-        """The datum as facts of a stage."""
-        return {MAP_DATUM: asdict(self)}
+    def to_record(self) -> RecordedDatum:
+        """The datum as a fact of a stage."""
+        return RecordedDatum(**asdict(self))
 
 
-def map_facts(ingest: Mapping[str, Any], later: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The facts of ingest, with the datum that a later stage has recorded."""
-    if MAP_DATUM not in later:
-        return ingest
-    facts = {**ingest, MAP_DATUM: later[MAP_DATUM]}
-    if (datum := MapDatum.from_facts(facts).position_datum) != AUTO_DATUM:
-        facts["origin"] = {**facts["origin"], "datum": datum}
-    return facts
+def with_map_datum(facts: IngestFacts, datum: RecordedDatum | None) -> IngestFacts:
+    """The facts of ingest, with the datum that a later stage has recorded, if any."""
+    if datum is None:
+        return facts
+    origin = facts.origin
+    if datum.position_datum != AUTO_DATUM:
+        origin = require(origin).model_copy(update={"datum": datum.position_datum})
+    return facts | IngestFacts(map_datum=datum, origin=origin)
 
 
-def map_geoid(geoid: GeoidSetting, facts: Mapping[str, Any], crs: CRS | str = "auto") -> GeoidSetting:
+def frame_at(origin: Origin | None) -> EnuFrame:
+    """The local frame at a recorded origin, which a run on earth has."""
+    return EnuFrame(**require(origin).to_json())
+
+
+def map_geoid(geoid: GeoidSetting, facts: IngestFacts | Json, crs: CRS | str = "auto") -> GeoidSetting:
     """`ingest.geoid` with the datum it belongs to: that of the control points or the log, else that of the points.
 
-    `facts` come from `map_facts`, and `crs` is that of the points. If none is orthometric, the setting stays as it is.
+    `facts` come from `with_map_datum`, and `crs` is that of the points. If none is orthometric, the setting stays.
     """
-    if geoid is None or isinstance(geoid, Geoid) or not facts.get("origin"):
+    facts = IngestFacts.of(facts)
+    if geoid is None or isinstance(geoid, Geoid) or not facts.origin:
         return geoid
-    datums = [MapDatum.from_facts(facts).heights, facts.get("height_datum", ELLIPSOIDAL)]
+    datums = [MapDatum.from_facts(facts).heights, facts.height_datum or ELLIPSOIDAL]
     if isinstance(crs, str) and crs.strip().lower() != "auto":
         crs = parse_crs(crs, "ingest.crs")
     if isinstance(crs, CRS) and crs.is_compound:

@@ -7,17 +7,18 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 from pyproj import CRS
 from pyproj.crs import CompoundCRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
+from pipeline.engine.facts import IngestFacts, Json, RecordedDatum
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
-from pipeline.geodesy.conversion_record import CONVERSION, conversion_warnings, record_conversion, rerun_command
+from pipeline.engine.work import Work
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
-from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
+from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.vertical_datums import CONTROL, DATUMS, UNKNOWN, GeoidSetting, label_heights, parse_height_datum
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
@@ -51,68 +52,52 @@ def is_checkpoint(name: str) -> bool:
     return name.upper().startswith(_CHECKPOINT)
 
 
-def find_control_points(
-    context: Context,
-    section: str,
-    location: str,
-    height_datum: str | None,
-    sigma_m: float,
-    cameras: Mapping[str, Camera],
-) -> list[GroundControlPoint]:
-    """The control points of a configuration section that are visible in photos; `cameras` are by frame_id.
-
-    Those of refine define the datum of the map, which is recorded as a fact. Others are converted to it.
-    """
-    facts, geoid = context.facts("ingest"), context.setting("ingest.geoid")
-    defined = control_datum_facts(location, height_datum, facts, geoid) if section == "refine" else {}
-    for name, value in defined.items():
-        context.record_fact(name, value)
-    facts = map_facts(facts, defined if section == "refine" else context.facts("refine"))
-    if section != "refine":
-        geoid = map_geoid(geoid, facts, context.setting("ingest.crs"))
-    listed, places, transform = _load_places(location, height_datum, facts, geoid, section)
-    context.record_fact("control_heights", transform.height_note)
-    for text in listed.losses:
-        context.warn(f"control points: {text}")
-    if defined:
-        # Fuse knows whether an error of this conversion reaches the map.
-        context.record_fact(CONVERSION, record_conversion(transform, section))
-    else:
-        control = None if section == "refine" else context.facts("refine").get(CONVERSION)
-        for text in conversion_warnings(transform, rerun_command(section), control or facts.get(CONVERSION)):
-            context.warn(f"control points: {text}")
-    frames = context.read("frames")
-    images = dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
-    points, left_out = match_observations(listed, places, sigma_m, images, cameras)
-    for row, why in list(left_out.items())[:1]:
-        context.warn(f"control points: {pluralize(len(left_out), 'row')} not used, for example {row}: {why}")
-    if defined and all(is_checkpoint(point.name) for point in points):
-        raise _not_visible_error(listed, left_out, cameras)
-    if not _has_heights(listed.crs) and height_datum is None and _is_in_feet(listed.crs):
-        context.warn(
-            f"control points: heights are read in the unit of x and y ({listed.crs.axis_info[0].unit_name}); if they "
-            f"are in metres, state their vertical CRS, for example --set {section}.control_height_datum=EPSG:5703"
-        )
-    return points
-
-
-def control_datum_facts(
-    location: str, stated: str | None, facts: Mapping[str, Any], geoid: float | str | None
-) -> dict[str, Any]:
-    """The datum that the control points of refine give the map, as facts; empty if all of them are checkpoints."""
+def control_datum(
+    location: str, stated: str | None, facts: IngestFacts, geoid: float | str | None
+) -> RecordedDatum | None:
+    """The datum that the control points of refine give the map; None if all of them are checkpoints."""
     listed, frame = _load_list(location, facts, "refine")
     if all(is_checkpoint(point.name) for point in listed.points):
-        return {}
+        return None
     crs, heights = _crs_with_heights(listed, stated, "refine.control_height_datum", CONTROL)
-    return MapDatum.from_survey(crs, heights or crs_height_datum(crs), frame, geoid).to_facts()
+    return MapDatum.from_survey(crs, heights or crs_height_datum(crs), frame, geoid).to_record()
 
 
-def expected_map_facts(setting: Callable[[str], Any], facts: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_expected_datum(setting: Callable[[str], Any], facts: IngestFacts) -> IngestFacts:
     """The facts of ingest, with the datum that refine will record."""
     if (location := setting("refine.control_points")) is None:
         return facts
     stated, geoid = setting("refine.control_height_datum"), setting("ingest.geoid")
-    return map_facts(facts, control_datum_facts(location, stated, facts, geoid))
+    return with_map_datum(facts, control_datum(location, stated, facts, geoid))
+
+
+def find_visible_points(
+    work: Work,
+    listed: GcpList,
+    places: Floats,
+    sigma_m: float,
+    frames: pa.Table,
+    cameras: Mapping[str, Camera],
+    *,
+    needs_control: bool,
+) -> list[GroundControlPoint]:
+    """As `match_observations`, with a warning of skipped rows. With `needs_control`, checkpoints are not enough."""
+    images = dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
+    points, left_out = match_observations(listed, places, sigma_m, images, cameras)
+    for row, why in list(left_out.items())[:1]:
+        work.warn(f"control points: {pluralize(len(left_out), 'row')} not used, for example {row}: {why}")
+    if needs_control and all(is_checkpoint(point.name) for point in points):
+        raise _not_visible_error(listed, left_out, cameras)
+    return points
+
+
+def warn_of_height_unit(work: Work, listed: GcpList, stated: str | None, section: str) -> None:
+    """Warns if nothing says whether the heights of a list in feet are in feet too."""
+    if not _has_heights(listed.crs) and stated is None and _is_in_feet(listed.crs):
+        work.warn(
+            f"control points: heights are read in the unit of x and y ({listed.crs.axis_info[0].unit_name}); if they "
+            f"are in metres, state their vertical CRS, for example --set {section}.control_height_datum=EPSG:5703"
+        )
 
 
 def _places_in_enu(
@@ -270,33 +255,34 @@ def _far_away(listed: GcpList, point: int, away_m: float, crs: CRS) -> InputErro
 
 
 def load_surveyed_points(
-    location: str, stated: str | None, facts: Mapping[str, Any], geoid: float | str | None, section: str
+    location: str, stated: str | None, facts: IngestFacts | Json, geoid: float | str | None, section: str
 ) -> tuple[GcpList, Floats, str]:
     """The control points that a configuration section names, their positions, and a note on their heights."""
-    listed, places, transform = _load_places(location, stated, facts, geoid, section)
+    listed, places, transform = load_places(location, stated, IngestFacts.of(facts), geoid, section)
     return listed, places, transform.height_note
 
 
-def _load_places(
-    location: str, stated: str | None, facts: Mapping[str, Any], geoid: GeoidSetting, section: str
+def load_places(
+    location: str, stated: str | None, facts: IngestFacts, geoid: GeoidSetting, section: str
 ) -> tuple[GcpList, Floats, CrsTransform]:
+    """The list of a configuration section, its positions (n, 3) in the local frame, and their conversion."""
     listed, frame = _load_list(location, facts, section)
     datum, geoid = MapDatum.from_facts(facts).frame_heights, map_geoid(geoid, facts)
     return listed, *_places_in_enu(listed, frame, datum, geoid, stated, f"{section}.control_height_datum")
 
 
-def _load_list(location: str, facts: Mapping[str, Any], section: str) -> tuple[GcpList, EnuFrame]:
+def _load_list(location: str, facts: IngestFacts, section: str) -> tuple[GcpList, EnuFrame]:
     key = f"{section}.control_points"
-    if facts.get("world", EARTH) == LOCAL_WORLD:
+    if facts.world == LOCAL_WORLD:
         raise MissingInformationError(
             "E-CONTROL-12", "control points cannot be used: this flight has no GNSS positions",
             where=key, found=location, expected="photos or a log with latitude and longitude",
             hint=f"remove the setting {key}",
         )  # fmt: skip
     listed = load_control_points(location)
-    if facts["origin"] is None:
+    if facts.origin is None:
         raise EmptyResultError(
             "E-CONTROL-13", "control points need usable photos, and the flight has none", where=location,
             hint="to see what is wrong with the photos: epitransfer run --out RUN --from ingest --to ingest",
         )  # fmt: skip
-    return listed, EnuFrame(**facts["origin"])
+    return listed, frame_at(facts.origin)

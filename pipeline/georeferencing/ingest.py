@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from pipeline.engine import limits
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.georeferencing.exposure_marks import MarkFile
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.images.cache import store_copies
@@ -44,7 +44,7 @@ def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str
     return files, empty
 
 
-def read_photos(context: Context, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
+def read_photos(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
     """Reads the tags of photos; a calibration replaces those of the camera."""
     work = partial(_read_photo_shard, calibration, context.cache)
     files = copy_remote_files(context, photos)

@@ -6,37 +6,34 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 
+from pipeline.engine.facts import IngestFacts, Origin
 from pipeline.engine.progress import pluralize
-from pipeline.engine.stage import Context
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
 from pipeline.readers.photos.dji_tags import PositionTrust
-from pipeline.readers.photos.photo_records import group_notes
+from pipeline.readers.photos.photo_records import PhotoRecord, group_notes
 
 
-def record_facts(context: Context, found: IngestTables, placed: GeoreferencedPhotos, root: str) -> None:
-    """Records facts for later stages and the manifest."""
+def collect_facts(found: IngestTables, placed: GeoreferencedPhotos, root: str) -> IngestFacts:
+    """The facts that are known before the photos are oriented."""
     source = found.heights.source_datum
     sources = Counter(record.time_source for record in placed.records if record.time_source)
-    facts = {
-        "photo_root": root,
-        "world": found.world,
-        "height_datum": found.heights.source_datum,
+    return IngestFacts(
+        photo_root=root,
+        world=found.world,
+        height_datum=source,
         # Without a geoid, orthometric heights stay in the local frame.
-        **(MapDatum(source, source).to_facts() if found.heights.datum == UNKNOWN != source else {}),
-        "height_datum_why": found.heights.reason,
-        "files": len(placed.records),
-        "origin": None if found.origin is None else asdict(found.origin),
-        "time_sources": dict(sorted(sources.items())),
-        "position_sources": _count_position_sources(found),
-    }
-    if placed.unmatched_exposures:
-        facts["exposures_without_photo"] = {name: list(texts) for name, texts in placed.unmatched_exposures.items()}
-    for name, fact in facts.items():
-        context.record_fact(name, fact)
+        map_datum=MapDatum(source, source).to_record() if found.heights.datum == UNKNOWN != source else None,
+        height_datum_why=found.heights.reason,
+        files=len(placed.records),
+        origin=None if found.origin is None else Origin(**asdict(found.origin)),
+        time_sources=dict(sorted(sources.items())),
+        position_sources=_count_position_sources(found),
+        exposures_without_photo={name: list(texts) for name, texts in placed.unmatched_exposures.items()} or None,
+    )
 
 
 def _count_position_sources(found: IngestTables) -> dict[str, int]:
@@ -62,39 +59,33 @@ def _position_problems(found: IngestTables) -> Iterator[str]:
     yield from found.warnings
 
 
-def report_warnings(
-    context: Context,
-    found: IngestTables,
-    placed: GeoreferencedPhotos,
-    logs: Sequence[LogStreams],
-    unread: Sequence[str],
-    *,
-    stated: bool = False,  # noqa: ARG001 - released; a time zone that matters is an error of the clock matching
-) -> None:
-    """Warns about everything that may make the result worse."""
-    frames = found.frames.to_pylist()
-    unusable = [frame for frame in frames if not frame["usable"]]
-    context.record_item_counts(len(frames), len(unusable))
+def list_problems(
+    found: IngestTables, placed: GeoreferencedPhotos, logs: Sequence[LogStreams], unread: Sequence[str]
+) -> Iterator[str]:
+    """Warnings about everything that may make the result worse."""
     unfit = [f"{name}: {use.problem}" for name, use in sorted(found.marks.files.items()) if use.problem]
-    needs_marks = any(record.trust < PositionTrust.MARK and not record.image_problem for record in placed.records)
-    for text in [*unread, *unfit] if needs_marks else []:
-        context.warn(f"RTK positions of the .MRK file not used: {text}")
-    for text in (*_log_problems(placed, logs), *_position_problems(found)):
-        context.warn(text)
+    if any(record.trust < PositionTrust.MARK and not record.image_problem for record in placed.records):
+        yield from (f"RTK positions of the .MRK file not used: {text}" for text in [*unread, *unfit])
+    yield from _log_problems(placed, logs)
+    yield from _position_problems(found)
     if lost := placed.unmatched_exposures.get("photos"):
-        context.warn(f"{pluralize(len(lost), 'photo')} in the log, but not among your files: {_join_first(lost)}")
+        yield f"{pluralize(len(lost), 'photo')} in the log, but not among your files: {_join_first(lost)}"
     if spare := placed.unmatched_exposures.get("triggers"):
-        context.warn(
+        yield (
             f"{pluralize(len(spare), 'exposure')} in the log without a photo: {_join_first(spare)}. "
             "This does not change the positions of the photos."
         )
-    if unusable:
+    if unusable := [frame for frame in found.frames.to_pylist() if not frame["usable"]]:
         first = f"{unusable[0]['image']}: {unusable[0]['problem']}"
-        context.warn(f"{len(unusable)} of {len(frames)} photos are not usable, for example {first}")
-    noted = [record for record, frame in zip(placed.records, frames, strict=True) if frame["usable"] and record.notes]
-    context.record_fact("photos_with_notes", len(noted))
-    for note, records in group_notes(noted).items():
-        context.warn(f"{pluralize(len(records), 'photo')}, such as {records[0].frame_id}: {note}")
+        yield f"{len(unusable)} of {found.frames.num_rows} photos are not usable, for example {first}"
+    for note, records in group_notes(photos_with_notes(found, placed)).items():
+        yield f"{pluralize(len(records), 'photo')}, such as {records[0].frame_id}: {note}"
+
+
+def photos_with_notes(found: IngestTables, placed: GeoreferencedPhotos) -> list[PhotoRecord]:
+    """The usable photos that have notes."""
+    usable = found.frames.column("usable").to_pylist()
+    return [record for record, is_usable in zip(placed.records, usable, strict=True) if is_usable and record.notes]
 
 
 def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from pipeline.engine.errors import InputError, MissingInformationError
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.files import BAG_SUFFIXES, LOG_SUFFIXES, find_subtitles, is_url
 from pipeline.readers.flight_log import FlightLog, ImageStream
@@ -26,7 +26,7 @@ class LogSource:
 
 
 def read_sources(
-    context: Context,
+    context: Work,
     logs: Sequence[str],
     bags: Sequence[str],
     videos: Sequence[str],

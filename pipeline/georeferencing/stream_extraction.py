@@ -1,4 +1,4 @@
-"""Writes the images and LiDAR sweeps of bags and videos into the run folder."""
+"""Writes the images and LiDAR sweeps of bags and videos into files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.stage import Context
+from pipeline.engine.work import Work
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
@@ -37,14 +37,15 @@ _NOISE_SHARE = 0.1
 _STRAIGHT_SHARE = 0.5
 
 
-def extract_images(
-    context: Context,
+def extract_stream_images(
+    work: Work,
+    folder: Path,
     sources: Sequence[LogSource],
     calibration: CameraCalibration | None,
     spacing_m: float,
     clock_offset_s: float,
 ) -> list[tuple[PhotoRecord, LogStamp]]:
-    """Writes images from bags and videos at a spacing into the run folder, in order of source and time."""
+    """Writes images from bags and videos at a spacing into a folder, in order of source and time."""
     jobs = []
     # The images are named after their source, with its folder if names repeat.
     filmed = [(number, source) for number, source in enumerate(sources) if source.images is not None]
@@ -53,8 +54,8 @@ def extract_images(
         chosen = _select_images(source, [other.streams for other in sources], spacing_m, clock_offset_s)
         parts = [chosen[begin : begin + _IMAGES] for begin in range(0, len(chosen), _IMAGES)]
         jobs += [(number, source, prefix.replace("/", "_"), part) for part in parts]
-    take = partial(_extract_shard, context.output_path("images"), context.cache, calibration)
-    return [image for part in context.map(take, jobs, shard=1, label="bags") for image in part]
+    take = partial(_extract_shard, folder, work.cache, calibration)
+    return [image for part in work.map(take, jobs, shard=1, label="bags") for image in part]
 
 
 def _select_images(source: LogSource, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float) -> Ints:
@@ -159,10 +160,15 @@ def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:
     return CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
 
 
-def write_lidar_sweeps(
-    context: Context, sources: Sequence[LogSource], origin: EnuFrame | None, mount: Mount | None, clock_offset_s: float
+def extract_sweeps(
+    work: Work,
+    folder: Path,
+    sources: Sequence[LogSource],
+    origin: EnuFrame | None,
+    mount: Mount | None,
+    clock_offset_s: float,
 ) -> int:
-    """Writes the LiDAR sweeps of bags as tiles into `sweeps`; returns the number of points."""
+    """Writes the LiDAR sweeps of bags as tiles into a folder; returns the number of points."""
     written = 0
     for number, source in enumerate(sources):
         log = source.streams.log
@@ -173,9 +179,8 @@ def write_lidar_sweeps(
             poses = sensor_poses(source.streams, stream, mount, origin)
         except MissingInformationError as error:
             # The output points do not need the sweeps. Without them, `score` reports that it has no reference.
-            context.warn(f"LiDAR scans of {stream.stream} are skipped: {error.message}. What to do: {error.hint}")
+            work.warn(f"LiDAR scans of {stream.stream} are skipped: {error.message}. What to do: {error.hint}")
             continue
-        folder = context.output_path("sweeps") / f"bag-{number:02d}"
         sweeps = read_sweeps(log.location, stream.stream, log.time_base.epoch)
-        written += write_sweeps(sweeps, shift_clock(poses, clock_offset_s), folder)
+        written += write_sweeps(sweeps, shift_clock(poses, clock_offset_s), folder / f"bag-{number:02d}")
     return written

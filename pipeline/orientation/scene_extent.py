@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.facts import Json, MeasuredScene, require
 from pipeline.flight import Flight, numpy_column, select
 from pipeline.geometry.arrays import Floats
 from pipeline.pairing import PairingFrames, scene_inverse_depths, two_digits
@@ -43,18 +43,19 @@ class SceneExtent:
         return f"{what} {two_digits(self.distance_m):g} m away ({self.source})"
 
 
-def find_scene(usable: pa.Table, start: Flight, measured: Mapping[str, Any], given_m: float | None) -> SceneExtent:
+def find_scene(usable: pa.Table, start: Flight, measured: MeasuredScene | Json, given_m: float | None) -> SceneExtent:
     """The height above ground from the configuration, the first poses, the log or the photos, in this order."""
     logged, up = (numpy_column(usable, name).astype(np.float64) for name in ("above_takeoff_m", "up_m"))
     warning, is_assumed = "", False
-    distance_m, ground_m = measured.get("distance_m"), measured.get("above_ground_m")
+    measured = MeasuredScene.of(measured)
+    distance_m, ground_m = measured.distance_m, measured.above_ground_m
     known = logged > 0.0
     median_m = float(np.median(logged[known])) if known.any() else 0.0
     if given_m is not None:
         above, source = np.full(len(up), given_m), "pair.above_ground_m"
     elif start.first_poses and distance_m and not ground_m:
         return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
-    elif ground_m and (start.first_poses or _contradicts(median_m, ground_m, measured["relative_error"])):
+    elif ground_m and (start.first_poses or _contradicts(median_m, ground_m, require(measured.relative_error))):
         # A frame near the ground, for example before take-off, still needs a height.
         above, source = np.maximum(up - np.median(up) + ground_m, 0.1 * ground_m), "measured from the photos"
         if median_m and not start.first_poses:

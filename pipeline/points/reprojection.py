@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from itertools import product
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pyarrow as pa
 from pyproj import Transformer
 
-from pipeline.geodesy.conversion_record import (
-    CONVERSION,
-    check_same_conversion,
-    map_warnings,
-    record_conversion,
-)
+from pipeline.engine.facts import Conversion, IngestFacts, Json, Origin, RunFacts
+from pipeline.geodesy.conversion_record import check_same_conversion, map_warnings, record_conversion
 from pipeline.geodesy.crs import (
     CrsTransform,
     FrameTransform,
@@ -26,8 +21,8 @@ from pipeline.geodesy.crs import (
     local_output_transform,
     output_transform,
 )
-from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
-from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
+from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geodesy.vertical_datums import GeoidSetting
 from pipeline.geometry.arrays import Floats
@@ -36,60 +31,57 @@ from pipeline.points.selection import PointView
 from schemas.points import GEOMETRY
 
 
-def run_transform(crs: str, geoid: GeoidSetting, facts: Mapping[str, Any]) -> CrsTransform | IdentityTransform:
-    """From the local frame of a run to a CRS, given the settings `ingest.crs` and `ingest.geoid` and `map_facts`."""
-    if facts.get("world", EARTH) == LOCAL_WORLD:
+def run_transform(crs: str, geoid: GeoidSetting, facts: IngestFacts | Json) -> CrsTransform | IdentityTransform:
+    """From the local frame of a run to a CRS, given `ingest.crs`, `ingest.geoid` and the facts of `with_map_datum`."""
+    facts = IngestFacts.of(facts)
+    if facts.world == LOCAL_WORLD:
         return local_output_transform(crs)
     datum, geoid = MapDatum.from_facts(facts), map_geoid(geoid, facts)
     chosen = datum.crs if crs.strip().lower() == "auto" else crs
-    return output_transform(chosen, EnuFrame(**facts["origin"]), datum.frame_heights, geoid, source_datum=datum.heights)
+    return output_transform(chosen, frame_at(facts.origin), datum.frame_heights, geoid, source_datum=datum.heights)
 
 
-def facts_from_points(points: PointDataset) -> dict[str, Any]:
+def _guess_facts(points: PointDataset) -> IngestFacts:
     """Facts for `run_transform` from the points alone, for a run whose record of ingest is lost."""
     if is_engineering(points.crs):
-        return {"world": LOCAL_WORLD}
+        return IngestFacts(world=LOCAL_WORLD)
     x, y, z = points.bounds[:3]
     longitude, latitude = Transformer.from_crs(points.crs.to_2d(), "EPSG:4326", always_xy=True).transform(x, y)
     datum = crs_height_datum(points.crs)
     origin = EnuFrame(latitude, longitude, z * float(metres_per_unit(points.crs)[2]))
-    return {"origin": asdict(origin), **MapDatum(datum, datum).to_facts()}
+    return IngestFacts(origin=Origin(**asdict(origin)), map_datum=MapDatum(datum, datum).to_record())
 
 
 def points_transform(
-    points: PointDataset, geoid: GeoidSetting, facts_by_stage: Mapping[str, Mapping[str, Any]], crs: str | None = None
+    points: PointDataset, geoid: GeoidSetting, facts_by_stage: RunFacts | Json, crs: str | None = None
 ) -> FrameTransform:
     """From the local frame of a run to the CRS of its points, or to another one."""
     if crs is None and isinstance(points, ReprojectedPoints):
         return points.transform
-    fused = facts_by_stage["fuse"]
-    facts = map_facts(facts_by_stage["ingest"] or facts_from_points(points), fused)
+    run = RunFacts.of(facts_by_stage)
+    facts = with_map_datum(run.ingest or _guess_facts(points), run.fuse.map_datum)
     geoid = map_geoid(geoid, facts, points.crs)
-    if CONVERSION in fused:
+    if run.fuse.conversion:
         # Ingest may have run again with another datum.
-        facts = {**facts, "origin": fused[CONVERSION]["frame"]}
-    for record in (_control_conversion(facts_by_stage), fused.get(CONVERSION)):
+        facts |= IngestFacts(origin=run.fuse.conversion.frame)
+    for record in (run.control_conversion, run.fuse.conversion):
         check_same_conversion(record, geoid)
     own = "local" if is_engineering(points.crs) else points.crs.to_wkt()
     return run_transform(own if crs is None else crs, geoid, facts)
 
 
-def _control_conversion(facts_by_stage: Mapping[str, Mapping[str, Any]]) -> Any:
-    return facts_by_stage["refine"].get(CONVERSION) or facts_by_stage["ingest"].get(CONVERSION)
-
-
 def convert_points(
-    points: PointDataset, crs: str, geoid: GeoidSetting, facts_by_stage: Mapping[str, Mapping[str, Any]]
+    points: PointDataset, crs: str, geoid: GeoidSetting, facts_by_stage: RunFacts | Json
 ) -> tuple[PointDataset, list[str]]:
     """The points of a run in another CRS, and notes and warnings on the conversion."""
     source, target = (points_transform(points, geoid, facts_by_stage, text) for text in (None, crs))
-    control = _control_conversion(facts_by_stage)
+    control = RunFacts.of(facts_by_stage).control_conversion
     messages = []
     if isinstance(target, CrsTransform):
-        record = record_conversion(target)
+        record = Conversion.of(record_conversion(target))
         messages = [
-            f"note: datum of the positions: {record['position_datum']}",
-            f"note: {record['operation']}; {record['heights']}; z in {target.crs.axis_info[2].unit_name}",
+            f"note: datum of the positions: {record.position_datum}",
+            f"note: {record.operation}; {record.heights}; z in {target.crs.axis_info[2].unit_name}",
             *(f"warning: {text}" for text in map_warnings(target, "this command again", control)),
         ]
     return ReprojectedPoints(points, source, target), messages

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.facts import CheckedSigmas, Json, RefineFacts, SharedError
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
@@ -36,95 +36,97 @@ _PARAMETER_LABELS = {
 }
 
 
-# Columns of `relative_poses` for `refinement_statistics`.
+# Columns of `relative_poses` for `measure_refinement`.
 STATISTICS = ("n_inliers", "median_before_px", "median_after_px", "mode", "problem")
 
 
-def refinement_statistics(pairs: pa.Table, flight: RefinedFlight | None) -> dict[str, Any]:
+def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineFacts:
     """Statistics for the manifest, from STATISTICS; `flight` is None unless the flight was refined as a whole."""
     rows = pairs.to_pylist()
     seen = [row for row in rows if row["n_inliers"]]
     reasons = Counter(row["problem"] for row in rows if row["mode"] == NONE and row["problem"])
-    out: dict[str, Any] = {
-        "median_epipolar_residual_px": _median([row["median_before_px"] for row in seen]),
-        "median_epipolar_residual_after_px": _median([row["median_after_px"] for row in seen]),
-        "share_of_pairs_refined": round(sum(row["mode"] != NONE for row in seen) / max(len(rows), 1), 4),
-        "pairs_not_refined": dict(sorted(reasons.items())),
-    }
-    if flight is not None:
-        out["shared_errors"] = _label_parameters(flight.systematic_errors)
-        out["log_noise"] = dict(flight.noise_factors)
-        out["self_check"] = flight.check.facts()
-        out["parts"] = flight.n_components
-        out["settled"] = flight.converged
-        out["frames_refined"] = sum(frame.refined for frame in flight.frames.values())
-        out["frames_as_logged"] = [name for name, frame in flight.frames.items() if not frame.refined]
-        set_aside = {**flight.rejected_pairs, **dict.fromkeys(flight.wrong_pairs, WRONG_PAIR)}
-        out["pairs_set_aside"] = dict(sorted(Counter(set_aside.values()).items()))
-        out["frames_off_the_log"] = {name: frame.problem for name, frame in flight.frames.items() if frame.problem}
-        out["information_divided_by"] = round(flight.scatter, 3)
-    return out
+    facts = RefineFacts(
+        median_epipolar_residual_px=_median([row["median_before_px"] for row in seen]),
+        median_epipolar_residual_after_px=_median([row["median_after_px"] for row in seen]),
+        share_of_pairs_refined=round(sum(row["mode"] != NONE for row in seen) / max(len(rows), 1), 4),
+        pairs_not_refined=dict(sorted(reasons.items())),
+    )
+    if flight is None:
+        return facts
+    set_aside = {**flight.rejected_pairs, **dict.fromkeys(flight.wrong_pairs, WRONG_PAIR)}
+    return facts | RefineFacts(
+        shared_errors=_label_parameters(flight.systematic_errors),
+        log_noise=dict(flight.noise_factors),
+        self_check=CheckedSigmas.of(flight.check.facts()),
+        parts=flight.n_components,
+        settled=flight.converged,
+        frames_refined=sum(frame.refined for frame in flight.frames.values()),
+        frames_as_logged=[name for name, frame in flight.frames.items() if not frame.refined],
+        pairs_set_aside=dict(sorted(Counter(set_aside.values()).items())),
+        frames_off_the_log={name: frame.problem for name, frame in flight.frames.items() if frame.problem},
+        information_divided_by=round(flight.scatter, 3),
+    )
 
 
-def format_summary(pairs: str, mode: str, facts: Mapping[str, Any]) -> str:
-    """The summary line of the stage, from `refinement_statistics`."""
-    before, after = facts["median_epipolar_residual_px"], facts["median_epipolar_residual_after_px"]
+def format_summary(pairs: str, mode: str, facts: RefineFacts | Json) -> str:
+    """The summary line of the stage, from `measure_refinement`."""
+    facts = RefineFacts.of(facts)
+    before, after = facts.median_epipolar_residual_px, facts.median_epipolar_residual_after_px
     if before is None:
         return f"{pairs}, none with a match that agrees with the logged poses"
     if mode == NONE:
         return f"{pairs}, median epipolar residual under the logged poses {before:.2f} px"
     text = f"{pairs}, median epipolar residual {before:.2f} px as logged, {after:.2f} px refined"
-    if control := facts.get("control_points"):
-        text += f"; control points {_px(control['rms_before_px'])} as logged, {_px(control['rms_after_px'])} refined"
+    if control := facts.control_points:
+        text += f"; control points {_px(control.rms_before_px)} as logged, {_px(control.rms_after_px)} refined"
     if mode != FLIGHT:
-        return f"{text} ({facts['share_of_pairs_refined']:.0%} of the pairs; the others keep their logged poses)"
+        return f"{text} ({facts.share_of_pairs_refined:.0%} of the pairs; the others keep their logged poses)"
     corrections = [
-        f"{name} {f['correction']:+.3g} ± {f['sigma']:.2g} {f['unit']}"
-        for name, f in facts["shared_errors"].items()
-        if f["sigma"] < _MAX_SIGMA_RATIO * f["prior_sigma"] and not name.startswith(_ONLY_IN_REPORT)
+        f"{name} {f.correction:+.3g} ± {f.sigma:.2g} {f.unit}"
+        for name, f in facts.shared_errors.items()
+        if f.sigma < _MAX_SIGMA_RATIO * f.prior_sigma and not name.startswith(_ONLY_IN_REPORT)
     ]
     return f"{text}; corrects {', '.join(corrections)}" if corrections else text
 
 
-def list_warnings(facts: Mapping[str, Any]) -> list[str]:
-    """Warnings about a refined flight; `facts` comes from `refinement_statistics`."""
-    warnings = []
-    if not facts.get("settled", True):
+def list_warnings(facts: RefineFacts | Json) -> list[str]:
+    """Warnings about a refined flight; `facts` comes from `measure_refinement`."""
+    facts, warnings = RefineFacts.of(facts), []
+    if not facts.settled:
         warnings.append(
             "the refinement did not converge; compare the poses with those of refine.mode=pair before you use them"
         )
-    if facts.get("parts", 0) > 1:
+    if facts.parts > 1:
         warnings.append(
-            f"the flight falls into {facts['parts']} parts that no photo pair connects, so they fit together only as "
+            f"the flight falls into {facts.parts} parts that no photo pair connects, so they fit together only as "
             "well as the logged positions; photos between the parts, or control points in each, tie them together"
         )
-    if left := facts.get("frames_as_logged"):
+    if left := facts.frames_as_logged:
         warnings.append(f"{pluralize(len(left), 'frame')} without matches, such as {left[0]}: logged pose kept")
-    focal = facts.get("shared_errors", {}).get("focal length")
-    if focal and abs(focal["correction"]) > _WRONG_LENS_SIGMAS * focal["prior_sigma"]:
+    focal = facts.shared_errors.get("focal length")
+    if focal and abs(focal.correction) > _WRONG_LENS_SIGMAS * focal.prior_sigma:
         warnings.append(
-            f"the focal length found from the photos differs by {focal['correction']:+.1f} % from the given one; check "
+            f"the focal length found from the photos differs by {focal.correction:+.1f} % from the given one; check "
             "that ingest.camera belongs to this camera and photo mode"
         )
-    if off := facts.get("frames_off_the_log"):
+    if off := facts.frames_off_the_log:
         name, why = next(iter(off.items()))
         warnings.append(f"{pluralize(len(off), 'frame')} far from the logged pose, such as {name}: {why}")
     return warnings
 
 
-def _label_parameters(found: Sequence[EstimatedParameter]) -> dict[str, dict[str, Any]]:
+def _label_parameters(found: Sequence[EstimatedParameter]) -> dict[str, SharedError]:
     """Parameters with readable names; numbered if several cameras have the same parameter."""
-    out: dict[str, dict[str, Any]] = {}
+    out: dict[str, SharedError] = {}
     seen: Counter[str] = Counter()
     for one in found:
         seen[one.name] += 1
         label, unit = _PARAMETER_LABELS[one.name]
         scale = {"deg": np.degrees(1.0), "%": 100.0}.get(unit, 1.0)
         values = {"correction": one.value, "sigma": one.sigma, "prior_sigma": one.prior_sigma}
-        out[label if seen[one.name] == 1 else f"{label}, camera {seen[one.name]}"] = {
-            "unit": unit,
-            **{name: float(f"{value * scale:.6g}") for name, value in values.items()},
-        }
+        out[label if seen[one.name] == 1 else f"{label}, camera {seen[one.name]}"] = SharedError(
+            unit=unit, **{name: float(f"{value * scale:.6g}") for name, value in values.items()}
+        )
     return out
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from pipeline.engine.facts import MapAccuracy, RunFacts
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.self_check import describe_growth
 
@@ -19,26 +20,27 @@ _MOST_PARTS_LISTED = 5
 
 def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
     """What became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
-    expected = _facts(records, "fuse").get("accuracy")
+    facts = RunFacts.from_records(records)
+    expected = facts.fuse.accuracy
     if not expected:
         return ""
-    overruled = _facts(records, "ingest").get("overruled")
+    overruled = facts.ingest.overruled
     sentences = [
         describe_coverage(records),
         *find_serious_problems(records).values(),
         f"The photos overruled {_join(overruled)}; the map uses the corrected values." if overruled else "",
-        *_sentences(records, expected),
-        describe_growth(_facts(records, "refine").get("self_check", {})),
+        *_sentences(facts, expected),
+        describe_growth(facts.refine.self_check.to_json()),
     ]
     return " ".join(filter(None, sentences))
 
 
 def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
     """Photos mapped of photos given, and the parts of the map; empty if `depth` did not record them."""
-    facts = _facts(records, "depth")
-    if "parts" not in facts:
+    facts = RunFacts.from_records(records).depth
+    if facts.parts is None:
         return ""
-    parts, text = facts["parts"], f"{facts['mapped']} of {facts['photos']} photos are mapped"
+    parts, text = facts.parts, f"{facts.mapped} of {facts.photos} photos are mapped"
     if len(parts) <= 1:
         return f"{text}, in one part." if parts else f"{text}."
     largest = ", the largest" if len(parts) > _MOST_PARTS_LISTED else ""
@@ -48,14 +50,15 @@ def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
 
 def find_serious_problems(records: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
     """What puts the whole map in doubt: a sentence by the name of each rule that applies."""
-    refine, depth, found = _facts(records, "refine"), _facts(records, "depth"), {}
-    if depth.get("mapped", 0) < _LEAST_MAPPED_SHARE * depth.get("photos", 0):
+    facts = RunFacts.from_records(records)
+    refine, depth, found = facts.refine, facts.depth, {}
+    if (depth.mapped or 0) < _LEAST_MAPPED_SHARE * depth.photos:
         found["few photos mapped"] = "Most photos are missing from the map: check that it covers your site."
-    if not refine.get("settled", True):
+    if not refine.settled:
         found["not converged"] = "The refinement did not converge: do not rely on the map or its predicted errors."
-    residual_px = refine.get("median_epipolar_residual_after_px")
-    if residual_px and refine.get("share_of_pairs_refined") and "long_side_px" in depth:
-        limit_px = _LARGEST_RESIDUAL_PX * max(1.0, depth["long_side_px"] / _RESIDUAL_IMAGE_PX)
+    residual_px = refine.median_epipolar_residual_after_px
+    if residual_px and refine.share_of_pairs_refined and depth.long_side_px:
+        limit_px = _LARGEST_RESIDUAL_PX * max(1.0, depth.long_side_px / _RESIDUAL_IMAGE_PX)
         if residual_px > limit_px:
             found["large residual"] = (
                 f"After refinement the matches are still {residual_px:.1f} px off (median; expected below "
@@ -68,43 +71,38 @@ def _join(texts: Sequence[str]) -> str:
     return f"{', '.join(texts[:-1])} and {texts[-1]}" if len(texts) > 1 else texts[0]
 
 
-def _sentences(records: Mapping[str, Mapping[str, Any]], expected: Mapping[str, float]) -> Iterator[str]:
-    measured = _facts(records, "score").get("heights")
-    within_m = measured["sigma_m"] if measured else expected["within_m"]
+def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[str]:
+    measured = facts.score.heights
+    within_m = measured.sigma_m if measured else expected.within_m
     how = "Compared with the reference, heights" if measured else "Heights"
     verb = "are" if measured else "should be"
     yield f"{how} {verb} typically right to {format_length(within_m)} within the map."
     if measured:
-        side = "high" if measured["shift_m"] > 0.0 else "low"
-        yield f"The whole map is {format_length(abs(measured['shift_m']))} too {side}."
-        yield f"{_percent(measured['wrong_share'])} of the points are off by more than 1 m."
+        side = "high" if measured.shift_m > 0.0 else "low"
+        yield f"The whole map is {format_length(abs(measured.shift_m))} too {side}."
+        yield f"{_percent(measured.wrong_share)} of the points are off by more than 1 m."
     # A list with only checkpoints does not tie the flight.
-    tied = bool(_facts(records, "refine").get("control_points"))
-    shared_m, checked = expected["shared_m"], _facts(records, "refine").get("checkpoints")
+    tied = bool(facts.refine.control_points)
+    shared_m, checked = expected.shared_m, facts.refine.checkpoints
     if checked:
         yield (
-            f"At {pluralize(checked['n'], 'checkpoint')}, the map is typically "
-            f"{format_length(checked['rmse_v_m'])} off in height and "
-            f"{format_length(checked['rmse_h_m'])} horizontally (RMSE)."
+            f"At {pluralize(checked.n, 'checkpoint')}, the map is typically "
+            f"{format_length(checked.rmse_v_m)} off in height and "
+            f"{format_length(checked.rmse_h_m)} horizontally (RMSE)."
         )
-        if left := _facts(records, "refine").get("checkpoints_left_out"):
+        if left := facts.refine.checkpoints_left_out:
             yield f"Not counted, because far off or marked in too few photos: {_join(left)}."
-    elif not tied and _facts(records, "ingest").get("height_datum") == "unknown":
+    elif not tied and facts.ingest.height_datum == "unknown":
         yield "Heights are as logged: their datum is unknown, so the whole map may be tens of metres too high or low."
     elif not measured and shared_m > MUCH * within_m:
         yield f"The height of the whole map should be right to {format_length(shared_m)}."
-    if not checked and "horizontal_m" in expected:
-        yield f"Horizontal positions should be right to {format_length(expected['horizontal_m'])}."
-    if expected["worst_share"] > 0.0:
-        points = "sparse points" if "dense" in records else "points"
-        yield f"{_percent(expected['worst_share'])} of the {points} are uncertain: leave out those with quality 4."
+    if not checked and expected.horizontal_m is not None:
+        yield f"Horizontal positions should be right to {format_length(expected.horizontal_m)}."
+    if expected.worst_share > 0.0:
+        points = "sparse points" if facts.dense else "points"
+        yield f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4."
     if not tied and shared_m > MUCH * within_m:
         yield "To place the map more accurately, measure some control points and set refine.control_points."
-
-
-def _facts(records: Mapping[str, Mapping[str, Any]], stage: str) -> Mapping[str, Any]:
-    facts: Mapping[str, Any] = (records.get(stage) or {}).get("facts", {})
-    return facts
 
 
 def format_length(metres: float) -> str:

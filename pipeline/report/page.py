@@ -13,7 +13,6 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
 from pipeline.flight import cameras_from_table
-from pipeline.geodesy.conversion_record import CONVERSION
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.report import error_figures, map_figures, photo_figures, summary
@@ -107,30 +106,24 @@ def _format_metric_interval(bounds: Sequence[float] | None, key: str) -> str:
 
 def coordinate_tables(run: RunData) -> list[ReportTable]:
     """Datum, PROJ operations, units and scale of the points; none if the run has no record of them."""
-    record, points = run.facts("fuse").get(CONVERSION), run.points
+    facts, points = run.recorded, run.points
+    record = facts.fuse.conversion
     if record is None or points is None:
         return []
     level, up = unit_symbols(points.crs)
     along_x, along_y, _ = metres_per_unit(points.crs) / points.ground_scale()
-    inputs = {"positions file": run.facts("ingest"), "control points": run.facts("refine")}
+    inputs = {"positions file": facts.ingest.conversion, "control points": facts.refine.conversion}
     rows = (
         ("CRS", points.crs.name),
         ("Units", f"x and y in {level}, z in {up}, sigmas in m"),
-        (
-            "Datum of the positions",
-            "that of the control points" if CONVERSION in run.facts("refine") else record["position_datum"],
-        ),
-        *(
-            (f"PROJ operation of the {name}", facts[CONVERSION]["operation"])
-            for name, facts in inputs.items()
-            if CONVERSION in facts
-        ),
-        ("PROJ operation of the points", record["operation"]),
-        ("Heights", record["heights"]),
+        ("Datum of the positions", "that of the control points" if facts.refine.conversion else record.position_datum),
+        *((f"PROJ operation of the {name}", conversion.operation) for name, conversion in inputs.items() if conversion),
+        ("PROJ operation of the points", record.operation),
+        ("Heights", record.heights),
         ("Combined scale factor", f"{(along_x * along_y) ** 0.5:.6f} (length on the grid / length on the ground)"),
     )
     note = "Accuracies are those that EPSG states. The sigmas of the points do not include them."
-    if CONVERSION not in run.facts("refine"):
+    if not facts.refine.conversion:
         note += " If the positions are in another datum than shown here, the whole map can be 1 to 2 m off."
     return [ReportTable("Datum and conversion", ("Item", "Value"), rows, note, texts=frozenset({1}))]
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from pipeline.engine.facts import OWN_SWEEPS, RefineFacts, require
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.refinement_summary import list_warnings
 from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
@@ -62,13 +63,13 @@ def _map(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     """The findings of the first paragraph."""
     for rule, text in find_serious_problems(run.records).items():
         yield QualityIssue(rule, SERIOUS, text)
-    facts = run.facts("depth")
+    facts = run.recorded.depth
     # Refine warns of the parts that it knows.
-    known_parts = run.facts("refine").get("parts", 1)
-    if facts.get("parts") and (facts["mapped"] < facts["photos"] or len(facts["parts"]) > known_parts):
-        rank = CAUTION if facts["parts"][0] < _WHOLE_SHARE * facts["photos"] else NOTE
+    known_parts = run.recorded.refine.parts
+    if facts.parts and (require(facts.mapped) < facts.photos or len(facts.parts) > known_parts):
+        rank = CAUTION if facts.parts[0] < _WHOLE_SHARE * facts.photos else NOTE
         yield QualityIssue("mapped", rank, describe_coverage(run.records))
-    for phrase in run.facts("ingest").get("overruled", ()):
+    for phrase in run.recorded.ingest.overruled:
         yield QualityIssue("overruled", NOTE, f"The photos overruled {phrase}.")
 
 
@@ -79,9 +80,7 @@ def _nothing_independent(run: RunData, numbers: Numbers) -> Iterator[QualityIssu
         if "sweeps" in run.paths and any(run.paths["sweeps"].iterdir()):
             text += " The LiDAR scans of the bag can check them: epitransfer score RUN."
         yield QualityIssue("nothing independent", CAUTION, text)
-    elif good and (
-        run.facts("score").get("lidar") == "the run's own sweeps" or (good["truth"] or {}).get("kind") == "sweeps"
-    ):
+    elif good and (run.recorded.score.lidar == OWN_SWEEPS or (good["truth"] or {}).get("kind") == "sweeps"):
         text = (
             "The reference is LiDAR from the same flight. It is positioned with the same logged poses, so errors of "
             "these poses do not show."
@@ -124,20 +123,18 @@ def _checkpoints(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 
 def _whole_map(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    expected = run.facts("fuse").get("accuracy")
+    expected = run.recorded.fuse.accuracy
     if not expected:
         return
-    tied = run.facts("refine").get("control_points") or numbers["checkpoints"] or run.facts("score").get("heights")
-    if expected["shared_m"] > MUCH * expected["within_m"] and not tied:
+    tied = run.recorded.refine.control_points or numbers["checkpoints"] or run.recorded.score.heights
+    if expected.shared_m > MUCH * expected.within_m and not tied:
         text = (
-            f"The whole map may be {format_length(expected['shared_m'])} too high or too low (one sigma), because no "
+            f"The whole map may be {format_length(expected.shared_m)} too high or too low (one sigma), because no "
             "control points were used. Heights within the map are much more accurate."
         )
         yield QualityIssue("whole map", CAUTION, text)
-    if expected["worst_share"] > 0.0:
-        text = (
-            f"{percent(expected['worst_share'])} of the points are uncertain. To leave them out, keep quality 1 to 3."
-        )
+    if expected.worst_share > 0.0:
+        text = f"{percent(expected.worst_share)} of the points are uncertain. To leave them out, keep quality 1 to 3."
         yield QualityIssue("uncertain points", NOTE, text)
 
 
@@ -158,13 +155,13 @@ def _shifted_points(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 
 def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    facts = run.facts("refine")
+    facts = run.recorded.refine
     if run.setting("refine", "mode") == "none":
-        residual = facts.get("median_epipolar_residual_px")
+        residual = facts.median_epipolar_residual_px
         misfit = "" if residual is None else f" With these poses, the matches are {residual:.2f} px off (median)."
         text = f'The poses are used as logged.{misfit} To correct the poses, set refine.mode = "flight".'
         yield QualityIssue("refinement", CAUTION, text)
-    reasons = {**facts.get("pairs_not_refined", {}), **facts.get("pairs_set_aside", {})}
+    reasons = facts.pairs_not_refined | facts.pairs_set_aside
     selected = numbers["came_out"]["pairs"]["selected"]
     for why, n in sorted(reasons.items(), key=lambda item: -item[1]):
         rank = CAUTION if n > 0.1 * selected else NOTE
@@ -173,7 +170,7 @@ def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 def _warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     # `_map` reports this one as serious.
-    repeated = list_warnings({"settled": run.facts("refine").get("settled", True)})
+    repeated = list_warnings(RefineFacts(settled=run.recorded.refine.settled))
     for stage in ("score", "sensitivity", "fuse", "depth", "refine", "match", "pair", "ingest"):
         for text in run.records.get(stage, {}).get("warnings", []):
             if text not in repeated:
@@ -191,7 +188,7 @@ def _problems(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
         if row["usable"] and row["problem"]
     ]
     # Ingest warns of the notes itself, where it records their number.
-    if len(used) > run.facts("ingest").get("photos_with_notes", 0):
+    if len(used) > run.recorded.ingest.photos_with_notes:
         text = f"{pluralize(len(used), 'frame')} used despite a problem, for example {used[0][0]}: {used[0][1]}"
         yield QualityIssue("frames", CAUTION, text)
 
@@ -261,11 +258,11 @@ def _missing_reference(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     """Heights that were stated or assumed, not read from a file."""
-    facts = run.facts("ingest")
-    datum, why = facts.get("height_datum"), facts.get("height_datum_why")
+    facts = run.recorded.ingest
+    datum, why = facts.height_datum, facts.height_datum_why
     if run.is_local:
         return
-    if run.facts("refine").get("control_points"):
+    if run.recorded.refine.control_points:
         yield QualityIssue("datum", NOTE, "The heights of the map follow the control points.")
     elif datum == "unknown":
         text = "The heights are as logged: their datum is unknown. If you know it, set ingest.height_datum."
@@ -278,8 +275,7 @@ def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     geoid = run.setting("ingest", "geoid")
     if isinstance(geoid, int | float):
         yield QualityIssue("geoid", NOTE, f"One geoid height, {geoid:g} m, is used for the whole flight.")
-    if "assumed_above_ground_m" in run.facts("pair"):
-        height = run.facts("pair")["assumed_above_ground_m"]
+    if height := run.recorded.pair.assumed_above_ground_m:
         text = f"The pairs were selected for an assumed height above ground of {height:g} m."
         yield QualityIssue("height above ground", NOTE, text)
 

@@ -14,12 +14,13 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.facts import RunFacts
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
 from pipeline.flight import Flight, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.enu import EARTH, LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.map_datum import MapDatum, map_facts, map_geoid
+from pipeline.geodesy.enu import LOCAL_WORLD
+from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.images.image_files import ImageFile, image_files
@@ -34,6 +35,11 @@ class RunData:
 
     paths: Mapping[str, Path]  # file of each table and folder of each dataset that exists, by name
     records: Mapping[str, Mapping[str, Any]]  # manifest's record of each finished stage
+
+    @cached_property
+    def recorded(self) -> RunFacts:
+        """The facts that the stages recorded."""
+        return RunFacts.from_records(self.records)
 
     @cached_property
     def frames(self) -> pa.Table:
@@ -78,7 +84,7 @@ class RunData:
     @cached_property
     def images(self) -> dict[str, ImageFile]:
         """The image of every usable frame, by frame_id."""
-        root = str(self.facts("ingest").get("photo_root", ""))
+        root = self.recorded.ingest.photo_root or ""
         return image_files(self.frames, root, self.paths.get("images", Path("images")), self.cache)
 
     @property
@@ -118,11 +124,7 @@ class RunData:
     @property
     def is_local(self) -> bool:
         """Whether the run has a local frame without a position on earth."""
-        return bool(self.facts("ingest").get("world", EARTH) == LOCAL_WORLD)
-
-    def facts(self, stage: str) -> Mapping[str, Any]:
-        """The facts that a stage recorded; empty if it did not run."""
-        return self.records.get(stage, {}).get("facts", {})
+        return self.recorded.ingest.world == LOCAL_WORLD
 
     def setting(self, stage: str, key: str) -> Any:
         """The value of a setting in the last run of a stage; None if there is none."""
@@ -244,7 +246,8 @@ def delivered_checkpoints(run: RunData) -> Mapping[str, Any] | None:
     """The errors of the points as delivered: without the shift that control points give the reference."""
     metrics = run.metrics or {}
     found: Mapping[str, Any] | None = (metrics.get("without_control") or metrics).get("checkpoints")
-    return found or run.facts("refine").get("checkpoints")
+    of_refine = run.recorded.refine.checkpoints
+    return found or (of_refine.to_json() if of_refine else None)
 
 
 def required_checkpoints() -> int:
@@ -308,10 +311,10 @@ def map_frame(run: RunData) -> MapFrame:
     points = None if run.is_local else run.points
     if points is None:
         return MapFrame(None, _LOCAL_AXES)
-    facts, crs = map_facts(run.facts("ingest"), run.facts("fuse")), points.crs
+    facts, crs = with_map_datum(run.recorded.ingest, run.recorded.fuse.map_datum), points.crs
     transform = CrsTransform(
         crs,
-        EnuFrame(**facts["origin"]),
+        frame_at(facts.origin),
         MapDatum.from_facts(facts).frame_heights,
         map_geoid(run.setting("ingest", "geoid"), facts),
     )

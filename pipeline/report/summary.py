@@ -217,11 +217,7 @@ def _duration(seconds: float) -> str:
 
 def untrained_methods(run: RunData) -> frozenset[str]:
     """Methods whose network ran with random weights; their errors mean nothing."""
-    found: set[str] = set()
-    for record in run.records.values():
-        baselines = record.get("facts", {}).get("baselines") or {}
-        found |= {name for name, model in baselines.items() if isinstance(model, dict) and model.get("untrained")}
-    return frozenset(found)
+    return frozenset(name for name, model in (run.recorded.score.baselines or {}).items() if model.untrained)
 
 
 def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
@@ -232,7 +228,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     sigmas = {name: quantiles.pop(name) for name in ("sigma_h_m", "sigma_z_m")}
     came_out["points"] = {"n": n, "area_m2": area_m2, "per_m2": n / area_m2 if area_m2 else None, **sigmas}
     if "dense" in run.records:
-        came_out["dense"] = run.facts("dense")
+        came_out["dense"] = run.recorded.dense.to_json()
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
@@ -252,13 +248,13 @@ def _date(run: RunData) -> str | None:
 
 
 def _flight_numbers(run: RunData) -> dict[str, Any]:
-    facts = run.facts("ingest")
+    facts = run.recorded.ingest
     usable = run.frames.filter(run.frames.column("usable"))
     used = set(usable.column("camera_id").to_pylist())
     return {
         "frames": run.frames.num_rows,
         "usable": usable.num_rows,
-        "mapped": run.facts("depth").get("mapped"),
+        "mapped": run.recorded.depth.mapped,
         "date": _date(run),
         **track_statistics(run),
         "cameras": [
@@ -267,10 +263,10 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
             if row["camera_id"] in used
         ],
         "pose_sources": count_values(usable, "pose_source"),
-        "position_sources": facts.get("position_sources"),
-        "height_datum": facts.get("height_datum"),
-        "height_datum_why": facts.get("height_datum_why"),
-        "crs": run.facts("fuse").get("crs"),
+        "position_sources": facts.position_sources,
+        "height_datum": facts.height_datum,
+        "height_datum_why": facts.height_datum_why,
+        "crs": run.recorded.fuse.crs,
     }
 
 
@@ -278,14 +274,14 @@ def _output_numbers(run: RunData) -> dict[str, Any]:
     reasons = count_depths_by_reason(run)
     published = (run.setting("depth", "methods") or [None])[0]
     selected = run.pairs.column("selected").to_pylist().count(True)
-    refine = run.facts("refine")
+    refine = run.recorded.refine
     return {
         "pairs": {"selected": selected, "rejected": run.pairs.num_rows - selected},
         "matches": int(pc.sum(run.relative_poses.column("n_matches")).as_py() or 0),
         "inliers": int(pc.sum(run.relative_poses.column("n_inliers")).as_py() or 0),
         "epipolar_residual_px": {
-            "as_logged": refine.get("median_epipolar_residual_px"),
-            "used": refine.get("median_epipolar_residual_after_px"),
+            "as_logged": refine.median_epipolar_residual_px,
+            "used": refine.median_epipolar_residual_after_px,
         },
         "published_method": published,
         "depths": {

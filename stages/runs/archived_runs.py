@@ -72,7 +72,7 @@ def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -
 def check_photos(folder: RunFolder) -> None:
     """Stops if the folder in which ingest found the photos is gone."""
     record = folder.stage_record("ingest") or {}
-    root = record.get("facts", {}).get("photo_root")
+    root = folder.facts.ingest.photo_root
     if root and record["config"]["photos"]["value"] and not is_url(root) and not Path(root).is_dir():
         moved = quote(_find_moved(folder, root) or "PATH")
         raise InputError(

@@ -39,8 +39,8 @@ def open_points(run: Path, crs: CRS | str | None = None, *, dense: bool | None =
             say(f"warning: the dense points are out of date and not used. Run: epitransfer dense {quote(run)}")
     if not dense:
         points = PointDataset(run / "points")
-    elif (record := RunFolder(run).stage_record("dense")) and (run / "dense" / "points").is_dir():
-        points = PointDataset(run / "dense" / "points", record["facts"]["correlation_m"])
+    elif (facts := RunFolder(run).facts.dense) and (run / "dense" / "points").is_dir():
+        points = PointDataset(run / "dense" / "points", facts.correlation_m)
     else:
         raise InputError(
             "E-POINTS-01", "the run has no dense points", where=str(run), hint=f"epitransfer dense {quote(run)}"
@@ -61,8 +61,7 @@ def has_dense_points(run: Path) -> bool:
 
 
 def _convert(folder: RunFolder, points: PointDataset, crs: CRS | str) -> PointDataset:
-    facts = {stage: (folder.stage_record(stage) or {}).get("facts", {}) for stage in ("ingest", "refine", "fuse")}
-    geoid = stored_configuration(folder).value("ingest.geoid")
+    facts, geoid = folder.facts, stored_configuration(folder).value("ingest.geoid")
     try:
         converted, messages = convert_points(points, crs if isinstance(crs, str) else crs.to_wkt(), geoid, facts)
     except MissingInformationError as error:

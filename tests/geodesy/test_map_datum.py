@@ -16,11 +16,12 @@ import pytest
 
 from pipeline.engine.config import resolve_configuration
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
+from pipeline.engine.facts import IngestFacts
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.stage import Context
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose, PoseSigmas
-from pipeline.georeferencing.control_points import GroundControlPoint, control_datum_facts, load_surveyed_points
+from pipeline.georeferencing.control_points import GroundControlPoint, control_datum, load_surveyed_points
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import run_transform
 from pipeline.refinement.control.datum_shift import check_shift, shift_pose, shift_priors
@@ -80,7 +81,7 @@ def test_a_control_point_keeps_its_place_in_the_map(
     x, y = pyproj.Transformer.from_crs(4326, pyproj.CRS(head).to_2d(), always_xy=True).transform(*site)
     file, facts = tmp_path / "gcp_list.txt", ingest_facts(site, datum)
     file.write_text(f"{head}\n{x} {y} 250 1 2 a.jpg\n")
-    facts |= control_datum_facts(str(file), None, facts, geoid)
+    facts["map_datum"] = control_datum(str(file), None, IngestFacts.of(facts), geoid).to_json()
     _, (place,), _ = load_surveyed_points(str(file), None, facts, geoid, "refine")
     found = run_transform("auto", geoid, facts)
     level = pyproj.Transformer.from_crs(4326, code, always_xy=True).transform(*site)
@@ -90,7 +91,7 @@ def test_a_control_point_keeps_its_place_in_the_map(
 
 def test_checkpoints_define_no_datum(tmp_path: Path) -> None:
     (file := tmp_path / "gcp_list.txt").write_text("EPSG:4979\n-78.3 37.5 250 1 2 a.jpg CHK-1\n")
-    assert not control_datum_facts(str(file), None, ingest_facts(VIRGINIA, "takeoff"), None)
+    assert control_datum(str(file), None, IngestFacts.of(ingest_facts(VIRGINIA, "takeoff")), None) is None
 
 
 # --- the offset ---

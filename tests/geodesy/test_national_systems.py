@@ -11,6 +11,7 @@ from pydantic import ValidationError
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import IngestFacts
 from pipeline.geodesy.conversion_record import (
     check_same_conversion,
     conversion_warnings,
@@ -20,7 +21,7 @@ from pipeline.geodesy.conversion_record import (
 from pipeline.geodesy.crs import CrsTransform, output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.grids import downloaded_grids
-from pipeline.geodesy.map_datum import MapDatum, map_facts
+from pipeline.geodesy.map_datum import MapDatum, with_map_datum
 from pipeline.geodesy.vertical_datums import Geoid
 from pipeline.points.reprojection import run_transform
 from stages.runs.settings import IngestConfig
@@ -119,7 +120,8 @@ def test_positions_without_a_datum_are_taken_in_that_of_the_crs() -> None:
 
 def test_control_points_give_the_map_their_datum() -> None:
     frame = EnuFrame(*SYDNEY, 100.0)
-    facts = map_facts({"origin": asdict(frame)}, MapDatum.from_survey(CRS(28356), "control", frame, None).to_facts())
+    surveyed = MapDatum.from_survey(CRS(28356), "control", frame, None).to_record()
+    facts = with_map_datum(IngestFacts.of({"origin": asdict(frame)}), surveyed)
     gda94, gda2020 = (run_transform(crs, None, facts).crs_from_enu(ORIGIN) for crs in ("auto", "EPSG:7856"))
     assert gda2020 - gda94 == pytest.approx((315073.7802 - 315073.3031, 6247130.8049 - 6247129.3864, 0.0), abs=0.002)
 

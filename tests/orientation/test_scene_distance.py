@@ -15,6 +15,7 @@ import pyarrow as pa
 import pytest
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.stage import Context
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
@@ -113,6 +114,8 @@ class PairContext:
     def write(self, name: str, table: pa.Table) -> None:
         assert name == "pairs"
         self.pairs = [row for row in table.to_pylist() if row["selected"]]
+
+    facts_of, record_facts = Context.facts_of, Context.record_facts
 
     def record_fact(self, key: str, value: Any) -> None:
         self.known[key] = json.loads(json.dumps(value))

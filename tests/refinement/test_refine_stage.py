@@ -87,6 +87,8 @@ class FakeContext:
         (self.folder / "scratch").mkdir(exist_ok=True)
         return self.folder / "scratch"
 
+    facts_of, record_facts = Context.facts_of, Context.record_facts
+
     def record_fact(self, key: str, value: Any) -> None:
         self.recorded[key] = json.loads(json.dumps(value, allow_nan=False))
 

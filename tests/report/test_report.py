@@ -605,7 +605,8 @@ def test_the_place_of_the_whole_map_and_uncertain_points(
     small: RunData, tmp_path: Path, shared_m: float, control: int, told: bool
 ) -> None:
     expected = {"shared_m": shared_m, "within_m": 0.04, "worst_share": 0.056}
-    records = {"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": {"control_points": control}}}
+    refined = {"control_points": {"points": control}} if control else {}
+    records = {"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": refined}}
     found = find_issues(run_of(small, tmp_path, **records), {**sound(), "checkpoints": None})
     texts = {issue.rule: issue.text for issue in found}
     assert ("whole map" in texts) == told

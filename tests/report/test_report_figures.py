@@ -296,7 +296,7 @@ def test_each_button_of_the_map_shows_one_layer(run: RunData) -> None:
 
 
 def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Path) -> None:
-    ingest = {**run.records["ingest"], "facts": {**run.facts("ingest"), "photo_root": str(tmp_path)}}
+    ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": str(tmp_path)}}
     lost = RunData({**run.paths, "images": tmp_path / "images"}, {**run.records, "ingest": ingest})
     assert build_map_layers(lost)[0].name == "shaded surface"
 

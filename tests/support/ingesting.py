@@ -8,6 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from pipeline.engine.stage import Context
 from schemas import TABLES
 from stages.ingest import run
 from stages.runs.settings import IngestConfig
@@ -47,8 +48,10 @@ class Recorder:
     def map_each(self, function: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
         return map(function, items)
 
-    def check_later_stages(self) -> None:
+    def check_later_stages(self, _: object) -> None:
         pass
+
+    record_facts = Context.record_facts
 
     def record_fact(self, key: str, value: Any) -> None:
         self.known[key] = json.loads(json.dumps(value, allow_nan=False))

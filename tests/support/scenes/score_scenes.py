@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 
 from pipeline.engine.executors import Executor, SerialExecutor
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage import Context
 from pipeline.flight import TURN
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation
@@ -67,6 +68,8 @@ class FakeContext:
     def facts(self, stage: str) -> Mapping[str, Any]:
         assert stage in STAGES["score"].reads_facts
         return self.ingest
+
+    facts_of, record_facts = Context.facts_of, Context.record_facts
 
     def record_fact(self, key: str, value: Any) -> None:
         self.recorded[key] = json.loads(json.dumps(value))

@@ -1,0 +1,372 @@
+"""The facts that the stages record in the manifest: assumptions, counts and sources.
+
+The keys of later stages are digests of these facts. Runs of earlier versions lack some, so each has a default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, ClassVar, Self, TypeVar
+
+from pydantic import BaseModel, ConfigDict, Field
+
+Json = Mapping[str, Any]
+_Value = TypeVar("_Value")
+
+
+class Facts(BaseModel):
+    """A frozen record of a JSON object. Keys without a field pass through unchanged."""
+
+    model_config = ConfigDict(frozen=True, extra="allow", defer_build=True)
+
+    @classmethod
+    def of(cls, facts: Self | Json) -> Self:
+        """The record of a JSON object; a record stays as it is."""
+        return cls.model_validate(facts)
+
+    def to_json(self) -> dict[str, Any]:
+        """The JSON object, without the fields that were not given."""
+        return self.model_dump(exclude_unset=True)
+
+    def __or__(self, other: Self) -> Self:
+        """These facts, and those that were given to `other`."""
+        return self.of(self.to_json() | other.to_json())
+
+    def __bool__(self) -> bool:
+        return bool(self.model_fields_set)
+
+
+class StageFacts(Facts):
+    """The facts of one stage. One that is None is left out of the manifest, unless `nulls` names it."""
+
+    stage: ClassVar[str]
+    nulls: ClassVar[tuple[str, ...]] = ()
+
+    def to_json(self) -> dict[str, Any]:
+        """The object `facts` in the record of the stage."""
+        return {name: value for name, value in super().to_json().items() if value is not None or name in self.nulls}
+
+
+def require(fact: _Value | None) -> _Value:
+    """A fact that the caller cannot do without."""
+    if fact is None:
+        raise KeyError("the manifest lacks a fact of an earlier stage")
+    return fact
+
+
+class Origin(Facts):
+    """The fields of an `EnuFrame`."""
+
+    latitude_deg: float
+    longitude_deg: float
+    height_m: float
+    datum: str = "auto"
+    epoch: float | None = None
+
+
+class RecordedDatum(Facts):
+    """The fields of a `MapDatum`."""
+
+    heights: str
+    frame_heights: str
+    crs: str = "auto"
+    position_datum: str = "auto"
+
+
+class Conversion(Facts):
+    """How coordinates were converted between the local frame and a CRS; see `record_conversion`."""
+
+    stage: str
+    crs: str  # WKT
+    frame: Origin
+    frame_heights: str
+    height_datum: str  # of the CRS
+    position_datum: str
+    assumed_datum: str | None
+    operation: str
+    accuracy_m: float | None
+    pipelines: list[str]
+    heights: str  # how they were converted
+    origin: list[float]  # of the frame, in the CRS
+
+
+class MeasuredScene(Facts):
+    """The distance of the scene from the photos; see `combine_pairs`."""
+
+    distance_m: float | None = None
+    above_ground_m: float | None = None
+    relative_error: float | None = None
+
+
+class OrientationCounts(Facts):
+    """What the orientation of the photos found."""
+
+    log_confirmed: bool = False
+    frames_oriented: int = 0
+    attitudes_from_photos: int = 0
+    overlaps: int | None = None
+
+
+class IngestFacts(StageFacts):
+    """Where the flight is, and where its data come from."""
+
+    stage = "ingest"
+    nulls = ("origin", "scene")
+
+    sweep_points: int = 0
+    photo_root: str | None = None
+    world: str | None = None  # EARTH or LOCAL_WORLD
+    height_datum: str | None = None  # as logged
+    map_datum: RecordedDatum | None = None  # only if it does not follow from `height_datum`
+    height_datum_why: str | None = None
+    files: int = 0
+    origin: Origin | None = None  # None in a local frame, and without usable photos
+    time_sources: dict[str, int] | None = None
+    position_sources: dict[str, int] | None = None
+    exposures_without_photo: dict[str, list[str]] | None = None
+    conversion: Conversion | None = None  # of a positions file
+    scene: MeasuredScene | None = None
+    overruled: Sequence[str] = ()
+    orientation: OrientationCounts | None = None
+    photos_with_notes: int = 0
+
+
+class Distances(Facts):
+    """The distances that fit a flight; see `flight_distances`. Format 1 has only the last two."""
+
+    scene_m: float | None = None
+    baseline_m: tuple[float, float] | None = None
+    nearest_m: float
+    farthest_m: float
+
+
+class PairFacts(StageFacts):
+    """Where the scene is."""
+
+    stage = "pair"
+    nulls = ("ground_height_m",)
+
+    assumed_above_ground_m: float | None = None  # only if neither log nor photos tell the height
+    distances: Distances | None = None
+    ground_height_m: float | None = None  # None without level ground
+    forward_motion: bool | None = None
+
+
+class MatchFacts(StageFacts):
+    """What matched the pairs."""
+
+    stage = "match"
+
+    device: str | None = None
+    weights: Sequence[str] = ()  # their digests
+    pairs_by_sift: int = 0
+
+
+class SharedError(Facts):
+    """An `EstimatedParameter` in the unit that people read."""
+
+    unit: str
+    correction: float
+    sigma: float
+    prior_sigma: float
+
+
+class CheckedDifference(Facts):
+    """A `Difference`."""
+
+    size: float
+
+
+class CheckedSigmas(Facts):
+    """A `SelfCheck`."""
+
+    focal: CheckedDifference | None = None
+    heights: CheckedDifference | None = None
+    control: CheckedDifference | None = None
+    factor: float = 1.0
+    lens_factor: float = 1.0
+
+
+class ControlFit(Facts):
+    """The residuals of the control points; see `check_gcps`. None if they are out of sight."""
+
+    rms_before_px: float | None = None
+    rms_after_px: float | None = None
+
+
+class CheckpointErrors(Facts):
+    """The errors at the checkpoints; see `checkpoint_metrics`."""
+
+    n: int
+    rmse_h_m: float
+    rmse_v_m: float
+
+
+class RefineFacts(StageFacts):
+    """How well the poses fit the matches and the surveyed points."""
+
+    stage = "refine"
+    nulls = ("median_epipolar_residual_px", "median_epipolar_residual_after_px", "checkpoints")
+
+    # With surveyed points.
+    map_datum: RecordedDatum | None = None
+    control_heights: str | None = None
+    conversion: Conversion | None = None
+    control_shift_m: list[float] | None = None
+    # In every mode.
+    median_epipolar_residual_px: float | None = None
+    median_epipolar_residual_after_px: float | None = None
+    share_of_pairs_refined: float = 0.0
+    pairs_not_refined: dict[str, int] = Field(default_factory=dict)  # by reason
+    # If the flight was refined as a whole.
+    shared_errors: dict[str, SharedError] = Field(default_factory=dict)  # by label
+    log_noise: dict[str, float] | None = None
+    self_check: CheckedSigmas = Field(default_factory=CheckedSigmas)
+    parts: int = 1
+    settled: bool = True
+    frames_refined: int = 0
+    frames_as_logged: Sequence[str] = ()
+    pairs_set_aside: dict[str, int] = Field(default_factory=dict)  # by reason
+    frames_off_the_log: dict[str, str] = Field(default_factory=dict)  # the reason of each
+    information_divided_by: float = 1.0
+    control_points: ControlFit | None = None
+    checkpoints: CheckpointErrors | None = None
+    checkpoints_left_out: Sequence[str] = ()
+
+
+class DepthFacts(StageFacts):
+    """How much of the flight became a map."""
+
+    stage = "depth"
+
+    photos: int = 0
+    mapped: int | None = None
+    parts: list[int] | None = None  # the photos of each, the largest first
+    long_side_px: int | None = None  # of the images that residuals refer to
+
+
+class PointFacts(StageFacts):
+    """What the coordinates of points refer to."""
+
+    # The points keep this datum, even if refine runs again with other control points.
+    map_datum: RecordedDatum | None = None
+    crs: str | None = None  # its name
+    heights: str | None = None  # how they were converted
+    conversion: Conversion | None = None
+
+
+class MapAccuracy(Facts):
+    """The predicted errors of a map; see `summarize_accuracy`."""
+
+    local_m: float | None = None
+    within_m: float
+    shared_m: float
+    horizontal_m: float | None = None
+    worst_share: float
+
+
+class FuseFacts(PointFacts):
+    """The sparse points. The numbers are those of `FusionCounts`."""
+
+    stage = "fuse"
+
+    observations: int = 0
+    disagreeing: int = 0
+    contradictory: int = 0
+    isolated: int = 0
+    looked_through: int = 0
+    seen_too_seldom: int = 0
+    thinned: int = 0
+    accuracy: MapAccuracy | None = None
+
+
+class DenseFacts(PointFacts):
+    """The depth maps and the dense points."""
+
+    stage = "dense"
+
+    photos: int = 0
+    maps: int = 0
+    frames_without_map: Sequence[str] = ()
+    filled_share: float = 0.0
+    points: int = 0
+    spacing_m: float = 0.0
+    correlation_m: float = 0.0  # points within this distance share their errors
+
+
+class HeightErrors(Facts):
+    """The errors of the heights against the reference; see `height_accuracy`. Empty if none was compared."""
+
+    shift_m: float = 0.0
+    sigma_m: float = 0.0
+    wrong_share: float = 0.0
+
+
+class BaselineModel(Facts):
+    """A `FoundModel`."""
+
+    untrained: bool = False
+
+
+class ScoreFacts(StageFacts):
+    """The reference, and how much of the run was compared with it."""
+
+    stage = "score"
+
+    control_heights: str | None = None
+    lidar: str | None = None  # OWN_SWEEPS or NAMED_TILES
+    lidar_tiles: dict[str, int] | None = None
+    lidar_heights: Sequence[str] = ()
+    scan_per_photo: bool = False
+    depth_images: dict[str, Any] | None = None
+    correspondence: str | None = None
+    baselines: dict[str, BaselineModel] | None = None
+    returns_carry_covariance: bool = False
+    matches: int = 0
+    matches_with_reference: int = 0
+    frames_that_see_no_truth: Sequence[str] = ()
+    heights: HeightErrors | None = None
+
+
+OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
+
+
+class SensitivityFacts(StageFacts):
+    """What the depths were compared with."""
+
+    stage = "sensitivity"
+
+    reference: str | None = None
+
+
+class ReportFacts(StageFacts):
+    """What the report lacks."""
+
+    stage = "report"
+
+    photos_missing: bool | None = None
+
+
+class RunFacts(Facts):
+    """The facts of all stages of a run; empty for a stage that did not run."""
+
+    ingest: IngestFacts = Field(default_factory=IngestFacts)
+    pair: PairFacts = Field(default_factory=PairFacts)
+    match: MatchFacts = Field(default_factory=MatchFacts)
+    refine: RefineFacts = Field(default_factory=RefineFacts)
+    depth: DepthFacts = Field(default_factory=DepthFacts)
+    fuse: FuseFacts = Field(default_factory=FuseFacts)
+    dense: DenseFacts = Field(default_factory=DenseFacts)
+    score: ScoreFacts = Field(default_factory=ScoreFacts)
+    sensitivity: SensitivityFacts = Field(default_factory=SensitivityFacts)
+    report: ReportFacts = Field(default_factory=ReportFacts)
+
+    @classmethod
+    def from_records(cls, records: Mapping[str, Json | None]) -> Self:
+        """The facts in the manifest's records of the stages."""
+        return cls.of({stage: record.get("facts", {}) for stage, record in records.items() if record})
+
+    @property
+    def control_conversion(self) -> Conversion | None:
+        """How the coordinates that the map rests on came in: those of control points, or else of a positions file."""
+        return self.refine.conversion or self.ingest.conversion

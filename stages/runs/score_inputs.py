@@ -1,0 +1,206 @@
+"""Loads what `score` and `sensitivity` compare: the depths of a run, and their reference."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pipeline.depth.estimation import DepthLimits
+from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, ScoreFacts
+from pipeline.engine.stage import Context
+from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
+from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex, return_covariance
+from pipeline.evaluation.depth_samples import DenseSampleSource, DepthOptions, MatchSampleSource, distinct_values
+from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.evaluation.reference import (
+    DepthImages,
+    FrameView,
+    LidarReference,
+    build_lidar_reference,
+    check_datums,
+    compare_heights,
+    is_local,
+    missing_reference_error,
+)
+from pipeline.flight import frame_covariances_from_table, numpy_column, relative_poses_from_table
+from pipeline.geodesy.conversion_record import check_same_conversion, conversion_warnings, rerun_command
+from pipeline.geodesy.crs import CrsTransform
+from pipeline.geodesy.map_datum import frame_at, map_geoid
+from pipeline.geometry.epipolar import EpipolarTolerance
+from pipeline.geometry.transfer import VirtualView
+from pipeline.georeferencing.control_points import is_checkpoint, load_surveyed_points
+from pipeline.matching.matcher import SearchLimits
+from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
+from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.readers.files import find_remote_tiles, find_tiles
+from pipeline.readers.lidar.depth_images import find_depth_images
+from pipeline.readers.lidar.tiles import LidarTile, read_tile
+from pipeline.readers.remote_copies import copy_remote_files
+from stages.runs.loading import (
+    find_control_points,
+    load_control_conversion,
+    load_flight,
+    load_map_facts,
+    resolve_farthest,
+    resolve_nearest,
+)
+
+
+def load_frame_views(context: Context, wanted: set[str]) -> list[FrameView]:
+    """The wanted frames with their cameras and poses, in the order of `poses`."""
+    flight = load_flight(context, "refined_cameras", "poses")
+    covariances = frame_covariances_from_table(context.read("poses"))
+    return [
+        FrameView(frame_id, flight.cameras[frame_id], pose, covariances[frame_id])
+        for frame_id, pose in flight.refined_poses.items()
+        if frame_id in wanted
+    ]
+
+
+def load_depth_options(context: Context) -> DepthOptions:
+    """The settings of the stage `depth`."""
+    relative, miss = (context.setting(f"depth.{name}") for name in ("max_relative_sigma", "max_miss_sigmas"))
+    range_m = resolve_farthest(context, context.setting("depth.max_range_m"))
+    return DepthOptions(
+        tuple(context.setting("depth.methods")),
+        VirtualView(context.setting("depth.virtual_view")),
+        context.setting("depth.virtual_baseline_m"),
+        DepthLimits(relative, range_m, miss),
+    )
+
+
+def load_match_samples(context: Context) -> MatchSampleSource:
+    """The depths of a run."""
+    depths, published = context.input_path("depths"), context.setting("depth.methods")[0]
+    methods = sorted(distinct_values(depths, "depths", "method"), key=lambda name: (name != published, name))
+    return MatchSampleSource(depths, tuple(methods))
+
+
+def load_dense_samples(context: Context, matcher: str) -> DenseSampleSource:
+    """Dense matches with the settings of a run, for the matcher "raft" or "dis"."""
+
+    def match(key: str) -> Any:
+        return context.setting(f"match.{key}")
+
+    relative = context.read("relative_poses")
+    errors_px = np.nan_to_num(numpy_column(relative, "median_after_px")).tolist()
+    weights = find_matcher_weights(matcher, match("weights"))
+    device = choose_matcher_device(matcher, match("device"))
+    tolerance = EpipolarTolerance(match("band_sigmas"), match("sigma_px"), resolve_nearest(context, match("nearest_m")))
+    return DenseSampleSource(
+        load_depth_options(context),
+        load_flight(context, "refined_cameras", "poses", "pairs", "images"),
+        relative_poses_from_table(relative),
+        dict(zip(numpy_column(relative, "pair_id"), errors_px, strict=True)),
+        MatcherOptions(matcher, match("max_image_px"), weights=weights, device=device),
+        SearchLimits(tolerance, match("consensus_px"), match("max_image_px")),
+    )
+
+
+def load_cloud_scoring(
+    context: Context, survey: LidarSurvey | None, max_range_m: float, lidar_sigma_m: float | None
+) -> CloudScoring | None:
+    """The points of a run; None without points or tiles. `lidar_sigma_m` is the stated sigma of a return."""
+    folder = context.input_path("points")
+    if survey is None or not folder.exists():
+        return None
+    points = FusedPointIndex.from_folder(folder, survey)
+    covariance = return_covariance(survey.tiles, lidar_sigma_m)
+    context.record_facts(ScoreFacts(returns_carry_covariance=covariance is not None))
+    return CloudScoring(points, max_range_m, covariance)
+
+
+def load_depth_images(context: Context, location: str, units_per_metre: float, max_range_m: float) -> DepthImages:
+    """The reference from depth images of the photos, in a folder or glob."""
+    times = load_flight(context).time_ns
+    found, gap_s = find_depth_images(location, {name: None if t is None else t * 1e-9 for name, t in times.items()})
+    counts = {"frames": len(times), "with_depth": len(found), "largest_gap_s": gap_s}
+    context.record_facts(ScoreFacts(depth_images=counts))
+    return DepthImages(found, units_per_metre, max_range_m)
+
+
+def load_lidar_reference(
+    context: Context,
+    lidar: str | tuple[str, ...] | None,
+    height_datum: str | None,
+    views: Sequence[FrameView],
+    max_range_m: float,
+    margin_m: float,
+) -> tuple[LidarReference, LidarSurvey]:
+    """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight."""
+    survey = _load_survey(context, lidar, height_datum)
+    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m)
+    facts = ScoreFacts(
+        lidar=OWN_SWEEPS if lidar is None else NAMED_TILES,
+        lidar_tiles={"given": len(survey.tiles), "used": len(near.tiles)},
+        lidar_heights=sorted({transform.height_note for transform in survey.transforms().values()}),
+        scan_per_photo=reference.per_photo,
+    )
+    context.record_facts(facts)
+    return reference, near
+
+
+def _load_survey(context: Context, lidar: str | tuple[str, ...] | None, height_datum: str | None) -> LidarSurvey:
+    """Reads the headers of the tiles; without `lidar`, those of the run's own sweeps."""
+    if lidar is None:
+        found = sorted(context.input_path("sweeps").rglob("*.laz"))
+        if not found:
+            raise missing_reference_error()
+        return LidarSurvey(tuple(read_tile(path, local=True) for path in found))
+    datum = flight_height_datum(context)
+    copies = map(Path, copy_remote_files(context, find_remote_tiles(lidar)))
+    tiles = tuple(read_tile(path, height_datum, local=datum is None) for path in (*find_tiles(lidar), *copies))
+    return LidarSurvey(tiles) if datum is None else place_tiles(context, tiles, datum)
+
+
+def place_tiles(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
+    """Tiles with the frame and the geoid of a run; warns if their conversion could be more accurate."""
+    facts, control = load_map_facts(context), load_control_conversion(context)
+    geoid = map_geoid(context.setting("ingest.geoid"), facts, context.setting("ingest.crs"))
+    check_same_conversion(control, geoid)
+    survey = LidarSurvey(tiles, frame_at(facts.origin), geoid, height_datum)
+    for transform in survey.transforms().values():
+        if isinstance(transform, CrsTransform):
+            for text in conversion_warnings(transform, rerun_command("score"), control):
+                context.warn(f"LiDAR: {text}")
+    return survey
+
+
+def flight_height_datum(context: Context) -> str | None:
+    """The height datum of the flight, which must be comparable; None in a local frame."""
+    facts = load_map_facts(context)
+    if is_local(facts):
+        return None
+    if facts.map_datum:
+        datums = [facts.map_datum.frame_heights]
+    else:
+        frames = context.read("frames")
+        datums = sorted(set(frames.filter(frames.column("usable")).column("height_datum").to_pylist()))
+    check_datums(datums)
+    return datums[0]
+
+
+def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path) -> None:
+    """As `compare_heights`, with the datum of the run."""
+    compare_heights(context, survey, views, pixels, load_map_facts(context))
+
+
+def evaluate_control_points(
+    context: Context, location: str, height_datum: str | None, sigma_m: float
+) -> tuple[ReferenceShift, dict[str, Any], dict[str, Any] | None]:
+    """The shift of the reference from at least three control points, and their `control_metrics`."""
+    flight_height_datum(context)
+    flight = load_flight(context, "refined_cameras", "poses", "pose_covariances")
+    points = find_control_points(context, "score", location, height_datum, sigma_m, flight.cameras)
+    shift = fit_reference_shift(points, flight, location)
+    for warning in shift.warnings:
+        context.warn(warning)
+    used_m = np.zeros((0, 3))
+    if (refined_with := context.setting("refine.control_points")) is not None:
+        datum, geoid = context.setting("refine.control_height_datum"), context.setting("ingest.geoid")
+        listed, places_m, _ = load_surveyed_points(refined_with, datum, load_map_facts(context), geoid, "refine")
+        used_m = places_m[[not is_checkpoint(point.name) for point in listed.points]]
+    return shift, *control_metrics(points, shift, used_m, sigma_m)

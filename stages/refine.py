@@ -34,7 +34,12 @@ from pipeline.refinement.match_shards import MatchShard, PairRefiner, match_shar
 from pipeline.refinement.pair.refined_pair import FLIGHT, PAIR, RefinedFrame, RefinedPair
 from pipeline.refinement.pair.relative_pose import best_frame_poses
 from pipeline.refinement.refined_poses import cameras_table, covariances_table, poses_table
-from pipeline.refinement.refinement_summary import STATISTICS, format_summary, list_warnings, measure_refinement
+from pipeline.refinement.refinement_summary import (
+    STATISTICS,
+    measure_refinement,
+    summarize_refinement,
+    warn_of_refinement,
+)
 from stages.runs.loading import add_orientation, find_control_points, load_flight
 from stages.runs.settings import RefineConfig
 
@@ -66,7 +71,8 @@ def run(config: RefineConfig, context: Context) -> str:
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
     facts = measure_refinement(statistics, flight)
-    warnings = list_warnings(facts)
+    parameters = flight.systematic_errors if flight else ()
+    warnings = warn_of_refinement(facts, parameters)
     if flight is not None and control:
         residuals, found_wrong = check_gcps(control, shifted, flight, str(named))
         shift_m, unexpected = _check_shift(context, log, flight, str(named))
@@ -78,7 +84,7 @@ def run(config: RefineConfig, context: Context) -> str:
     for warning in warnings:
         context.warn(warning)
     context.record_facts(facts)
-    return format_summary(pluralize(len(log.pairs), "pair"), config.mode, facts)
+    return summarize_refinement(pluralize(len(log.pairs), "pair"), config.mode, facts, parameters)
 
 
 def _checkpoint_facts(

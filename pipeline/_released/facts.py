@@ -8,7 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from pipeline.engine.facts import IngestFacts
+from pipeline.engine.facts import IngestFacts, RefineFacts
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
@@ -24,8 +24,13 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import _guess_facts
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.photo_records import PhotoRecord
-from pipeline.refinement.flight.refined_flight import RefinedFlight
-from pipeline.refinement.refinement_summary import measure_refinement
+from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
+from pipeline.refinement.refinement_summary import (
+    _PARAMETER_LABELS,
+    measure_refinement,
+    summarize_refinement,
+    warn_of_refinement,
+)
 from pipeline.report.run_data import RunData
 
 MAP_DATUM = "map_datum"
@@ -75,6 +80,28 @@ def facts(self: RunData, stage: str) -> Mapping[str, Any]:
 def refinement_statistics(pairs: pa.Table, flight: RefinedFlight | None) -> dict[str, Any]:
     """As `measure_refinement`."""
     return measure_refinement(pairs, flight).to_json()
+
+
+def format_summary(pairs: str, mode: str, facts: Mapping[str, Any]) -> str:
+    """As `summarize_refinement`."""
+    record = RefineFacts.of(facts)
+    return summarize_refinement(pairs, mode, record, _parameters(record))
+
+
+def list_warnings(facts: Mapping[str, Any]) -> list[str]:
+    """As `warn_of_refinement`."""
+    record = RefineFacts.of(facts)
+    return warn_of_refinement(record, _parameters(record))
+
+
+def _parameters(facts: RefineFacts) -> list[EstimatedParameter]:
+    """The parameters behind the labels; angles stay in degrees, since only their ratios count."""
+    names = {label: name for name, (label, _) in _PARAMETER_LABELS.items()}
+    found = []
+    for label, one in facts.shared_errors.items():
+        name, scale = names.get(label.partition(", camera ")[0], label), 0.01 if one.unit == "%" else 1.0
+        found.append(EstimatedParameter(name, scale * one.correction, scale * one.sigma, scale * one.prior_sigma))
+    return found
 
 
 def resolve_distance(value: float | str, context: Context, name: str) -> float:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import CheckedSigmas, Json, RefineFacts, SharedError
+from pipeline.engine.facts import CheckedSigmas, RefineFacts, SharedError
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
@@ -16,7 +16,7 @@ from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 _WRONG_LENS_SIGMAS = 4.0
 # Report a parameter if the images at least halve its uncertainty.
 _MAX_SIGMA_RATIO = 0.5
-_ONLY_IN_REPORT = ("fy / fx", "principal point", "k1", "k2", "k3", "p1", "p2")
+_ONLY_IN_REPORT = frozenset({"aspect", "cx", "cy", "k1", "k2", "k3", "p1", "p2"})
 _PARAMETER_LABELS = {
     "boresight_yaw_rad": ("boresight yaw", "deg"),
     "boresight_pitch_rad": ("boresight pitch", "deg"),
@@ -68,9 +68,8 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     )
 
 
-def format_summary(pairs: str, mode: str, facts: RefineFacts | Json) -> str:
-    """The summary line of the stage, from `measure_refinement`."""
-    facts = RefineFacts.of(facts)
+def summarize_refinement(pairs: str, mode: str, facts: RefineFacts, parameters: Sequence[EstimatedParameter]) -> str:
+    """The summary line of the stage; `facts.shared_errors` has these parameters."""
     before, after = facts.median_epipolar_residual_px, facts.median_epipolar_residual_after_px
     if before is None:
         return f"{pairs}, none with a match that agrees with the logged poses"
@@ -82,16 +81,16 @@ def format_summary(pairs: str, mode: str, facts: RefineFacts | Json) -> str:
     if mode != FLIGHT:
         return f"{text} ({facts.share_of_pairs_refined:.0%} of the pairs; the others keep their logged poses)"
     corrections = [
-        f"{name} {f.correction:+.3g} ± {f.sigma:.2g} {f.unit}"
-        for name, f in facts.shared_errors.items()
-        if f.sigma < _MAX_SIGMA_RATIO * f.prior_sigma and not name.startswith(_ONLY_IN_REPORT)
+        f"{label} {shown.correction:+.3g} ± {shown.sigma:.2g} {shown.unit}"
+        for one, (label, shown) in zip(parameters, facts.shared_errors.items(), strict=True)
+        if one.sigma < _MAX_SIGMA_RATIO * one.prior_sigma and one.name not in _ONLY_IN_REPORT
     ]
     return f"{text}; corrects {', '.join(corrections)}" if corrections else text
 
 
-def list_warnings(facts: RefineFacts | Json) -> list[str]:
-    """Warnings about a refined flight; `facts` comes from `measure_refinement`."""
-    facts, warnings = RefineFacts.of(facts), []
+def warn_of_refinement(facts: RefineFacts, parameters: Sequence[EstimatedParameter] = ()) -> list[str]:
+    """Warnings about a refined flight, from `measure_refinement` and its estimated parameters."""
+    warnings = []
     if not facts.settled:
         warnings.append(
             "the refinement did not converge; compare the poses with those of refine.mode=pair before you use them"
@@ -103,12 +102,14 @@ def list_warnings(facts: RefineFacts | Json) -> list[str]:
         )
     if left := facts.frames_as_logged:
         warnings.append(f"{pluralize(len(left), 'frame')} without matches, such as {left[0]}: logged pose kept")
-    focal = facts.shared_errors.get("focal length")
-    if focal and abs(focal.correction) > _WRONG_LENS_SIGMAS * focal.prior_sigma:
-        warnings.append(
-            f"the focal length found from the photos differs by {focal.correction:+.1f} % from the given one; check "
-            "that ingest.camera belongs to this camera and photo mode"
-        )
+    focals = [one for one in parameters if one.name == "focal"]
+    for number, focal in enumerate(focals, start=1):
+        if abs(focal.value) > _WRONG_LENS_SIGMAS * focal.prior_sigma:
+            camera = f" of camera {number}" if len(focals) > 1 else ""
+            warnings.append(
+                f"the focal length{camera} found from the photos differs by {100.0 * focal.value:+.1f} % from the "
+                "given one; check that ingest.camera belongs to this camera and photo mode"
+            )
     if off := facts.frames_off_the_log:
         name, why = next(iter(off.items()))
         warnings.append(f"{pluralize(len(off), 'frame')} far from the logged pose, such as {name}: {why}")

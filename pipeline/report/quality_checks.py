@@ -9,7 +9,7 @@ from typing import Any
 
 from pipeline.engine.facts import OWN_SWEEPS, RefineFacts, require
 from pipeline.engine.progress import pluralize
-from pipeline.refinement.refinement_summary import list_warnings
+from pipeline.refinement.refinement_summary import warn_of_refinement
 from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
@@ -170,7 +170,7 @@ def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 def _warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     # `_map` reports this one as serious.
-    repeated = list_warnings(RefineFacts(settled=run.recorded.refine.settled))
+    repeated = warn_of_refinement(RefineFacts(settled=run.recorded.refine.settled))
     for stage in ("score", "sensitivity", "fuse", "depth", "refine", "match", "pair", "ingest"):
         for text in run.records.get(stage, {}).get("warnings", []):
             if text not in repeated:

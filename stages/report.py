@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -35,6 +35,7 @@ def run(config: ReportConfig, context: Context) -> str:
         records.pop("dense", None)
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
+    _show_crs_of_points(context, records)
     run_data = RunData({name: path for name, path in paths.items() if path.exists()}, records)
     folder = context.output_path("report")
     halves: tuple[Callable[[], Any], ...] = (
@@ -49,6 +50,14 @@ def run(config: ReportConfig, context: Context) -> str:
     issues = found["distrust"]
     serious = sum(issue.rank == "serious" for issue in issues)
     return f"report/index.html, {pluralize(len(issues), 'quality issue')}, {serious} serious"
+
+
+def _show_crs_of_points(context: Context, records: dict[str, Mapping[str, Any]]) -> None:
+    """Ingest does not run again for a new `ingest.crs`, so its record may have an earlier one than the points."""
+    used, config = records.get("fuse", {}).get("parts", {}).get("ingest.crs"), records.get("ingest", {}).get("config")
+    if used and config and config["crs"]["value"] != used:
+        crs = {"value": used, "from": context.configuration.origins["ingest.crs"]}
+        records["ingest"] = {**records["ingest"], "config": {**config, "crs": crs}}
 
 
 def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:

@@ -36,6 +36,8 @@ from schemas import TABLES
 
 # Keys that do not change the outputs: a stage stays fresh when they change.
 IGNORED_KEYS = frozenset({"max_failed_share"})
+# Settings that only later stages use. They count in the keys of the stages that declare them, not of their section.
+_FOR_LATER_STAGES = frozenset({"ingest.crs"})
 # Fields of a record that depend on the machine, not on the outputs.
 PERFORMANCE_FIELDS = frozenset({"seconds", "peak_memory_mib", "versions", "checksum"})
 
@@ -65,8 +67,10 @@ def stage_state(stage: Stage, folder: RunFolder, configuration: Configuration) -
         return StageState(
             "stale", f"written by {when} version (stage version {record['version']}, now {stage.version})", key, parts
         )
-    if record["key"] != key:
-        changed = sorted(name for name in {*parts, *record["parts"]} if parts.get(name) != record["parts"].get(name))
+    # The keys of earlier versions include the settings for later stages.
+    compared = {name: value for name, value in record["parts"].items() if name in _FOR_LATER_STAGES} | parts
+    if record["key"] != digest_json(compared):
+        changed = sorted(name for name in {*parts, *record["parts"]} if compared.get(name) != record["parts"].get(name))
         return StageState("stale", "changed: " + ", ".join(changed), key, parts)
     if not folder.is_intact(record):
         return StageState("stale", "an output is missing or was changed", key, parts)
@@ -79,8 +83,10 @@ def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Conf
     digests = folder.digests
     parts: dict[str, Any] = {"stage version": stage.version}
     for name, info in type(config).model_fields.items():
+        if name in IGNORED_KEYS or f"{stage.name}.{name}" in _FOR_LATER_STAGES:
+            continue
         # Source files count by content, below: moving a folder changes nothing.
-        if name not in IGNORED_KEYS and (not is_path_field(info) or isinstance(getattr(config, name), int | float)):
+        if not is_path_field(info) or isinstance(getattr(config, name), int | float):
             parts[f"{stage.name}.{name}"] = config.model_dump(mode="json")[name]
     for key in stage.reads_settings:
         parts[key] = _key_value(configuration, key, digests)

@@ -1,6 +1,7 @@
 """Run folders of released versions. Those in `data/` were written by the commits they are named after.
 
 Their paths were replaced with a text editor. The scored runs have also lost their hidden folders and their report.
+That of 4443c45 has only its manifest and the outputs of ingest.
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ import pytest
 
 from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.runner import stage_state
 from pipeline.engine.tables import open_dataset, read_table
 from schemas import TABLES, SchemaError
 from schemas._columns import float64
 from stages.commands.app import run as command_line
 from stages.runs.registry import STAGES
+from stages.runs.workflow import resolve_settings
 from tests.support.flights import change_manifest, copied, tree
 
 POINTS = {"054fd56": 3507, "4958b4a": 2149}
@@ -34,7 +37,7 @@ both_formats = pytest.mark.parametrize("name", POINTS)
 
 @pytest.fixture(autouse=True)
 def _archives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("run_folders", "scored_runs"):
+    for name in ("run_folders", "scored_runs", "ingested_run"):
         with tarfile.open(Path(__file__).parents[2] / f"data/{name}.tar.gz") as archive:
             archive.extractall(tmp_path, filter="data")
     monkeypatch.chdir(tmp_path)
@@ -216,3 +219,18 @@ def test_earlier_keys_and_values_lead_to_their_successors(matcher: str, capsys: 
 def test_schema_curves_describes_the_earlier_table(capsys: Capture) -> None:
     columns = json.loads(say(capsys, "schema curves --json")[0])["curves"]["columns"]
     assert [one["name"] for one in columns] == pq.read_schema("054fd56-scored/sensitivity/curves.parquet").names
+
+
+@pytest.mark.parametrize(
+    ("crs", "geoid", "reason"),
+    [("auto", -33.0, ""), ("EPSG:2284", -33.0, ""), ("auto", -30.0, "changed: ingest.geoid")],
+)
+def test_ingest_with_the_crs_in_its_key_stays_fresh(crs: str, geoid: float, reason: str, tmp_path: Path) -> None:
+    manifest = Path("4443c45/manifest.json")
+    manifest.write_text(manifest.read_text().replace("/flights/site", tmp_path.as_posix()))
+    folder = RunFolder(manifest.parent)
+    record = folder.stage_record("ingest")
+    assert record["parts"]["ingest.crs"] == "auto"
+    settings = resolve_settings([("run folder", folder.workflow), ("test", {"ingest": {"crs": crs, "geoid": geoid}})])
+    state = stage_state(replace(STAGES["ingest"], version=record["version"]), folder, settings)
+    assert (state.status, state.reason) == ("stale" if reason else "fresh", reason)

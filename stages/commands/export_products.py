@@ -7,7 +7,6 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
 
@@ -151,7 +150,7 @@ class Exporter:
                 "E-EXPORT-15", "the points are older than the poses", hint=f"epitransfer run --out {self._run}"
             )
         tables = self._tables("frames", "refined_cameras", "poses", "pose_covariances", "pairs")
-        photo_root = str(self._facts("ingest").get("photo_root", ""))
+        photo_root = self._folder.facts.ingest.photo_root or ""
         images = image_files(tables["frames"], photo_root, folder.output_path("images"), folder.cache)
         flight = Flight.from_tables(tables, images)
         depths = count_rows(folder.output_path("depths"), ("pair_id", "method", "kept"))
@@ -207,11 +206,7 @@ class Exporter:
         return fused["parts"].get("poses") in (None, refined["outputs"]["poses"]["sha256"])
 
     def _transform(self, points: PointDataset) -> FrameTransform:
-        facts = {stage: self._facts(stage) for stage in ("ingest", "refine", "fuse")}
-        return points_transform(points, stored_configuration(self._folder).value("ingest.geoid"), facts)
-
-    def _facts(self, stage: str) -> dict[str, Any]:
-        return (self._folder.stage_record(stage) or {}).get("facts", {})
+        return points_transform(points, stored_configuration(self._folder).value("ingest.geoid"), self._folder.facts)
 
     def _tables(self, *names: str) -> dict[str, pa.Table]:
         return {name: read_table(self._folder.output_path(name), name) for name in names}

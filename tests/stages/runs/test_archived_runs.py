@@ -75,9 +75,8 @@ def test_reading_gives_the_stored_results_and_changes_nothing(name: str, capsys:
     (area,) = json.loads(say(capsys, f"volume {name} --area a.geojson --json")[0])["areas"]
     assert abs(area["volume_m3"]) < 2.0 * area["sigma_m3"] < 5.0
     # Only the list of the exported files is new.
-    for file in Path(name).glob(".epitransfer/exports.*"):
-        file.unlink()
-    assert tree(Path(name)) == before
+    after = {file: data for file, data in tree(Path(name)).items() if not file.startswith(".epitransfer/exports.")}
+    assert after == before | {".epitransfer": None}
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.depth.estimation import DepthLimits, measure_parts
+from pipeline.depth.strips import measure_beside_share, measure_distances
 from pipeline.depth.tables import DepthInputs, estimate_shards
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import DepthFacts
@@ -44,12 +45,20 @@ def run(config: DepthConfig, context: Context) -> str:
 
 
 def _collect_facts(context: Context, flight: Flight, method: str) -> DepthFacts:
-    """How much of the flight became a map, and the image size that residuals refer to."""
+    """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
     counts = count_rows(context.output_path("depths"), ("pair_id", "method", "kept"))
-    parts = measure_parts({(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()})
+    kept = {(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()}
+    parts, distances_m = measure_parts(kept), measure_distances(context.output_path("depths"), method)
     cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
     long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
-    return DepthFacts(photos=context.read("frames").num_rows, mapped=sum(parts), parts=parts, long_side_px=long_side_px)
+    return DepthFacts(
+        photos=context.read("frames").num_rows,
+        mapped=sum(parts),
+        parts=parts,
+        long_side_px=long_side_px,
+        distance_m=round(float(np.median([*distances_m.values()])), 3),
+        beside_share=round(measure_beside_share(flight, kept, distances_m), 3),
+    )
 
 
 def _summary(folder: Path, config: DepthConfig) -> str:

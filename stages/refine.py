@@ -24,7 +24,7 @@ from pipeline.georeferencing.control_points import (
     load_surveyed_points,
     with_expected_datum,
 )
-from pipeline.refinement.control.datum_shift import check_shift, shift_priors
+from pipeline.refinement.control.datum_shift import check_shift, measure_control_gap, shift_priors
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
@@ -76,7 +76,11 @@ def run(config: RefineConfig, context: Context) -> str:
     if flight is not None and control:
         residuals, found_wrong = check_gcps(control, shifted, flight, str(named))
         shift_m, unexpected = _check_shift(context, log, flight, str(named))
-        facts |= RefineFacts(control_points=ControlFit.of(residuals), control_shift_m=np.round(shift_m, 3).tolist())
+        fit = ControlFit.of(residuals)
+        held = {name: frame.placed for name, frame in flight.frames.items()}
+        gap_share = measure_control_gap(held, [point for point in control if point.name not in fit.rejected])
+        fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=bool(unexpected))
+        facts |= RefineFacts(control_points=fit, control_shift_m=np.round(shift_m, 3).tolist())
         warnings = [*found_wrong, *unexpected, *warnings]
     if flight is not None and checkpoints:
         facts |= _checkpoint_facts(checkpoints, log, flight, config.control_sigma_m)
@@ -95,7 +99,11 @@ def _checkpoint_facts(
     errors = checkpoint_errors(points, log, flight)
     left_out = sorted({one.name for one in points} - {one.name for one in errors})
     found = checkpoint_metrics(errors, sigma_m)
-    return RefineFacts(checkpoints=CheckpointErrors.of(found) if found else None, checkpoints_left_out=left_out)
+    return RefineFacts(
+        checkpoints=CheckpointErrors.of(found) if found else None,
+        checkpoints_left_out=left_out,
+        checkpoints_far_off=sorted(one.name for one in points if one.name in left_out and len(one.frames) > 1),
+    )
 
 
 def _write_pairs(

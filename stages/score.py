@@ -123,6 +123,7 @@ def run(config: ScoreConfig, context: Context) -> str:
         frames_that_see_no_truth=blind,
         # The last scores are those of the points as delivered, without the shift by control points.
         heights=HeightErrors.of(height_accuracy(found[-1].frames)),
+        within_2_sigma=metrics["calibration"]["within_2_sigma"],
     )
     context.record_facts(facts)
     context.record_item_counts(len(views), 0)

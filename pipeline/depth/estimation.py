@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -109,8 +110,13 @@ def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLi
 
 def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
     """Photos in each connected part of the map, largest first, from the number of kept depths by (ref, src)."""
+    return sorted(Counter(label_parts(kept_by_pair).values()).values(), reverse=True)
+
+
+def label_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> dict[str, int]:
+    """The number of the part of each mapped photo."""
     pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
     if not pairs:
-        return []
+        return {}
     names, indices = np.unique(pairs, return_inverse=True)
-    return sorted(np.bincount(label_components(indices, len(names))).tolist(), reverse=True)
+    return dict(zip(names.tolist(), label_components(indices, len(names)).tolist(), strict=True))

@@ -187,11 +187,24 @@ class CheckedSigmas(Facts):
     lens_factor: float = 1.0
 
 
+class SurveyError(Facts):
+    """A `GcpError`: the map minus the survey, east, north and up."""
+
+    name: str = ""
+    error_m: list[float]
+    sigma_m: list[float]
+
+
 class ControlFit(Facts):
     """The residuals of the control points; see `check_gcps`. None if they are out of sight."""
 
     rms_before_px: float | None = None
     rms_after_px: float | None = None
+    points: int = 0  # those with a mark that fits
+    left_out: dict[str, SurveyError] = Field(default_factory=dict)  # the error at each point in a map without it
+    rejected: Sequence[str] = ()  # the points of which at least half of the marks do not fit
+    gap_share: float | None = None  # see `measure_control_gap`
+    contradicts_log: bool = False  # whether they move the flight by more than its sigmas allow
 
 
 class CheckpointErrors(Facts):
@@ -200,6 +213,7 @@ class CheckpointErrors(Facts):
     n: int
     rmse_h_m: float
     rmse_v_m: float
+    points: Sequence[SurveyError] = ()
 
 
 class RefineFacts(StageFacts):
@@ -232,6 +246,7 @@ class RefineFacts(StageFacts):
     control_points: ControlFit | None = None
     checkpoints: CheckpointErrors | None = None
     checkpoints_left_out: Sequence[str] = ()
+    checkpoints_far_off: Sequence[str] = ()  # those of them that have enough marks
 
 
 class DepthFacts(StageFacts):
@@ -243,6 +258,8 @@ class DepthFacts(StageFacts):
     mapped: int | None = None
     parts: list[int] | None = None  # the photos of each, the largest first
     long_side_px: int | None = None  # of the images that residuals refer to
+    distance_m: float | None = None  # the median depth of a usual photo
+    beside_share: float | None = None  # see `measure_beside_share`
 
 
 class PointFacts(StageFacts):
@@ -260,6 +277,7 @@ class MapAccuracy(Facts):
 
     local_m: float | None = None
     within_m: float
+    worst_m: float | None = None  # two sigmas, unlike the others
     shared_m: float
     horizontal_m: float | None = None
     worst_share: float
@@ -326,8 +344,10 @@ class ScoreFacts(StageFacts):
     matches_with_reference: int = 0
     frames_that_see_no_truth: Sequence[str] = ()
     heights: HeightErrors | None = None
+    within_2_sigma: float | None = None  # the share of the errors of the depths
 
 
+_MEASURED_ERRORS = ("heights", "within_2_sigma")
 OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
 
 
@@ -363,8 +383,13 @@ class RunFacts(Facts):
 
     @classmethod
     def from_records(cls, records: Mapping[str, Json | None]) -> Self:
-        """The facts in the manifest's records of the stages."""
-        return cls.of({stage: record.get("facts", {}) for stage, record in records.items() if record})
+        """The facts in the records of the stages, without the errors that `score` found in earlier depths."""
+        facts = {stage: record.get("facts", {}) for stage, record in records.items() if record}
+        scored = (records.get("score") or {}).get("parts", {}).get("depths")
+        present = (records.get("depth") or {}).get("outputs", {}).get("depths", {}).get("sha256")
+        if scored and present and scored != present:
+            facts["score"] = {key: one for key, one in facts["score"].items() if key not in _MEASURED_ERRORS}
+        return cls.of(facts)
 
     @property
     def control_conversion(self) -> Conversion | None:

@@ -11,11 +11,16 @@ import pyarrow.parquet as pq
 from pipeline.engine.tables import count_rows, read_columns
 from pipeline.fusion.covariances import error_factors, error_sources
 from pipeline.fusion.depth_observations import DepthObservations
+from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.points.selection import WORST_QUALITY
 
 # Places in each pair whose heights are compared.
 _PLACES = 5
+# More places in each pair, out to the edges of its photos, among which the worst ones are found.
+_MORE_PLACES = 100
+# The share of the places that count as the worst.
+_WORST_SHARE = 0.05
 # Places with so many times the usual sigma do not count as typical.
 _UNTYPICAL = 4.0
 # The typical error is that of about so many points.
@@ -25,7 +30,8 @@ _MOST_POINTS = 1_000_000
 def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovariances, points: Path) -> dict[str, float]:
     """One sigma of heights, m: beside their neighbours, within the map, and of the whole map; and the worst share.
 
-    `horizontal_m` is the whole horizontal sigma of the median point. `spread` comes from `spread_places`.
+    `horizontal_m` is the whole horizontal sigma of the median point. `worst_m` is two sigmas within the map, where the
+    worst 5 % of the places begin. `spread` comes from `spread_places`.
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
@@ -34,10 +40,13 @@ def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovarian
     local, east, north = np.hstack([np.array([table[name].to_numpy()[::step] for name in names]) for table in tables])
     local_m = float(np.median(local))
     quality = count_rows(points, ["quality"])
-    bent_m, shared_m = _map_errors(spread, errors)
+    bent_m, shared_m, each_m = _map_errors(spread, errors)
+    # Any point may lie at any place.
+    within = np.hypot(np.quantile(local, np.linspace(0.0005, 0.9995, 1000))[:, None], each_m)
     return {
         "local_m": local_m,
         "within_m": float(np.hypot(local_m, bent_m)),
+        "worst_m": 2.0 * float(np.quantile(within, 1.0 - _WORST_SHARE)),
         "shared_m": shared_m,
         "horizontal_m": float(np.median(np.hypot(east, north))),
         "worst_share": quality[WORST_QUALITY,] / quality.total(),
@@ -45,27 +54,35 @@ def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovarian
 
 
 def spread_places(observed: Iterable[DepthObservations], pairs: Collection[int]) -> list[DepthObservations]:
-    """A few observations of each pair with one of these numbers."""
-    return [
-        seen.take(np.linspace(0, len(seen) - 1, _PLACES).astype(np.int64))
-        for seen in observed
-        if int(seen.pair[0]) in pairs
-    ]
+    """Some observations of each pair with one of these numbers; the first few are also spread over the pair."""
+    shares = np.concatenate([np.linspace(0.0, 1.0, count) for count in (_PLACES, _MORE_PLACES)])
+    return [seen.take((shares * (len(seen) - 1)).astype(np.int64)) for seen in observed if int(seen.pair[0]) in pairs]
 
 
-def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> tuple[float, float]:
-    """One sigma of the heights relative to their mean, and of this mean, from the errors of poses and lenses, m."""
+def _map_errors(spread: Sequence[DepthObservations], errors: PoseCovariances) -> tuple[float, float, Floats]:
+    """One sigma of heights from the errors of poses and lenses, m.
+
+    Returns that of typical places relative to their mean, that of this mean, and that of each place (n,) against it.
+    """
     if not spread:
-        return 0.0, 0.0
-    of_height = np.concatenate([error_factors(some.jacobian)[:, :, 2] for some in spread]).reshape(-1, 6)
-    source = np.concatenate([error_sources(some, errors) for some in spread]).ravel()
-    blocks, _ = errors.covariance_blocks(*np.broadcast_arrays(source[:, None], source[None]))
-    covariance = np.einsum("ia,ijab,jb->ij", of_height, blocks, of_height)
-    covariance = covariance.reshape(len(source) // 3, 3, -1, 3).sum(axis=(1, 3))
+        return 0.0, 0.0, np.zeros(1)
+    places = DepthObservations.concatenate(spread)
+    sources, source = np.unique(error_sources(places, errors), return_inverse=True)
+    blocks, _ = errors.covariance_blocks(*np.broadcast_arrays(sources[:, None], sources[None]))
+    of_sources = blocks.swapaxes(1, 2).reshape(6 * len(sources), -1)
+    by_source = np.zeros((len(places), len(sources), 6))
+    by_source[np.arange(len(places))[:, None], source.reshape(-1, 3)] = error_factors(places.jacobian)[:, :, 2]
+    of_height = by_source.reshape(len(places), -1)
+    few = of_height[np.concatenate([np.arange(len(some)) < _PLACES for some in spread])]
+    covariance = few @ of_sources @ few.T
     # A few photos that only the log holds would dominate the mean square.
     variance = np.diag(covariance)
     from_others = np.median(np.abs(variance[:, None] + variance - 2.0 * covariance), axis=1)
-    typical = from_others <= _UNTYPICAL**2 * np.median(from_others)
-    covariance = covariance[np.ix_(typical, typical)]
-    mean_m2 = float(covariance.mean())
-    return float(np.sqrt(max(np.trace(covariance) / len(covariance) - mean_m2, 0.0))), float(np.sqrt(mean_m2))
+    typical = few[from_others <= _UNTYPICAL**2 * np.median(from_others)]
+
+    def variances(rows: Floats) -> Floats:
+        return np.maximum(np.sum(rows @ of_sources * rows, axis=-1), 0.0)
+
+    mean = typical.mean(axis=0)
+    bent_m, shared_m = np.sqrt([variances(typical - mean).mean(), variances(mean)]).tolist()
+    return bent_m, shared_m, np.sqrt(variances(of_height - mean))

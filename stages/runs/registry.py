@@ -71,7 +71,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        16,
+        17,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -83,7 +83,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        9,
+        10,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),
@@ -92,7 +92,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        16,
+        17,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -117,7 +117,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        12,
+        13,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -143,7 +143,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        9,
+        10,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),

@@ -8,6 +8,7 @@ from itertools import compress
 from typing import TypeVar
 
 import numpy as np
+from scipy.spatial import KDTree
 
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.flight import Flight
@@ -72,6 +73,14 @@ def check_shift(
             hint="check the CRS in the first line of this file, above all its datum",
         )  # fmt: skip
     return shift, warn_of_shift("flight", shift, sigma, heights=same_heights)
+
+
+def measure_control_gap(poses: Mapping[str, CameraPose], control: Sequence[GroundControlPoint]) -> float:
+    """The longest way from a photo to the nearest one with a mark, as a share of the size of the flight."""
+    centres = np.array([pose.centre for pose in poses.values()])
+    marked = [poses[frame].centre for point in control for frame in point.frames]
+    size_m = float(np.linalg.norm(np.ptp(centres, axis=0)))
+    return float(np.max(KDTree(marked).query(centres)[0])) / size_m if marked and size_m else 1.0
 
 
 def _find_shift(

@@ -406,6 +406,7 @@ def gcp_statistics(found: Sequence[GcpResiduals]) -> dict[str, Any]:
         "points": sum(not one.wrong.all() for one in found),
         "observations_out_of_sight": int(np.sum(~np.isfinite(before))),
         **residuals(before, after),
+        "rejected": [one.name for one in found if 2 * np.sum(one.wrong) >= len(one.wrong)],
         "by_point": {one.name: residuals(one.before_px, one.after_px) for one in found},
     }
 

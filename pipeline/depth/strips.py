@@ -1,0 +1,71 @@
+"""Whether the photos of a map lie in one strip, or in several that hold one another."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import numpy as np
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from scipy.spatial import KDTree
+
+from pipeline.depth.estimation import label_parts
+from pipeline.engine.tables import parquet_files, row_runs
+from pipeline.flight import Flight
+from pipeline.geometry.arrays import Floats
+
+# Photos overlap if the middles of their views are nearer than this share of the long side of a view.
+_OVERLAP_REACH = 0.7
+# The same as a share of the distance. The rim of a wider lens is too oblique to tie strips together.
+_LONGEST_REACH = 0.9
+# Cameras nearer to one another than this share of the distance add no view of their own: a hover, or a second pass.
+_LEAST_BASELINE = 0.05
+# A camera lies beside a strip if it is this far from its direction. The bends of one strip stay below it.
+_BESIDE_RAD = np.radians(45.0)
+
+
+def measure_distances(depths: Path, method: str) -> dict[str, float]:
+    """The median kept depth of each ref frame, m; reads one file at a time."""
+    found: dict[str, float] = {}
+    for file in parquet_files(depths):
+        table = pq.ParquetFile(file).read(["frame_id", "method", "kept", "depth_m"], use_threads=False)
+        kept = table.filter(pc.and_(table.column("kept"), pc.equal(table.column("method"), method)))
+        depth_m = kept.column("depth_m").to_numpy()
+        found |= {frame: float(np.median(depth_m[rows])) for frame, rows in row_runs(kept, "frame_id")}
+    return found
+
+
+def measure_beside_share(
+    flight: Flight, kept_by_pair: Mapping[tuple[str, str], int], distances_m: Mapping[str, float]
+) -> float:
+    """The share of the mapped photos that overlap with a photo of another strip in the same part of the map.
+
+    It uses only where the cameras are and look, not their order, so it also holds for orbits and façades.
+    """
+    part_of = label_parts(kept_by_pair)
+    if not part_of:
+        return 0.0
+    usual_m = float(np.median([*distances_m.values()]))
+    distance = np.array([distances_m.get(name, usual_m) for name in part_of])
+    poses, cameras = [flight.refined_poses[name] for name in part_of], [flight.cameras[name] for name in part_of]
+    centres, part = np.array([pose.centre for pose in poses]), np.array([*part_of.values()])
+    middles = centres + distance[:, None] * np.array([pose.rotation[:, 2] for pose in poses])
+    widths = np.array([max(camera.width, camera.height) / camera.focal_px for camera in cameras])
+    reach, tree = distance * np.minimum(_OVERLAP_REACH * widths, _LONGEST_REACH), KDTree(middles)
+    beside = 0
+    for i, middle in enumerate(middles):
+        near = np.array(tree.query_ball_point(middle, reach[i], return_sorted=True))
+        beside += _leave_line(centres[near[part[near] == part[i]]] - centres[i], _LEAST_BASELINE * distance[i])
+    return beside / len(part_of)
+
+
+def _leave_line(baselines_m: Floats, least_m: float) -> bool:
+    """Whether one of the baselines (n, 3) from a camera leaves the line that most of them follow."""
+    length = np.linalg.norm(baselines_m, axis=1)
+    directions = baselines_m[length > least_m] / length[length > least_m, None]
+    if len(directions) < 2:
+        return False
+    # A baseline itself: the mean direction of two crossing strips lies between them.
+    along = directions[np.argmax(np.sum(directions @ (directions.T @ directions) * directions, axis=1))]
+    return bool(np.abs(directions @ along).min() < np.cos(_BESIDE_RAD))

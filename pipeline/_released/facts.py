@@ -8,8 +8,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from pipeline.engine.facts import IngestFacts, RefineFacts
+from pipeline.engine.facts import FuseFacts, IngestFacts, RefineFacts, RunFacts
 from pipeline.engine.stage import Context
+from pipeline.engine.verdict import judge_run
 from pipeline.flight import Flight
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
 from pipeline.geodesy.map_datum import MapDatum
@@ -75,6 +76,14 @@ def facts_from_points(points: PointDataset) -> dict[str, Any]:
 def facts(self: RunData, stage: str) -> Mapping[str, Any]:
     """The facts that a stage recorded; empty if it did not run."""
     return self.records.get(stage, {}).get("facts", {})
+
+
+def find_serious_problems(records: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
+    """The reasons of `judge_run` by their kind."""
+    recorded = RunFacts.from_records(records)
+    # It also judged runs before `fuse`.
+    judgement = judge_run(recorded.model_copy(update={"fuse": recorded.fuse or FuseFacts(observations=0)}))
+    return {reason.doubt.value: reason.sentence for reason in (judgement.reasons if judgement else ())}
 
 
 def refinement_statistics(pairs: pa.Table, flight: RefinedFlight | None) -> dict[str, Any]:

@@ -267,6 +267,8 @@ MOVED = {
     "pipeline.refinement.survey_checks": "pipeline.refinement.flight.survey_checks",
     "pipeline.refinement.systematic_errors": "pipeline.refinement.flight.systematic_errors",
     "pipeline.refinement.track_elimination": "pipeline.refinement.flight.track_elimination",
+    "pipeline.report.accuracy_statement:find_serious_problems": "pipeline._released.facts",
+    "pipeline.report.accuracy_statement:format_length": "pipeline.engine.progress",
     "pipeline.report.page:build_sections": "pipeline._released.functions",
     "pipeline.report.run_data:RunData.facts": "pipeline._released.facts",
     "pipeline.stereo.point_search": "pipeline.matching.point_search",

@@ -103,6 +103,10 @@ class TooManyFailuresError(EpiTransferError):
     exit_code = 8
 
 
+class UnusableMapError(TooManyFailuresError):
+    """The run is complete, but its verdict is `unusable` and the command is strict."""
+
+
 def quote(word: object) -> str:
     """A path or another word of a command in a hint, as the shells of this system need it."""
     if sys.platform == "win32":

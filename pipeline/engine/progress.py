@@ -19,6 +19,11 @@ INTERVAL_S = 5.0
 _BAR_INTERVAL_S = 0.2
 
 
+def format_length(metres: float) -> str:
+    """Two significant digits, in centimetres below one metre."""
+    return f"{float(f'{metres:.2g}'):g} m" if metres >= 1.0 else f"{float(f'{100.0 * metres:.2g}'):g} cm"
+
+
 def pluralize(number: int, noun: str) -> str:
     """A number with its noun: "1 pair", "2 pairs"."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -20,6 +20,7 @@ from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.manifests import MANIFEST_VERSION, PROGRAM, read_manifest, with_checksum
 from pipeline.engine.storage import move
+from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.engine.versions import installed_versions
 from schemas import TABLES
 
@@ -68,6 +69,11 @@ class RunFolder:
     def facts(self) -> RunFacts:
         """The facts that the stages recorded."""
         return RunFacts.from_records(self.manifest.get("stages", {}))
+
+    @property
+    def judgement(self) -> Judgement | None:
+        """The verdict on the map; None before `fuse`."""
+        return judge_run(self.facts)
 
     def output_path(self, name: str) -> Path:
         """The path of a table or dataset."""

@@ -6,32 +6,28 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from pipeline.engine.facts import MapAccuracy, RunFacts
-from pipeline.engine.progress import pluralize
+from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.verdict import is_unusable, judge_run
 from pipeline.refinement.flight.self_check import describe_growth
 
 # An error of the whole map above this many times the usual one is worth a remark.
 MUCH = 3.0
-# A map with a smaller share of the photos is not the map that was flown.
-_LEAST_MAPPED_SHARE = 0.5
-# Largest median residual of a sound refinement, in images reduced to this size. Good flights stay below 0.3 px.
-_LARGEST_RESIDUAL_PX, _RESIDUAL_IMAGE_PX = 1.0, 1600
 _MOST_PARTS_LISTED = 5
 
 
 def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
-    """What became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
+    """The verdict, what became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
     facts = RunFacts.from_records(records)
-    expected = facts.fuse.accuracy
-    if not expected:
+    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, facts.ingest.overruled
+    if judgement is None:
         return ""
-    overruled = facts.ingest.overruled
     sentences = [
+        judgement.describe(),
         describe_coverage(records),
-        *find_serious_problems(records).values(),
         f"The photos overruled {_join(overruled)}; the map uses the corrected values." if overruled else "",
-        *_sentences(facts, expected),
-        describe_growth(facts.refine.self_check.to_json()),
     ]
+    if expected and not is_unusable(judgement):
+        sentences += [*_sentences(facts, expected), describe_growth(facts.refine.self_check.to_json())]
     return " ".join(filter(None, sentences))
 
 
@@ -48,25 +44,6 @@ def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
     return f"{text}, in {len(parts)} separate parts{largest} of {sizes} photos."
 
 
-def find_serious_problems(records: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-    """What puts the whole map in doubt: a sentence by the name of each rule that applies."""
-    facts = RunFacts.from_records(records)
-    refine, depth, found = facts.refine, facts.depth, {}
-    if (depth.mapped or 0) < _LEAST_MAPPED_SHARE * depth.photos:
-        found["few photos mapped"] = "Most photos are missing from the map: check that it covers your site."
-    if not refine.settled:
-        found["not converged"] = "The refinement did not converge: do not rely on the map or its predicted errors."
-    residual_px = refine.median_epipolar_residual_after_px
-    if residual_px and refine.share_of_pairs_refined and depth.long_side_px:
-        limit_px = _LARGEST_RESIDUAL_PX * max(1.0, depth.long_side_px / _RESIDUAL_IMAGE_PX)
-        if residual_px > limit_px:
-            found["large residual"] = (
-                f"After refinement the matches are still {residual_px:.1f} px off (median; expected below "
-                f"{limit_px:.1f} px): the poses or the lens are wrong, and the map may be bent."
-            )
-    return found
-
-
 def _join(texts: Sequence[str]) -> str:
     return f"{', '.join(texts[:-1])} and {texts[-1]}" if len(texts) > 1 else texts[0]
 
@@ -77,6 +54,8 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[str]:
     how = "Compared with the reference, heights" if measured else "Heights"
     verb = "are" if measured else "should be"
     yield f"{how} {verb} typically right to {format_length(within_m)} within the map."
+    if expected.worst_m is not None:
+        yield f"In the worst 5 % of the map, they may be off by {format_length(expected.worst_m)} or more."
     if measured:
         side = "high" if measured.shift_m > 0.0 else "low"
         yield f"The whole map is {format_length(abs(measured.shift_m))} too {side}."
@@ -103,11 +82,6 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[str]:
         yield f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4."
     if not tied and shared_m > MUCH * within_m:
         yield "To place the map more accurately, measure some control points and set refine.control_points."
-
-
-def format_length(metres: float) -> str:
-    """Two significant digits, in centimetres below one metre."""
-    return f"{float(f'{metres:.2g}'):g} m" if metres >= 1.0 else f"{float(f'{100.0 * metres:.2g}'):g} cm"
 
 
 def _percent(share: float) -> str:

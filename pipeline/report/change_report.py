@@ -9,11 +9,12 @@ from typing import Any
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import unit_symbols
 from pipeline.measuring.changes import SIGNIFICANT, SurfaceChanges
 from pipeline.report.figures import DIVERGING_COLORMAP, Figure, format_number, format_signed, heatmap, map_layout
 from pipeline.report.page import ReportTable, Section, render
-from pipeline.report.quality_checks import QualityIssue
+from pipeline.report.quality_checks import QualityIssue, list_serious_issues
 from pipeline.report.summary import Card
 
 # Longest table, and largest picture in cells.
@@ -22,7 +23,9 @@ _MOST_AREAS, _MOST_CELLS = 50, 1_000_000
 _MUCH = 0.3
 
 
-def render_change_report(changes: SurfaceChanges, crs: CRS, found: Mapping[str, Any]) -> str:
+def render_change_report(
+    changes: SurfaceChanges, crs: CRS, found: Mapping[str, Any], judgement: Judgement | None = None
+) -> str:
     """The HTML of the report; `found` is the content of changes.json."""
     least_m = SIGNIFICANT * float(np.nanmedian(changes.sigma_m))
     text = f"Changes smaller than about {format_number(least_m, 2)} m cannot be detected."
@@ -34,6 +37,7 @@ def render_change_report(changes: SurfaceChanges, crs: CRS, found: Mapping[str, 
     return render(
         kind="Changes between two flights",
         title=_title(Path(found["before"]), Path(found["after"])),
+        judgement=judgement,
         answer=found["summary"],
         headline=(
             Card(f"{format_number(found['changed_m2'])} m²", "changed", f"of {format_number(found['compared_m2'])} m²"),
@@ -44,7 +48,7 @@ def render_change_report(changes: SurfaceChanges, crs: CRS, found: Mapping[str, 
             ("Flights", (("Before", found["before"]), ("After", found["after"]), ("CRS", crs.name))),
             ("Shift of the second map (m)", (("East", east), ("North", north), ("Up", up))),
         ),
-        issues=issues,
+        issues=[*list_serious_issues(judgement), *issues],
         sections=(
             Section(
                 "changes",

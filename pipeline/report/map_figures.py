@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from pipeline.engine.verdict import is_unusable, judge_run
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools, Bytes, Floats
@@ -285,6 +286,8 @@ def cloud_figures(run: RunData) -> list[Figure]:
         "height": _colours_by_value(shown.xyz[:, 2], ground.axes[2]),
         "sigma": _colours_by_value(shown.sigma_m, "sigma of the position (m)"),
     }
+    if is_unusable(judge_run(run.recorded)):
+        del colours["sigma"]
     buttons = [
         {"label": name, "method": "restyle", "args": [{f"marker.{key}": [v] for key, v in look.items()}, [0]]}
         for name, look in colours.items()

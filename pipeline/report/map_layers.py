@@ -10,6 +10,7 @@ import cv2
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.verdict import is_unusable, judge_run
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.units import unit_symbols
@@ -84,11 +85,14 @@ def build_map_layers(run: RunData, dense: PointDataset | None = None) -> tuple[M
     def coarse(name: str, values: AnyArray, quantity: str) -> MapLayer:
         return MapLayer(name, extent, None, np.where(site.overlap[at], values, np.nan).astype(np.float32), quantity)
 
+    sigmas = (
+        coarse("height sigma", total / np.where(count, count, np.nan), "sigma of the heights (m)"),
+        coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
+    )
     return (
         *([photo] if photo else []),
         _shaded_surface(site, drape, unit_symbols(points.crs)[1]),
-        coarse("height sigma", total / np.where(count, count, np.nan), "sigma of the heights (m)"),
-        coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
+        *(() if is_unusable(judge_run(run.recorded)) else sigmas),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
 

@@ -12,6 +12,7 @@ import numpy as np
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
+from pipeline.engine.verdict import Judgement
 from pipeline.flight import cameras_from_table
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
@@ -379,6 +380,7 @@ def render_page(numbers: dict[str, Any], parts: Sequence[Section]) -> str:
     return render(
         kind="Accuracy report",
         title=numbers["title"],
+        judgement=numbers.get("judgement"),
         answer=numbers["answer"],
         headline=summary.headline(numbers),
         panels=(
@@ -391,10 +393,13 @@ def render_page(numbers: dict[str, Any], parts: Sequence[Section]) -> str:
     )
 
 
-def render(**content: Any) -> str:
-    """The HTML of a page, from what its template needs."""
+def render(*, judgement: Judgement | None = None, **content: Any) -> str:
+    """The HTML of a page, from what its template needs. The verdict gets a box of its own, above the answer."""
+    if judgement and content.get("answer"):
+        content["answer"] = content["answer"].removeprefix(judgement.describe()).strip()
     return load_template("report.html.jinja").render(
         **content,
+        judgement=judgement,
         # Safe: plotly's own file, without user data.
         plotly=Markup(  # noqa: S704
             (resources.files("plotly") / "package_data" / "plotly.min.js").read_text(encoding="utf-8")

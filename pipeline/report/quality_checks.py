@@ -8,13 +8,15 @@ from dataclasses import dataclass
 from typing import Any
 
 from pipeline.engine.facts import OWN_SWEEPS, RefineFacts, require
-from pipeline.engine.progress import pluralize
+from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.verdict import Doubt, Judgement, is_unusable, judge_run
 from pipeline.refinement.refinement_summary import warn_of_refinement
-from pipeline.report.accuracy_statement import MUCH, describe_coverage, find_serious_problems, format_length
+from pipeline.report.accuracy_statement import MUCH, describe_coverage
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
 from pipeline.report.run_data import RunData, required_checkpoints
 
+# Serious are the reasons of the verdict, and nothing else.
 RANKS = SERIOUS, CAUTION, NOTE = ("serious", "caution", "note")
 # Shares of Gaussian errors within one and two sigmas, and how far the observed shares may be off.
 GAUSSIAN_SHARES = {1: 0.6827, 2: 0.9545}
@@ -46,6 +48,17 @@ def find_issues(run: RunData, numbers: Numbers) -> list[QualityIssue]:
     return sorted(found, key=lambda issue: RANKS.index(issue.rank))
 
 
+def list_serious_issues(judgement: Judgement | None) -> list[QualityIssue]:
+    """The reasons of a verdict."""
+    return [QualityIssue(one.doubt.value, SERIOUS, one.sentence) for one in (judgement.reasons if judgement else ())]
+
+
+def _has_doubt(run: RunData, *doubts: Doubt) -> bool:
+    """Whether the verdict already says it."""
+    judgement = judge_run(run.recorded)
+    return judgement is not None and any(reason.doubt in doubts for reason in judgement.reasons)
+
+
 def _outdated(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     made = {
         name.rstrip("/"): entry["sha256"]
@@ -56,17 +69,17 @@ def _outdated(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
         parts = record.get("parts", {})
         if changed := sorted(name for name in made if parts.get(name, made[name]) not in {made[name], "missing"}):
             text = f"{stage} is out of date: {', '.join(changed)} changed after it ran. Run {stage} again."
-            yield QualityIssue("outdated", SERIOUS, text)
+            yield QualityIssue("outdated", CAUTION, text)
 
 
 def _map(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     """The findings of the first paragraph."""
-    for rule, text in find_serious_problems(run.records).items():
-        yield QualityIssue(rule, SERIOUS, text)
+    yield from list_serious_issues(judge_run(run.recorded))
     facts = run.recorded.depth
     # Refine warns of the parts that it knows.
     known_parts = run.recorded.refine.parts
-    if facts.parts and (require(facts.mapped) < facts.photos or len(facts.parts) > known_parts):
+    is_told = _has_doubt(run, Doubt.FEW_PHOTOS_MAPPED, Doubt.SEPARATE_PARTS)
+    if facts.parts and not is_told and (require(facts.mapped) < facts.photos or len(facts.parts) > known_parts):
         rank = CAUTION if facts.parts[0] < _WHOLE_SHARE * facts.photos else NOTE
         yield QualityIssue("mapped", rank, describe_coverage(run.records))
     for phrase in run.recorded.ingest.overruled:
@@ -88,19 +101,15 @@ def _nothing_independent(run: RunData, numbers: Numbers) -> Iterator[QualityIssu
         yield QualityIssue("nothing independent", CAUTION, text)
 
 
-def _sigmas(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
+def _sigmas(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     calibration = (numbers["how_good"] or {}).get("calibration") or {}
     one, two = (calibration.get(f"within_{k}_sigma") for k in (1, 2))
-    if one is None or two is None:
+    if one is None or two is None or _has_doubt(run, Doubt.SIGMAS):
         return
     shares = (
         f"{percent(one)} of the errors are within one sigma and {percent(two)} within two (expected: 68 % and 95 %)."
     )
-    if two < GAUSSIAN_SHARES[2] - WITHIN_TOLERANCE[2]:
-        yield QualityIssue(
-            "sigmas", SERIOUS, f"The real errors are larger than predicted, so do not rely on the sigmas: {shares}"
-        )
-    elif one < GAUSSIAN_SHARES[1] - WITHIN_TOLERANCE[1]:
+    if one < GAUSSIAN_SHARES[1] - WITHIN_TOLERANCE[1] or two < GAUSSIAN_SHARES[2] - WITHIN_TOLERANCE[2]:
         text = (
             f"The predicted errors (sigmas) may be too small: {shares} Errors that all frames share (position, "
             "camera angles) do not average out within one flight."
@@ -124,7 +133,7 @@ def _checkpoints(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 def _whole_map(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     expected = run.recorded.fuse.accuracy
-    if not expected:
+    if not expected or is_unusable(judge_run(run.recorded)):
         return
     tied = run.recorded.refine.control_points or numbers["checkpoints"] or run.recorded.score.heights
     if expected.shared_m > MUCH * expected.within_m and not tied:
@@ -156,7 +165,7 @@ def _shifted_points(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     facts = run.recorded.refine
-    if run.setting("refine", "mode") == "none":
+    if run.setting("refine", "mode") == "none" and not _has_doubt(run, Doubt.NOT_REFINED):
         residual = facts.median_epipolar_residual_px
         misfit = "" if residual is None else f" With these poses, the matches are {residual:.2f} px off (median)."
         text = f'The poses are used as logged.{misfit} To correct the poses, set refine.mode = "flight".'
@@ -169,8 +178,7 @@ def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
 
 
 def _warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
-    # `_map` reports this one as serious.
-    repeated = warn_of_refinement(RefineFacts(settled=run.recorded.refine.settled))
+    repeated = warn_of_refinement(RefineFacts(settled=False)) if _has_doubt(run, Doubt.NOT_CONVERGED) else []
     for stage in ("score", "sensitivity", "fuse", "depth", "refine", "match", "pair", "ingest"):
         for text in run.records.get(stage, {}).get("warnings", []):
             if text not in repeated:

@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow.compute as pc
 
 from pipeline.engine.progress import pluralize
+from pipeline.engine.verdict import is_unusable, judge_run
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
@@ -43,12 +44,16 @@ Line = tuple[str, str]
 def headline(numbers: Numbers) -> list[Card]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
-    density = f"{format_number(points['per_m2'], 2)} per m², height sigma {_format_metres(points['sigma_z_m'])}"
+    unusable, density = is_unusable(numbers.get("judgement")), f"{format_number(points['per_m2'], 2)} per m²"
+    if not unusable:
+        density += f", height sigma {_format_metres(points['sigma_z_m'])}"
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
         Card(f"{n} / {flown['frames']}", what, f"{_area(points['area_m2'])} covered"),
         Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
+    if unusable:
+        return [*cards, Card("none", "accuracy", "the map is unusable")]
     checked, at_checkpoints = numbers["checkpoints"], list[Card]()
     if checked:
         count = f"{checked['n']} of {required_checkpoints()} checkpoints"
@@ -110,7 +115,8 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
         kept = format_percent(depths["kept"] / depths["n"] if depths["n"] else None)
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
     yield "Points", f"{points['n']:,} over {_area(points['area_m2'])}, {format_number(points['per_m2'], 2)} per m²"
-    for name, key in (("horizontal", "sigma_h_m"), ("height", "sigma_z_m")):
+    sigmas = () if is_unusable(numbers.get("judgement")) else (("horizontal", "sigma_h_m"), ("height", "sigma_z_m"))
+    for name, key in sigmas:
         text = f"{_format_metres(points[key])} (median), 95 % of the points below {_format_metres(points[key], 'p95')}"
         yield f"Predicted {name} error (sigma)", text
     if dense := came.get("dense"):
@@ -121,6 +127,9 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
     """The panel "Accuracy"."""
     good = numbers["how_good"]
     checked = numbers["checkpoints"]
+    if is_unusable(numbers.get("judgement")):
+        yield "None", "The map is unusable, so no accuracy is stated."
+        return
     if good is None and checked:
         yield "Checkpoints", _describe_checkpoints(checked)
         return
@@ -232,7 +241,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
-        "checkpoints": delivered_checkpoints(run),
+        "checkpoints": delivered_checkpoints(run), "judgement": judge_run(run.recorded),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
 

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,9 @@ from pipeline.engine.digests import digest_json
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import stage_state
 from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS
+from pipeline.fusion.depth_observations import DepthObservations
+from pipeline.fusion.map_accuracy import spread_places, summarize_accuracy
+from pipeline.geometry.poses import LENS, PoseCovariances
 from pipeline.points.geoparquet import PointDataset
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.error_figures import calibration_figures, depth_error_figures, sensitivity_figures
@@ -323,7 +327,7 @@ def test_a_run_without_scores_says_that_nothing_was_compared(small_run: Path) ->
     run = gathered(small_run, "score", "scores")
     found = report_numbers(run)
     assert found["how_good"] is None
-    assert (found["distrust"][0].rule, found["distrust"][0].rank) == ("nothing independent", "caution")
+    assert next(issue.rule for issue in found["distrust"] if issue.rank == "caution") == "nothing independent"
     parts = build_sections(run)
     assert not next(part for part in parts if part.key == "accuracy").tables
     text = render_page(found, parts)
@@ -504,7 +508,7 @@ def test_a_sound_run_has_no_issue(small: RunData, tmp_path: Path) -> None:
     [
         ((0.683, 0.954), None),
         ((0.59, 0.91), None),
-        ((0.60, 0.90), "serious"),
+        ((0.60, 0.90), "caution"),
         ((0.57, 0.96), "caution"),
         ((0.77, 0.97), None),
         ((0.80, 0.98), "note"),
@@ -590,7 +594,7 @@ def _config(**values: Any) -> dict[str, Any]:
         ("height above ground", "note", {"pair": {"facts": {"assumed_above_ground_m": 50.0}}}),
         (
             "outdated",
-            "serious",
+            "caution",
             {"depth": {"outputs": {"depths": {"sha256": "new"}}}, "score": {"parts": {"depths": "old"}}},
         ),
     ],
@@ -648,6 +652,19 @@ def test_the_errors_within_the_map_and_of_the_map_add_up_to_those_of_the_points(
     assert told["local_m"] < told["within_m"] < told["shared_m"]
 
 
+def test_the_worst_places_include_those_that_are_not_typical(small_run: Path) -> None:
+    """Of ten pairs, one is 1 m uncertain in height, and the others are exact."""
+    names = [*map(str, range(20)), LENS]
+    errors = PoseCovariances.from_blocks(names, [(name, name, np.eye(6) * (name == "0")) for name in names])
+    jacobian = np.zeros((30, 3, 18))
+    jacobian[:, 2, 5] = 1.0
+    blank = DepthObservations(*[np.zeros(30)] * 13)
+    pairs = [replace(blank, jacobian=jacobian, frames=np.tile([2 * i, 2 * i + 1], (30, 1))) for i in range(10)]
+    found = summarize_accuracy(spread_places(pairs, {0}), errors, small_run / "points")
+    assert found["within_m"] == found["local_m"]
+    assert found["worst_m"] == pytest.approx(2.0 * np.hypot(1.0, found["local_m"]), rel=0.05)
+
+
 def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path) -> None:
     records = RunFolder(small_run).manifest["stages"]
     told_m = records["fuse"]["facts"]["accuracy"]["horizontal_m"]
@@ -661,10 +678,7 @@ def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path)
 def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     assert describe_accuracy({}) == ""
     told = describe_accuracy(EXPECTED)
-    assert told.startswith(
-        "Heights should be typically right to 0.81 cm within the map. The height of the whole map should be right to "
-        "39 cm."
-    )
+    assert "typically right to 0.81 cm within the map. The height of the whole map should be right to 39 cm." in told
     assert "5.6 % of the points are uncertain" in told
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)
@@ -676,34 +690,35 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
         "score": {"facts": {"heights": {"shift_m": -1.234, "sigma_m": 0.05, "wrong_share": 0.0004}}},
     }
     told = describe_accuracy(measured)
-    assert told.startswith("Compared with the reference, heights are typically right to 5 cm within the map.")
+    assert "Compared with the reference, heights are typically right to 5 cm within the map." in told
     assert "The whole map is 1.2 m too low. Less than 0.1 % of the points are off by more than 1 m." in told
 
 
 def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
-    facts = {"share_of_pairs_refined": 1.0, "median_epipolar_residual_px": 240.0, **refine}
-    depth = {"photos": 69, "mapped": sum(parts), "parts": parts, "long_side_px": 4000}
+    facts = {"share_of_pairs_refined": 1.0, "frames_refined": 69, "median_epipolar_residual_px": 240.0, **refine}
+    depth = {"photos": 69, "mapped": sum(parts), "parts": parts, "long_side_px": 4000, "beside_share": 1.0}
     return {**EXPECTED, "depth": {"facts": depth}, "refine": {"facts": facts}}
 
 
-def test_the_answer_begins_with_photos_parts_and_what_was_overruled() -> None:
+def test_the_answer_begins_with_verdict_photos_parts_and_what_was_overruled() -> None:
     overruled = ["the logged attitudes of 20 photos", "the focal length of A"]
     assert describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}}).startswith(
-        "54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the logged "
-        "attitudes of 20 photos and the focal length of A; the map uses the corrected values. Heights"
+        "Verdict: good. 54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the "
+        "logged attitudes of 20 photos and the focal length of A; the map uses the corrected values. Heights"
     )
 
 
 @pytest.mark.parametrize(
     ("records", "rules"),
     [
-        (_mapped([35], settled=True, median_epipolar_residual_after_px=2.4), []),
-        (_mapped([34]), ["few photos mapped"]),
+        (_mapped([52], settled=True, median_epipolar_residual_after_px=2.4), []),
+        (_mapped([51]), ["few photos mapped"]),
         (_mapped([]), ["few photos mapped"]),
         (_mapped([69], settled=False), ["not converged"]),
-        (_mapped([69], settled=False) | {"depth": {}}, ["not converged"]),
+        (_mapped([69], settled=False) | {"depth": {}}, ["not converged", "earlier version"]),
         (_mapped([69], median_epipolar_residual_after_px=2.6), ["large residual"]),
         (_mapped([69], median_epipolar_residual_after_px=240.0, share_of_pairs_refined=0.0), []),
+        (_mapped([69], frames_refined=0), ["not refined"]),
     ],
 )
 def test_serious_findings_stand_in_the_answer(

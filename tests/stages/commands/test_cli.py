@@ -211,7 +211,8 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     code, out, err = spoken(capsys, "status", small_run)
     assert (code, err) == (0, "")
     answer, empty, *lines = out.splitlines()
-    assert answer.startswith("6 of 6 photos are mapped")
+    assert answer.startswith("Verdict: check. ")
+    assert "6 of 6 photos are mapped" in answer
     assert "Compared with the reference, heights are typically right to " in answer
     assert not empty
     assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in STAGES]

@@ -1,0 +1,135 @@
+"""The rules of the verdict, each from both sides."""
+
+from typing import Any
+
+import pytest
+
+from pipeline.engine.facts import RunFacts
+from pipeline.engine.verdict import Judgement, join_judgements, judge_run, verdict_fields
+from pipeline.report.accuracy_statement import describe_accuracy
+
+_ACCURACY = {"within_m": 0.2, "worst_m": 0.9, "shared_m": 3.0, "worst_share": 0.1}
+_REFINED = {"frames_refined": 60, "share_of_pairs_refined": 1.0, "median_epipolar_residual_after_px": 0.3}
+_GOOD: dict[str, dict[str, Any]] = {
+    "ingest": {"height_datum": "unknown", "origin": {"latitude_deg": 1.0, "longitude_deg": 2.0, "height_m": 3.0}},
+    "pair": {},
+    "refine": _REFINED,
+    "depth": {"photos": 60, "mapped": 60, "parts": [60], "long_side_px": 4000, "distance_m": 80.0, "beside_share": 0.9},
+    "fuse": {"accuracy": _ACCURACY},
+    "score": {},
+}
+_STRIP = {"beside_share": 0.1}
+
+
+def _records(**changes: dict[str, Any]) -> dict[str, Any]:
+    return {stage: {"facts": facts | changes.get(stage, {})} for stage, facts in _GOOD.items()}
+
+
+def _judge(**changes: dict[str, Any]) -> Judgement:
+    judgement = judge_run(RunFacts.from_records(_records(**changes)))
+    assert judgement is not None
+    return judgement
+
+
+def _focal(correction: float, sigma: float, prior: float) -> dict[str, Any]:
+    error = {"unit": "%", "correction": correction, "sigma": sigma, "prior_sigma": prior}
+    return {"shared_errors": {"focal length": error}}
+
+
+def _control(*up_m: float, **more: Any) -> dict[str, Any]:
+    left_out = {f"P{i}": {"error_m": [0.0, 0.01, up], "sigma_m": [0.02, 0.02, 0.05]} for i, up in enumerate(up_m)}
+    fit = {"points": len(up_m), "left_out": left_out, "gap_share": 0.2, **more}
+    return {"control_points": fit, "control_shift_m": [0.0, 0.0, -90.0]}
+
+
+def _checkpoints(*up_m: float, sigma_m: float = 3.0) -> dict[str, Any]:
+    points = [{"name": f"C{i}", "error_m": [0.0, 0.0, up], "sigma_m": [sigma_m] * 3} for i, up in enumerate(up_m)]
+    return {"checkpoints": {"n": len(points), "rmse_h_m": 0.0, "rmse_v_m": 1.0, "points": points}}
+
+
+_TIED = _control(0.0, 0.0, 0.0, 0.0)
+_RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
+
+
+@pytest.mark.parametrize(
+    ("changes", "verdict", "doubts"),
+    [
+        ({}, "good", []),
+        ({"refine": {"settled": False}, "depth": _STRIP}, "unusable", ["not converged", "one strip"]),
+        ({"refine": {"median_epipolar_residual_after_px": 2.4}}, "good", []),
+        ({"refine": {"median_epipolar_residual_after_px": 2.6}}, "unusable", ["large residual"]),
+        ({"refine": {"frames_refined": 0}}, "check", ["not refined"]),
+        ({"depth": {"mapped": 45, "parts": [43, 2]}}, "good", []),
+        ({"depth": {"mapped": 44, "parts": [44]}}, "check", ["few photos mapped"]),
+        ({"depth": {"mapped": 0, "parts": [], "beside_share": 0.0}}, "check", ["few photos mapped"]),
+        ({"depth": {"parts": [50, 10]}}, "check", ["separate parts"]),
+        ({"depth": {"photos": 9, "mapped": 9, "parts": [9]}}, "check", ["small flight"]),
+        ({"depth": {"photos": 10, "mapped": 10, "parts": [10]}}, "good", []),
+        ({"depth": {"beside_share": None}}, "check", ["earlier version"]),
+        ({"depth": _STRIP, "refine": _TIED}, "good", []),
+        ({"depth": _STRIP, "refine": _control(0.0, 0.0, 0.0)}, "check", ["one strip"]),
+        ({"depth": _STRIP, "refine": _control(0.0, 0.0, 0.0, 0.0, gap_share=0.5)}, "check", ["one strip"]),
+        (_RIG, "check", ["one strip"]),
+        (_RIG | {"pair": {"forward_motion": True}}, "good", []),
+        (_RIG | {"ingest": {"origin": None}}, "good", []),
+        (_RIG | {"ingest": {"origin": None, "orientation": {"attitudes_from_photos": 60}}}, "check", ["one strip"]),
+        (_RIG | {"pair": {"forward_motion": True}, "refine": _focal(0.0, 1.0, 4.0)}, "check", ["one strip"]),
+        ({"refine": _focal(0.0, 4.0, 4.0)}, "good", []),
+        ({"refine": _focal(30.0, 0.5, 20.0)}, "good", []),
+        ({"refine": _focal(0.0, 18.0, 20.0)}, "check", ["uncertain focal length"]),
+        ({"refine": _focal(-17.0, 0.1, 4.0)}, "good", []),
+        ({"refine": _focal(-17.0, 3.0, 4.0)}, "check", ["uncertain focal length"]),
+        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.5}}}, "good", []),
+        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.7}}}, "check", ["large error"]),
+        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 8.1}}}, "unusable", ["large error"]),
+        ({"score": {"heights": {"sigma_m": 1.7}}}, "check", ["large error"]),
+        ({"score": {"within_2_sigma": 0.91}}, "good", []),
+        ({"score": {"within_2_sigma": 0.9}}, "check", ["sigmas too small"]),
+        ({"refine": _control(0.0, 0.19, 0.0, 0.0)}, "good", []),
+        ({"refine": _control(0.0, 0.21, 0.0, 0.0)}, "check", ["control points do not fit"]),
+        ({"refine": _control(0.0, 9.0, 0.0, 0.0)}, "check", ["control points do not fit"]),
+        ({"refine": _control(0.2, -0.2, 0.2, 0.0)}, "check", ["control points do not fit"]),
+        ({"refine": _control(1.0, -1.0, 1.0, 0.0)}, "unusable", ["control points do not fit"]),
+        ({"refine": _control(0.0, contradicts_log=True)}, "check", ["control points contradict the log"]),
+        ({"refine": _checkpoints(30.0, 30.3, 29.8)}, "good", []),
+        (
+            {"refine": _checkpoints(30.0, 30.3, 29.8), "ingest": {"height_datum": "ellipsoidal"}},
+            "unusable", ["checkpoints are off"],
+        ),
+        ({"refine": _checkpoints(-4.0, -3.0, 0.0, 3.0, 4.0)}, "unusable", ["checkpoints are off"]),
+        ({"refine": _TIED | _checkpoints(0.2, 0.2, 0.2, sigma_m=0.05)}, "check", ["checkpoints are off"]),
+        ({"refine": _checkpoints(*[0.0] * 9) | {"checkpoints_far_off": ["X"]}}, "good", []),
+        ({"refine": _checkpoints(0.0, 0.0) | {"checkpoints_far_off": ["X"]}}, "check", ["checkpoints are off"]),
+    ],
+)  # fmt: skip
+def test_rules(changes: dict[str, Any], verdict: str, doubts: list[str]) -> None:
+    fields = verdict_fields(_judge(**changes))
+    assert fields["verdict"] == verdict
+    assert [reason.partition(":")[0] for reason in fields["verdict_reasons"]] == doubts
+    told = describe_accuracy(_records(**changes))
+    assert told.startswith(f"Verdict: {verdict}.")
+    assert ("right to" in told) == ("worst 5 %" in told) == (verdict != "unusable")
+
+
+def test_no_verdict_before_fuse() -> None:
+    facts = RunFacts.from_records({"refine": {"facts": {"settled": False}}})
+    assert verdict_fields(judge_run(facts)) == {"verdict": None, "verdict_reasons": []}
+
+
+def test_only_the_control_points_that_do_not_fit_are_named() -> None:
+    (reason,) = _judge(refine=_control(0.0, 0.72, 0.0, 0.0, rejected=["P9"])).reasons
+    assert reason.text.startswith("P1 (72 cm off), P9 (its marks are far off).")
+
+
+def test_a_score_of_earlier_depths_does_not_count() -> None:
+    records = _records(score={"within_2_sigma": 0.2})
+    records["score"]["parts"] = {"depths": "old"}
+    for present, verdict in (("old", "check"), ("new", "good")):
+        records["depth"]["outputs"] = {"depths": {"sha256": present}}
+        assert verdict_fields(judge_run(RunFacts.from_records(records)))["verdict"] == verdict
+
+
+def test_two_maps_have_the_worse_verdict() -> None:
+    fields = verdict_fields(join_judgements({"first flight": _judge(), "second flight": _judge(depth=_STRIP)}))
+    assert fields["verdict"] == "check"
+    assert fields["verdict_reasons"][0].startswith("one strip: in the second flight, most photos")

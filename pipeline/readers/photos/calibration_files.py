@@ -44,6 +44,12 @@ _MODELS = {
 }
 _COEFFICIENT_COUNTS = {"brown": (0, 4, 5, 8), "fisheye": (0, 4), "pinhole": (0,)}
 
+# Our own keys, with their largest values.
+_ACCURACY_KEYS = {
+    **dict.fromkeys(("readout_s", "sigma_readout_s", "sigma_focal", "sigma_aspect"), 1.0),
+    **dict.fromkeys(("sigma_centre_px", "sigma_distortion_px"), 1e4),
+}
+
 
 class _Loader(NoAliasLoader):
     """Reads OpenCV's matrices as mappings; refuses deep nesting and repeated keys."""
@@ -87,6 +93,27 @@ def parse_calibration(data: bytes, where: str = "") -> Camera:
     if len(cameras) != 1:
         raise _invalid_calibration_error(where, "several different cameras" if cameras else "an empty file")
     return _check_units(cameras.pop(), where)
+
+
+def parse_lens_accuracy(data: bytes, where: str = "") -> dict[str, float]:
+    """Those of `readout_s` and the sigmas that a valid calibration file states, as `export --product camera` does."""
+    content = _find_camera(_load_documents(decode_text(data))[0])
+    found = {}
+    for key, largest in _ACCURACY_KEYS.items():
+        if key in content:
+            try:
+                (found[key],) = _numbers(content[key])
+            except ValueError:
+                found[key] = math.nan
+            # Some sensors are read from the bottom.
+            least = -largest if key == "readout_s" else 0.0
+            if not least <= found[key] <= largest:
+                raise InputError(
+                    "E-CAMERA-02", f"impossible {key}", where=where, found=f"{content[key]!r:.80}",
+                    expected=f"a number from {least:g} to {largest:g}",
+                    hint="correct or remove this line; times are in seconds, and 1 % of the focal length is 0.01",
+                )  # fmt: skip
+    return found
 
 
 def _load_documents(text: str) -> list[object]:

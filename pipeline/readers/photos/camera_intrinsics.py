@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 
 import numpy as np
 
@@ -13,7 +13,7 @@ from pipeline.engine import limits
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.readers.files import open_source
 from pipeline.readers.photos import makers
-from pipeline.readers.photos.calibration_files import parse_calibration
+from pipeline.readers.photos.calibration_files import parse_calibration, parse_lens_accuracy
 from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
 from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
 
@@ -56,6 +56,7 @@ class CameraCalibration:
     sigmas: LensSigmas
     note: str = ""  # What was wrong with the tags
     has_focal_tag: bool = True  # False if nothing but the image size gives the focal length
+    states_readout: bool = False  # Whether a calibration file gives the readout time, instead of the tags
 
     @property
     def is_guess(self) -> bool:
@@ -102,8 +103,11 @@ def camera_from_tags(
     turned = (height > width) != (given is not None and given.camera.height > given.camera.width)
     size = (height, width) if turned else (width, height)
     if given is not None:
-        found = CameraCalibration.calibrated(_scale_calibration(given.camera, *size, given.source), given.source)
-        found = replace(found, note=given.note)
+        camera, own = _scale_calibration(given.camera, *size, given.source), given.sigmas
+        scale = camera.width / given.camera.width
+        sigmas = replace(own, centre_px=scale * own.centre_px, distortion_px=scale * own.distortion_px)
+        sigmas = replace(sigmas, readout_s=_SIGMA_UNKNOWN_READOUT_S) if turned else sigmas
+        found = replace(given, camera=camera, sigmas=sigmas)
     else:
         found = _from_tags(exif, xmp, *size)
     if turned:
@@ -111,7 +115,7 @@ def camera_from_tags(
         return _allow_any_turn(found, width, height)
     # Size tags cannot show half a turn; only the name of the editor does.
     if find_rotating_viewer(exif, xmp):
-        found = _allow_any_turn(found, width, height)
+        found = replace(_allow_any_turn(found, width, height), states_readout=False)
     return _with_readout(found, exif, xmp)
 
 
@@ -157,6 +161,9 @@ def _allow_any_turn(found: CameraCalibration, width: int, height: int) -> Camera
 def _with_readout(found: CameraCalibration, exif: Exif, xmp: Xmp) -> CameraCalibration:
     size = exif.pixel_size or (found.camera.width, found.camera.height)
     readout_ms, sigma_s = _find_readout(exif, xmp, max(size), min(size))
+    # A photo with a global or mechanical shutter has no readout time, whatever the calibrated flight had.
+    if found.states_readout and sigma_s:
+        return found
     camera = replace(found.camera, readout_s=readout_ms / 1000.0)
     return replace(found, camera=camera, sigmas=replace(found.sigmas, readout_s=sigma_s))
 
@@ -419,8 +426,17 @@ def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> 
 def read_calibration(location: str) -> CameraCalibration:
     """Reads the calibration file of a camera."""
     with open_source(location) as stream:
-        camera = parse_calibration(stream.read(limits.CALIBRATION_BYTES.most + 1), location)
+        data = stream.read(limits.CALIBRATION_BYTES.most + 1)
+    camera, stated = parse_calibration(data, location), parse_lens_accuracy(data, location)
     found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")
+    least = found.sigmas
+    # A sigma of 0 comes from a flight without a rolling shutter, which says nothing of other modes of the camera.
+    if "readout_s" in stated and stated.get("sigma_readout_s") != 0.0:
+        found = replace(found, camera=replace(camera, readout_s=stated["readout_s"]), states_readout=True)
+        least = replace(least, readout_s=_SIGMA_READOUT_S)
+    # A lens changes a little between flights, however well one of them has determined it.
+    sigmas = {name: max(sigma, stated.get(f"sigma_{name}", 0.0)) for name, sigma in asdict(least).items()}
+    found = replace(found, sigmas=LensSigmas(**sigmas))
     if max(abs(camera.cx / camera.width - 0.5), abs(camera.cy / camera.height - 0.5)) > 2.0 * _OFF_CENTRE:
         return replace(
             found, note=f"the principal point is far from the middle: check the image size in {found.source}"

@@ -55,13 +55,13 @@ example/workflow.toml: | $(CORE)
 	$(BIN)/epitransfer example example
 
 example: example/workflow.toml
-	$(BIN)/epitransfer run example/workflow.toml --out runs/example --jobs $(JOBS)
+	$(BIN)/epitransfer run example/workflow.toml --out runs/example --strict --jobs $(JOBS)
 	$(BIN)/python -m benchmarks.simulated.example_truth example runs/example --verdict
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
 	@name=$$(basename -- "$$WORKFLOW" .toml) && \
-	$(BIN)/epitransfer run --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
+	$(BIN)/epitransfer run --strict --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
 data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}

@@ -21,6 +21,7 @@ class Product(StrEnum):
     TERRAIN = "terrain"
     ORTHOPHOTO = "orthophoto"
     CONTOURS = "contours"
+    CAMERA = "camera"
 
 
 @dataclass(frozen=True, slots=True)

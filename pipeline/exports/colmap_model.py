@@ -19,6 +19,7 @@ import pyarrow.compute as pc
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import say
 from pipeline.engine.tables import read_table
+from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.exports.files import refuse_existing, temporary_folder_beside
 from pipeline.flight import Flight, numpy_columns
 from pipeline.geodesy.crs import CrsTransform, FrameTransform
@@ -57,7 +58,9 @@ class _Tracks:
     pixels: Floats  # (m, 2)
 
 
-def write_colmap_model(run: Path, folder: Path, mapped: ModelPoints | None, *, overwrite: bool) -> tuple[int, int]:
+def write_colmap_model(
+    run: Path, folder: Path, mapped: ModelPoints | None, *, overwrite: bool, verdict: Judgement | None = None
+) -> tuple[int, int]:
     """Writes the model in the run's ENU frame, in metres; returns the numbers of images and points.
 
     Images are named by their path below the photo root. Uses refined poses if the run has them, else logged ones.
@@ -86,6 +89,8 @@ def write_colmap_model(run: Path, folder: Path, mapped: ModelPoints | None, *, o
         _check_written(temporary, model, len(tracks.point))
         if mapped is not None:
             (temporary / "georeference.json").write_text(json.dumps(_georeference(mapped), indent=1) + "\n")
+        if verdict:
+            (temporary / "verdict.json").write_text(json.dumps(verdict_fields(verdict), indent=1) + "\n")
         files = sorted(temporary.iterdir())
         for file in files:
             refuse_existing(folder / file.name, overwrite=overwrite)

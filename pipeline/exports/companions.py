@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -10,7 +11,8 @@ from pathlib import Path
 from pipeline.engine.digests import digest_file
 from pipeline.engine.errors import UsageError
 from pipeline.engine.progress import say
-from pipeline.exports.formats import CRS_FILE, FORMATS, SIGMA_FILE, Companion, list_suffixes
+from pipeline.engine.verdict import verdict_fields
+from pipeline.exports.formats import CRS_FILE, FORMATS, SIGMA_FILE, VERDICT_FILE, Companion, list_suffixes
 from pipeline.rasters.geotiff import own_band_names
 
 
@@ -58,6 +60,9 @@ class CompanionFiles:
             return True
         if present.name in self.recorded:
             return self._is_unchanged(present) and not self._shared_with(one)
+        # That of another run must not stay beside the new points.
+        if one is VERDICT_FILE:
+            return not present.is_symlink() and _holds_only_verdict(present)
         # The sigmas of another run or an earlier version have no record here, but their tags name them.
         return one is SIGMA_FILE and not present.is_symlink() and "".join(own_band_names(present)).startswith("sigma")
 
@@ -74,6 +79,13 @@ class CompanionFiles:
                 if one is not CRS_FILE or not any(it.exists() and other.samefile(it) for it in self.same_crs):
                     return other
         return None
+
+
+def _holds_only_verdict(path: Path) -> bool:
+    try:
+        return bool(json.loads(path.read_bytes()).keys() == verdict_fields(None).keys())
+    except (OSError, ValueError, AttributeError):
+        return False
 
 
 def _are_equal(present: Path, new: Path) -> bool:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
+from collections.abc import Sequence
 from pathlib import Path
+from tempfile import TemporaryFile
 
 import numpy as np
 
+from pipeline.engine.verdict import Judgement, verdict_lines
 from pipeline.exports.geopackage import UNDATED, write_layer
 from pipeline.geodesy.units import horizontal_part
 from pipeline.rasters.contours import Contours
@@ -13,13 +17,13 @@ from pipeline.rasters.contours import Contours
 _GEOMETRY_TYPE = "LineString Z"
 
 
-def write_contours_gpkg(contours: Contours, path: Path) -> None:
+def write_contours_gpkg(contours: Contours, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a GeoPackage with the layer `contours`."""
     meaning = f"Contours every {contours.interval}"
-    write_layer(contours.lines, path, "contours", _GEOMETRY_TYPE, contours.crs, meaning, UNDATED)
+    write_layer(contours.lines, path, "contours", _GEOMETRY_TYPE, contours.crs, meaning, UNDATED, verdict)
 
 
-def write_contours_dxf(contours: Contours, path: Path) -> None:
+def write_contours_dxf(contours: Contours, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a drawing with the layers CONTOUR and CONTOUR_INDEX."""
     import pyogrio  # noqa: PLC0415 - imports pandas, which takes a second
 
@@ -35,3 +39,17 @@ def write_contours_dxf(contours: Contours, path: Path) -> None:
         raise OSError(str(error)) from error
     if not complete:
         raise OSError("a part of the drawing is missing; is the disk full?")
+    if verdict:
+        _prepend_comments(path, verdict_lines(verdict))
+
+
+def _prepend_comments(path: Path, comments: Sequence[str]) -> None:
+    """Group code 999 is a comment, which CAD programs skip. GDAL cannot write one."""
+    with TemporaryFile(dir=path.parent) as drawing, path.open("r+b") as file:
+        end = "\r\n" if file.readline().endswith(b"\r\n") else "\n"
+        file.seek(0)
+        shutil.copyfileobj(file, drawing)
+        drawing.seek(0)
+        file.seek(0)
+        file.write("".join(f"999{end}{comment}{end}" for comment in comments).encode())
+        shutil.copyfileobj(drawing, file)

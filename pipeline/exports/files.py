@@ -89,7 +89,7 @@ def new_folder(target: Path) -> Iterator[Path]:
 @contextmanager
 def new_file(
     target: Path,
-    crs: CRS,
+    crs: CRS | None,
     *,
     overwrite: bool,
     export_format: ExportFormat | None = None,
@@ -104,7 +104,7 @@ def new_file(
     wanted, companions = export_format.companions if export_format else (), companions or CompanionFiles(target)
     with temporary_folder_beside(target, lazrs.LazrsError) as folder:
         path = folder / target.name
-        if CRS_FILE in wanted:
+        if CRS_FILE in wanted and crs is not None:
             CRS_FILE.beside(path).write_bytes(f"{crs.to_wkt('WKT2_2019')}\n".encode())
         companions.check(wanted, path)
         yield path

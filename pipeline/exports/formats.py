@@ -23,6 +23,7 @@ class FormatKind(Enum):
     MODEL = "A folder with a COLMAP model"
     RASTER = "Rasters"
     LINES = "Contours"
+    CAMERA = "The lens"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +43,12 @@ class Companion:
 CRS_FILE = Companion(".prj", "the CRS")
 STYLE_FILE = Companion(".qml", "the style for QGIS", is_needed=False)
 SIGMA_FILE = Companion(".sigma.tif", "the sigmas")
+VERDICT_FILE = Companion(".verdict.json", "the verdict", is_needed=False)
 
 
 @dataclass(frozen=True, slots=True)
 class ExportFormat:
-    """One way to write products. The writers of one product and kind take the same arguments."""
+    """One way to write products. The writers of one product and kind take the same arguments; all take `verdict`."""
 
     suffixes: tuple[str, ...]
     kind: FormatKind
@@ -82,7 +84,7 @@ FORMATS = (
     _points((".las",), writer="pipeline.exports.las:write_las", options={"compressed": False}, has_classes=True),
     _points((".ply",), writer="pipeline.exports.point_files:write_ply"),
     _points((".gpkg",), writer="pipeline.exports.geopackage:write_gpkg"),
-    _points((".csv",), writer="pipeline.exports.point_files:write_csv", companions=(CRS_FILE,)),
+    _points((".csv",), writer="pipeline.exports.point_files:write_csv", companions=(CRS_FILE, VERDICT_FILE)),
     _points((".parquet",), writer="pipeline.exports.point_files:write_parquet"),
     ExportFormat((".colmap",), FormatKind.MODEL, (Product.POINTS,), "pipeline.exports.colmap_model:write_colmap_model"),
     _geotiff((Product.SURFACE,), "pipeline.rasters.surface:write_surface", companions=(STYLE_FILE,)),
@@ -90,6 +92,7 @@ FORMATS = (
     _geotiff((Product.ORTHOPHOTO,), "pipeline.rasters.ortho.orthophoto:write_orthophoto", companions=(SIGMA_FILE,)),
     _contours((".gpkg",), writer="pipeline.exports.contours:write_contours_gpkg"),
     _contours((".dxf",), writer="pipeline.exports.contours:write_contours_dxf", companions=(CRS_FILE,)),
+    ExportFormat((".yaml", ".yml"), FormatKind.CAMERA, (Product.CAMERA,), "pipeline.exports.lens_file:write_lens_file"),
 )
 """A file gets the first row that fits its name and takes the product."""
 

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
+from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.exports.styles import add_styles
 from pipeline.points.geoparquet import PointDataset
 from schemas import POINTS
@@ -18,7 +19,7 @@ from schemas.points import GEOMETRY
 UNDATED = "1970-01-01T00:00:00.000Z"
 
 
-def write_gpkg(points: PointDataset, path: Path) -> None:
+def write_gpkg(points: PointDataset, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a dataset as a new GeoPackage with one layer and its styles, one row group at a time."""
     schema = pa.schema([field for field in POINTS.arrow_schema() if field.name != "bbox"])
     stopped: list[BaseException] = []
@@ -36,7 +37,7 @@ def write_gpkg(points: PointDataset, path: Path) -> None:
     changed = UNDATED if last is None else f"{np.datetime_as_string(np.datetime64(last, 'ns'), unit='ms')}Z"
     rows = pa.RecordBatchReader.from_batches(schema, batches())
     try:
-        write_layer(rows, path, "points", "Point Z", points.crs, POINTS.meaning, changed)
+        write_layer(rows, path, "points", "Point Z", points.crs, POINTS.meaning, changed, verdict)
         add_styles(path, "points", GEOMETRY, points, changed)
     except (sqlite3.Error, OSError) as error:
         # GDAL hides the cause of an error in `batches`.
@@ -44,7 +45,14 @@ def write_gpkg(points: PointDataset, path: Path) -> None:
 
 
 def write_layer(
-    rows: pa.Table | pa.RecordBatchReader, path: Path, layer: str, kind: str, crs: CRS, meaning: str, changed: str
+    rows: pa.Table | pa.RecordBatchReader,
+    path: Path,
+    layer: str,
+    kind: str,
+    crs: CRS,
+    meaning: str,
+    changed: str,
+    verdict: Judgement | None = None,
 ) -> None:
     """Writes a new GeoPackage with one layer; `kind` is the type of its geometry, `changed` a time in ISO 8601."""
     import pyogrio  # noqa: PLC0415 - imports pandas, which takes a second
@@ -62,6 +70,7 @@ def write_layer(
             # QGIS of Debian 12 warns of later versions.
             dataset_options={"CRS_WKT_EXTENSION": "YES", "VERSION": "1.3"},
             layer_options={"GEOMETRY_NAME": GEOMETRY, "DESCRIPTION": meaning},
+            layer_metadata=verdict_tags(verdict) or None,
         )
         # GDAL creates the spatial index last, and reports no error if the disk is full.
         indexed = pyogrio.read_info(path, layer=layer)["capabilities"]["fast_spatial_filter"]

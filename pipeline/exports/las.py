@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import json
 import os
 import pickle
 import struct
@@ -20,8 +21,10 @@ import numpy as np
 import pyarrow as pa
 from laspy.header import GpsTimeType
 from laspy.vlrs.known import WktCoordinateSystemVlr
+from laspy.vlrs.vlrlist import VLRList
 from pyproj import CRS
 
+from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.readers.gps_time import GPS_EPOCH, LEAP_DAYS
@@ -55,9 +58,17 @@ _ELLIPSOID_WKT1 = 'VERT_CS["Ellipsoid ({0})",VERT_DATUM["Ellipsoid",2002],UNIT["
 _HAS_RANGE = 0b110
 
 
-def write_las(points: PointDataset, path: Path, *, compressed: bool, is_ground: GroundTest | None = None) -> None:
+def write_las(
+    points: PointDataset,
+    path: Path,
+    *,
+    compressed: bool,
+    is_ground: GroundTest | None = None,
+    verdict: Judgement | None = None,
+) -> None:
     """Writes a dataset as LAS or LAZ, one row group at a time."""
     header = _header(points)
+    header.vlrs.extend(_verdict_records(verdict))
     with laspy.open(path, mode="w", header=header, do_compress=compressed) as writer:
         for table in points.within(None, _COLUMNS):
             writer.write_points(_las_points(table, header, is_ground))
@@ -101,6 +112,14 @@ def _header(points: PointDataset) -> laspy.LasHeader:
     return header
 
 
+def _verdict_records(verdict: Judgement | None) -> VLRList:
+    """A record with the verdict as JSON, and in its description, which most programs list; none without one."""
+    if verdict is None:
+        return VLRList()
+    content = json.dumps(verdict_fields(verdict)).encode()
+    return VLRList([laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content)])
+
+
 def _las_points(table: pa.Table, header: laspy.LasHeader, is_ground: GroundTest | None) -> laspy.ScaleAwarePointRecord:
     record = laspy.ScaleAwarePointRecord.zeros(table.num_rows, header=header)
     record.x, record.y, record.z = coordinates(table).T
@@ -128,7 +147,9 @@ _NODE_CELLS, _DEEPEST = 64, 14
 _BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
 
 
-def write_copc(points: PointDataset, path: Path, *, is_ground: GroundTest | None = None) -> None:
+def write_copc(
+    points: PointDataset, path: Path, *, is_ground: GroundTest | None = None, verdict: Judgement | None = None
+) -> None:
     """Writes a dataset as cloud-optimised LAZ: an octree in which each level adds detail."""
     # Only an error of this process says how to install it.
     importlib.import_module("copclib")
@@ -144,6 +165,7 @@ def write_copc(points: PointDataset, path: Path, *, is_ground: GroundTest | None
                 _append(Path(scratch, f"{key}.branch"), some)
         _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
     _complete_header(path, points.rows, times)
+    _append_records(path, _verdict_records(verdict))
 
 
 def _run_apart(job: Callable[[], None]) -> None:
@@ -234,6 +256,18 @@ class _Octree:
     def _cells(self, records: AnyArray, count: int) -> Ints:
         shares = ((records[axis] - low) / self.edge for axis, low in zip("XYZ", self.corner, strict=True))
         return np.ravel_multi_index([(share * count).astype(np.int64) for share in shares], (count,) * 3, mode="clip")
+
+
+def _append_records(path: Path, records: VLRList) -> None:
+    """Adds extended records to those that end a COPC file; copclib writes only its own."""
+    count_of_records = 243
+    with path.open("r+b") as file:
+        file.seek(count_of_records)
+        (count,) = struct.unpack("<I", file.read(4))
+        file.seek(count_of_records)
+        file.write(struct.pack("<I", count + len(records)))
+        file.seek(0, os.SEEK_END)
+        records.write_to(file, as_extended=True)
 
 
 def _complete_header(path: Path, count: int, times: list[float]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import numpy as np
@@ -10,9 +11,10 @@ import pyarrow.compute as pc
 from pyarrow import csv
 
 from pipeline.engine.export_settings import Product
+from pipeline.engine.verdict import Judgement, verdict_fields, verdict_lines
 from pipeline.exports.companions import CompanionFiles
 from pipeline.exports.files import new_file
-from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
+from pipeline.exports.formats import FORMATS, STYLE_FILE, VERDICT_FILE, FormatKind, find_format
 from pipeline.exports.las import GroundTest
 from pipeline.exports.styles import write_surface_style
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
@@ -39,24 +41,28 @@ def export_points(
     overwrite: bool = False,
     is_ground: GroundTest | None = None,
     companions: CompanionFiles | None = None,
+    verdict: Judgement | None = None,
 ) -> int:
     """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
     chosen = find_format(target, among=DATASET_FORMATS)
     with new_file(target, points.crs, overwrite=overwrite, export_format=chosen, companions=companions) as path:
         if is_ground is None:
-            chosen.write(points, path)
+            chosen.write(points, path, verdict=verdict)
         else:
-            chosen.write(points, path, is_ground=is_ground)
+            chosen.write(points, path, is_ground=is_ground, verdict=verdict)
         if STYLE_FILE in chosen.companions:
             write_surface_style(points, path)
     return points.rows
 
 
-def write_csv(points: PointDataset, path: Path) -> None:
+def write_csv(points: PointDataset, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a dataset as CSV without geometry: coordinates to 0.1 mm, times in ISO 8601.
 
     Texts that a spreadsheet would read as a formula, such as `=1+3` from a photo's name, get a leading apostrophe.
+    The verdict goes into a file beside it, because many readers would take a comment for a row.
     """
+    if verdict:
+        VERDICT_FILE.beside(path).write_text(json.dumps(verdict_fields(verdict), indent=1) + "\n", encoding="utf-8")
     names = [name for name in POINTS.arrow_schema().names if name not in (GEOMETRY, "bbox")]
     schema = pa.schema([pa.field(name, _csv_type(POINTS.arrow_schema().field(name).type)) for name in names])
     with csv.CSVWriter(path, schema, write_options=csv.WriteOptions(quoting_style="needed")) as writer:
@@ -65,9 +71,9 @@ def write_csv(points: PointDataset, path: Path) -> None:
             writer.write_table(pa.Table.from_arrays(columns, schema=schema))
 
 
-def write_parquet(points: PointDataset, path: Path) -> None:
+def write_parquet(points: PointDataset, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a dataset as one GeoParquet file; joins small row groups."""
-    with PointsWriter(path, points.crs, points.bounds) as writer:
+    with PointsWriter(path, points.crs, points.bounds, verdict=verdict) as writer:
         waiting: list[pa.Table] = []
         rows = 0
         for table in points.tables():
@@ -79,7 +85,7 @@ def write_parquet(points: PointDataset, path: Path) -> None:
         writer.write(pa.concat_tables(waiting))
 
 
-def write_ply(points: PointDataset, path: Path) -> None:
+def write_ply(points: PointDataset, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a dataset as binary PLY: coordinates, sigmas, covariances and colours of each vertex.
 
     Source: Turk, "The PLY Polygon File Format" (1994).
@@ -92,6 +98,7 @@ def write_ply(points: PointDataset, path: Path) -> None:
         "ply",
         "format binary_little_endian 1.0",
         "comment EpiTransfer points; sigmas in metres, covariances in square metres",
+        *(f"comment {line}" for line in verdict_lines(verdict)),
         # A comment must be ASCII.
         "comment crs " + points.crs.to_wkt("WKT2_2019").encode("ascii", "replace").decode(),
         f"element vertex {points.rows}",

@@ -12,6 +12,7 @@ from pyproj import CRS
 from scipy.ndimage import convolve, find_objects, label
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.measuring.robust_fit import fit_most, geman_mcclure
@@ -233,24 +234,26 @@ def _fill_gaps(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:
     return change, sigma
 
 
-def write_changes(changes: SurfaceChanges, crs: CRS, path: Path) -> None:
+def write_changes(changes: SurfaceChanges, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
     """Writes change, sigma and significance as a cloud-optimised GeoTIFF."""
     bands = (
         ("change", "m", changes.change_m),
         ("sigma_change", "m, one sigma", changes.sigma_m),
         ("significance", "sigmas", np.abs(changes.change_m) / changes.sigma_m),
     )
-    write_grid(path, crs, (changes.west, changes.north, changes.cell_m), bands)
+    write_grid(path, crs, (changes.west, changes.north, changes.cell_m), bands, verdict)
 
 
-def write_changed_points(changes: SurfaceChanges, after: PointDataset, path: Path) -> None:
+def write_changed_points(
+    changes: SurfaceChanges, after: PointDataset, path: Path, verdict: Judgement | None = None
+) -> None:
     """Writes the points of the second flight in the common area as GeoParquet, with the change at each.
 
     The worst points are left out, as in the comparison.
     """
     shape = np.array(changes.change_m.shape)
     slopes = np.nan_to_num(np.array(np.gradient(changes.expected_m)))
-    with PointsWriter(path, after.crs, after.bounds, CHANGES) as writer:
+    with PointsWriter(path, after.crs, after.bounds, CHANGES, verdict) as writer:
         for table in after.within(None, ("sigma_local_m",)):
             xyz, own = coordinates(table), table.column("sigma_local_m").to_numpy()
             x, y = (xyz[:, :2] - changes.offset).T

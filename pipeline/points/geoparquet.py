@@ -16,6 +16,7 @@ from pyproj.exceptions import CRSError
 from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import parquet_files
+from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats, covariances_from_columns
 from pipeline.points.stac import TileFile
@@ -110,11 +111,19 @@ def write_dataset(folder: Path, tiles: Iterable[pa.Table], crs: CRS) -> list[Til
 class PointsWriter:
     """Writes one file, table by table; equal tables give equal bytes. `bounds` are those of all its points."""
 
-    def __init__(self, path: Path, crs: CRS, bounds: tuple[float, ...], schema: TableSchema = POINTS) -> None:
+    def __init__(
+        self,
+        path: Path,
+        crs: CRS,
+        bounds: tuple[float, ...],
+        schema: TableSchema = POINTS,
+        verdict: Judgement | None = None,
+    ) -> None:
         projjson = crs.to_json_dict()
         plain = _with_units(schema.arrow_schema(), crs)
         geometry = plain.field(GEOMETRY).with_type(_GeoArrowWkb(projjson))
         metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(projjson, bounds)).encode()}
+        metadata |= verdict_tags(verdict)
         self._schema = plain.set(plain.get_field_index(GEOMETRY), geometry).with_metadata(metadata)
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]
         self._writer = pq.ParquetWriter(

@@ -12,6 +12,7 @@ from warnings import catch_warnings
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools
@@ -49,6 +50,7 @@ def write_cog(
     *,
     dtype: str = "float32",
     options: Mapping[str, Any] | None = None,
+    verdict: Judgement | None = None,
 ) -> None:
     """Writes tiles, with overviews; raises an OSError if the disk is full. `options` are those of GDAL's driver COG.
 
@@ -69,7 +71,7 @@ def write_cog(
     ):
         plain = Path(folder) / "tiles.tif"
         try:
-            _write_tiles(plain, crs, grid, bands, tiles, dtype)
+            _write_tiles(plain, crs, grid, bands, tiles, dtype, verdict)
             _check_written(plain)
             rasterio.shutil.copy(plain, path, driver="COG", **chosen)
             _check_written(path)
@@ -89,7 +91,13 @@ def own_band_names(path: Path) -> tuple[str, ...]:
 
 
 def _write_tiles(
-    path: Path, crs: CRS, grid: Grid, bands: Sequence[Band], tiles: Iterable[RasterTile], dtype: str
+    path: Path,
+    crs: CRS,
+    grid: Grid,
+    bands: Sequence[Band],
+    tiles: Iterable[RasterTile],
+    dtype: str,
+    verdict: Judgement | None,
 ) -> None:
     import rasterio  # noqa: PLC0415 - slow to import
 
@@ -103,7 +111,7 @@ def _write_tiles(
         "compress": "zstd", "zstd_level": 1,
     }  # fmt: skip
     with rasterio.open(path, "w", **profile) as file:
-        file.update_tags(CRS_WITH_HEIGHTS=crs.to_wkt("WKT2_2019"))
+        file.update_tags(CRS_WITH_HEIGHTS=crs.to_wkt("WKT2_2019"), **verdict_tags(verdict))
         for number, band in enumerate(bands, 1):
             file.set_band_description(number, band.name)
             file.set_band_unit(number, band.unit)

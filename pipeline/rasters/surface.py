@@ -12,6 +12,7 @@ from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import say
+from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
@@ -143,7 +144,13 @@ def _membrane(layer: AnyArray) -> AnyArray:
     return np.where(known, values, filled)
 
 
-def write_surface(points: PointDataset, path: Path, cell: float | None = None, work: Work | None = None) -> Grid:
+def write_surface(
+    points: PointDataset,
+    path: Path,
+    cell: float | None = None,
+    work: Work | None = None,
+    verdict: Judgement | None = None,
+) -> Grid:
     """Writes the surface model: height, its sigma and the number of points; cells without points are empty."""
     check_good_points(points)
     work, usual = work or Work(), cell_size(points)
@@ -156,7 +163,7 @@ def write_surface(points: PointDataset, path: Path, cell: float | None = None, w
         )
     bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
     tiles = work.map_each(partial(_surface_tile, points), covered_tiles(points, grid), "tiles of the surface")
-    write_cog(path, points.crs, grid, bands, tiles)
+    write_cog(path, points.crs, grid, bands, tiles, verdict=verdict)
     return grid
 
 
@@ -166,7 +173,11 @@ def _surface_tile(points: PointDataset, window: Grid) -> RasterTile:
 
 
 def write_grid(
-    path: Path, crs: CRS, place: tuple[float, float, float], bands: Sequence[tuple[str, str, Floats]]
+    path: Path,
+    crs: CRS,
+    place: tuple[float, float, float],
+    bands: Sequence[tuple[str, str, Floats]],
+    verdict: Judgement | None = None,
 ) -> None:
     """Writes layers (name, unit, values) as a cloud-optimised GeoTIFF; `place` is west, north and size of cells."""
     grid = Grid(*place, *bands[0][2].shape)
@@ -174,4 +185,4 @@ def write_grid(
         RasterTile(tile, np.array([layer[grid.slices(tile)] for _, _, layer in bands]))
         for tile in grid.tiles(TILE_CELLS)
     )
-    write_cog(path, crs, grid, [Band(name, unit) for name, unit, _ in bands], tiles)
+    write_cog(path, crs, grid, [Band(name, unit) for name, unit, _ in bands], tiles, verdict=verdict)

@@ -14,6 +14,7 @@ from pyproj import CRS
 from scipy import ndimage
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
@@ -143,12 +144,12 @@ def _outline(has_points: Bools) -> Bools:
     return closed[margin:-margin, margin:-margin] != outside
 
 
-def write_terrain(terrain: TerrainModel, path: Path, grid: Grid, work: Work) -> None:
+def write_terrain(terrain: TerrainModel, path: Path, grid: Grid, work: Work, verdict: Judgement | None = None) -> None:
     """Writes height, its sigma, and whether a cell is filled, on any grid."""
     bands = (Band("height", unit_symbols(terrain.crs)[1]), SIGMA_BAND, Band("filled", "1 where no ground was seen"))
     # Sending the model to workers would take longer than the work.
     tiles = work.map_each(partial(_terrain_tile, terrain), grid.tiles(TILE_CELLS), "tiles of the terrain", here=True)
-    write_cog(path, terrain.crs, grid, bands, tiles)
+    write_cog(path, terrain.crs, grid, bands, tiles, verdict=verdict)
 
 
 def _terrain_tile(terrain: TerrainModel, window: Grid) -> RasterTile:

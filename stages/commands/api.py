@@ -22,14 +22,15 @@ from pipeline.engine.machine import default_jobs
 from pipeline.engine.progress import ProgressReporter, send_messages
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
+from pipeline.engine.verdict import Judgement, Verdict, refuse_unusable, verdict_fields
 from pipeline.geometry.arrays import Singles
 from pipeline.report.accuracy_statement import describe_accuracy
 from schemas import POINTS, TABLES
 from stages.commands.app import environment_error
 from stages.commands.child_process import call_in_child
-from stages.commands.compare import compare_runs
+from stages.commands.compare import compare_runs, judge_comparison
 from stages.commands.export import export_product
-from stages.commands.run import named_inputs, run_workflow
+from stages.commands.run import judge_finished_run, named_inputs, run_workflow
 from stages.commands.volume import measure_run
 from stages.runs.registry import CONFIG_MODELS, STAGES
 from stages.runs.results import open_points
@@ -46,6 +47,10 @@ _LOG = logging.getLogger("epitransfer")
 
 class StaleResultWarning(UserWarning):
     """Inputs or settings have changed since this result was made."""
+
+
+class VerdictWarning(UserWarning):
+    """This result is made of a map whose verdict is not `good`."""
 
 
 def run(
@@ -65,11 +70,13 @@ def run(
     jobs: int | None = None,
     scheduler: str | None = None,
     progress: bool = False,
+    strict: bool = False,
 ) -> Run:
     """Processes a flight into the run folder `out`, like `epitransfer run`. What is up to date is skipped.
 
     Give a workflow file, or sources, or neither to continue a run. `settings` has keys such as "match.spacing_px".
     `first` and `last` name stages. With `progress`, messages go to stderr instead of the logger "epitransfer".
+    With `strict`, an unusable map raises an `UnusableMapError`.
     """
     work = partial(
         run_workflow,
@@ -78,8 +85,14 @@ def run(
         named_inputs(_listed(photos), _listed(logs), _listed(bags), _listed(videos), _plain(camera)),
         [("Python", _sections(settings or {}))],
         lidar=_plain(lidar), dense=dense, first=first, last=last, jobs=_jobs(jobs), scheduler=scheduler,
+        strict=strict,
     )  # fmt: skip
-    call_in_child(work, _listener(progress=progress))
+    records, exports = call_in_child(work, _listener(progress=progress))
+    judgement = judge_finished_run(RunFolder(_path(out)), records)
+    if strict:
+        refuse_unusable(judgement, _path(out))
+    if exports:
+        _warn_of_verdict(judgement)
     return open_run(out)
 
 
@@ -97,8 +110,20 @@ class Run:
     folder: Path
 
     @property
+    def verdict(self) -> Verdict | None:
+        """Whether the map can be relied on: "good", "check" or "unusable"; None before `fuse`."""
+        with self._reading("fuse", "points") as folder:
+            return judgement.verdict if (judgement := folder.judgement) else None
+
+    @property
+    def verdict_reasons(self) -> list[str]:
+        """Why the verdict is not "good", and what to do; each begins with its kind and a colon."""
+        with self._reading("fuse", "points") as folder:
+            return list(verdict_fields(folder.judgement)["verdict_reasons"])
+
+    @property
     def accuracy(self) -> str:
-        """What became a map, and how accurate it should be, in a few sentences; empty before `fuse`."""
+        """The verdict, what became a map, and how accurate it should be, in a few sentences; empty before `fuse`."""
         with self._reading("fuse", "points") as folder:
             return describe_accuracy(folder.manifest["stages"])
 
@@ -174,20 +199,25 @@ class Run:
         overwrite: bool = False,
         jobs: int | None = None,
         progress: bool = False,
+        strict: bool = False,
     ) -> Path:
         """Writes a product to a file and returns its path. The arguments are the options of `epitransfer export`."""
         work = partial(
             export_product, self.folder, _path(to), product=product, crs=_plain(crs), cell=_plain(cell),
             interval=_plain(interval), max_quality=_plain(max_quality), overwrite=overwrite, jobs=_jobs(jobs),
+            strict=strict,
         )  # fmt: skip
         listener = _listener(progress=progress)
         with self._reading("fuse", "points"):
-            return call_in_child(work, listener).path
+            done = call_in_child(work, listener)
+        _warn_of_verdict(done.verdict)
+        return done.path
 
     def volumes(self, area: Location) -> list[Volume]:
         """The volume above the surrounding ground in each polygon of a file. Polygons without one give a warning."""
-        with self._reading("fuse", "points"):
+        with self._reading("fuse", "points") as folder:
             found = measure_run(self.folder, _path(area))
+        _warn_of_verdict(folder.judgement)
         for outline in found.skipped:
             warnings.warn(f"no volume for {outline.name}: {outline.problem}", stacklevel=2)
         return found.areas
@@ -196,7 +226,9 @@ class Run:
         """Writes what changed until a later flight into a new folder; returns the content of its `changes.json`."""
         later = after if isinstance(after, Run) else open_run(after)
         with self._reading("fuse", "points"), later._reading("fuse", "points"):  # noqa: SLF001 - the same class
-            return compare_runs(self.folder, later.folder, _path(out))
+            found = compare_runs(self.folder, later.folder, _path(out))
+        _warn_of_verdict(judge_comparison(self.folder, later.folder))
+        return found
 
     @contextmanager
     def _reading(self, stage: str, what: str) -> Iterator[RunFolder]:
@@ -220,6 +252,11 @@ def _quietly() -> Iterator[None]:
         if explained := environment_error(error):
             raise explained from error
         raise
+
+
+def _warn_of_verdict(judgement: Judgement | None) -> None:
+    if judgement and judgement.verdict is not Verdict.GOOD:
+        warnings.warn(judgement.describe(), VerdictWarning, stacklevel=3)
 
 
 def _listener(*, progress: bool) -> Callable[[str], None]:

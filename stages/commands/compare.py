@@ -11,6 +11,8 @@ import typer
 
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
 from pipeline.engine.progress import say
+from pipeline.engine.run_folder import RunFolder, write_json
+from pipeline.engine.verdict import Judgement, join_judgements, verdict_fields, warn_of_verdict
 from stages.runs.results import has_dense_points, open_points
 
 
@@ -25,13 +27,18 @@ def command(
     Most of the ground must be unchanged: it shows the shift between both maps.
     """
     found = compare_runs(before, after, out)
-    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}")
+    remark = warn_of_verdict(judge_comparison(before, after))
+    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}{remark}")
+
+
+def judge_comparison(before: Path, after: Path) -> Judgement | None:
+    """The worse of both verdicts, with the reasons of both."""
+    return join_judgements({"first flight": RunFolder(before).judgement, "second flight": RunFolder(after).judgement})
 
 
 def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     """Writes the changes into a new folder, and returns the content of its `changes.json`."""
     # Slow to import, and `--help` does not need them.
-    from pipeline.engine.run_folder import write_json  # noqa: PLC0415
     from pipeline.exports.files import new_folder  # noqa: PLC0415
     from pipeline.measuring.changes import SIGNIFICANT, compare_surfaces, write_changed_points, write_changes  # noqa: PLC0415
     from pipeline.report.change_report import render_change_report  # noqa: PLC0415
@@ -58,7 +65,9 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
         f"{removed:.1f} ± {removed_sigma:.1f} m³; the second map was shifted by {east:.2f} m east, "
         f"{north:.2f} m north and {up:.2f} m up"
     )
+    judgement = judge_comparison(before, after)
     found = {
+        **verdict_fields(judgement),
         "summary": summary,
         "before": str(before.absolute()),
         "after": str(after.absolute()),
@@ -74,9 +83,10 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
         "areas": [asdict(area) for area in changes.areas],
     }
     with new_folder(out) as folder:
-        write_changes(changes, first.crs, folder / "changes.tif")
-        write_changed_points(changes, second, folder / "points.parquet")
-        (folder / "report.html").write_text(render_change_report(changes, first.crs, found), encoding="utf-8")
+        write_changes(changes, first.crs, folder / "changes.tif", judgement)
+        write_changed_points(changes, second, folder / "points.parquet", judgement)
+        page = render_change_report(changes, first.crs, found, judgement)
+        (folder / "report.html").write_text(page, encoding="utf-8")
         write_json(folder / "changes.json", found)
         # A comparison may take long.
         _check_vacant(out)

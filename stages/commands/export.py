@@ -16,6 +16,7 @@ from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.engine.versions import source_digest
 from pipeline.exports.formats import describe_formats
 from stages.commands.export_records import ExportRecords
@@ -49,17 +50,22 @@ def command(
     ] = None,
     scheduler: Annotated[str | None, typer.Option(metavar="ADDRESS", help="A Dask scheduler to run on.")] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")] = False,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Write nothing, and end with exit code 8, if the map is unusable.")
+    ] = False,
 ) -> None:
-    """Writes points, surface, terrain, orthophoto, contours or a COLMAP model, with CRS and uncertainties.
+    """Writes points, surface, terrain, orthophoto, contours, a COLMAP model or the lens, with CRS and uncertainties.
 
     Rasters and contours use the dense points if the run has them. CSV and DXF files have a .prj file with the CRS next
     to them. In CSV, a text that starts with = + - @ gets an apostrophe in front, so that a spreadsheet does not run it.
     """
     done = export_product(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
-        jobs=jobs or default_jobs(), scheduler=scheduler,
+        jobs=jobs or default_jobs(), scheduler=scheduler, strict=strict,
     )  # fmt: skip
-    typer.echo(json.dumps(asdict(done), default=str) if as_json else f"{done.path}: {done.summary}")
+    remark = warn_of_verdict(done.verdict)
+    fields = asdict(done) | verdict_fields(done.verdict)
+    typer.echo(json.dumps(fields, default=str) if as_json else f"{done.path}: {done.summary}{remark}")
 
 
 def export_product(
@@ -74,11 +80,14 @@ def export_product(
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
+    strict: bool = False,
 ) -> Export:
     """Writes one file, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     request = check_request(run, to, product, crs, cell, interval, max_quality)
+    if strict:
+        refuse_unusable(RunFolder(run).judgement, run)
     with open_exporter(run, jobs, scheduler) as exporter:
         return exporter.write(request, overwrite=overwrite)
 
@@ -90,7 +99,7 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
     for file in config.files:
         to = Path(config.folder or folder.root / "exports") / file.to.replace("\\", "/")
         request = check_request(folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality)
-        needed = "dense" if request.product is Product.DENSE else "fuse"
+        needed = {Product.DENSE: "dense", Product.CAMERA: "refine"}.get(request.product, "fuse")
         if needed not in configuration.sections and not request.is_model:
             raise UsageError(
                 "E-EXPORT-14", f"{file.to} needs the stage {needed}", hint=f"add a section [{needed}] to the workflow"
@@ -110,7 +119,7 @@ def run_exports(
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     done: list[Export] = []
-    records = ExportRecords(folder)
+    records, verdict = ExportRecords(folder), folder.judgement
 
     def is_unchanged(request: ExportRequest) -> bool:
         return records.of(request.to).get("sha256") == _digest(folder, request)
@@ -118,7 +127,7 @@ def run_exports(
     def write(request: ExportRequest) -> None:
         exists, record, key = os.path.lexists(request.to), records.of(request.to), _export_key(folder, request)
         if exists and record.get("key") == key:
-            done.append(Export(request.to, request.product, f"up to date: {record['summary']}"))
+            done.append(Export(request.to, request.product, f"up to date: {record['summary']}", verdict))
             return
         if exists and not is_unchanged(request):
             raise _in_the_way(request.to)
@@ -139,7 +148,8 @@ def _export_key(folder: RunFolder, request: ExportRequest) -> str:
     records = (folder.stage_record(stage) or {} for stage in ("ingest", "refine", "fuse", "dense"))
     inputs = [entry["sha256"] for record in records for entry in record.get("outputs", {}).values()]
     geoid = folder.workflow.get("ingest", {}).get("geoid")
-    return digest_json([asdict(request) | {"to": ""}, inputs, geoid, source_digest()])
+    verdict = verdict_fields(folder.judgement)
+    return digest_json([asdict(request) | {"to": ""}, inputs, geoid, verdict, source_digest()])
 
 
 def _digest(folder: RunFolder, request: ExportRequest) -> list[str]:

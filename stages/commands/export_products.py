@@ -7,21 +7,24 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import pyarrow as pa
 
-from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.engine.errors import EmptyResultError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor, local_executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import MANIFEST, RunFolder
 from pipeline.engine.tables import count_rows, read_table
+from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints
 from pipeline.exports.companions import CompanionFiles
 from pipeline.exports.files import new_file, refuse_existing, temporary_folder_beside
 from pipeline.exports.formats import SIGMA_FILE, ExportFormat
 from pipeline.exports.las import GroundTest
+from pipeline.exports.lens_file import find_refined_lenses
 from pipeline.exports.point_files import export_points
 from pipeline.exports.styles import write_surface_style
 from pipeline.flight import Flight
@@ -59,12 +62,15 @@ class Exporter:
         self._run, self._folder, self._executor = run, RunFolder(run), executor
         self._open_points = cache(open_points)
         self._terrains: dict[tuple[object, ...], TerrainModel] = {}
+        self._verdict = self._folder.judgement
 
     def write(self, request: ExportRequest, *, overwrite: bool, same_crs: Collection[Path] = ()) -> Export:
         """Writes one file. `same_crs` names other files that the caller writes in the same CRS."""
         if request.is_model:
-            return Export(request.to, request.product, self._model(request, overwrite=overwrite))
+            return Export(request.to, request.product, self._model(request, overwrite=overwrite), self._verdict)
         refuse_existing(request.to, overwrite=overwrite)
+        if request.product is Product.CAMERA:
+            return Export(request.to, request.product, self._camera(request, overwrite=overwrite), self._verdict)
         request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
         points = select_quality(self._open_points(self._run, request.crs, dense=dense), request.max_quality)
@@ -82,10 +88,9 @@ class Exporter:
         # The workers of a cluster see only the run folder.
         shared = self._folder.cache if isinstance(self._executor, DaskExecutor) else request.to.absolute()
         with self._recording(companions), temporary_folder_beside(shared) as scratch:
-            summary = write(
-                _Job(request, overwrite, points, Work(self._executor, ProgressReporter(), scratch), companions)
-            )
-        return Export(request.to, request.product, summary)
+            work = Work(self._executor, ProgressReporter(), scratch)
+            summary = write(_Job(request, overwrite, points, work, companions, self._verdict))
+        return Export(request.to, request.product, summary, self._verdict)
 
     @contextmanager
     def _recording(self, companions: CompanionFiles) -> Iterator[None]:
@@ -117,7 +122,7 @@ class Exporter:
 
     def _surface(self, job: _Job) -> str:
         with job.new_file() as path:
-            grid = job.format.write(job.points, path, job.cell, job.work)
+            grid = job.write(job.points, path, job.cell, job.work)
             write_surface_style(job.points, path)
         return f"surface from {job.source}, {job.describe(grid)}"
 
@@ -128,14 +133,14 @@ class Exporter:
         with job.new_file() as path:
             terrain = self._terrain_model(job)
             grid = grid or terrain.grid
-            job.format.write(terrain, path, grid, job.work)
+            job.write(terrain, path, grid, job.work)
             write_surface_style(SelectedPoints(job.points, terrain.is_ground), path)
         return f"terrain from {job.source}, {job.describe(grid)}; {1.0 - terrain.measured_share:.0%} filled"
 
     def _contours(self, job: _Job) -> str:
         with job.new_file() as path:
             contours = trace_contours(self._terrain_model(job), job.request.interval, job.cell, job.work)
-            job.format.write(contours, path)
+            job.write(contours, path)
         return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {job.source}"
 
     def _orthophoto(self, job: _Job) -> str:
@@ -158,7 +163,7 @@ class Exporter:
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
             beside = SIGMA_FILE.beside(path)
-            return job.format.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
+            return job.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache)
 
     def _model(self, request: ExportRequest, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses")
@@ -168,10 +173,35 @@ class Exporter:
             # Only for its error: the tracks need the rows of all points.
             select_quality(points, request.max_quality)
             mapped = ModelPoints(points, self._transform(points), request.max_quality)
-        images, count = request.format.write(self._run, request.to, mapped, overwrite=overwrite)
+        images, count = request.format.write(self._run, request.to, mapped, overwrite=overwrite, verdict=self._verdict)
         if mapped is None:
             say(f"note: the model gets its points and georeference from fuse: epitransfer run --out {self._run}")
         return f"{images} images, {count} points"
+
+    def _camera(self, request: ExportRequest, *, overwrite: bool) -> str:
+        refined = open_result(self._run, "refine", "lenses").facts.refine
+        names = ("frames", "poses", "cameras", "refined_cameras")
+        lenses = find_refined_lenses(self._tables(*names)) if refined.frames_refined else []
+        if not lenses:
+            raise UsageError(
+                "E-EXPORT-16", "no lens was refined", where=str(self._run),
+                expected="a run whose flight was refined as a whole",
+                hint=f"epitransfer run --out {quote(self._run)} --set refine.mode=flight",
+            )  # fmt: skip
+        lens, *others = lenses
+        if others:
+            left_out = ", ".join(f"{one.camera_id} ({pluralize(one.photos, 'photo')})" for one in others)
+            say(f"note: writing {lens.camera_id}, which took most photos; not {left_out}")
+        if not lens.is_determined:
+            say(
+                "warning: this flight did not determine the focal length: it is hardly better known than before. "
+                "A flight with oblique photos, or at two heights, determines it"
+            )
+        with new_file(request.to, None, overwrite=overwrite, export_format=request.format) as path:
+            request.format.write(lens, path, verdict=self._verdict)
+        focal = f"focal length {lens.camera.fx:.1f} ± {lens.sigmas.focal * lens.camera.fx:.1f} px"
+        doubt = "" if lens.is_determined else ", not determined by this flight"
+        return f"lens of {lens.camera_id} from {pluralize(lens.photos, 'photo')}; {focal}{doubt}"
 
     def _terrain_model(self, job: _Job) -> TerrainModel:
         key = job.points.is_dense, job.request.crs, job.request.max_quality
@@ -221,6 +251,7 @@ class _Job:
     points: PointDataset
     work: Work
     companions: CompanionFiles
+    verdict: Judgement | None
 
     @property
     def cell(self) -> float | None:
@@ -247,6 +278,11 @@ class _Job:
             companions=self.companions,
         )
 
+    def write(self, *arguments: object) -> Any:
+        return self.format.write(*arguments, verdict=self.verdict)
+
     def write_points(self, points: PointDataset, is_ground: GroundTest | None) -> None:
         to = self.request.to
-        export_points(points, to, overwrite=self.overwrite, is_ground=is_ground, companions=self.companions)
+        export_points(
+            points, to, overwrite=self.overwrite, is_ground=is_ground, companions=self.companions, verdict=self.verdict
+        )

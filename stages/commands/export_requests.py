@@ -8,6 +8,7 @@ from pathlib import Path
 from pipeline.engine.errors import UsageError
 from pipeline.engine.export_settings import ContourInterval, Product
 from pipeline.engine.run_folder import output_name
+from pipeline.engine.verdict import Judgement
 from pipeline.exports.formats import ExportFormat, FormatKind, find_format
 
 _SMALLEST_CELL_M, _LARGEST_CELL_M = 1e-6, 1e3
@@ -47,6 +48,7 @@ class Export:
     path: Path
     product: Product
     summary: str
+    verdict: Judgement | None = None
 
 
 def check_request(
@@ -63,12 +65,14 @@ def check_request(
     levels = None if interval is None else ContourInterval.parse(interval)
     usual = find_format(to, product).products[0]
     request = ExportRequest(to, Product(product or usual), crs, cell_m, levels, max_quality)
-    contours = request.product is Product.CONTOURS
+    contours, is_camera = request.product is Product.CONTOURS, request.product is Product.CAMERA
     checks = (
         ("--cell", cell_m, request.is_raster or contours, "this option only for a .tif file or for contours"),
         ("--cell", cell_m, _SMALLEST_CELL_M <= (cell_m or 0.0) <= _LARGEST_CELL_M, "metres above 0, at most 1000"),
         ("--interval", interval, contours, "this option only with --product contours"),
         ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
+        ("--max-quality", max_quality, not is_camera, "this option only for a map, not for the camera"),
+        ("--crs", crs, not is_camera, "this option only for a map, not for the camera"),
     )
     for option, value, valid, expected in checks:
         if value is not None and not valid:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,6 +13,7 @@ from pipeline.engine.config import Sections, absolute_paths, load_workflow, pars
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import Judgement, is_unusable, refuse_unusable, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.commands.export import check_exports, run_exports
 from stages.commands.export_requests import Export
@@ -75,22 +75,25 @@ def run(
     lidar: Annotated[str | None, typer.Option(help="LiDAR tiles to compare the depths with.")] = None,
     as_json: AsJson = False,
     dense: Annotated[bool, typer.Option("--dense", help="Also compute depth maps and dense points.")] = False,
+    strict: Annotated[
+        bool, typer.Option("--strict", help="Export nothing, and end with exit code 8, if the map is unusable.")
+    ] = False,
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
     folder = RunFolder(out)
     records, exports = run_workflow(
         folder, workflow, named_inputs(photos, logs, bags, videos, camera), _command_line(set_, device),
         lidar=lidar, dense=dense, first=first, last=last, jobs=jobs or default_jobs(), scheduler=scheduler,
+        strict=strict,
     )  # fmt: skip
-    # With --from, the earlier stages did not run now, but their findings still apply.
-    stored = folder.manifest["stages"]
-    earlier = {name: stored[name] for name in takewhile(lambda name: name not in records, STAGES) if name in stored}
-    answer = describe_accuracy(earlier | records)
+    judgement = judge_finished_run(folder, records)
+    answer = describe_accuracy(folder.manifest["stages"]) if judgement else ""
     if as_json:
         typer.echo(
             json.dumps(
                 {
                     "run": str(folder.root),
+                    **verdict_fields(judgement),
                     "accuracy": answer,
                     "stages": {name: record["summary"] for name, record in records.items()},
                     **({"exports": {str(one.path): one.summary for one in exports}} if exports else {}),
@@ -105,6 +108,14 @@ def run(
             typer.echo(f"{export.path}: {export.summary}")
         if answer:
             typer.echo(answer)
+    if strict:
+        refuse_unusable(judgement, folder.root)
+
+
+def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgement | None:
+    """The verdict after the stages with these records; None if they stop before `fuse`, whose points are then older."""
+    order = list(STAGES)
+    return folder.judgement if records.keys() & order[order.index("fuse") :] else None
 
 
 def run_workflow(
@@ -119,8 +130,12 @@ def run_workflow(
     last: str | None,
     jobs: int,
     scheduler: str | None,
+    strict: bool = False,
 ) -> tuple[dict[str, Any], list[Export]]:
-    """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports."""
+    """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports.
+
+    With `strict`, an unusable map is not exported.
+    """
     added: Sections = {"dense": {}} if dense else {}
     configuration = resolve_settings([_base_layer(workflow, sources, lidar, folder), *overrides, ("default", added)])
     if "ingest" not in configuration.sections:
@@ -137,6 +152,8 @@ def run_workflow(
     if has_exports:
         check_exports(folder, configuration)
     records = run_stages(folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first)
+    if strict and is_unusable(judge_finished_run(folder, records)):
+        return records, []
     return records, run_exports(folder, configuration, jobs=jobs, scheduler=scheduler) if has_exports else []
 
 

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.runs.archived_runs import describe_earlier_points
 from stages.runs.registry import STAGES
@@ -34,9 +35,8 @@ def command(
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
     if as_json:
         written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
-        typer.echo(
-            json.dumps({"run": str(folder.root), **written, "accuracy": answer, "warnings": warnings, "stages": rows})
-        )
+        found = {**verdict_fields(folder.judgement), "accuracy": answer, "warnings": warnings, "stages": rows}
+        typer.echo(json.dumps({"run": str(folder.root), **written, **found}))
         return
     if answer:
         typer.echo(f"{answer}\n")

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from pipeline.engine.progress import ProgressReporter, run_counted
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import verdict_fields, warn_of_verdict
 from stages.runs.results import open_points
 
 if TYPE_CHECKING:
@@ -69,14 +71,15 @@ def command(
 
     Draw each outline on the ground beside the pile. The volume of a pit is negative.
     """
-    found = measure_run(run, area)
+    found, judgement = measure_run(run, area), RunFolder(run).judgement
+    remark = warn_of_verdict(judgement)
     for outline in found.skipped:
         typer.echo(f"warning: no volume for {outline.name}: {outline.problem}", err=True)
     if as_json:
-        typer.echo(json.dumps({"run": str(run), **asdict(found)}))
+        typer.echo(json.dumps({"run": str(run), **verdict_fields(judgement), **asdict(found)}))
         return
     for one in found.areas:
         # Two digits of the error, and the volume as precisely.
         digits = max(0, 1 - math.floor(math.log10(max(one.sigma_m3, 1e-3))))
         said = f"{one.volume_m3:.{digits}f} ± {one.sigma_m3:.{digits}f} m3"
-        typer.echo(f"{one.name}: {said} on {one.area_m2:.0f} m2 ({one.n_points} points)")
+        typer.echo(f"{one.name}: {said} on {one.area_m2:.0f} m2 ({one.n_points} points){remark}")

@@ -16,10 +16,11 @@ from ._search_path import check_names_are_free
 __all__ = [
     "Camera", "CameraPose", "EmptyResultError", "EpiTransferError", "InputError", "MissingDependencyError",
     "MissingInformationError", "PairDepths", "ResourceError", "Run", "StaleResultWarning", "TooManyFailuresError",
-    "UsageError", "depth_from_pair", "open_run", "run",
+    "UnusableMapError", "UsageError", "Verdict", "VerdictWarning", "depth_from_pair", "open_run", "run",
 ]  # fmt: skip
 _HOMES = {
-    **dict.fromkeys(("Run", "StaleResultWarning", "open_run", "run"), "stages.commands.api"),
+    **dict.fromkeys(("Run", "StaleResultWarning", "VerdictWarning", "open_run", "run"), "stages.commands.api"),
+    "Verdict": "pipeline.engine.verdict",
     **dict.fromkeys(("Camera", "CameraPose", "PairDepths", "depth_from_pair"), "pipeline.depth.pair_depth"),
 }
 
@@ -33,11 +34,13 @@ if TYPE_CHECKING:
         MissingInformationError,
         ResourceError,
         TooManyFailuresError,
+        UnusableMapError,
         UsageError,
     )
+    from pipeline.engine.verdict import Verdict
     from pipeline.geometry.cameras import Camera
     from pipeline.geometry.poses import CameraPose
-    from stages.commands.api import Run, StaleResultWarning, open_run, run
+    from stages.commands.api import Run, StaleResultWarning, VerdictWarning, open_run, run
 
     __version__: str
 else:

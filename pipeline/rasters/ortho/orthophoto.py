@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.progress import pluralize, say
+from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
@@ -68,6 +69,7 @@ def write_orthophoto(
     cell: float | None,
     work: Work,
     cache: Path,
+    verdict: Judgement | None = None,
 ) -> str:
     """Writes both rasters from the mapped photos, in the CRS of the points; returns a summary.
 
@@ -106,8 +108,8 @@ def write_orthophoto(
 
     bands = [Band(name) for name in (("red", "green", "blue") if pixel_type.bands == 3 else ("value",))]
     options = {"compress": "jpeg", "quality": 92} if pixel_type == _COLOUR else None
-    write_cog(path, points.crs, grid, bands, tiles(), dtype=pixel_type.dtype, options=options)
-    write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas)
+    write_cog(path, points.crs, grid, bands, tiles(), dtype=pixel_type.dtype, options=options, verdict=verdict)
+    write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas, verdict=verdict)
     known = np.concatenate([tile.values[0][np.isfinite(tile.values[0])] for tile in sigmas])
     filled = len(known) * sigma_grid.cell**2 / (np.count_nonzero(site.overlap) * site.grid.cell**2)
     if min(filled, site.share) < 0.5:

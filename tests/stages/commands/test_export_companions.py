@@ -53,7 +53,7 @@ def test_crs_and_style_follow_their_exports(run: Path, out: Path, monkeypatch: p
         export(run, Path("..", "out", name), "--crs", IN_FEET)
     assert epsg(out / "a.prj") == 2284
     assert ' m"' not in (out / "a.qml").read_text()
-    assert names(out) == {"a.csv", "a.prj", "a.tif", "a.qml"}
+    assert names(out) == {"a.csv", "a.prj", "a.verdict.json", "a.tif", "a.qml"}
 
 
 def test_another_product_removes_what_it_does_not_have(run: Path, out: Path) -> None:
@@ -109,7 +109,7 @@ def test_an_orthophoto_without_a_record_can_be_replaced(run: Path, out: Path, da
 def test_a_run_that_cannot_keep_the_record_is_still_exported(run: Path, out: Path) -> None:
     (run / ".epitransfer" / "exports.json").mkdir()
     export(run, out / "a.csv")
-    assert names(out) == {"a.csv", "a.prj"}
+    assert names(out) == {"a.csv", "a.prj", "a.verdict.json"}
 
 
 def test_a_crs_that_another_file_uses_stays(run: Path, out: Path) -> None:

@@ -19,9 +19,13 @@ def test_the_python_page_runs_as_a_script(small_flight: Path, tmp_path: Path) ->
     blocks = re.findall(r"```python\n(.*?)```", (DOCS / "python.md").read_text("utf-8"), re.DOTALL)
     (tmp_path / "page.py").write_text("\n".join(blocks), "utf-8")
     done = subprocess.run([sys.executable, "page.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
+    # Six photos are a weak flight, and their export says so.
+    warning, _ = done.stderr.splitlines()
+    assert "VerdictWarning: Verdict: check." in warning
     accuracy, points, error = done.stdout.splitlines()
-    assert accuracy.startswith("6 of 6 photos are mapped")
+    assert accuracy.startswith("Verdict: check.")
+    assert "6 of 6 photos are mapped" in accuracy
     assert 500 < int(points.split()[0]) <= len(laspy.read(tmp_path / "points.laz").points)
     assert error.startswith("E-RUN-04")
 

@@ -300,7 +300,7 @@ def test_every_export_opens_with_all_points(
     assert rows_in(path) == count > 1000
     assert str(count) in capsys.readouterr().out
     # A format that has no room for the CRS has it beside.
-    assert {p.name for p in tmp_path.iterdir() if p.is_file()} <= {path.name, "points.prj"}
+    assert {p.name for p in tmp_path.iterdir() if p.is_file()} <= {path.name, "points.prj", "points.verdict.json"}
 
 
 @pytest.mark.slow

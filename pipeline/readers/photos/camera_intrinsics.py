@@ -25,12 +25,18 @@ _LARGEST_PX = 1 << 24
 _OFF_CENTRE = 0.05
 # Focal lengths as shares of the long side. The limits are 7 and 350 mm in the 35 mm format.
 _GUESSED_FOCAL, _GUESSED_FISHEYE_FOCAL, _SHORTEST_FOCAL, _LONGEST_FOCAL = 0.8, 0.45, 0.2, 10.0
+# Few lenses that keep lines straight are shorter than this share of the long side: 12 mm in the 35 mm format.
+_SHORTEST_USUAL_FOCAL = 0.33
 # Two tags contradict each other if their focal lengths differ by more than this factor.
 _CONTRADICTION = 1.3
 # Tags that imply a narrower sensor have the size of a resized copy, and the resolution of its original.
 _NARROWEST_SENSOR_MM = 3.5
+# The widest sensors on drones are of medium format.
+_WIDEST_SENSOR_MM = 56.0
 # Largest relative difference of aspect ratios that resizing explains.
 _SAME_ASPECT = 0.02
+# Pixels are square: the two resolutions of the focal plane differ by at most this share, which allows rough tags.
+_UNEQUAL_RESOLUTIONS = 0.05
 _SIGMA_READOUT_S, _SIGMA_UNKNOWN_READOUT_S = 0.005, 0.02
 # Wider images are crops of a 4:3 or 3:2 sensor, but the equivalent focal length refers to the whole sensor.
 _CROPPED_ASPECT = 1.6
@@ -80,7 +86,8 @@ _NOMINAL = (0.04, 0.0002, 0.01, 0.03)
 _TAGGED_FISHEYE = (0.02, 0.001, 0.03, 0.01)
 _NOMINAL_FISHEYE = (0.2, 0.002, 0.02, 0.08)
 _GUESSED = (0.5, 0.0002, 0.02, 0.08)
-_CROPPED_FOCAL_SIGMA = 0.2
+DOUBTFUL_FOCAL_SIGMA = 0.2
+"""From this `LensSigmas.focal` on, the height above take-off may overrule the focal length."""
 GUESSED_FOCAL_SIGMA = 0.25
 """From this `LensSigmas.focal` on, the focal length is only a start for finding it from the photos."""
 
@@ -122,12 +129,23 @@ def camera_from_tags(
 def _from_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration:
     """The camera of a photo that is at least as wide as high."""
     tagged = (max(exif.pixel_size), min(exif.pixel_size)) if exif.pixel_size else (width, height)
-    exif = replace(exif, pixel_size=tagged)
+    exif = _correct_focal_plane(replace(exif, pixel_size=tagged), *tagged)
     cropped = abs(tagged[0] * height / (tagged[1] * width) - 1.0) > _SAME_ASPECT
     size = tagged if cropped else (width, height)
     readers = (_from_fisheye_tags, _from_dewarp_data, _from_skydio_tags, _from_perspective_tags, _from_design_values)
     found = next(filter(None, (read(exif, xmp, *size) for read in readers)), None) or _from_exif(exif, *size)
     return _crop(found, width, height) if cropped else found
+
+
+def _correct_focal_plane(exif: Exif, width: int, height: int) -> Exif:
+    """Pixels are square, so two resolutions with the ratio of the image's sides are the sensor's size in mm."""
+    across, down = exif.focal_plane_px_per_mm, exif.focal_plane_rows_per_mm
+    if not across or not down or abs(across / down - 1.0) <= _UNEQUAL_RESOLUTIONS:
+        return exif
+    if abs(across * height / (down * width) - 1.0) > _SAME_ASPECT or across > _WIDEST_SENSOR_MM:
+        return exif
+    px_per_mm = max(exif.original_width_px or 0.0, width) / across
+    return replace(exif, focal_plane_px_per_mm=px_per_mm, focal_plane_rows_per_mm=px_per_mm)
 
 
 def _crop(whole: CameraCalibration, width: int, height: int) -> CameraCalibration:
@@ -140,7 +158,7 @@ def _crop(whole: CameraCalibration, width: int, height: int) -> CameraCalibratio
     sigmas = replace(
         whole.sigmas,
         # A side of unchanged length shows that the crop was not resized.
-        focal=max(whole.sigmas.focal, 0.0 if scale == 1.0 else _CROPPED_FOCAL_SIGMA),
+        focal=max(whole.sigmas.focal, 0.0 if scale == 1.0 else DOUBTFUL_FOCAL_SIGMA),
         centre_px=math.hypot(scale * whole.sigmas.centre_px, max(cut_x, cut_y) / 2.0),
         distortion_px=scale * whole.sigmas.distortion_px,
     )
@@ -171,8 +189,10 @@ def _with_readout(found: CameraCalibration, exif: Exif, xmp: Xmp) -> CameraCalib
 def _find_readout(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float, float]:
     """The time to read an image of this original size, ms, and its sigma, s."""
     sensor, shutter = makers.find_sensor(exif, width, height), xmp.tags.get("ShutterType", "").lower()
-    if shutter == "mechanical" or (sensor.global_shutter and shutter != "electronic"):
+    if shutter == "mechanical" or sensor.always_global:
         return 0.0, 0.0
+    if sensor.global_shutter and shutter != "electronic":
+        return 0.0, _SIGMA_UNKNOWN_READOUT_S
     if not isinstance(modes := sensor.readout_ms, Mapping):
         return (0.0, _SIGMA_UNKNOWN_READOUT_S) if modes is None else (modes, _SIGMA_READOUT_S)
     is_wide = width / height > _CROPPED_ASPECT
@@ -355,12 +375,35 @@ def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
         focal, source = _GUESSED_FOCAL * width, "a guess from the image size"
         note = "the tags give no plausible focal length"
     shares = _GUESSED if note else _NOMINAL
+    if not note and (note := _find_doubt(exif, width, height, focal)):
+        shares = (DOUBTFUL_FOCAL_SIGMA, *shares[1:])
     if zoom > 1.0 and _is_possible_focal(focal * zoom, width):
         focal, source = focal * zoom, f"{source}, digital zoom {zoom:g}"
         if not by_sensor:
             shares = (max(shares[0], 1.0 - 1.0 / zoom), *shares[1:])
     camera = _centred_camera(width, height, focal)
     return CameraCalibration(camera, source, _lens_sigmas(camera, shares), note, bool(by_sensor or by_tag or by_plane))
+
+
+def _find_doubt(exif: Exif, width: int, height: int, focal: float) -> str:
+    """Why a focal length in px that only one tag gives is doubtful; empty if it is not."""
+    by_sensor, by_tag, by_plane = _exif_focals(exif, width, height)
+    if (
+        sum(1.0 / _CONTRADICTION < other / focal < _CONTRADICTION for other in (by_sensor, by_tag, by_plane) if other)
+        > 1
+    ):
+        return ""
+    if focal < _SHORTEST_USUAL_FOCAL * width:
+        return "the focal length in the tags is unusually short"
+    # Photo modes are square, or at least 4:3. A thermal sensor behind the same model name is not.
+    is_mode = not 1.0 + _SAME_ASPECT < width / height < 4 / 3 - _SAME_ASPECT
+    is_whole = abs(width / height / makers.find_sensor(exif, width, height).aspect - 1.0) <= _SAME_ASPECT
+    if by_sensor and not is_mode and not is_whole:
+        return "the photo has another shape than the sensor of its camera model, so its focal length is doubtful"
+    across, down = exif.focal_plane_px_per_mm, exif.focal_plane_rows_per_mm
+    if not by_sensor and not by_tag and across and down and abs(across / down - 1.0) > _UNEQUAL_RESOLUTIONS:
+        return "the focal plane resolutions do not fit the shape of the photo, so its focal length is doubtful"
+    return ""
 
 
 def _exif_focals(exif: Exif, width: int, height: int) -> list[float | None]:
@@ -372,10 +415,11 @@ def _exif_focals(exif: Exif, width: int, height: int) -> list[float | None]:
     # The resolution of the focal plane is that of the original image.
     original_px = max(exif.original_width_px or 0.0, *(exif.pixel_size or (width,)))
     plane_mm = original_px / (exif.focal_plane_px_per_mm or math.inf)
+    is_sensor = _NARROWEST_SENSOR_MM <= plane_mm <= _WIDEST_SENSOR_MM
     focals = (
         exif.focal_mm / sensor_mm * width if exif.focal_mm and sensor_mm else None,
         focal_px_from_35mm(exif.focal_35mm, width, height),
-        exif.focal_mm / plane_mm * width if exif.focal_mm and plane_mm >= _NARROWEST_SENSOR_MM else None,
+        exif.focal_mm / plane_mm * width if exif.focal_mm and is_sensor else None,
     )
     return [focal if focal and _is_possible_focal(focal, width) else None for focal in focals]
 

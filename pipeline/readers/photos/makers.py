@@ -73,6 +73,7 @@ class Sensor:
     aspect: float = 4 / 3  # Narrower images use only a part of the width
     global_shutter: bool = False  # Or a mechanical one, unless the tags say otherwise
     focal_mm: float | None = None  # Identifies this sensor if others have the same model name
+    always_global: bool = False  # A mechanical shutter can be switched off, and short exposures do without it
 
 
 # By EXIF model. Widths are from data sheets; "effective" ones from a calibration; those of the Mavic 3T and of Autel
@@ -83,7 +84,7 @@ _SENSORS = {
     **dict.fromkeys(("FC300C", "FC300S", "FC300X", "FC300XW"), _PHANTOM_3),
     "FC330": Sensor(6.25, 33),  # Phantom 4
     **dict.fromkeys(("FC6310", "FC6310S", "FC6310R"), _PHANTOM_4_PRO),
-    "FC6360": Sensor(4.8, None, 16 / 13, global_shutter=True),  # Phantom 4 Multispectral; effective
+    "FC6360": Sensor(4.8, None, 16 / 13, global_shutter=True, always_global=True),  # Phantom 4 Multispectral; effective
     "FC220": Sensor(5.66, 64),  # Mavic Pro; effective: 3320 px at 4.7 mm and 4000 px
     "FC2103": Sensor(6.17, 32),  # Mavic Air
     "FC3170": Sensor(6.4, 27),  # Mavic Air 2

@@ -52,6 +52,7 @@ class Exif:
     # Yaw, pitch, roll of the aircraft from the MakerNotes.
     aircraft_attitude_deg: tuple[float, float, float] | None = None
     original_width_px: float | None = None  # RelatedImageWidth, which editors leave alone when they resize
+    focal_plane_rows_per_mm: float | None = None  # As focal_plane_px_per_mm, but down the image
 
 
 def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
@@ -84,12 +85,13 @@ def read_exif(data: bytes, *, maker_notes: bool = True) -> Exif:
         horizontal_error_m=positive_or_none(_number(tags, "GPS GPSHPositioningError", "GPS Tag 0x001F")),
         focal_mm=positive_or_none(_number(tags, "EXIF FocalLength")),
         focal_35mm=positive_or_none(_number(tags, "EXIF FocalLengthIn35mmFilm")),
-        focal_plane_px_per_mm=_focal_plane_resolution(tags),
+        focal_plane_px_per_mm=_focal_plane_resolution(tags, "X"),
         digital_zoom=max(1.0, _number(tags, "EXIF DigitalZoomRatio") or 1.0),
         pixel_size=_pixel_size(tags),
         camera_attitude_deg=_attitude(tags, ("CameraYaw", "CameraPitch", "CameraRoll")),
         aircraft_attitude_deg=_attitude(tags, ("Yaw", "Pitch", "Roll")),
         original_width_px=positive_or_none(_number(tags, "Interoperability RelatedImageWidth")),
+        focal_plane_rows_per_mm=_focal_plane_resolution(tags, "Y"),
     )
 
 
@@ -174,9 +176,9 @@ def _attitude(tags: Tags, names: tuple[str, str, str]) -> tuple[float, float, fl
 _MM_PER_UNIT = {2: 25.4, 3: 10.0, 4: 1.0, 5: 0.001}
 
 
-def _focal_plane_resolution(tags: Tags) -> float | None:
+def _focal_plane_resolution(tags: Tags, axis: str) -> float | None:
     unit = _MM_PER_UNIT.get(int(_number(tags, "EXIF FocalPlaneResolutionUnit") or 2))
-    found = positive_or_none(_number(tags, "EXIF FocalPlaneXResolution"))
+    found = positive_or_none(_number(tags, f"EXIF FocalPlane{axis}Resolution"))
     return None if found is None or unit is None else found / unit
 
 

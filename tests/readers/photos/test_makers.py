@@ -127,11 +127,45 @@ def test_a_slightly_shrunk_photo(tagged: tuple[int, int]) -> None:
         ("FC7203", (4000, 2250), "", 19, 5),
         ("M3E", (5280, 3956), "Electronic", 0, 20),
         ("new", (5280, 3956), "Mechanical", 0, 0),
+        ("FC6310", (5472, 3648), "", 0, 20),
+        ("FC6310", (5472, 3648), "Electronic", 33, 5),
+        ("FC6310R", (5472, 3648), "Mechanical", 0, 0),
+        ("FC6360", (1600, 1300), "", 0, 0),
     ],
 )
 def test_readout_by_mode(model: str, size: tuple[int, int], shutter: str, readout_ms: float, sigma_ms: float) -> None:
     found = camera_from_tags(Exif(model=model), Xmp({"ShutterType": shutter}), *size)
     assert (1e3 * found.camera.readout_s, 1e3 * found.sigmas.readout_s) == pytest.approx((readout_ms, sigma_ms))
+
+
+def plane(across: float, down: float, focal_mm: float = 13.0, size: tuple[int, int] = (640, 512)) -> Exif:
+    return Exif(focal_mm=focal_mm, focal_plane_px_per_mm=across, focal_plane_rows_per_mm=down, pixel_size=size)
+
+
+@pytest.mark.parametrize(
+    ("exif", "size", "focal_px", "sigma"),
+    [
+        # 13 mm and pixels of 17 micrometres; the second has the size of the sensor in place of its resolution.
+        (plane(58.82, 58.82), (640, 512), 13 / 0.017, 0.04),
+        (plane(10.88, 8.704), (640, 512), 13 / 0.017, 0.04),
+        (plane(10.88, 8.704), (320, 256), 6.5 / 0.017, 0.04),
+        (plane(5.712, 4.352, 9.0, (336, 256)), (336, 256), 9 / 0.017, 0.04),
+        (plane(58.82, 40.0), (640, 512), 13 / 0.017, 0.2),
+        (plane(10.88, 10.88), (640, 512), 512, 0.5),
+        (plane(14.0, 14.0), (640, 512), 182, 0.2),
+        # The table has the colour sensor of this model.
+        (Exif(model="FC2204", focal_mm=9.0), (640, 512), 996, 0.2),
+        (Exif(model="FC2204", focal_mm=9.0), (4000, 3000), 5835, 0.04),
+        (Exif(model="FC2204", focal_mm=9.0), (3000, 3000), 5835, 0.04),
+        (Exif(model="FC2204", focal_mm=9.0, focal_35mm=52.0), (640, 512), 996, 0.04),
+    ],
+)
+def test_lens_tags_must_fit_the_shape_of_the_photo(
+    exif: Exif, size: tuple[int, int], focal_px: float, sigma: float
+) -> None:
+    found = camera_from_tags(exif, Xmp({}), *size)
+    assert (found.camera.fx, found.sigmas.focal) == pytest.approx((focal_px, sigma), rel=0.001)
+    assert bool(found.note) == (sigma > 0.04)
 
 
 @pytest.mark.parametrize("lead_s", [0, 18])

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import compress
 from typing import Any
 
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
+from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import look_straight_down
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
 from pipeline.orientation.model import Orientation
-from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
+from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
 
 Row = dict[str, Any]
 # A stated focal length is wrong beyond this factor.
@@ -22,6 +25,12 @@ _DETERMINED = 0.08
 # Sigma of a focal length from the photos, wide because refinement sees the same photos; and of one that rests on
 # ground as high as the take-off point.
 _FOUND_SIGMA, _TAKEOFF_SIGMA = 0.1, 0.2
+# The height above take-off overrules a doubtful focal length beyond this factor: two of its sigmas.
+_DOUBTFUL_HEIGHT = 1.5
+# Beside a trusted focal length, it gives a warning beyond this factor. Hills explain it as well as a wrong tag.
+_SURPRISING_HEIGHT = 2.0
+# A camera looks down if the cosine of its tilt is higher.
+_DOWNWARD = 0.9
 # A lens is a fisheye below this k1, if its corner is this many focal lengths from the centre.
 _FISHEYE_K1, _FISHEYE_RADIUS = -0.15, 0.75
 # Least sigma of the principal point of a turned photo, as a share of its size.
@@ -32,13 +41,10 @@ def revise_lenses(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orie
     """Changes the rows of `cameras` whose lens the photos contradict; returns short phrases for what was replaced."""
     changed = []
     for camera_id, row in cameras.items():
-        own = [frame for frame in frames if frame["camera_id"] == camera_id and frame["usable"]]
-        oriented = [frame for frame in own if frame["frame_id"] in found.flight.first_poses]
-        guessed = row["sigma_focal"] >= GUESSED_FOCAL_SIGMA
-        if not oriented:
+        if not (own := _posed_frames(frames, camera_id, found)):
             continue
-        name = oriented[0]["frame_id"]
-        lens = found.flight.first_poses[name].camera
+        name, guessed = own[0]["frame_id"], row["sigma_focal"] >= GUESSED_FOCAL_SIGMA
+        lens = _lens(name, found)
         radius = 0.5 * np.hypot(lens.width, lens.height) / lens.focal_px
         k1 = lens_parameters(lens)[LENS_PARAMETERS.index("k1")]
         if row["model"] == "pinhole" and k1 < _FISHEYE_K1 and radius > _FISHEYE_RADIUS:
@@ -46,40 +52,86 @@ def revise_lenses(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orie
             row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
             changed.append(f"the lens model of {camera_id} (a fisheye)")
             continue
-        if not guessed and abs(np.log(lens.fx / row["fx"])) < np.log(_WRONG_FOCAL):
-            continue
-        focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
-        rotations = np.array([found.flight.first_poses[frame["frame_id"]].rotation for frame in oriented])
-        if found.focal_sigmas[name] > _DETERMINED or look_straight_down(rotations):
-            if not guessed:
+        is_nadir, by_height_px = _is_nadir(own, found), _focal_by_height(own, found)
+        doubtful = row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"
+        if not is_nadir and found.focal_sigmas.get(name, np.inf) <= _DETERMINED:
+            if not guessed and not _differ(lens.fx, row["fx"], _WRONG_FOCAL):
                 continue
-            focal_px *= _height_ratio(oriented, found)
-            sigma, source = _TAKEOFF_SIGMA, "the height above take-off"
+            focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
+        elif by_height_px and (
+            guessed or (doubtful and is_nadir and _differ(by_height_px, row["fx"], _DOUBTFUL_HEIGHT))
+        ):
+            focal_px, sigma, source = by_height_px, _TAKEOFF_SIGMA, "the height above take-off"
+        elif guessed:
+            raise _unknown_focal_error(own[0])
+        else:
+            continue
         row.update(fx=focal_px, fy=focal_px * row["fy"] / row["fx"], sigma_focal=sigma, source=source)
         changed.append(f"the {'unknown ' * guessed}focal length of {camera_id} (about {focal_px:.0f} px from {source})")
     return changed
 
 
-def _height_ratio(frames: Sequence[Row], found: Orientation) -> float:
-    """The height above take-off over that above the tie points. Looking down, it corrects the focal length."""
-    first, points = found.flight.first_poses, found.flight.tie_points
-    heights_m = {frame["frame_id"]: frame["above_takeoff_m"] or 0.0 for frame in frames}
+def warn_of_heights(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation) -> list[str]:
+    """A warning for each camera that looks straight down at ground far from the height of the take-off point."""
+    warnings = []
+    for camera_id, row in cameras.items():
+        own = _posed_frames(frames, camera_id, found)
+        focal_px = _focal_by_height(own, found) if own and _is_nadir(own, found) else None
+        if focal_px and _differ(focal_px, row["fx"], _SURPRISING_HEIGHT):
+            warnings.append(
+                f"the ground is {row['fx'] / focal_px:.2g} times as far below {camera_id} as the take-off point. "
+                f"If both are at one height, the focal length is about {focal_px:.0f} px instead of {row['fx']:.0f}, "
+                "and all heights are wrong: add a calibration file with --set ingest.camera=FILE"
+            )
+    return warnings
+
+
+def _posed_frames(frames: Sequence[Row], camera_id: str, found: Orientation) -> list[Row]:
+    """The frames of a camera whose poses the photos give or confirm."""
+    posed = found.flight.tie_points if found.is_confirmed else found.flight.first_poses
+    return [frame for frame in frames if frame["camera_id"] == camera_id and frame["frame_id"] in posed]
+
+
+def _lens(name: str, found: Orientation) -> Camera:
+    """The lens that the tie points of a frame rest on."""
+    return found.flight.cameras[name] if found.is_confirmed else found.flight.first_poses[name].camera
+
+
+def _rotations(frames: Sequence[Row], poses: Mapping[str, CameraPose]) -> Floats:
+    return np.array([poses[frame["frame_id"]].rotation for frame in frames])
+
+
+def _differ(one: float, other: float, factor: float) -> bool:
+    return bool(abs(np.log(one / other)) >= np.log(factor))
+
+
+def _is_nadir(frames: Sequence[Row], found: Orientation) -> bool:
+    """Whether all photos look straight down. A wrong lens or a lone strip tilts first poses, so the log counts too."""
+    first, logged = (_rotations(frames, poses) for poses in (found.flight.start_poses(), found.flight.logged_poses))
+    return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > _DOWNWARD))
+
+
+def _focal_by_height(frames: Sequence[Row], found: Orientation) -> float | None:
+    """The focal length in px that puts the ground at the height of the take-off point; None if nothing tells it."""
+    points, down = found.flight.tie_points, -_rotations(frames, found.flight.start_poses())[:, 2, 2] > _DOWNWARD
     # The ground is below trees and roofs.
-    ratios = [
-        height_m / np.quantile(points[name][:, 2], 0.9)
-        for name, height_m in heights_m.items()
-        if height_m > 0.0 and name in points and first[name].rotation[2, 2] < -0.9
+    focals_px = [
+        _lens(name, found).fx * height_m / np.quantile(points[name][:, 2], 0.9)
+        for frame in compress(frames, down)
+        if (name := frame["frame_id"]) in points and (height_m := frame["above_takeoff_m"] or 0.0) > 0.0
     ]
-    if not ratios:
-        raise MissingInformationError(
-            "E-ORIENT-02",
-            "the focal length is unknown",
-            where=frames[0]["image"],
-            found="no focal length in the photos, and they all look in nearly the same direction, which leaves it open",
-            expected="the focal length in EXIF, or a calibration file",
-            hint="use the original photos, or add a calibration file: --set ingest.camera=FILE",
-        )
-    return float(np.median(ratios))
+    return float(np.median(focals_px)) if focals_px else None
+
+
+def _unknown_focal_error(frame: Row) -> MissingInformationError:
+    return MissingInformationError(
+        "E-ORIENT-02",
+        "the focal length is unknown",
+        where=frame["image"],
+        found="no focal length in the photos, and they all look in nearly the same direction, which leaves it open",
+        expected="the focal length in EXIF, or a calibration file",
+        hint="use the original photos, or add a calibration file: --set ingest.camera=FILE",
+    )
 
 
 def separate_turned_photos(frames: Sequence[Row], cameras: dict[str, Row], verdicts: Mapping[str, LogVerdict]) -> bool:

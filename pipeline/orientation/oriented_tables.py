@@ -15,7 +15,7 @@ from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, Flight, camera_pose_row, remove_geoid_slope
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.images.image_files import ImageFile
-from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos
+from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.scene_distance import combine_pairs
@@ -30,6 +30,7 @@ class OrientedTables:
     tables: Mapping[str, pa.Table]  # By name
     facts: Mapping[str, Any]  # For the manifest
     verdicts: Mapping[str, LogVerdict]  # By frame
+    warnings: Sequence[str] = ()
 
 
 def admit_without_attitude(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
@@ -88,7 +89,8 @@ def orient_tables(
             "overlaps": len(found.links),
         },
     }
-    return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts)
+    warnings = warn_of_heights(rows, lenses, found)
+    return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
 
 
 def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: Orientation) -> None:

@@ -1,0 +1,56 @@
+"""The height above take-off overrules a doubtful focal length, and only questions a trusted one."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+
+import numpy as np
+import pytest
+
+from pipeline.flight import FirstPose, Flight
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.poses import MeasuredPose, PoseSigmas
+from pipeline.geometry.rotations import enu_from_cam
+from pipeline.orientation.lens_checks import revise_lenses, warn_of_heights
+from pipeline.orientation.model import Orientation
+
+LENS, NAMES = Camera("pinhole", 640, 512, 500.0, 500.0, 319.5, 255.5), ("a", "b", "c")
+FRAMES = [{"frame_id": name, "camera_id": "one", "usable": True, "above_takeoff_m": 100.0} for name in NAMES]
+
+
+def oriented(
+    depth_m: float, pitches_deg: tuple[float, float] = (-90.0, -90.0), focal_px: float = 500.0, confirmed: bool = False
+) -> Orientation:
+    """A flight with a logged and a first pitch, whose adjustment claims to know the focal length."""
+    logged, first = (enu_from_cam(0.0, np.radians(pitch), 0.0) for pitch in pitches_deg)
+    sigmas, lens = PoseSigmas(np.ones(3), np.ones(3)), replace(LENS, fx=focal_px, fy=focal_px)
+    flight = Flight(
+        dict.fromkeys(NAMES),
+        dict.fromkeys(NAMES, LENS),
+        dict.fromkeys(NAMES, MeasuredPose(logged, np.zeros(3), sigmas, sigmas)),
+        first_poses={} if confirmed else dict.fromkeys(NAMES, FirstPose(first, np.zeros(3), lens, depth_m)),
+        tie_points=dict.fromkeys(NAMES, np.full((5, 3), depth_m)),
+    )
+    return Orientation(flight, [], {}, confirmed, focal_sigmas={} if confirmed else dict.fromkeys(NAMES, 0.01))
+
+
+@pytest.mark.parametrize("confirmed", [False, True])
+@pytest.mark.parametrize(
+    ("sigma", "depth_m", "focal_px", "warns"),
+    [(0.2, 40.0, 1250.0, False), (0.2, 80.0, 500.0, False), (0.04, 40.0, 500.0, True), (0.04, 170.0, 500.0, False)],
+)
+def test_height_above_takeoff(sigma: float, depth_m: float, focal_px: float, warns: bool, confirmed: bool) -> None:
+    cameras = {"one": asdict(LENS) | {"sigma_focal": sigma, "source": "tags"}}
+    found = oriented(depth_m, confirmed=confirmed)
+    assert len(revise_lenses(FRAMES, cameras, found)) == (focal_px != 500.0)
+    assert cameras["one"]["fx"] == pytest.approx(focal_px)
+    assert len(warn_of_heights(FRAMES, cameras, found)) == warns
+
+
+@pytest.mark.parametrize(
+    ("pitches_deg", "focal_px"), [((-90.0, -78.0), 500.0), ((-60.0, -60.0), 900.0), ((-90.0, -50.0), 900.0)]
+)
+def test_only_photos_that_really_tilt_give_a_focal_length(pitches_deg: tuple[float, float], focal_px: float) -> None:
+    cameras = {"one": asdict(LENS) | {"sigma_focal": 0.04, "source": "tags"}}
+    revise_lenses(FRAMES, cameras, oriented(180.0, pitches_deg, 900.0))
+    assert cameras["one"]["fx"] == focal_px

@@ -33,7 +33,7 @@ def sigma_columns(part: str = "") -> tuple[Column, ...]:
 
 FRAMES = TableSchema(
     "frames",
-    4,
+    5,
     "Images with their logged poses.",
     (
         text("frame_id", "File name without extension; for repeated names, the shortest unique path."),
@@ -74,5 +74,10 @@ FRAMES = TableSchema(
         text("pose_source", "Source of position and attitude."),
         flag("usable", "Whether later stages use this image."),
         text("problem", "Why the image is not usable, or a possible problem; empty if there is none."),
+        text(
+            "fixed_pattern",
+            "File with what is fixed in the image and is not matched: a sensor's pattern, a leg, a text.",
+            nullable=True,
+        ),
     ),
 )

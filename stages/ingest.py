@@ -22,6 +22,7 @@ from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps, find_calibration
 from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset
+from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.log_checks import suggest_mount
 from pipeline.orientation.oriented_tables import admit_without_attitude, orient_tables
 from pipeline.readers.files import as_list, find_logs, find_videos
@@ -89,8 +90,11 @@ def run(config: IngestConfig, context: Context) -> str:
             facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
     context.check_later_stages(facts)
     problems = [record.pose_problem for record in placed.records]
-    files = image_files(found.frames, root, extracted, context.cache)
-    oriented = orient_tables(context, found.frames, found.cameras, files, found.origin, problems)
+    files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
+    frames, fixed = find_fixed_content(context, found.frames, files(found.frames), extracted)
+    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems)
+    for text in (*fixed, *oriented.warnings):
+        context.warn(text)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
     for name, table in oriented.tables.items():

@@ -17,7 +17,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import Bytes
 from pipeline.images.image_files import ImageFile
-from pipeline.images.reading import read_reduced, stretch_contrast
+from pipeline.images.reading import prepare_grey, read_reduced
 from pipeline.readers.photos.image_decoding import decode_reduced, halve_to
 
 # A photo is halved as often as its longer side keeps so many pixels.
@@ -39,6 +39,11 @@ def store_copies(cache: Path, sha256: str, data: bytes) -> None:
 
 def read_working_copy(image: ImageFile, cache: Path | None, least_px: int = WORKING_PX) -> Bytes:
     """Luminance (height, width) for matching. Only the usual size is cached; smaller ones are not made."""
+    return prepare_grey(image, read_luminance(image, cache, least_px))
+
+
+def read_luminance(image: ImageFile, cache: Path | None, least_px: int = WORKING_PX) -> Bytes:
+    """The working copy as it is stored: with the photo's own contrast, and with what is fixed in it."""
     if cache is None or least_px > WORKING_PX:
         return _luminance(read_reduced(image, max(least_px, WORKING_PX)))
     file = _working_file(cache, image.sha256)
@@ -76,7 +81,7 @@ def write_cache_file(file: Path, data: bytes) -> None:
 
 
 def _working_file(cache: Path, sha256: str) -> Path:
-    return cache / "working" / f"{sha256}.npy"
+    return cache / "working" / f"{sha256}.plain.npy"
 
 
 def _preview_file(cache: Path, sha256: str) -> Path:
@@ -84,7 +89,7 @@ def _preview_file(cache: Path, sha256: str) -> Path:
 
 
 def _luminance(colour: Bytes) -> Bytes:
-    return stretch_contrast(np.asarray(cv2.cvtColor(colour, cv2.COLOR_RGB2GRAY), np.uint8))
+    return np.asarray(cv2.cvtColor(colour, cv2.COLOR_RGB2GRAY), np.uint8)
 
 
 def _store_working_copy(colour: Bytes, file: Path) -> Bytes:

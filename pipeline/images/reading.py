@@ -13,6 +13,7 @@ from pipeline.engine.digests import digest_bytes
 from pipeline.engine.errors import InputError
 from pipeline.engine.storage import open_file
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats
+from pipeline.images.fixed_pattern import remove_pattern
 from pipeline.images.image_files import ImageFile
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
 from pipeline.readers.photos.image_decoding import decode_image, decode_reduced, decode_stored_values, halve_to
@@ -25,7 +26,12 @@ _CONTRAST_LIMIT, _CONTRAST_TILES = 4.0, (8, 8)
 
 def read_grey(image: ImageFile | Path | str) -> Bytes:
     """Luminance (height, width) of a photo for matching; dark and flat photos get more local contrast."""
-    return stretch_contrast(_decode(image, partial(decode_image, colour=False)))
+    return prepare_grey(image, _decode(image, partial(decode_image, colour=False)))
+
+
+def prepare_grey(image: ImageFile | Path | str, grey: Bytes) -> Bytes:
+    """A photo's luminance (height, width) of any size as matchers see it: without what is fixed, and not flat."""
+    return stretch_contrast(remove_pattern(image, grey) if isinstance(image, ImageFile) else grey)
 
 
 def stretch_contrast(grey: Bytes) -> Bytes:

@@ -220,13 +220,13 @@ def prefetch(make: Callable[[Item], Result], items: Sequence[Item]) -> Iterator[
 
 def store_features(images: Sequence[ImageFile], extractor: Extractor, cache: Path) -> None:
     """Extracts and caches the features that are not in the cache yet."""
-    missing = [image for image in images if _read_cached(_cache_file(image.sha256, extractor.cache_key, cache)) is None]
+    missing = [image for image in images if _read_cached(_cache_file(image, extractor.cache_key, cache)) is None]
     decoded = prefetch(read_grey, missing)
     for start in range(0, len(missing), extractor.batch):
         part = missing[start : start + extractor.batch]
         pixels = list(islice(decoded, len(part)))
         for image, features in zip(part, extract_features(extractor, pixels), strict=True):
-            _write_cached(features, _cache_file(image.sha256, extractor.cache_key, cache))
+            _write_cached(features, _cache_file(image, extractor.cache_key, cache))
             count_item()
 
 
@@ -237,7 +237,7 @@ def cached_features(image: ImageFile, extractor: Extractor, cache: Path) -> Feat
 
 def keep_features(image: ImageFile, key: str, cache: Path, extract: Callable[[], Features]) -> Features:
     """The cached features of an image with the `Extractor.cache_key`; calls `extract` if there are none."""
-    file = _cache_file(image.sha256, key, cache)
+    file = _cache_file(image, key, cache)
     features = _read_cached(file)
     if features is None:
         features = extract()
@@ -245,8 +245,8 @@ def keep_features(image: ImageFile, key: str, cache: Path, extract: Callable[[],
     return features
 
 
-def _cache_file(digest: str, key: str, cache: Path) -> Path:
-    name = hashlib.sha256(f"{_DECODER_VERSION} {digest} {key}".encode()).hexdigest()
+def _cache_file(image: ImageFile, key: str, cache: Path) -> Path:
+    name = hashlib.sha256(f"{_DECODER_VERSION} {image.pixel_key} {key}".encode()).hexdigest()
     return cache / "features" / name[:2] / f"{name}.npz"
 
 

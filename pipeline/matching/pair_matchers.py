@@ -18,7 +18,7 @@ from pipeline.matching.features import store_features
 from pipeline.matching.guides import GuidedPair
 from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import DENSE_MATCHERS, MatcherOptions
-from pipeline.matching.pair_matching import load_pair_images, load_pairs, match_pair
+from pipeline.matching.pair_matching import drop_hidden_matches, load_pair_images, load_pairs, match_pair
 
 if TYPE_CHECKING:
     from pipeline.matching.tracker import Tracker
@@ -70,7 +70,7 @@ class BandMatcher:
             pose, up = relative_pose(pair.ref.pose, pair.src.pose), pair.ref.pose.rotation[2]
             found = match_pair(matcher, ref, src, pose, self.limits, up_in_ref=up, subpixel=self.subpixel)
             count_item()
-            yield found, self.options.name
+            yield drop_hidden_matches(found, pair.ref, pair.src), self.options.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,8 @@ class TrackMatcher:
             TRACKED_PHOTOS,
         )
         for pair, (ref, src) in zip(pairs, photos, strict=True):
-            found = [(self.tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose)), TRACK)]
+            tracked = self.tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose))
+            found = [(drop_hidden_matches(tracked, pair.ref, pair.src), TRACK)]
             if pair.is_needed and self.tracker.is_lost(ref, found[0][0]):
                 # SIFT's pyramid takes as much memory as all the rest of a run.
                 release_freed_memory()

@@ -19,6 +19,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import fit_pair
 from pipeline.geometry.poses import MeasuredPose, RelativePose
+from pipeline.images.fixed_pattern import remove_pattern, shows_scene
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_colour, read_grey
 from pipeline.matching.features import Features, cached_features, prefetch
@@ -160,7 +161,16 @@ class PosedImage:
         points = () if self.tie_points is None else self.tie_points
         centre = self.pose.centre if self.place is None else ()
         numbers = np.concatenate([centre, self.rotation_at_place, *sigmas, [self.pose.time_s], points], axis=None)
-        return digest_bytes(f"{self.file.sha256} {self.camera} {self.place}".encode() + numbers.tobytes())
+        return digest_bytes(f"{self.file.pixel_key} {self.camera} {self.place}".encode() + numbers.tobytes())
+
+
+def drop_hidden_matches(found: Matches, ref: PosedImage, src: PosedImage) -> Matches:
+    """The matches that are clear of the obstacles in both photos."""
+    in_ref, in_src = (
+        shows_scene(image.file, pixels, (image.camera.width, image.camera.height))
+        for image, pixels in ((ref, found.ref_px), (src, found.src_px))
+    )
+    return found.take(in_ref & in_src)
 
 
 def load_pairs(
@@ -187,11 +197,13 @@ def load_pair_images(
     pairs: Sequence[tuple[PosedImage, PosedImage]], matcher: Matcher, cache: Path
 ) -> Iterator[tuple[PairImage, PairImage]]:
     """Loads the images and features of pairs; see `load_pairs`."""
-    read = read_colour if matcher.uses_colour else read_grey
 
     def load(source: PosedImage) -> PairImage:
         extractor = matcher.extractor
         features = cached_features(source.file, extractor, cache) if extractor is not None else Features.empty()
-        return PairImage(source.camera, read(source.file), features)
+        pixels = (
+            remove_pattern(source.file, read_colour(source.file)) if matcher.uses_colour else read_grey(source.file)
+        )
+        return PairImage(source.camera, pixels, features)
 
     return load_pairs(pairs, load, _MAX_DECODED_IMAGES)

@@ -21,6 +21,7 @@ from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.images.cache import read_working_copy, write_cache_file
+from pipeline.images.fixed_pattern import shows_scene
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import resize_quickly, to_full_pixels
 from pipeline.matching.features import Features, keep_features, mutual_matches, root_sift
@@ -68,7 +69,7 @@ class LinkFeatures:
             scale = min(2.0, math.sqrt(self.image_area_px / math.prod(full)))
             size = math.ceil(scale * full[0]), math.ceil(scale * full[1])
             found = self.detect(resize_quickly(read_working_copy(photo.file, cache), size))
-            return replace(found, pixels=to_full_pixels(found.pixels, size, full))
+            return _on_scene(replace(found, pixels=to_full_pixels(found.pixels, size, full)), photo)
 
         return keep_features(photo.file, f"quick-1 {cv2.__version__} {self}", cache, extract)
 
@@ -187,6 +188,11 @@ def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: 
     return replace(link, n_matches=round(link.n_matches / share)) if link and link.n_matches >= 0.7 * _PLENTY else None
 
 
+def _on_scene(found: Features, photo: LinkedPhoto) -> Features:
+    """The features that are clear of the photo's obstacles."""
+    return found.take(np.flatnonzero(shows_scene(photo.file, found.pixels, (photo.camera.width, photo.camera.height))))
+
+
 def _describe(features: Features) -> _Described:
     return features.pixels, root_sift(features.descriptors)
 
@@ -225,7 +231,7 @@ def _match_rectified(
         window = cv2.warpAffine(smooth, in_grey, (side, side), flags=flags, borderMode=cv2.BORDER_REPLICATE)
         found = LARGE_FEATURES.detect(np.asarray(window, np.uint8))
         found = replace(found, pixels=found.pixels @ warp[:, :2].T + warp[:, 2])
-        described.append(_describe(found.take(np.flatnonzero(photo.camera.contains(found.pixels)))))
+        described.append(_describe(_on_scene(found.take(np.flatnonzero(photo.camera.contains(found.pixels))), photo)))
     return _match(*described)
 
 

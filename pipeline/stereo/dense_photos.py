@@ -19,7 +19,8 @@ from pipeline.fusion.tile_fusion import grade_quality
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.matches import SeenLens
-from pipeline.images.reading import read_reduced, resize_image, resize_quickly, stretch_contrast, to_full_pixels
+from pipeline.images.fixed_pattern import hidden_pixels
+from pipeline.images.reading import prepare_grey, read_reduced, resize_image, resize_quickly, to_full_pixels
 from pipeline.points.geoparquet import COVARIANCE
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths, resample_to_photo
 from pipeline.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
@@ -70,9 +71,10 @@ class DenseJob:
         if self._file(name, "grey").exists():
             return
         size = view.camera.width, view.camera.height
-        photo = read_reduced(self.flight.images[name], max(size))
-        grey = stretch_contrast(resize_image(np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8), size))
-        grey, colour = view.undistort(grey, resize_quickly(photo, size))
+        image = self.flight.images[name]
+        photo = read_reduced(image, max(size))
+        grey = prepare_grey(image, resize_image(np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8), size))
+        grey, colour = view.undistort(grey, resize_quickly(photo, size), hidden_pixels(image, size))
         self._save(name, colour=colour, grey=grey)
 
     def search(self, plan: ViewPlan) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 
@@ -80,11 +80,16 @@ class PinholeView:
         moves = to_src @ np.column_stack([top - middle, self.row_motion_m, -src.row_motion_m])
         return tuple(map(tuple, np.hstack([at_infinity, moves]).astype(np.float32)))
 
-    def undistort(self, grey: Bytes, colour: Bytes) -> tuple[Bytes, Bytes]:
-        """The view in grey, which is 0 only outside the photo, and every second row and column of it in colour."""
+    def undistort(self, grey: Bytes, colour: Bytes, hidden: Bools | None = None) -> tuple[Bytes, Bytes]:
+        """The view in grey, and every second row and column of it in colour.
+
+        The grey is 0 only outside the photo, and where the photo is `hidden` (height, width).
+        """
         u, v = self.pixels_in_photo()
         view = np.maximum(cv2.remap(grey, u, v, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REPLICATE), 1)
         view *= (u >= -0.5) & (v >= -0.5) & (u <= self.camera.width - 0.5) & (v <= self.camera.height - 0.5)
+        if hidden is not None:
+            view *= cv2.remap(hidden.astype(np.uint8), u, v, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE) == 0
         few = cv2.remap(colour, u[::2, ::2], v[::2, ::2], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
         return view, np.asarray(few, np.uint8)
 

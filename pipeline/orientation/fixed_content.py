@@ -1,0 +1,146 @@
+"""Looks for what is fixed in the photos of each camera, and names it in `frames`, so that no matcher sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.errors import InputError
+from pipeline.engine.work import Work
+from pipeline.flight import numpy_columns
+from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
+from pipeline.images import pattern_search as search
+from pipeline.images.cache import read_luminance
+from pipeline.images.fixed_pattern import FixedPattern, subtract_offsets
+from pipeline.images.image_files import RUN_IMAGES, ImageFile
+from pipeline.readers.photos.image_decoding import halve_to
+
+# Among fewer places, edges of the ground agree by chance.
+_FEWEST_PLACES = 12
+# So many places decide whether anything is fixed; more would only cost time.
+_SEARCH_PLACES = 16
+# A pattern is the mean of at most so many photos. A seventh of their noise stays in it.
+_PATTERN_PLACES = 48
+# With fewer places between two calibrations of a sensor, their mean holds too much of the ground.
+_FEWEST_OF_STRETCH = 8
+# Photos are from one place if they are nearer than so many sigmas of their positions.
+_APART_SIGMAS = 3.0
+# The search halves the photos as often as their longer side keeps so many pixels.
+_SEARCH_PX = 480
+_SHARD = 16
+
+
+@dataclass(frozen=True, slots=True)
+class _CameraPhotos:
+    """The usable photos of a camera, in order of time."""
+
+    files: Sequence[ImageFile]
+    centres_m: Floats  # (n, 3)
+    apart_m: float
+    cache: Path
+
+    def choose_places(self, rows: Ints, most: int) -> list[ImageFile]:
+        """Those of some photos that are farthest apart, in order of time; only one of each place."""
+        chosen, distance_m = [], np.full(len(rows), np.inf)
+        while len(chosen) < most and distance_m.max(initial=0.0) > self.apart_m:
+            chosen.append(rows[np.argmax(distance_m)])
+            distance_m = np.fmin(distance_m, np.linalg.norm(self.centres_m[rows] - self.centres_m[chosen[-1]], axis=1))
+        return [self.files[row] for row in sorted(chosen)]
+
+    def estimate_offsets(self, rows: Ints) -> Singles:
+        """The sensor's pattern in some photos."""
+        files = self.choose_places(rows, _PATTERN_PLACES)
+        return search.estimate_offsets(lambda: (read_luminance(file, self.cache) for file in files))
+
+
+def find_fixed_content(
+    work: Work, frames: pa.Table, images: Mapping[str, ImageFile], folder: Path
+) -> tuple[pa.Table, list[str]]:
+    """The frames with their `fixed_pattern`, and a warning for each camera that has one.
+
+    `folder` is `images` of the run, and gets the files.
+    """
+    usable = frames.filter(frames.column("usable")).sort_by([("time", "ascending"), ("frame_id", "ascending")])
+    names, cameras = (np.array(usable.column(name).to_pylist()) for name in ("frame_id", "camera_id"))
+    centres_m = numpy_columns(usable, ("east_m", "north_m", "up_m"))
+    sigmas_m = np.nan_to_num(numpy_columns(usable, ("own_sigma_east_m", "own_sigma_north_m")))
+    patterns, warnings = dict[str, str](), []
+    for camera_id in sorted(set(cameras.tolist())):
+        own = (cameras == camera_id) & np.isfinite(centres_m).all(axis=1)
+        if np.count_nonzero(own) < _FEWEST_PLACES:
+            continue
+        apart_m = _APART_SIGMAS * float(np.median(sigmas_m[own]))
+        photos = _CameraPhotos([images[name] for name in names[own]], centres_m[own], apart_m, work.cache)
+        # The orientation reports photos that cannot be read.
+        with suppress(InputError):
+            if found := _search_camera(work, photos):
+                for rows, pattern in found:
+                    patterns |= dict.fromkeys(names[own][rows].tolist(), RUN_IMAGES + pattern.save(folder))
+                warnings.append(_describe(camera_id, [pattern for _, pattern in found]))
+    column = pa.array(map(patterns.get, frames.column("frame_id").to_pylist()), pa.string())
+    index = frames.schema.get_field_index("fixed_pattern")
+    return frames.set_column(index, frames.schema.field(index), column), warnings
+
+
+def _search_camera(work: Work, photos: _CameraPhotos) -> list[tuple[Ints, FixedPattern]]:
+    """Groups of photos, each with what is fixed in them; empty if nothing is."""
+    rows = np.arange(len(photos.files))
+    if len(files := photos.choose_places(rows, _SEARCH_PLACES)) < _FEWEST_PLACES:
+        return []
+    sample = [halve_to(read_luminance(file, photos.cache), _SEARCH_PX) for file in files]
+    if not search.can_search(sample):
+        return []
+    usual = np.median(search.correlate_in_turn(sample), axis=0)
+    obstacles = search.find_obstacles(sample, usual)
+    if not search.shows_pattern(usual):
+        return [] if obstacles is None else [(rows, FixedPattern(None, obstacles))]
+    return [(some, FixedPattern(offsets, obstacles)) for some, offsets in _find_stretches(work, photos)]
+
+
+def _find_stretches(work: Work, photos: _CameraPhotos) -> list[tuple[Ints, Singles]]:
+    """Groups of photos with their offsets. A thermal camera calibrates itself in flight, which changes them.
+
+    Successive photos that share a pattern even without that of the whole flight get their own.
+    """
+    rows = np.arange(len(photos.files))
+    common = photos.estimate_offsets(rows)
+    shards = [photos.files[start : start + _SHARD + 1] for start in range(0, len(rows) - 1, _SHARD)]
+    shared = np.concatenate(list(work.map_each(partial(_compare_rests, photos.cache, common), shards, "pattern")))
+    stretches = np.split(rows, 1 + np.flatnonzero([not search.shows_pattern(one) for one in shared]))
+    own = [some for some in stretches if len(photos.choose_places(some, _FEWEST_OF_STRETCH)) == _FEWEST_OF_STRETCH]
+    if not own:
+        return [(rows, common)]
+    found = [(some, photos.estimate_offsets(some)) for some in own]
+    if len(rest := np.setdiff1d(rows, np.concatenate(own))):
+        is_enough = len(photos.choose_places(rest, _FEWEST_OF_STRETCH)) == _FEWEST_OF_STRETCH
+        found.append((rest, photos.estimate_offsets(rest) if is_enough else common))
+    return found
+
+
+def _compare_rests(cache: Path, offsets: Singles, files: Sequence[ImageFile]) -> Floats:
+    """The correlations of each photo and the next, without the offsets."""
+
+    def read(file: ImageFile) -> Bytes:
+        return halve_to(subtract_offsets(read_luminance(file, cache), offsets), _SEARCH_PX)
+
+    return search.correlate_in_turn(map(read, files))
+
+
+def _describe(camera_id: str, patterns: Sequence[FixedPattern]) -> str:
+    parts, obstacles = [], patterns[0].obstacles
+    if patterns[0].offsets is not None:
+        parts.append("a pattern of the sensor, which is subtracted before matching")
+    if obstacles is not None:
+        height, width = (np.argwhere(obstacles).mean(axis=0) + 0.5) / obstacles.shape
+        parts.append(
+            f"something that stays in place, such as a leg or a text, in {100.0 * np.mean(obstacles):.1f} % of the "
+            f"image (around {100.0 * width:.0f} % from the left and {100.0 * height:.0f} % from the top); "
+            "it gives no points, but the orthophoto may show it"
+        )
+    return f"the photos of {camera_id} show {', and '.join(parts)}"

@@ -16,10 +16,12 @@ _CELLS = 6
 # A sensor's pattern makes the fine detail of two photos correlate by more.
 # Measured: from 0.36 with one, up to 0.08 without.
 _LEAST_CORRELATION = 0.15
-# Ground that hardly moves correlates too, but its coarse detail does so even better, by at least this.
+# Ground that hardly moves correlates too, but its coarse detail does so better, by more than this.
 _STILL_MARGIN = 0.1
-# Ground that does not move at all correlates by more at every size. Measured with a pattern: up to 0.44.
+# In a hover, detail of every size correlates by more.
 _HOVER_CORRELATION = 0.7
+# A pattern on plain ground does so too, but its fine detail correlates better than its coarse detail, by this.
+_PLAIN_MARGIN = 0.03
 # The scene itself stays partly in place if its coarse detail correlates by more: in a hover, or along a road, with the
 # car ahead. Measured: 0.18 to 0.4 from a car, up to 0.03 from the air.
 _STILL_CORRELATION = 0.08
@@ -27,8 +29,8 @@ _STILL_CORRELATION = 0.08
 _COARSE = 4
 # Side of the window in which the strength of the ground's texture is measured, px.
 _TEXTURE_PX = 15
-# A photo with a lower gain does not show the pattern, and does not help to find it.
-_LEAST_GAIN = 0.2
+# Keeps the weight of a photo without the pattern above zero.
+_LEAST_GAIN = 0.05
 # An edge is fixed if the mean of its unit normals is longer. That allows one photo in ten without it.
 _AGREEMENT = 0.8
 # The number of photos times the square of that length exceeds this by chance in one of 10,000 pixels.
@@ -61,7 +63,7 @@ def correlate_in_turn(photos: Iterable[Bytes]) -> Floats:
 def shows_pattern(correlations: Floats) -> bool:
     """Whether the correlations (2, cells) of two photos are those of a sensor's pattern in most of the image."""
     fine, coarse = correlations
-    moves = coarse < np.minimum(fine + _STILL_MARGIN, _HOVER_CORRELATION)
+    moves = coarse < np.clip(_HOVER_CORRELATION, fine - _PLAIN_MARGIN, fine + _STILL_MARGIN)
     return bool(np.mean((fine > _LEAST_CORRELATION) & moves) > 0.5)
 
 
@@ -84,19 +86,22 @@ def estimate_offsets(read: Callable[[], Iterable[Bytes]]) -> Singles:
 
     It is their mean, in which plain ground counts most. The second pass knows the gain of each photo.
     """
-    pattern: AnyArray | None = None
-    for _ in range(2):
-        total, weights, shading, gains = np.float32(0.0), np.float32(1e-12), np.float32(0.0), 1e-12
-        for grey in read():
-            detail = extract_detail(grey)
-            gain = 1.0 if pattern is None else fit_gain(detail, pattern)
-            if gain >= _LEAST_GAIN:
-                ground = detail if pattern is None else detail - gain * pattern
-                weight = gain / (cv2.blur(ground**2, (_TEXTURE_PX, _TEXTURE_PX)) + 1.0)
-                total, weights = total + weight * detail, weights + weight * gain
-                shading, gains = shading + grey - detail, gains + gain
-        pattern = np.asarray(total / weights, np.float32)
-    return np.asarray(pattern + (shading - np.mean(shading)) / gains, np.float32)
+    rough, _ = _average_photos(read(), None)
+    detail, shading = _average_photos(read(), rough)
+    return np.asarray(detail + shading - np.mean(shading), np.float32)
+
+
+def _average_photos(photos: Iterable[Bytes], pattern: Singles | None) -> tuple[Singles, Singles]:
+    """The mean detail and shading (height, width) of photos, at the gain of a pattern if there is one."""
+    sums: AnyArray = np.zeros((3, 1, 1), np.float32)
+    gains = 0.0
+    for grey in photos:
+        detail = extract_detail(grey)
+        gain = 1.0 if pattern is None else max(fit_gain(detail, pattern), _LEAST_GAIN)
+        ground = detail if pattern is None else detail - gain * pattern
+        weight = gain / (cv2.blur(ground**2, (_TEXTURE_PX, _TEXTURE_PX)) + 1.0)
+        sums, gains = sums + np.array([weight * detail, weight * gain, grey - detail]), gains + gain
+    return sums[0] / sums[1], sums[2] / gains
 
 
 def find_obstacles(photos: Sequence[Bytes], correlations: Floats) -> Bools | None:

@@ -47,9 +47,9 @@ class _CameraPhotos:
 
     def choose_places(self, rows: Ints, most: int) -> list[ImageFile]:
         """Those of some photos that are farthest apart, in order of time; only one of each place."""
-        chosen, distance_m = [], np.full(len(rows), np.inf)
+        chosen, distance_m = list[int](), np.full(len(rows), np.inf)
         while len(chosen) < most and distance_m.max(initial=0.0) > self.apart_m:
-            chosen.append(rows[np.argmax(distance_m)])
+            chosen.append(int(rows[np.argmax(distance_m)]))
             distance_m = np.fmin(distance_m, np.linalg.norm(self.centres_m[rows] - self.centres_m[chosen[-1]], axis=1))
         return [self.files[row] for row in sorted(chosen)]
 

@@ -1,4 +1,4 @@
-"""Lays out eight public flights in a cache, from pinned commits of their repositories.
+"""Lays out public flights in a cache, from pinned commits of their repositories.
 
 Each flight gets NAME/photos, and its other inputs in the formats that EpiTransfer reads. Only files below 4 MiB are
 taken. A flight that is already there is kept.
@@ -47,6 +47,7 @@ class PublicFlight:
     convert: Callable[[Callable[[str], str], Path], None] | None = None
     # Writes NAME/reference, for `score`. It gets a reader of the repository's files, the photos and that folder.
     reference: Callable[[Callable[[str], bytes], Path, Path], None] | None = None
+    pattern: str = "*"  # Of the names of the photos, if the folder has other images too
 
 
 def convert_swindale(read: Callable[[str], str], out: Path) -> None:
@@ -130,6 +131,18 @@ FLIGHTS = {
         convert_kitti,
         write_kitti_reference,
     ),
+    "brighton": PublicFlight(
+        "pierotofy/drone_dataset_brighton_beach", "9506a9bf09c9678b7d0b80b014af5b606c8a7255", "images", 18
+    ),
+    "river": PublicFlight(
+        "Xiation/orthomosaic_generation",
+        "f63e7aabeaaa72a82dc3d5f5f56c9c9008ba30f8",
+        "dataset/test_orthomosaics_42imgs",
+        42,
+    ),
+    "deer": PublicFlight(
+        "fhammers/DeerVision", "90eff68fec96ee02b8ca7f5f462d5a3625c96a57", "images", 88, pattern="DJI_*"
+    ),
 }
 
 
@@ -173,7 +186,8 @@ def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
     photos = {}
     for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}").decode().split("\0")[:-1]:
         _, _, blob, name = entry.split(maxsplit=3)
-        if blob in small and PurePosixPath(name).suffix.lower() in (".jpg", ".png"):
+        path = PurePosixPath(name)
+        if blob in small and path.suffix.lower() in (".jpg", ".png") and path.match(flight.pattern):
             photos[name] = blob
     return photos
 

@@ -45,6 +45,17 @@ class EditedPhoto:
         """Removes the tags whose names match a pattern."""
         self.xmp = re.sub(rf"""\s[\w-]+:(?:{names})=(["']).*?\1|<([\w-]+:(?:{names}))>.*?</\2>""", "", self.xmp)
 
+    def set_position(self, latitude: float, longitude: float) -> None:
+        """Sets both in EXIF and XMP, in degrees."""
+        for degrees, names, tag, sign_tag, signs in (
+            (latitude, "(?:Gps)?Latitude", GPS.GPSLatitude, GPS.GPSLatitudeRef, "NS"),
+            (longitude, "(?:Gps)?Longt?itude", GPS.GPSLongitude, GPS.GPSLongitudeRef, "EW"),
+        ):
+            self.change_xmp(names, lambda _, degrees=degrees: degrees)
+            minutes, microseconds = divmod(round(abs(degrees) * 3600e6), 60_000_000)
+            self.gps[tag] = (*map(IFDRational, divmod(minutes, 60)), IFDRational(microseconds, 1_000_000))
+            self.gps[sign_tag] = signs[int(degrees < 0.0)]
+
     def save(self, folder: Path) -> None:
         """Writes the copy."""
         if self.as_float:
@@ -129,14 +140,7 @@ def delay_positions(photos: Sequence[EditedPhoto]) -> None:
     for strip in sorted(_find_strips(position_deg), key=lambda strip: strip.stop - strip.start):
         velocity[strip] = (position_deg[strip][-1] - position_deg[strip][0]) / (np.ptp(time_s[strip]) or 1.0)
     for photo, (latitude, longitude) in zip(photos, position_deg - _DELAY_S * velocity, strict=True):
-        for degrees, names, tag, sign_tag, signs in (
-            (latitude, "(?:Gps)?Latitude", GPS.GPSLatitude, GPS.GPSLatitudeRef, "NS"),
-            (longitude, "(?:Gps)?Longt?itude", GPS.GPSLongitude, GPS.GPSLongitudeRef, "EW"),
-        ):
-            photo.change_xmp(names, lambda _, degrees=degrees: degrees)
-            minutes, microseconds = divmod(round(abs(degrees) * 3600e6), 60_000_000)
-            photo.gps[tag] = (*map(IFDRational, divmod(minutes, 60)), IFDRational(microseconds, 1_000_000))
-            photo.gps[sign_tag] = signs[int(degrees < 0.0)]
+        photo.set_position(latitude, longitude)
 
 
 def zero_one_altitude(photos: Sequence[EditedPhoto]) -> None:

@@ -272,7 +272,7 @@ def velocities(centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
     known = np.flatnonzero(np.isfinite(time_s))
     order = known[np.argsort(time_s[known], kind="stable")]
     t, x = time_s[order], centre_m[order]
-    for leg in _legs(t, x):
+    for leg in split_legs(t, x):
         for i, row in enumerate(order[leg]):
             rows = leg[max(i - _NEIGHBOURS, 0) : i + _NEIGHBOURS + 1]
             since = t[rows] - t[rows].mean()
@@ -287,7 +287,7 @@ def velocities(centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
     return velocity, np.where(np.isfinite(rest), rest, usual)
 
 
-def _legs(time_s: Floats, centre_m: Floats) -> list[Ints]:
+def split_legs(time_s: Floats, centre_m: Floats) -> list[Ints]:
     """Splits frames in the order of time at gaps, and where two drones flew at the same time."""
     legs: list[list[int]] = []
     for i in range(len(time_s)):

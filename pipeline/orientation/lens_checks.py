@@ -33,6 +33,8 @@ _SURPRISING_HEIGHT = 2.0
 _DOWNWARD = 0.9
 # A lens is a fisheye below this k1, if its corner is this many focal lengths from the centre.
 _FISHEYE_K1, _FISHEYE_RADIUS = -0.15, 0.75
+# An action camera has straightened its photos above this k1 of the fisheye model, in which a pinhole has 1 / 3.
+_STRAIGHT_K1 = 0.2
 # Least sigma of the principal point of a turned photo, as a share of its size.
 _TURNED_CENTRE = 0.015
 
@@ -51,6 +53,10 @@ def revise_lenses(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orie
             row.update(model="fisheye", distortion=[0.0] * 4, source=f"{row['source']}; fisheye from {SOURCE}")
             row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
             changed.append(f"the lens model of {camera_id} (a fisheye)")
+            continue
+        if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > _STRAIGHT_K1:
+            row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
+            changed.append(f"the lens model of {camera_id} (no fisheye)")
             continue
         is_nadir, by_height_px = _is_nadir(own, found), _focal_by_height(own, found)
         doubtful = row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"

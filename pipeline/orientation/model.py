@@ -22,6 +22,7 @@ from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, 
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.noise_levels import estimate_own_factors
 from pipeline.refinement.sparse_cholesky import Covariances
 
 # The photos confirm the log if the rays of the usual link, and of one link of every photo, miss each other by less.
@@ -256,7 +257,7 @@ def _solve(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, Cova
     problem, state = with_lens_sigmas(np.where(is_focal, 0.0, given)), problem.start()
     covariances = problem.covariances(state, problem.solve(state, _WIDEST, _DONE, least_gain=rough))
     factors = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
-    noise, wrong = np.maximum(problem.noise_factors(state, covariances), 1.0), problem.wrong_pairs(state)
+    noise, wrong = np.maximum(estimate_own_factors(problem, state, covariances), 1.0), problem.wrong_pairs(state)
     problem = replace(
         with_lens_sigmas(problem.lenses.sigma * factors), own_sigma=problem.own_sigma * noise, set_aside=wrong
     )

@@ -15,22 +15,22 @@ from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covariance
 from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.refinement.control.gcp_solver import GcpError
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.bundle_problem import DONE, FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
-from pipeline.refinement.flight.cross_validation import (
-    choose_residual_terms,
-    compare_control,
-    compare_halves,
-    leave_out_control,
+from pipeline.refinement.flight.cross_validation import compare_control, leave_out_control
+from pipeline.refinement.flight.error_model import (
+    FlightErrors,
+    find_error_modes,
+    find_open_focal_lengths,
+    measure_common_inflation,
+    scale_mode,
 )
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.noise_levels import estimate_noise
 from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
 from pipeline.refinement.flight.self_check import SelfCheck
-from pipeline.refinement.flight.systematic_errors import POSITION
 from pipeline.refinement.pair.refined_pair import RefinedFrame
-from pipeline.refinement.pair.relative_pose import COMMON_SIGMA_PX
-from pipeline.refinement.sparse_cholesky import Covariances
+from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
 # First robust scale of the matches, in sigmas.
 _WIDEST = 200.0
@@ -42,10 +42,12 @@ _EARLY_GAIN, _LAST_GAIN = 0.3, 0.005
 # Each round estimates the noise of log and matches from the residuals of the last one.
 _ROUNDS = 4
 _SETTLED = 0.1
-# After these the model of the lenses stands, and so does the effect of what it leaves out.
+# After these, the effect of what the lens model leaves out stands.
 _SHAPING_ROUNDS = 2
 # From first poses, the first round takes the matches at about the weight that they end with on real flights.
 _FIRST_INFLATION = 20.0
+# Root mean square of a term of the residual distortion, in half diagonals: 0.2 px at 1600 x 1200.
+_RESIDUAL_SIGMA = 2e-4
 _LOG_ERRORS = ("yaw", "pitch", "roll", "east", "north", "up")
 
 
@@ -69,7 +71,8 @@ def refine_flight(
     names = list(log.priors)
     problem = BundleProblem.from_flight(log, tracks, control, run)
     try:
-        state, covariances, noise, left_out = _solve_problem(problem)
+        noise, state, of_matches, covariances = _solve_problem(problem)
+        modes = find_error_modes(noise, state, of_matches, covariances) + scale_mode(noise, state, scale_sigma)
     except np.linalg.LinAlgError as error:
         raise EmptyResultError(
             "E-REFINE-01",
@@ -78,18 +81,12 @@ def refine_flight(
             hint="refine each pair alone, without control points: --set refine.mode=pair",
         ) from error
     wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
-    lenses, check = noise.lenses, replace(compare_halves(noise, state), control=compare_control(left_out))
-    lens_covariance = check.lens_factor**2 * covariances.block(problem.key_of_lens)
+    lenses, left_out = noise.lenses, leave_out_control(noise, state, covariances)
+    check = SelfCheck(control=compare_control(left_out))
+    model = FlightErrors(noise, covariances, modes, check.factor)
+    lens_covariance = model.of_lenses()
     main, weights = lenses.main_errors(lens_covariance)
-    errors = _errors(
-        log,
-        noise,
-        near,
-        covariances,
-        weights,
-        check,
-        scale_sigma * (state.placed.centre - state.placed.centre.mean(axis=0)),
-    )
+    errors = model.of_poses(log, near, weights)
     seen = [*(frames for shard in tracks for frames in shard.frames), *problem.control_frames]
     touched = {int(frame) for some in seen for frame in some}
     far = replace(problem, own_sigma=noise.own_sigma).deviation_sigmas(state)
@@ -123,11 +120,14 @@ def refine_flight(
     )
 
 
-def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances, BundleProblem, list[GcpError]]:
-    """The minimum, its covariances, the problem with the noise that it shows, and the errors of `leave_out_control`."""
-    if problem.first is not None:
-        problem = replace(problem, inflation=_FIRST_INFLATION)
-    state, number, of_matches, common = problem.start(), 0, None, 1.0
+def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, LinearSystem, Covariances]:
+    """The problem with the noise that it shows, its minimum, the cost of the matches there, and the covariances."""
+    terms = np.where(problem.lenses.focal_sigmas > 0.0, _RESIDUAL_SIGMA, 0.0)
+    problem, state = problem.with_residual_terms(problem.start(), terms)
+    usual = replace(problem, inflation=_FIRST_INFLATION)
+    held = find_open_focal_lengths(usual, state, usual.linearise_matches(state, _WIDEST))
+    problem = replace(problem if problem.first is None else usual, held=held)
+    number, of_matches, common = 0, None, 1.0
     while True:
         before, number = problem, number + 1
         last = number >= _ROUNDS
@@ -136,33 +136,26 @@ def _solve_problem(problem: BundleProblem) -> tuple[AdjustmentState, Covariances
         of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches, least_gain)
         problem = replace(problem, inflation=state.scatter)
         if number <= _SHAPING_ROUNDS:
-            common = problem.common_inflation(state, problem.covariances(state, of_matches))
+            common = measure_common_inflation(problem, state, problem.covariances(state, of_matches))
         problem = replace(problem, inflation=problem.inflation * common)
+        held = held if last else find_open_focal_lengths(problem, state, of_matches)
         covariances = problem.covariances(state, of_matches)
-        factors, wrong = problem.noise_factors(state, covariances), problem.wrong_pairs(state)
+        if last:
+            return problem, state, of_matches, covariances
+        (shown, change), wrong = estimate_noise(problem, state, covariances), problem.wrong_pairs(state)
         of_lens = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
-        changes = np.abs(np.log([*factors.ravel(), np.sqrt(problem.inflation / before.inflation)]))
-        same = wrong == problem.set_aside and np.all(of_lens == 1.0) and np.all(changes < _SETTLED)
-        terms = choose_residual_terms(replace(problem, set_aside=wrong), state) if number == 1 else np.zeros(0)
-        settled = same and state.converged and not terms.any()
-        if last or (settled and not least_gain):
-            if not problem.control:
-                return state, covariances, problem, []
-            formal = problem.covariances(state, of_matches, formal=True)
-            return state, covariances, problem, leave_out_control(problem, state, formal)
+        same = wrong == problem.set_aside and np.all(of_lens == 1.0) and np.array_equal(held, problem.held)
+        change = max(change, 0.5 * abs(np.log(problem.inflation / before.inflation)))
+        settled = same and change < _SETTLED and state.converged
+        if settled and not least_gain:
+            return problem, state, of_matches, covariances
         # A large flight's take hundreds of megabytes, so never keep two.
         del covariances
         number = _ROUNDS if settled else number
-        if terms.any() or wrong != problem.set_aside:
+        if wrong != problem.set_aside:
             of_matches = None
-        problem = replace(
-            problem, own_sigma=problem.own_sigma * factors, shared=problem.measure_drift(state), set_aside=wrong
-        )
-        if terms.any():
-            # What seemed to contradict the given lens may have come from these terms.
-            problem, state = problem.with_residual_terms(state, terms)
-        else:
-            problem = replace(problem, lenses=replace(problem.lenses, sigma=problem.lenses.sigma * of_lens))
+        lenses = replace(problem.lenses, sigma=problem.lenses.sigma * of_lens)
+        problem = replace(shown, set_aside=wrong, held=held, lenses=lenses)
 
 
 def logged_flight(log: Flight, near: Ints) -> RefinedFlight:
@@ -184,38 +177,6 @@ def _count_components(tracks: Sequence[TrackShard], frames: int, set_aside: froz
         return 0
     ends = np.array(pairs)
     return len(np.unique(label_components(ends, frames)[ends]))
-
-
-def _errors(
-    log: Flight,
-    problem: BundleProblem,
-    near: Ints,
-    covariances: Covariances,
-    weights: Floats,
-    check: SelfCheck,
-    by_scale_m: Floats,
-) -> PoseCovariances:
-    """Covariances between frames, and with the main lens errors, which are `weights` (u, 6) of the lens parameters.
-
-    They grow as the check demands. `by_scale_m` (n, 3) is the shift of each frame by one sigma of the log's scale.
-    """
-    frame = np.arange(problem.n_frames)
-    own_keys, with_lens = np.column_stack([frame, frame]), np.column_stack([frame, 0 * frame + problem.key_of_lens])
-    # All at once: they need the same parts of the inverse.
-    own, between, by_lens = covariances.blocks(own_keys, near, with_lens)
-    between = between.reshape(-1, 6, 6)
-    # No check sees the offset that all logged positions share, so its sigma stays.
-    sigmas = {} if problem.control else dict(zip(problem.shared.names, problem.shared.sigma, strict=True))
-    offset = np.diag([sigmas.get(name, 0.0) ** 2 for name in POSITION])
-    by_main = check.lens_factor**2 * by_lens @ weights
-    for (one, other), blocks in ((own_keys.T, own), (near.T, between)):
-        blocks[:] *= check.factor**2
-        blocks[:, 3:, 3:] += by_scale_m[one, :, None] * by_scale_m[other, None] - (check.factor**2 - 1.0) * offset
-        if check.lens_factor > check.factor:
-            blocks[:] += (1.0 - (check.factor / check.lens_factor) ** 2) * by_main[one] @ by_main[other].swapaxes(1, 2)
-    shared_rad = [COMMON_SIGMA_PX / log.cameras[name].focal_px for name in log.priors]
-    own[:, range(3), range(3)] += np.array(shared_rad)[:, None] ** 2
-    return PoseCovariances.with_lens_errors(list(log.priors), own, near, between, by_main)
 
 
 def _estimates(

@@ -14,12 +14,12 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
 from pipeline.geometry.lens_residual import RESIDUAL_TERMS
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import gimbal_error_axes, look_straight_down, vector_from_rotation
+from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.lens_calibration import LensCalibration
-from pipeline.refinement.flight.systematic_errors import SystematicErrors, model_systematic_errors, widen_drift
+from pipeline.refinement.flight.systematic_errors import DRIFTS, SystematicErrors, model_systematic_errors
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem, elimination_order
 
@@ -42,8 +42,6 @@ _WRONG_PAIR = 6.0
 # Attitudes that come from the photos are no second measurement. Together they have this sigma, which holds the rotation
 # about a single strip.
 _REPLACED_SIGMA_RAD = np.radians(4.0)
-# The drift changes the position, and the rotation about the vertical.
-_DRIFTING = [3, 4, 5, 2]
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
 # Frames that deviate from the log by more than this, and by several times the usual, lose weight with the square of it.
@@ -54,16 +52,11 @@ _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
 # Rotation of a camera while it is read, relative to the sigma of its attitude.
 _TURN_SHARE = 0.2
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
-_RTK_M = 0.05
-# The table's noise levels count like this many frames.
-_PRIOR_FRAMES = 6.0
-# What a lens model leaves of a real lens, in photos of up to 1600 px.
-_MODEL_ERROR_PX = 0.08
-# More photos of a camera do not determine its lens any better.
-_MOST_PHOTOS = 50
-# Photos that look straight down take their focal length from small errors of the model if its prior is this vague. On
-# real flights, it was then off by up to three times its sigma.
-_VAGUE_FOCAL, _OPEN_FOCAL_INFLATION = 0.15, 9.0
+RTK_M = 0.05
+# Least drift of east, north and up, in sigmas of their noise. On nine real flights, heights drift by 1 to 8 of them.
+_DRIFT_PER_NOISE = (1.0, 1.0, 2.0)
+# A held lens parameter has this share of its sigma in the normal equations.
+_HELD = 1e-3
 
 
 @dataclass(slots=True)
@@ -74,7 +67,7 @@ class AdjustmentState:
     # (n, 3) rad, rotation of every frame's camera while it was read beside the logged one, on its own axes
     turned: Floats
     constant: Floats  # (c,) constant systematic errors
-    drift: Floats  # (k, 4) drift of the positions (m) and of the yaw (rad) at the knots
+    drift: Floats  # (k, d) the DRIFTS at the knots, m and rad
     lens: Floats  # Changes of the lens parameters
     tracks: list[TrackState | Path]  # Depths and residuals of each shard
     points: list[Floats]  # (3,) of each control point, ENU m
@@ -106,6 +99,8 @@ class BundleProblem:
     measured: Bools | bool = True  # (n, 6) which values of the log are measurements
     yaw_drift_rad: float = _LEAST_RAD  # Sigma of the slow change of the logged yaw
     set_aside: frozenset[tuple[int, int]] = frozenset()  # Indices of ref and src of wrong pairs
+    drift_factors: Floats | float = 1.0  # (d,) by which the flight shows the DRIFTS to be larger than usual
+    held: Bools | bool = False  # (u,) which of the unknown lens parameters stay as given
 
     @classmethod
     def from_flight(
@@ -153,7 +148,7 @@ class BundleProblem:
         noise = np.array([0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
         replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
-        sigma[:, 3:] = np.where(sigma[:, 3:] < _RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
+        sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
         yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) else 0.0, _LEAST_RAD)
         return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad)
 
@@ -165,7 +160,7 @@ class BundleProblem:
 
     def _elimination_order(self) -> list[Ints]:
         seen = [*(frames for shard in self.tracks for frames in shard.frames), *self.control_frames]
-        costs = [*map(np.array, map(self._keys, seen)), *self._log_keys()]
+        costs = [*map(np.array, map(self._keys, seen)), *self.log_keys()]
         return elimination_order(np.array(sorted(self._units())), costs, self.key_of_constant)
 
     def start(self) -> AdjustmentState:
@@ -175,7 +170,7 @@ class BundleProblem:
             placed=placed,
             turned=np.zeros((self.n_frames, 3)),
             constant=np.zeros(len(self.shared.sigma)),
-            drift=np.zeros((len(self.shared.knot_s), len(_DRIFTING))),
+            drift=np.zeros((len(self.shared.knot_s), len(DRIFTS))),
             lens=lens,
             tracks=[TrackState() for _ in self.tracks],
             points=[one.surveyed_m for one in self.control],
@@ -201,8 +196,7 @@ class BundleProblem:
         out: Floats = shared.jacobian @ state.constant
         share = shared.knot_weight[:, None]
         before, after = state.drift[shared.knot_index], state.drift[shared.knot_index + 1]
-        out[:, _DRIFTING] += (1.0 - share) * before + share * after
-        return out
+        return out + np.einsum("nid,nd->ni", shared.drift_jacobian, (1.0 - share) * before + share * after)
 
     def solve(
         self,
@@ -271,21 +265,27 @@ class BundleProblem:
         self, state: AdjustmentState, trial: AdjustmentState, scales: Sequence[float], levels: Iterable[int]
     ) -> tuple[float, float]:
         """By how much a trial lowers the cost, and that cost, at the robust scale at which it does best."""
-        weights = self._log_weights(state)
+        weights = self.log_weights(state)
         costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
         return max((before - after, before) for before, after in costs)
 
     def relative_gain(self, state: AdjustmentState) -> float:
         """The share of the cost that the next step is expected to remove."""
         _, _, gain = self._step(state, self._linearise(state, [ROBUST_SCALE], 0), _LEAST_DAMPING)
-        return gain / self._cost(state, [ROBUST_SCALE], 0, self._log_weights(state))
+        return gain / self._cost(state, [ROBUST_SCALE], 0, self.log_weights(state))
 
-    def try_step(self, state: AdjustmentState) -> tuple[dict[int, Floats], Covariances]:
-        """The undamped step of each unknown by key, and the covariances; the state stays as it is."""
-        trial = replace(state)
-        system = self._linearise(trial, [ROBUST_SCALE], 0, state)
-        _delete_files(trial.tracks, state.tracks)
-        return system.solve_with_covariances(self._shared_inflation)
+    def linearise_matches(self, state: AdjustmentState, scale: float) -> LinearSystem:
+        """The cost of the matches alone, at a robust scale; also improves the depths."""
+        return self._linearise_matches(state, self._eliminator(state, scale))
+
+    def linear_step(self, state: AdjustmentState, of_matches: LinearSystem) -> dict[int, Floats]:
+        """The step of each unknown to the minimum of the linearised cost, by key."""
+        system = self._system(state, of_matches, ROBUST_SCALE)
+        try:
+            return system.solve()
+        except np.linalg.LinAlgError:
+            system.damp(_ROUNDING)
+            return system.solve()
 
     def wrong_pairs(self, state: AdjustmentState) -> frozenset[tuple[int, int]]:
         """Indices of ref and src, both ways, of the pairs whose matches contradict the rest of the flight."""
@@ -294,89 +294,35 @@ class BundleProblem:
         wrong = [pair for pair, sigmas in left.items() if min(sigmas, left.get(pair[::-1], np.inf)) > limit]
         return self.set_aside.union(wrong, (pair[::-1] for pair in wrong))
 
-    @property
-    def surplus(self) -> float:
-        """How many times more photos there are than determine the lenses, at least 1."""
-        return max(1.0, self.n_frames / len(self.lenses.cameras) / _MOST_PHOTOS) if len(self.lenses.unknown) else 1.0
-
-    @property
-    def _shared_inflation(self) -> float:
-        """Factor by which the flight overstates what it knows of the lenses and the constant errors."""
-        vague = np.any(self.lenses.focal_sigmas >= _VAGUE_FOCAL)
-        is_open = vague and not self.control and look_straight_down(self.logged.rotation)
-        return self.surplus * (_OPEN_FOCAL_INFLATION if is_open else 1.0)
-
     def covariances(self, state: AdjustmentState, of_matches: LinearSystem, *, formal: bool = False) -> Covariances:
-        """Covariances of all unknowns at the minimum; `formal` ones are the plain inverse of the normal equations."""
-        system, surplus = self._system(state, of_matches, ROBUST_SCALE), 1.0 if formal else self._shared_inflation
+        """The inverse of the normal equations at the minimum. It is always `formal`: see `error_model`."""
+        del formal
+        system = self._system(state, of_matches, ROBUST_SCALE)
         try:
-            return system.covariances(surplus)
+            return system.covariances()
         except np.linalg.LinAlgError:
             system.damp(_ROUNDING)
-            return system.covariances(surplus)
+            return system.covariances()
 
-    def common_inflation(self, state: AdjustmentState, covariances: Covariances) -> float:
-        """The factor by which the information is too large because all photos are distorted alike.
-
-        No lens model describes a real lens exactly. What is left moves the lens parameters, and more photos do not
-        reduce it. On real flights, focal lengths were wrong by 3 to 7 % where the matches alone claimed 1 %.
-        """
+    def offset_effects(self, state: AdjustmentState, covariances: Covariances) -> Floats:
+        """(2 cells, u) change of the lens parameters if all matches in a cell of the image are off by 1 px."""
         unknown = len(self.lenses.unknown)
         if not unknown or not self.tracks:
-            return 1.0
+            return np.zeros((0, unknown))
         with_lens = covariances.with_key(self.key_of_lens)
         gains = [
             [np.hstack([with_lens[key] for key in self._keys(frames)]) for frames in s.frames] for s in self.tracks
         ]
         work = self._eliminator(state, ROBUST_SCALE).offset_effects
-        moved = np.sum([*self.run(work, zip(self.tracks, state.tracks, gains, strict=True))], axis=0) / self.inflation
-        width = max(camera.width for camera in self.lenses.cameras)
-        flat = moved.reshape(-1, unknown) * _MODEL_ERROR_PX * max(1.0, width / 1600.0)
-        excess = float(np.trace(np.linalg.solve(with_lens[self.key_of_lens], flat.T @ flat)) / unknown)
-        return 1.0 + excess / (self.surplus * self._shared_inflation)
+        moved = np.sum([*self.run(work, zip(self.tracks, state.tracks, gains, strict=True))], axis=0)
+        return moved.reshape(-1, unknown) / self.inflation
 
-    def noise_factors(self, state: AdjustmentState, covariances: Covariances) -> Floats:
-        """(n, 6) factors that bring `own_sigma` into line with the deviations from the log.
-
-        One step of expectation maximisation for each group of observations: errors of yaw, pitch, roll, level position
-        and height, apart for RTK. Its prior is the table's value.
-        """
-        # A single wrong position must not count as noise of all.
-        weight = np.repeat(self._log_weights(state), 3, axis=1) ** 2 * self.measured
-        square = weight * (self.own_errors(state) ** 2 + self._own_variances(covariances))
-        kind = np.where(np.median(self.own_sigma[:, 3:], axis=1) < _RTK_M, 5, 3)
-        groups = np.column_stack([np.tile([0, 1, 2], (len(kind), 1)), kind, kind, kind + 1])
-        total = np.bincount(groups.ravel(), square.ravel(), 7) + _PRIOR_FRAMES
-        count = np.bincount(groups.ravel(), weight.ravel(), 7) + _PRIOR_FRAMES
-        return np.where(self.measured, np.sqrt(total / count)[groups], 1.0)
-
-    def measure_drift(self, state: AdjustmentState) -> SystematicErrors:
-        """The systematic errors with a drift as large as the deviations from the log show."""
-        off_m = (self.deviation_from_log(state) - self.shared.jacobian @ state.constant)[:, 3:]
-        return widen_drift(self.shared, off_m, self._log_weights(state)[:, 1] == 1.0)
-
-    def _own_variances(self, covariances: Covariances) -> Floats:
-        """(n, 6) variances that the independent errors still have, in squared sigmas."""
-        shared, keys = self.shared, self._log_keys()
-        parts = [(a, b) for a in range(4) for b in range(a, 4)]
-        # Many frames share knots and constant errors.
-        unique = [np.unique(keys[:, part], axis=0, return_inverse=True) for part in parts]
-        blocks = covariances.blocks(*(pairs for pairs, _ in unique))
-        ends = np.cumsum([0, 6, len(shared.sigma), len(_DRIFTING), len(_DRIFTING)])
-        joint = np.zeros((self.n_frames, ends[-1], ends[-1]))
-        for (a, b), (_, which), block in zip(parts, unique, blocks, strict=True):
-            between = block[which.reshape(-1)]
-            joint[:, ends[a] : ends[a + 1], ends[b] : ends[b + 1]] = between
-            joint[:, ends[b] : ends[b + 1], ends[a] : ends[a + 1]] = between.swapaxes(1, 2)
-        rows = self._whitening() @ self._effects_on_log()
-        return np.einsum("nij,njk,nik->ni", rows, joint, rows)
-
-    def _effects_on_log(self) -> Floats:
-        """(n, 6, 6 + c + 8) effect of each frame's error, the constant errors and two knots on own errors."""
+    def log_derivatives(self) -> Floats:
+        """(n, 6, 6 + c + 2 d) derivatives of `own_errors` by the frame, the constant errors and its two knots."""
         n, shared = self.n_frames, self.shared
-        bias, share = np.eye(6)[:, _DRIFTING], shared.knot_weight[:, None, None]
+        drift, share = shared.drift_jacobian, shared.knot_weight[:, None, None]
         own = np.broadcast_to(np.eye(6), (n, 6, 6))
-        return np.concatenate([own, -shared.jacobian, (share - 1.0) * bias, -share * bias], axis=2)
+        return self._whitening() @ np.dstack([own, -shared.jacobian, (share - 1.0) * drift, -share * drift])
 
     # Keys of the unknowns: the n frames from 0, how their cameras turned from n, then the following.
 
@@ -406,7 +352,7 @@ class BundleProblem:
         turns = [self.n_frames + key for key in keys] if self.turning else []
         return [*keys, *turns, self.key_of_lens]
 
-    def _log_keys(self) -> Ints:
+    def log_keys(self) -> Ints:
         """(n, 4) keys that the logged pose of each frame depends on: frame, constant errors and two knots."""
         knot = self.key_of_knots + self.shared.knot_index
         return np.column_stack([np.arange(self.n_frames), np.full(self.n_frames, self.key_of_constant), knot, knot + 1])
@@ -450,7 +396,7 @@ class BundleProblem:
             state.points[i], _ = triangulate(point, rays, state.points[i], scale)
             found = eliminate_point(point, rays, by_lens, state.points[i], scale)
             system.add_quadratics([[*self.control_frames[i].tolist(), self.key_of_lens]], [found])
-        for keys, rows, residuals in self._priors(state, self._log_weights(state)):
+        for keys, rows, residuals in self._priors(state, self.log_weights(state)):
             system.add_rows(keys, rows, -residuals)
         return system
 
@@ -486,7 +432,7 @@ class BundleProblem:
         units = dict(enumerate(self.own_sigma))
         if self.turning:
             units |= {n + i: np.full(3, sigma) for i, sigma in enumerate(self._turn_limits())}
-        bias = self._drift_sigmas()
+        bias = self.drift_sigmas()
         units |= {self.key_of_knots + knot: bias for knot in range(len(shared.knot_s))}
         lens_sigma = self.lenses.sigma[self.lenses.unknown]
         return units | {self.key_of_constant: shared.sigma, self.key_of_lens: lens_sigma}
@@ -494,34 +440,38 @@ class BundleProblem:
     def _turn_limits(self) -> Floats:
         return np.maximum(self.turn_sigma_rad, _LEAST_RAD)
 
-    def _log_weights(self, state: AdjustmentState) -> Floats:
+    def log_weights(self, state: AdjustmentState) -> Floats:
         """(n, 2) weights of the logged rotations and positions."""
         far = self.deviation_sigmas(state)
         # If all frames are far, the noise level is wrong, not the frames.
         limit = FAR_SIGMAS * np.maximum(1.0, np.median(far, axis=0) / _USUAL_SIGMAS)
         return np.minimum(1.0, limit / np.maximum(far, 1e-9)) ** 2
 
-    def _drift_sigmas(self) -> Floats:
-        return np.append(np.maximum(self.shared.drift_sigma_m, _LEAST_M), self.yaw_drift_rad)
+    def drift_sigmas(self) -> Floats:
+        """(d,) sigmas of the DRIFTS. A receiver with more noise also drifts more; RTK does not drift."""
+        shared = self.shared
+        by_noise_m = np.median(self.own_sigma[:, 3:], axis=0) * _DRIFT_PER_NOISE * (shared.drift_sigma_m > 0.0)
+        given = [*np.maximum(shared.drift_sigma_m, by_noise_m), self.yaw_drift_rad, *shared.further_sigma]
+        least = np.where(shared.drift_jacobian[0, 3:].any(axis=0), _LEAST_M, _LEAST_RAD)
+        return np.maximum(given, least) * self.drift_factors
 
     def _priors(self, state: AdjustmentState, log_weights: Floats) -> Iterator[tuple[Ints, Floats, Floats]]:
         """Keys (m, k), derivatives (m, r, s) and residuals (m, r) in sigmas, of the log and each other prior."""
         shared, unknown = self.shared, self.lenses.unknown
         weight = np.repeat(np.sqrt(log_weights), 3, axis=1)
-        rows = (self._whitening() * weight[:, :, None]) @ self._effects_on_log()
-        yield self._log_keys(), rows, weight * self.own_errors(state)
+        rows = weight[:, :, None] * self.log_derivatives()
+        yield self.log_keys(), rows, weight * self.own_errors(state)
         if self.turning:
             limit = self._turn_limits()[:, None]
             yield self.n_frames + np.arange(self.n_frames)[:, None], np.eye(3) / limit[:, :, None], state.turned / limit
-        # The first two keep the influence that they have on a flight with fewer photos.
         for key, value, sigma in (
-            (self.key_of_constant, state.constant, shared.sigma / np.sqrt(self._shared_inflation)),
-            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] / np.sqrt(self._shared_inflation)),
-            (self.key_of_knots, state.drift[0], self._drift_sigmas()),
+            (self.key_of_constant, state.constant, shared.sigma),
+            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] * np.where(self.held, _HELD, 1.0)),
+            (self.key_of_knots, state.drift[0], self.drift_sigmas()),
         ):
             yield np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]
-        knots, holds = self.key_of_knots + np.arange(len(shared.knot_s)), shared.knot_correlation[:, None, None]
-        step = np.diag(1.0 / self._drift_sigmas()) / np.sqrt(1.0 - holds**2)
+        knots, holds = self.key_of_knots + np.arange(len(shared.knot_s)), shared.drift_correlation[:, :, None]
+        step = np.diag(1.0 / self.drift_sigmas()) / np.sqrt(1.0 - holds**2)
         rows = np.concatenate([-holds * step, step], axis=2)
         both = np.hstack([state.drift[:-1], state.drift[1:]])
         yield np.column_stack([knots[:-1], knots[1:]]), rows, np.einsum("mrs,ms->mr", rows, both)

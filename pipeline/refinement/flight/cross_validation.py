@@ -1,181 +1,21 @@
-"""Lets a flight check its own adjustment: two halves against each other, and each control point against the rest.
-
-Each of these adjustments is one linear step from the minimum of the whole flight.
-"""
+"""Lets a flight check its own adjustment: each control point against the rest, one linear step from the minimum."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.cameras import LENS_PARAMETERS
-from pipeline.geometry.poses import CameraPose
-from pipeline.refinement.control.gcp_solver import GcpError, PixelRays, point_gain
-from pipeline.refinement.feature_tracks import load_stored
+from pipeline.geometry.arrays import Floats
+from pipeline.refinement.control.gcp_solver import GcpError, point_gain
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
-from pipeline.refinement.flight.self_check import Difference, SelfCheck
-from pipeline.refinement.flight.systematic_errors import BAROMETER, POSITION
+from pipeline.refinement.flight.self_check import Difference
 from pipeline.refinement.sparse_cholesky import Covariances
 
-# A camera with fewer photos has no halves that could calibrate it.
-_FEWEST_PHOTOS = 12
-# Places at which the heights of the halves are compared, and the least angle between the rays of a half there.
-_PLACES, _LEAST_PARALLAX_RAD = 24, np.radians(2.0)
-# Root mean square of a term of the residual distortion, in half diagonals: 0.2 px at 1600 x 1200.
-_RESIDUAL_SIGMA = 2e-4
-# Terms that predict the other half less than this much better, in chi-square, do so by chance.
-_CLEARLY_BETTER = 9.0
 # Control points that are further off, in sigmas and compared with the others, are mistakes.
 _MISTAKE_SIGMAS = 5.0
 # Median length of three independent errors, in sigmas.
 _USUAL_LENGTH = 1.54
-_FIXED = 1e-4
-
-
-@dataclass(frozen=True, slots=True)
-class _Half:
-    """The adjustment of half of the photos."""
-
-    frames: Bools  # (n,) whether a frame belongs to it
-    step: Mapping[int, Floats]  # From the whole flight's values, by key
-    covariances: Covariances
-
-
-def choose_residual_terms(problem: BundleProblem, state: AdjustmentState) -> Floats:
-    """(c,) sigmas of the residual distortion: 0 unless its values from each half predict the other half better."""
-    half, lenses = _split_frames(problem), problem.lenses
-    sigma = np.where(_is_checked(problem, half), _RESIDUAL_SIGMA, 0.0)
-    if not sigma.any():
-        return sigma
-    free, start = problem.with_residual_terms(state, sigma)
-    halves = _adjust_halves(free, start, half)
-    covariances = [one.covariances.block(free.key_of_lens) for one in halves]
-    for k in np.flatnonzero(sigma).tolist():
-        rows = np.searchsorted(free.lenses.unknown, lenses.residual_places(k))
-        values, gain = [one.step[free.key_of_lens][rows] for one in halves], 0.0
-        for own, other, covariance in zip(values, values[::-1], covariances, strict=True):
-            information = np.linalg.inv(covariance[np.ix_(rows, rows)])
-            gain += float(own @ information @ own - (own - other) @ information @ (own - other))
-        sigma[k] *= gain > _CLEARLY_BETTER
-    return sigma
-
-
-def compare_halves(problem: BundleProblem, state: AdjustmentState) -> SelfCheck:
-    """Compares focal lengths and heights of the first and the second half of each camera's photos."""
-    half = _split_frames(problem)
-    if np.count_nonzero(half >= 0) < _FEWEST_PHOTOS or not (halves := _adjust_halves(problem, state, half)):
-        return SelfCheck()
-    key, focal = problem.key_of_lens, None
-    rows = np.searchsorted(problem.lenses.unknown, len(LENS_PARAMETERS) * np.flatnonzero(_is_checked(problem, half)))
-    if len(rows):
-        apart = np.abs(halves[0].step[key] - halves[1].step[key])[rows]
-        sigmas = apart / np.sqrt(sum(np.diag(one.covariances.block(key))[rows] for one in halves))
-        focal = Difference(float(apart[np.argmax(sigmas)]), float(np.max(sigmas)))
-    return SelfCheck(focal, _compare_heights(problem, state, halves))
-
-
-def _pairs(problem: BundleProblem) -> Ints:
-    """(m, 2) frames that tracks connect."""
-    pairs = {(int(one[0]), int(other)) for shard in problem.tracks for one in shard.frames for other in one[1:]}
-    return np.array(sorted(pairs - problem.set_aside), np.int64).reshape(-1, 2)
-
-
-def _split_frames(problem: BundleProblem) -> Ints:
-    """(n,) half of each frame, 0 or 1; -1 without tracks."""
-    half, seen = np.full(problem.n_frames, -1), np.unique(_pairs(problem))
-    for k in range(len(problem.lenses.cameras)):
-        frames = seen[problem.lenses.of_frame[seen] == k]
-        half[frames] = 2 * np.arange(len(frames)) >= len(frames)
-    return half
-
-
-def _is_checked(problem: BundleProblem, half: Ints) -> Bools:
-    """(c,) whether both halves calibrate a camera."""
-    lenses = problem.lenses
-    photos = np.bincount(lenses.of_frame[half >= 0], minlength=len(lenses.cameras))
-    return (photos >= _FEWEST_PHOTOS) & (lenses.focal_sigmas > 0.0)
-
-
-def _adjust_halves(problem: BundleProblem, state: AdjustmentState, half: Ints) -> list[_Half]:
-    """Both halves, without control points and without the pairs between them; empty if one is not determined."""
-    # Both have the same receiver and barometer. The sigmas of these would hide their difference.
-    common, constant = np.isin(problem.shared.names, (*POSITION, BAROMETER)), state.constant
-    shared = replace(problem.shared, sigma=np.where(common, _FIXED, problem.shared.sigma))
-    problem = replace(problem, logged=problem.logged.perturb(shared.jacobian @ (common * constant)))
-    state = replace(state, constant=~common * constant)
-    pairs, halves = _pairs(problem), []
-    for frames in (half == 0, half == 1):
-        shards = [i for i, shard in enumerate(problem.tracks) if any(frames[one[0]] for one in shard.frames)]
-        outside = problem.set_aside.union(map(tuple, pairs[~frames[pairs].all(axis=1)].tolist()))
-        tracks = [problem.tracks[i] for i in shards]
-        part = replace(problem, shared=shared, tracks=tracks, set_aside=outside, control=(), control_frames=())
-        try:
-            halves.append(_Half(frames, *part.try_step(replace(state, tracks=[state.tracks[i] for i in shards]))))
-        except np.linalg.LinAlgError:
-            return []
-    return halves
-
-
-def _compare_heights(problem: BundleProblem, state: AdjustmentState, halves: Sequence[_Half]) -> Difference | None:
-    slopes = [
-        [_height_slopes(problem, state, place, frames[half.frames[frames]]) for half in halves]
-        for place, frames in _common_places(problem, state, halves[0].frames)
-    ]
-    if not (slopes := [both for both in slopes if all(both)]):
-        return None
-    apart, covariance = np.zeros(len(slopes)), np.zeros((len(slopes), len(slopes)))
-    for sign, half, of_half in zip((1.0, -1.0), halves, zip(*slopes, strict=True), strict=True):
-        apart += [sign * sum(slope @ half.step[key] for key, slope in one.items()) for one in of_half]
-        covariance += half.covariances.of_sums(of_half)
-    sigma = np.sqrt(np.diag(covariance))
-    count = len(sigma) ** 2 / np.sum((covariance / np.outer(sigma, sigma)) ** 2)
-    return Difference(_rms(apart), _rms(apart / sigma), float(count))
-
-
-def _common_places(problem: BundleProblem, state: AdjustmentState, first: Bools) -> list[tuple[Floats, Ints]]:
-    """Points (3,) of tracks that cross from one half to the other, each with the frames that may see it."""
-    crossing = [
-        (i, j) for i, shard in enumerate(problem.tracks) for j, one in enumerate(shard.frames)
-        if np.any(first[one] != first[one[0]])
-    ]  # fmt: skip
-    pairs, places = _pairs(problem), []
-    for i, j in crossing[:: 1 + len(crossing) // _PLACES]:
-        tracks, inverse = problem.tracks[i].load()[j], load_stored(state.tracks[i]).depths[j]
-        ref = tracks.frames[:1]
-        rows = tracks.track[(first[tracks.src_frames] != first[ref]) & (inverse[tracks.track] > 0.0)]
-        if len(rows):
-            row = rows[np.argsort(inverse[rows], kind="stable")[len(rows) // 2]]
-            ray = np.append(problem.lenses.rays(ref, tracks.ref_px[[row]], state.lens).xy, 1.0)
-            place = state.placed.centre[ref[0]] + state.placed.rotation[ref[0]] @ ray / inverse[row]
-            places.append((place, np.unique(pairs[np.isin(pairs, tracks.frames).any(axis=1)])))
-    return places
-
-
-def _height_slopes(problem: BundleProblem, state: AdjustmentState, place: Floats, frames: Ints) -> dict[int, Floats]:
-    """Derivatives of a place's height by the unknowns, if some frames triangulate it; empty if they cannot."""
-    lenses, rotation, centre = problem.lenses, state.placed.rotation, state.placed.centre
-    cameras, pixels = lenses.adjusted_cameras(state.lens), np.full((len(frames), 2), np.nan)
-    for k, camera in enumerate(cameras):
-        projected = camera.project(np.einsum("mi,mij->mj", place - centre[frames], rotation[frames]))
-        np.copyto(pixels, projected, where=((lenses.of_frame[frames] == k) & camera.contains(projected))[:, None])
-    frames, pixels = (values[np.isfinite(pixels[:, 0])] for values in (frames, pixels))
-    sight = (place - centre[frames]) / np.linalg.norm(place - centre[frames], axis=1, keepdims=True)
-    if np.min(sight @ sight.T, initial=1.0) > np.cos(_LEAST_PARALLAX_RAD):
-        return {}
-    seen, poses = lenses.rays(frames, pixels, state.lens), [CameraPose(rotation[k], centre[k]) for k in frames]
-    rays = PixelRays.of(seen.xy, [cameras[k] for k in lenses.of_frame[frames]], poses)
-    _, by_pose, by_point, _ = rays.linearise(place)
-    gain = -np.linalg.pinv(by_point.reshape(-1, 3))[2].reshape(-1, 2)
-    of_pose = np.einsum("mk,mki->mi", gain, by_pose)
-    by_lens = by_pose[:, :, 3:] @ seen.shift_by_lens - rays.pixel_by_xy @ seen.by_lens
-    slopes = dict(zip(frames.tolist(), of_pose, strict=True))
-    if problem.turning:
-        of_turn = np.einsum("m,mi,mij->mj", seen.row_share, of_pose[:, :3], rotation[frames])
-        slopes |= zip((problem.n_frames + frames).tolist(), of_turn, strict=True)
-    return slopes | {problem.key_of_lens: np.einsum("mk,mku->u", gain, by_lens)}
 
 
 def leave_out_control(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> list[GcpError]:

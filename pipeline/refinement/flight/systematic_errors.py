@@ -1,14 +1,15 @@
-"""Models the errors that all frames share: boresight, clock, lever arm, GNSS bias and the scale of a barometer."""
+"""Models the errors of a log that many frames share: constant ones, those of each take-off, and those that drift."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, MeasuredPose, velocities
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, MeasuredPose, split_legs, velocities
 
 BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
 CLOCK = "clock_s"
@@ -29,9 +30,31 @@ _CLOCK_SHARE, _LEVER_SHARE = 0.7, 0.3
 _CONSTANT_SHARE = 0.3
 # Share of the variance of the position errors that a delay must explain.
 _DELAY_SHARE = 0.25
-_KNOT_EVERY_S, _BETWEEN_FLIGHTS_S = 30.0, 600.0
-# Distance in photos at which a drift shows beside the noise.
-_FAR_PHOTOS = 4
+_KNOT_EVERY_S = 30.0
+# A change of batteries takes longer.
+_BETWEEN_TAKEOFFS_S = 120.0
+# Fewer photos that are far from the others have wrong positions; they are no second drone.
+_FEWEST_OF_DRONE = 3
+# How long the errors of a take-off hold: to its end.
+_TAKEOFF_HOLDS_S = 1e5
+# Of the common sigmas of mount and position: the share by which each take-off has its own.
+_TAKEOFF_SHARE = 0.7
+# A gimbal reports what it believes. Its pitch and roll drift: by 0.1 to 1.4 deg on five real flights.
+_TILT_DRIFT_RAD = np.radians(0.4)
+# Its horizon also leans towards one side of the site, whatever the heading: by 0.1 to 2.5 deg on these flights.
+_HORIZON_RAD = np.radians(0.5)
+# Without a gimbal, both are at least this share of the noise of the attitudes.
+_NOISY_TILT_SHARE = 0.5
+
+DRIFTS = (
+    "level", "level", "height", "yaw", "tilt", "tilt",
+    "horizon", "horizon", "mount", "mount", "mount", "place", "place", "start height",
+)  # fmt: skip
+"""The errors that are estimated at the knots. The first six change within a minute, the others with each take-off.
+
+Those with the same name are axes of one error.
+"""
+_HOLDS_S = np.where(np.arange(len(DRIFTS)) < 6, DRIFT_HOLDS_S, _TAKEOFF_HOLDS_S)
 _NONE = 1e-9
 
 
@@ -42,17 +65,21 @@ class SystematicErrors:
     names: tuple[str, ...]  # C names of the constant errors, with units
     sigma: Floats  # (c,) of their priors; the means are zero
     jacobian: Floats  # (n, 6, c) their effect on each frame's rotation (rad) and shift (m), ENU
-    knot_s: Floats  # (k,) times at which the drift of the positions is estimated
+    knot_s: Floats  # (k,) times at which the DRIFTS are estimated, take-off by take-off
     drift_sigma_m: Floats  # (3,) east, north, up
     knot_index: Ints  # (n,) knot before each frame
     knot_weight: Floats  # (n,) weight of the knot after it
     clock_shift_sigma_m: Floats  # (n, 3) shift by a clock error if the velocity is uncertain
-    most_drift_m: Floats | float = 0.0  # (3,) limit of `widen_drift`
+    most_drift_m: Floats | float = 0.0  # (3,) only for a released function
+    further_sigma: Floats = field(default_factory=lambda: np.zeros(0))  # (d - 4,) of the DRIFTS after the yaw
+    drift_jacobian: Floats = field(default_factory=lambda: np.zeros((0, 6, 0)))  # (n, 6, d) effect of the DRIFTS
+    knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
 
     @property
-    def knot_correlation(self) -> Floats:
-        """(k - 1,) correlation of the drift between neighbouring knots."""
-        return np.exp(-np.diff(self.knot_s) / DRIFT_HOLDS_S)
+    def drift_correlation(self) -> Floats:
+        """(k - 1, d) correlation of the DRIFTS between neighbouring knots; none between take-offs."""
+        apart_s = np.where(np.diff(self.knot_takeoff) == 0, np.diff(self.knot_s), np.inf)
+        return np.exp(-apart_s[:, None] / _HOLDS_S)
 
 
 def model_systematic_errors(
@@ -60,7 +87,7 @@ def model_systematic_errors(
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
-    `first_m` (n, 3) are the centres that the photos show; clock and drift may be as large as they suggest.
+    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest.
     """
     velocity, rest = velocities(np.stack([pose.centre for pose in poses]), time_s)
     common_m = np.median([pose.common.position_m for pose in poses], axis=0)
@@ -82,19 +109,21 @@ def model_systematic_errors(
     sigma[7:] = np.sqrt(np.maximum(common_m**2 - explained_m2, _CONSTANT_SHARE * common_m**2))
     sigma[7:] = np.hypot(sigma[7:], np.median([pose.datum_sigma_m for pose in poses], axis=0))
     if first_m is not None:
-        off_m = first_m - [pose.centre for pose in poses]
-        delay_s = _find_delay(off_m, velocity)
+        delay_s = _find_delay(first_m - [pose.centre for pose in poses], velocity)
         sigma[3] = clock_s = max(clock_s, abs(delay_s))
-        # RTK positions do not drift.
-        drift_m = np.maximum(drift_m, _find_drift((off_m - delay_s * velocity)[np.argsort(time_s, kind="stable")])) * (
-            drift_m > _NONE
-        )
     by_scale = np.outer(_barometric_heights(poses, first_m), np.eye(6)[5])
     effect, sigma = np.dstack([effect, by_scale]), np.append(sigma, _BAROMETER_SIGMA * by_scale.any())
     names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION, BAROMETER])
     used = sigma > _NONE
-    knot_s = _knots(time_s)
-    before, share = _locate_knots(time_s, knot_s)
+    takeoff = _number_takeoffs(np.stack([pose.centre for pose in poses]), time_s)
+    knot_s, knot_takeoff, before, share = _place_knots(time_s, takeoff)
+    of_takeoff = _TAKEOFF_SHARE * bool(takeoff.any()) * np.concatenate([common_rad, common_m])
+    tilt_rad = np.minimum([_TILT_DRIFT_RAD] * 2 + [_HORIZON_RAD] * 2, common_rad[1:].min())
+    # Poses in a local frame have no common error at all.
+    if common_rad.any() or common_m.any():
+        tilt_rad = np.maximum(tilt_rad, _NOISY_TILT_SHARE * np.median([pose.own.gimbal_rad[1:] for pose in poses]))
+    turns, shifts = np.eye(6)[:, :3], np.eye(6)[:, 3:]
+    on_gimbal = [np.hstack([shifts, turns[:, 2:], one[:, 1:3], turns[:, :2], one[:, :3], shifts]) for one in effect]
     return SystematicErrors(
         tuple(names[used].tolist()),
         sigma[used],
@@ -105,6 +134,9 @@ def model_systematic_errors(
         share,
         clock_s * rest,
         DRIFT_SHARE * common_m,
+        np.concatenate([tilt_rad, of_takeoff]),
+        np.array(on_gimbal),
+        knot_takeoff,
     )
 
 
@@ -124,36 +156,6 @@ def _find_delay(off_m: Floats, velocity: Floats) -> float:
     return float(along / square) if along**2 > _DELAY_SHARE * square * np.sum(off_m**2) else 0.0
 
 
-def _find_drift(off_m: Floats) -> Floats:
-    """(3,) sigma of what consecutive errors (n, 3) have in common."""
-    off_m = off_m - off_m.mean(axis=0)
-    return np.sqrt(np.maximum(np.sum(off_m[1:] * off_m[:-1], axis=0), 0.0) / len(off_m))
-
-
-def widen_drift(model: SystematicErrors, off_m: Floats, used: Bools) -> SystematicErrors:
-    """The model with a larger drift if the errors (n, 3) of the `used` (n,) positions wander further than it allows.
-
-    Noise gives the same differences between near and far photos; a drift makes them grow with the time.
-    """
-    time_s = np.interp(model.knot_index + model.knot_weight, np.arange(len(model.knot_s)), model.knot_s)
-    rows = np.flatnonzero(used)[np.argsort(time_s[used], kind="stable")]
-    if len(rows) < 3 * _FAR_PHOTOS:
-        return model
-    squares, shares = [], []
-    for lag in (1, _FAR_PHOTOS):
-        east, north, up = np.mean((off_m[rows[lag:]] - off_m[rows[:-lag]]) ** 2, axis=0)
-        squares.append(np.array([0.5 * (east + north)] * 2 + [up]))
-        shares.append(-2.0 * np.mean(np.expm1((time_s[rows[:-lag]] - time_s[rows[lag:]]) / DRIFT_HOLDS_S)))
-    if shares[1] <= shares[0]:
-        return model
-    # Without the growth that noise gives by chance.
-    growth = np.maximum(squares[1] - squares[0] * (1.0 + 1.0 / np.sqrt(len(rows))), 0.0)
-    # Scale, rotation and clock of the map have taken up about two of the far differences.
-    growth /= 1.0 - 2.0 * _FAR_PHOTOS / len(rows)
-    found_m = np.minimum(np.sqrt(growth / (shares[1] - shares[0])), model.most_drift_m)
-    return replace(model, drift_sigma_m=np.maximum(model.drift_sigma_m, found_m))
-
-
 def level_axes(rotation: Floats) -> Floats:
     """(3, 3) columns: level forward, level right and down of a camera, ENU."""
     right = rotation[:, 0] * (1.0, 1.0, 0.0)
@@ -162,20 +164,30 @@ def level_axes(rotation: Floats) -> Floats:
     return np.stack([np.cross([0.0, 0.0, 1.0], right), right, [0.0, 0.0, -1.0]], axis=1)
 
 
-def _knots(time_s: Floats) -> Floats:
-    """Times for the drift: about two per minute of flight, none between flights."""
-    known = np.unique(time_s[np.isfinite(time_s)])
-    if not len(known):
-        return np.array([0.0, _KNOT_EVERY_S])
-    out = []
-    for flown in np.split(known, np.flatnonzero(np.diff(known) > _BETWEEN_FLIGHTS_S) + 1):
-        first, last = float(flown[0]), float(flown[-1])
-        count = max(2, int(np.ceil((last - first) / _KNOT_EVERY_S)) + 1)
-        out.append(np.linspace(first, max(last, first + 1.0), count))
-    return np.concatenate(out)
+def _number_takeoffs(centre_m: Floats, time_s: Floats) -> Ints:
+    """(n,) the take-off of each frame: a new one after a long pause, and for a drone that flies at the same time."""
+    takeoff, ends_s = np.zeros(len(time_s), np.int64), list[float]()
+    known = np.flatnonzero(np.isfinite(time_s))
+    order = known[np.argsort(time_s[known], kind="stable")]
+    for rows in (order[leg] for leg in split_legs(time_s[order], centre_m[order])):
+        pause_s = time_s[rows[0]] - np.array(ends_s)
+        continued = np.flatnonzero(
+            ((pause_s >= 0.0) | (len(rows) < _FEWEST_OF_DRONE)) & (pause_s <= _BETWEEN_TAKEOFFS_S)
+        )
+        takeoff[rows] = number = continued[-1] if len(continued) else len(ends_s)
+        ends_s[number : number + 1] = [max([time_s[rows[-1]], *ends_s[number : number + 1]])]
+    return takeoff
 
 
-def _locate_knots(time_s: Floats, knots: Floats) -> tuple[Ints, Floats]:
-    at = np.where(np.isfinite(time_s), time_s, knots[0])
-    before = np.clip(np.searchsorted(knots, at, side="right") - 1, 0, len(knots) - 2)
-    return before, np.clip((at - knots[before]) / (knots[before + 1] - knots[before]), 0.0, 1.0)
+def _place_knots(time_s: Floats, takeoff: Ints) -> tuple[Floats, Ints, Ints, Floats]:
+    """Times (k,) and take-offs (k,) of the knots; the knot (n,) before each frame, and the weight (n,) of the next."""
+    knot_s, knot_takeoff, place = list[float](), list[int](), np.zeros(len(time_s))
+    for number, rows in rows_by_group(takeoff).items():
+        known = time_s[rows][np.isfinite(time_s[rows])]
+        first, last = (known.min(), max(known.max(), known.min() + 1.0)) if len(known) else (0.0, _KNOT_EVERY_S)
+        steps = int(np.ceil((last - first) / _KNOT_EVERY_S))
+        share = np.nan_to_num((time_s[rows] - first) / (last - first))
+        place[rows] = len(knot_s) + steps * np.minimum(share, 1.0 - _NONE)
+        knot_s += np.linspace(first, last, steps + 1).tolist()
+        knot_takeoff += [number] * (steps + 1)
+    return np.array(knot_s), np.array(knot_takeoff), place.astype(np.int64), place % 1.0

@@ -5,6 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from pipeline._released.adjustment import widen_drift
 from pipeline._released.functions import lens_derivatives
 from pipeline.geometry.lens_residual import residual_terms
 from pipeline.georeferencing.control_points import GroundControlPoint
@@ -13,7 +14,7 @@ from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
 from pipeline.refinement.flight.self_check import describe_growth
 from pipeline.refinement.flight.survey_checks import warn_of_checkpoints
-from pipeline.refinement.flight.systematic_errors import model_systematic_errors, widen_drift
+from pipeline.refinement.flight.systematic_errors import model_systematic_errors
 from tests.support.truth.flight_errors import TRUE, redraw, relief, seen_by
 
 CENTRE = np.array([799.5, 599.5])

@@ -13,11 +13,11 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 export WORKFLOW OUT CLONES
 
-.PHONY: help example run data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-accuracy docs wheels pictures results clean
+.PHONY: help example run data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
-	@echo "make data                    download eight public flights into flights/ (or copy them from CLONES=folder)"
+	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
 	@echo "make test-slow               run the other tests: the slow ones, and those on real data"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
@@ -32,6 +32,7 @@ help:
 	@echo "make bench-limits            try large inputs, below and beyond each limit"
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
+	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make results                 write the tables of docs/results/"
 	@echo "make docs                    write the documentation as web pages into docs/site"
@@ -125,6 +126,11 @@ bench-damaged: $(READY)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'
 	$(BIN)/python -m benchmarks.flights.damaged_tags $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
 
+# Also maps mirafiori_rtk_strips, if `make test-data` has fetched it.
+bench-truth: $(READY)
+	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
+	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
+
 docs: $(READY)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[docs]'
 	$(BIN)/sphinx-build -q -W -b html docs docs/site
@@ -150,4 +156,4 @@ results: $(READY) example room/workflow.toml
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room logs careless flights damaged results windows coverage) $(VENV)
+	rm -rf example room $(addprefix runs/,example room logs careless flights damaged truth results windows coverage) $(VENV)

@@ -2,9 +2,8 @@
 
 usage: python -m benchmarks.flights.flight_accuracy RUNS
 
-Prints each flight's own check, the take-off point of `chia`, `swindale` with several choices of checkpoints, and the
-lens of `sheffield` as COLMAP's adjustment finds it with different parameters free. It also maps `mirafiori_rtk_strips`
-if the shared folder has it.
+Prints the take-off point of `chia`, `swindale` with several choices of checkpoints, and the lens of `sheffield` as
+COLMAP's adjustment finds it with different parameters free.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from scipy.spatial import cKDTree
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.support.map_scores import read_views, stage_facts
-from benchmarks.support.photo_sets import epitransfer, shared_folder
+from benchmarks.support.photo_sets import epitransfer
 from pipeline.geometry.arrays import Floats
 from pipeline.points.geoparquet import PointDataset
 
@@ -33,19 +32,6 @@ _LENSES = {
     "principal point free": ("RADIAL", True),
     "fy / fx free too": ("OPENCV", True),
 }
-
-
-def print_self_checks(runs: Path) -> None:
-    """One row per flight: the differences of its halves, also in sigmas."""
-    print("| flight | halves: focal length | halves: heights | sigmas grew by | quality 4 |\n|---|---|---|---|---|")
-    for run in sorted(points.parent for points in runs.glob("*/points")):
-        check, worst = stage_facts(run, "refine")["self_check"], stage_facts(run, "fuse")["accuracy"]["worst_share"]
-        focal, heights = (
-            f"{scale * one['size']:.2f} {unit}, {one['sigmas']:.1f}" if one else "-"
-            for one, scale, unit in ((check["focal"], 100.0, "%"), (check["heights"], 1.0, "m"))
-        )
-        grown = f"{check['factor']:.1f}, lens {check['lens_factor']:.1f}"
-        print(f"| `{run.name}` | {focal} | {heights} | {grown} | {100.0 * worst:.0f} % |")
 
 
 def print_checkpoints(run: Path, listed: Path) -> None:
@@ -165,9 +151,6 @@ if __name__ == "__main__":
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     folder = Path(sys.argv[1])
-    if (shared := shared_folder()) and (strips := shared / "data" / "flights" / "mirafiori_rtk_strips").is_dir():
-        epitransfer("run", "--photos", strips, "--out", folder / strips.name)
-    print_self_checks(folder)
     if (folder / "chia").is_dir():
         print_takeoff(folder / "chia")
     if (folder / "sheffield").is_dir():

@@ -35,18 +35,22 @@ def summarize_accuracy(spread: Sequence[DepthObservations], errors: PoseCovarian
     """
     files = sorted(points.glob("*.parquet"))
     step = 1 + sum(pq.read_metadata(file).num_rows for file in files) // _MOST_POINTS
-    names = ["sigma_local_m", "sigma_x_m", "sigma_y_m"]
+    names = ["sigma_local_m", "sigma_x_m", "sigma_y_m", "sigma_z_m"]
     tables = (read_columns(file, names) for file in files)
-    local, east, north = np.hstack([np.array([table[name].to_numpy()[::step] for name in names]) for table in tables])
+    local, east, north, up = np.hstack(
+        [np.array([table[name].to_numpy()[::step] for name in names]) for table in tables]
+    )
     local_m = float(np.median(local))
     quality = count_rows(points, ["quality"])
     bent_m, shared_m, each_m = _map_errors(spread, errors)
     # Any point may lie at any place.
     within = np.hypot(np.quantile(local, np.linspace(0.0005, 0.9995, 1000))[:, None], each_m)
+    # One weak pair can lead the few places. No point is further from the map's mean than both sigmas allow.
+    worst_m = min(np.quantile(within, 1.0 - _WORST_SHARE), np.quantile(up, 1.0 - _WORST_SHARE) + shared_m)
     return {
         "local_m": local_m,
         "within_m": float(np.hypot(local_m, bent_m)),
-        "worst_m": 2.0 * float(np.quantile(within, 1.0 - _WORST_SHARE)),
+        "worst_m": 2.0 * float(worst_m),
         "shared_m": shared_m,
         "horizontal_m": float(np.median(np.hypot(east, north))),
         "worst_share": quality[WORST_QUALITY,] / quality.total(),

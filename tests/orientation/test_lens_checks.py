@@ -92,6 +92,15 @@ def test_only_a_wide_lens_with_strong_barrel_distortion_is_a_fisheye(focal_px, k
     assert cameras["cam"]["model"] == model
 
 
+@pytest.mark.parametrize(("k1", "model"), [(1 / 3, "pinhole"), (0.06, "fisheye")])
+def test_an_action_camera_that_straightens_its_photos_is_no_fisheye(k1, model):
+    """A pinhole maps the angle t to tan(t) = t (1 + t^2 / 3 + ...)."""
+    nominal = replace(with_focal(900.0), model="fisheye", distortion=(0.0,) * 4)
+    cameras, seen = tagged(nominal), replace(nominal, distortion=(k1, 0.0, 0.0, 0.0))
+    revise_lenses(frame_rows(), cameras, orientation_of(OBLIQUE, lens=seen))
+    assert cameras["cam"]["model"] == model
+
+
 UPRIGHT = replace(LENS, width=1200, height=1600, cx=590.0, cy=810.0)
 
 

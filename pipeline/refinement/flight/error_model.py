@@ -6,6 +6,7 @@ docs/method.md has the figure that each correction earns.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -27,10 +28,10 @@ _MOST_PHOTOS = 50
 _DETERMINED = 0.4
 # or of that of an EXIF tag, if this is larger. So a strong flight can still contradict a calibration file.
 _USUAL_FOCAL_SIGMA = 0.04
-# Plausible other models: the gimbal says little about the level of the map, or the heights do.
-_OTHER_MODELS = (("tilt", "horizon"), ("height",))
-# In them, these drifts are so many times as large.
-_DISTRUST = 10.0
+# Other plausible models: the gimbal drifts by degrees, or the heights by metres. Their sigmas, rad and m.
+_OTHER_MODELS = ({"tilt": np.radians(3.0), "horizon": np.radians(3.0)}, {"height": 3.0})
+# A source that is stated to be much better, such as RTK, is at most so many times worse than that.
+_MOST_DISTRUST = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,24 +51,17 @@ def count_surplus(problem: BundleProblem) -> float:
     return max(1.0, problem.n_frames / len(lenses.cameras) / _MOST_PHOTOS) if len(lenses.unknown) else 1.0
 
 
-def estimate_lens_bias(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
-    """(u, u) covariance of what the lens parameters take up because no lens is exactly as its model.
-
-    These errors are the same in all photos, so more photos do not reduce them.
-    """
-    side_px = max(max(camera.width, camera.height) for camera in problem.lenses.cameras)
-    moved = problem.offset_effects(state, covariances) * _MODEL_ERROR_PX * max(1.0, side_px / 1600.0)
-    return moved.T @ moved
-
-
 def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
     """The factor by which the information of the matches is too large because all photos are distorted alike.
 
-    It stops growing with the photos: their poses relative to each other keep their accuracy.
+    No lens is exactly as its model. What is left moves the lens parameters, and the factor makes their sigmas cover
+    that. It stops growing with the photos: their poses relative to each other keep their accuracy.
     """
     if not (unknown := len(problem.lenses.unknown)):
         return 1.0
-    excess = np.linalg.solve(covariances.block(problem.key_of_lens), estimate_lens_bias(problem, state, covariances))
+    side_px = max(max(camera.width, camera.height) for camera in problem.lenses.cameras)
+    moved = problem.offset_effects(state, covariances) * _MODEL_ERROR_PX * max(1.0, side_px / 1600.0)
+    excess = np.linalg.solve(covariances.block(problem.key_of_lens), moved.T @ moved)
     return 1.0 + float(np.trace(excess)) / unknown / count_surplus(problem)
 
 
@@ -90,15 +84,16 @@ def find_error_modes(
     problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem, covariances: Covariances
 ) -> ErrorModes:
     """The errors that the normal equations at the minimum leave out."""
-    return _lens_modes(problem, state, covariances) + _model_differences(problem, state, of_matches)
+    return _lens_modes(problem, covariances) + _model_differences(problem, state, of_matches)
 
 
-def _lens_modes(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> ErrorModes:
-    """The bias of the lenses, and the whole prior sigma of each held parameter. The poses follow the lens."""
+def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
+    """The lens errors that surplus photos only seem to remove, and those of held parameters; the poses follow."""
     with_lens, scale = covariances.with_key(problem.key_of_lens), problem.lenses.sigma[problem.lenses.unknown]
     formal, held = with_lens[problem.key_of_lens] / np.outer(scale, scale), np.flatnonzero(problem.held)
-    values, vectors = np.linalg.eigh(estimate_lens_bias(problem, state, covariances) / np.outer(scale, scale))
-    in_sigmas = np.hstack([vectors * np.sqrt(np.maximum(values, 0.0)), formal[:, held] / formal[held, held]])
+    values, vectors = np.linalg.eigh(formal)
+    of_surplus = vectors * np.sqrt((count_surplus(problem) - 1.0) * np.maximum(values, 0.0))
+    in_sigmas = np.hstack([of_surplus[:, of_surplus.any(axis=0)], formal[:, held] / formal[held, held]])
     weights = np.linalg.solve(formal, in_sigmas) / scale[:, None]
     poses = np.stack([with_lens[frame].T @ weights for frame in range(problem.n_frames)])
     return ErrorModes(poses, scale[:, None] * in_sigmas)
@@ -107,13 +102,14 @@ def _lens_modes(problem: BundleProblem, state: AdjustmentState, covariances: Cov
 def _model_differences(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> ErrorModes:
     """Where plausible models give different maps, that difference is error. Each is one linear step away."""
 
-    def step(distrusted: tuple[str, ...]) -> ErrorModes:
-        factors = problem.drift_factors * np.where(np.isin(DRIFTS, distrusted), _DISTRUST, 1.0)
+    def step(sigmas: Mapping[str, float]) -> ErrorModes:
+        plausible = np.array([sigmas.get(name, 0.0) for name in DRIFTS])
+        factors = problem.drift_factors * np.clip(plausible / problem.drift_sigmas(), 1.0, _MOST_DISTRUST)
         found = replace(problem, drift_factors=factors).linear_step(state, of_matches)
         poses = np.stack([found[frame] for frame in range(problem.n_frames)])
         return ErrorModes(poses[..., None], found[problem.key_of_lens][:, None])
 
-    own, (first, second) = step(()), map(step, _OTHER_MODELS)
+    own, (first, second) = step({}), map(step, _OTHER_MODELS)
     others = first + second
     return ErrorModes(others.poses - own.poses, others.lens - own.lens)
 

@@ -28,6 +28,7 @@ class Difference:
 class SelfCheck:
     """What a flight says about its own sigmas; None for what it cannot check."""
 
+    # Only runs of earlier versions have compared their halves.
     focal: Difference | None = None  # Between the halves, as a share; of the camera that agrees least
     heights: Difference | None = None  # Between the halves, m
     control: Difference | None = None  # Between each control point and the map without it, m per axis

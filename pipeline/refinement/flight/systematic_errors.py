@@ -43,8 +43,8 @@ _TAKEOFF_SHARE = 0.7
 _TILT_DRIFT_RAD = np.radians(0.4)
 # Its horizon also leans towards one side of the site, whatever the heading: by 0.1 to 2.5 deg on these flights.
 _HORIZON_RAD = np.radians(0.5)
-# Without a gimbal, both are at least this share of the noise of the attitudes.
-_NOISY_TILT_SHARE = 0.5
+# Both are at most this share of the common sigma of the attitudes. Without a gimbal, they are this share of the noise.
+_TILT_SHARE = 0.5
 
 DRIFTS = (
     "level", "level", "height", "yaw", "tilt", "tilt",
@@ -118,10 +118,9 @@ def model_systematic_errors(
     takeoff = _number_takeoffs(np.stack([pose.centre for pose in poses]), time_s)
     knot_s, knot_takeoff, before, share = _place_knots(time_s, takeoff)
     of_takeoff = _TAKEOFF_SHARE * bool(takeoff.any()) * np.concatenate([common_rad, common_m])
-    tilt_rad = np.minimum([_TILT_DRIFT_RAD] * 2 + [_HORIZON_RAD] * 2, common_rad[1:].min())
-    # Poses in a local frame have no common error at all.
-    if common_rad.any() or common_m.any():
-        tilt_rad = np.maximum(tilt_rad, _NOISY_TILT_SHARE * np.median([pose.own.gimbal_rad[1:] for pose in poses]))
+    tilt_rad = np.minimum([_TILT_DRIFT_RAD] * 2 + [_HORIZON_RAD] * 2, _TILT_SHARE * common_rad[1:].min())
+    if (noise_rad := np.median([pose.own.gimbal_rad[1:] for pose in poses])) > _HORIZON_RAD and common_m.any():
+        tilt_rad = np.maximum(tilt_rad, _TILT_SHARE * noise_rad)
     turns, shifts = np.eye(6)[:, :3], np.eye(6)[:, 3:]
     on_gimbal = [np.hstack([shifts, turns[:, 2:], one[:, 1:3], turns[:, :2], one[:, :3], shifts]) for one in effect]
     return SystematicErrors(

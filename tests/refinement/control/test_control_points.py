@@ -34,6 +34,7 @@ from pipeline.readers.text.control_points import (
 )
 from pipeline.refinement.control.gcp_solver import SIGMA_PX, PixelRays, eliminate_point, triangulate
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
+from pipeline.refinement.flight import error_model
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
@@ -467,7 +468,13 @@ def held(seed: int, points: int, common: Floats | None = None, spoil: str = "") 
     errors = Errors.drawn(rng, len(truth), OWN, LOOSE)
     if common is not None:
         errors = replace(errors, common=common)
-    log = log_of(logged(truth, errors, OWN, LOOSE), pairs)
+    # The horizon of the gimbal and its drift, which hardly changes in these seconds.
+    lean = np.random.default_rng([seed, 8]).normal(0.0, np.sqrt(0.5) * LOOSE.gimbal_rad[1] * (common is None), 2)
+    poses = {
+        n: replace(at, rotation=at.perturb(np.r_[lean, [0.0] * 4]).rotation)
+        for n, at in logged(truth, errors, OWN, LOOSE).items()
+    }
+    log = log_of(poses, pairs)
     turns = rng.normal(0.0, COMMON_SIGMA_PX / CAMERA.focal_px, (len(truth), 3))
     seen = {n: at.perturb(np.r_[turn, 0.0, 0.0, 0.0]) for (n, at), turn in zip(truth.items(), turns, strict=True)}
     found = matches_by_pair(seen, pairs, rng, 60)
@@ -533,13 +540,15 @@ def test_control_points_remove_what_all_frames_get_wrong_alike() -> None:
 def test_the_more_points_the_less_is_left_open() -> None:
     sigma = [np.sqrt(np.mean(held(1, points).sigmas()[:, 3:] ** 2)) for points in (0, 1, 2, 5)]
     assert 1.0 < sigma[0] < 2.5
-    assert 0.3 < sigma[1] < 0.8
+    assert 0.3 < sigma[1] < 0.7 * sigma[0]
     assert np.all(np.diff(sigma) < 0.0)
     assert 0.1 < sigma[3] < 0.35
 
 
 @pytest.mark.slow
-def test_sigmas_are_honest_over_redraws() -> None:
+def test_sigmas_are_honest_over_redraws(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These logs follow the model exactly, so no other model is plausible."""
+    monkeypatch.setattr(error_model, "_OTHER_MODELS", ({}, {}))
     flights = [held(seed, 2) for seed in range(100, 116)]
     assert 0.65 < np.mean([flight.nees() for flight in flights]) / 6.0 < 1.15
     shifts, sigmas = (np.array(rows)[..., 3:] for rows in zip(*((f.off(), f.sigmas()) for f in flights), strict=True))

@@ -33,8 +33,8 @@ def height_error(truth, flight):
 
 def test_two_heights_show_the_scale_and_with_it_the_height_of_the_map():
     truth, log, matches = flown((61.0, 31.0))
-    before_m, sigma_m = height_error(truth, refined_flight(log, matches))
-    assert before_m < -4.0 * sigma_m
+    before_m, _ = height_error(truth, refined_flight(log, matches))
+    assert before_m < -TOO_LOW * 31.0
     flight = refined_flight(log.with_barometric_heights(0.0), matches)
     error_m, sigma_m = height_error(truth, flight)
     assert abs(error_m) < min(2.0 * sigma_m, 0.5 * abs(before_m))

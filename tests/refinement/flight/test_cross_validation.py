@@ -5,16 +5,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline._released.adjustment import widen_drift
 from pipeline._released.functions import lens_derivatives
 from pipeline.geometry.lens_residual import residual_terms
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
-from pipeline.refinement.flight.self_check import describe_growth
 from pipeline.refinement.flight.survey_checks import warn_of_checkpoints
-from pipeline.refinement.flight.systematic_errors import model_systematic_errors
 from tests.support.truth.flight_errors import TRUE, redraw, relief, seen_by
 
 CENTRE = np.array([799.5, 599.5])
@@ -63,12 +60,12 @@ def test_residual_distortion_has_an_inverse_and_survives_resizing():
 
 
 @pytest.mark.slow
-def test_residual_terms_are_freed_only_for_a_lens_that_needs_them(drawn):
+def test_residual_terms_describe_a_lens_that_needs_them(drawn):
     def bent(_, pixels):
         x, y = ((pixels - CENTRE) / 1000.0).T
         return pixels + 4.0 * np.column_stack([(x * x + y * y) ** 2, x * x])
 
-    assert not refined(drawn).cameras["f00"].residual_distortion
+    assert np.abs(refined(drawn).cameras["f00"].residual_distortion).max() < 2e-4
     flight, one = refined(drawn, bent), drawn.matches[-1]
     one = replace(one, ref_px=bent("", one.ref_px), src_px=bent("", one.src_px))
     without = {name: replace(camera, residual_distortion=()) for name, camera in flight.cameras.items()}
@@ -76,20 +73,6 @@ def test_residual_terms_are_freed_only_for_a_lens_that_needs_them(drawn):
         flight.pair(drawn.log, one).after.rms_px
         < 0.8 * replace(flight, cameras=without).pair(drawn.log, one).after.rms_px
     )
-
-
-@pytest.mark.slow
-def test_halves_that_disagree_make_the_sigmas_grow(drawn):
-    assert describe_growth(refined(drawn).check.facts()) == ""
-    # The second half was logged 8 m too high.
-    poses = {
-        n: replace(p, centre=p.centre + np.array([0.0, 0.0, 8.0 * (n >= "f08")]))
-        for n, p in drawn.log.logged_poses.items()
-    }
-    check = refined(replace(drawn, log=replace(drawn.log, logged_poses=poses))).check
-    assert check.heights.size == pytest.approx(8.0, rel=0.4)
-    assert check.factor > 1.5
-    assert "halves in height" in describe_growth(check.facts())
 
 
 @pytest.mark.slow
@@ -127,13 +110,3 @@ def test_a_checkpoint_that_does_not_count_is_named(drawn):
     assert warn_of_checkpoints(points[4:], drawn.log, flight) == []
     points[5] = replace(points[5], name="CHK-gate", surveyed_m=points[5].surveyed_m + 2.0)
     assert "RMSE: CHK-gate (" in warn_of_checkpoints(points[4:], drawn.log, flight)[0]
-
-
-def test_a_drift_is_told_from_noise(drawn):
-    rng, n = np.random.default_rng(5), 600
-    model = model_systematic_errors([drawn.log.logged_poses["f00"]] * n, 2.0 * np.arange(n))
-    noise, drift, held = rng.normal(0.0, 0.2, (n, 3)), np.zeros((n, 3)), np.exp(-2.0 / 60.0)
-    for k in range(1, n):
-        drift[k] = held * drift[k - 1] + 0.6 * np.sqrt(1.0 - held**2) * rng.normal(size=3)
-    assert widen_drift(model, noise, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.3)
-    assert widen_drift(model, noise + drift, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.6, rel=0.2)

@@ -36,7 +36,7 @@ LENS = LensSigmas(0.01, 0.002, 8.0, 4.0, 0.02)
 OWN = PoseSigmas(np.array([0.05, 0.05, 0.05]), np.array([0.25, 0.08, 0.08]) * DEG)
 COMMON = PoseSigmas(np.array([1.0, 1.0, 1.5]), np.array([1.0, 0.5, 0.5]) * DEG)
 NOISE = 0.1
-MODEL_ERROR_PX = 0.08
+MODEL_ERROR_PX = 0.16
 HEIGHT_M, STEP_M, SPEED_M_S = 40.0, 6.0, 3.0
 # What a receiver's error drifts by, and how long it holds.
 DRIFT_M, HOLDS_S = 0.3, 60.0

@@ -92,7 +92,9 @@ def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
     with_lens, scale = covariances.with_key(problem.key_of_lens), problem.lenses.sigma[problem.lenses.unknown]
     formal, held = with_lens[problem.key_of_lens] / np.outer(scale, scale), np.flatnonzero(problem.held)
     values, vectors = np.linalg.eigh(formal)
-    of_surplus = vectors * np.sqrt((count_surplus(problem) - 1.0) * np.maximum(values, 0.0))
+    # Only the information of the photos is divided by the surplus; that of the priors is 1 in these units.
+    values, more = np.clip(values, 0.0, 1.0), count_surplus(problem) - 1.0
+    of_surplus = vectors * np.sqrt(more * values * (1.0 - values) / (1.0 + more * values))
     in_sigmas = np.hstack([of_surplus[:, of_surplus.any(axis=0)], formal[:, held] / formal[held, held]])
     weights = np.linalg.solve(formal, in_sigmas) / scale[:, None]
     poses = np.stack([with_lens[frame].T @ weights for frame in range(problem.n_frames)])

@@ -17,7 +17,8 @@ from pipeline.refinement.control.gcp_solver import PixelRays
 from pipeline.refinement.feature_tracks import load_stored
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import _rms
-from pipeline.refinement.flight.error_model import count_surplus
+from pipeline.refinement.flight.error_model import count_surplus, measure_common_inflation
+from pipeline.refinement.flight.noise_levels import estimate_own_factors
 from pipeline.refinement.flight.self_check import Difference, SelfCheck
 from pipeline.refinement.flight.systematic_errors import BAROMETER, POSITION, SystematicErrors
 from pipeline.refinement.sparse_cholesky import Covariances
@@ -209,6 +210,16 @@ def try_step(self: BundleProblem, state: AdjustmentState) -> tuple[dict[int, Flo
     trial = replace(state, tracks=[load_stored(one) for one in state.tracks])
     of_matches = self.linearise_matches(trial, ROBUST_SCALE)
     return self.linear_step(trial, of_matches), self.covariances(trial, of_matches)
+
+
+def common_inflation(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
+    """The factor by which the information is too large because all photos are distorted alike."""
+    return measure_common_inflation(self, state, covariances)
+
+
+def noise_factors(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
+    """(n, 6) factors that bring `own_sigma` into line with the deviations from the log."""
+    return estimate_own_factors(self, state, covariances)
 
 
 def measure_drift(self: BundleProblem, state: AdjustmentState) -> SystematicErrors:

@@ -33,6 +33,9 @@ def test_halves_show_a_second_half_that_was_logged_too_high(drawn):
     assert "halves in height" not in describe_growth(compare_halves(problem, state).facts())
     assert choose_residual_terms(problem, state).shape == (1,)
     assert problem.surplus == 1.0
+    covariances = problem.try_step(state)[1]
+    assert problem.common_inflation(state, covariances) >= 1.0
+    assert problem.noise_factors(state, covariances).shape == (problem.n_frames, 6)
     assert problem.measure_drift(state).knot_correlation == pytest.approx(np.exp(-np.diff(problem.shared.knot_s) / 60))
     assert compare_halves(*solved(drawn, 2.0)).heights.size == pytest.approx(2.0, rel=0.5)
 

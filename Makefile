@@ -120,7 +120,7 @@ bench-flights: $(READY) data
 # Reads the runs of bench-flights.
 bench-accuracy: $(READY)
 	$(BIN)/python -m benchmarks.flights.flight_accuracy "$${OUT:-runs/flights}"
-	$(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
+	! test -d "$${OUT:-runs/flights}/swindale" || $(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
 
 bench-damaged: $(READY)

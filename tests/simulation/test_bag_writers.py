@@ -16,17 +16,13 @@ from pipeline.georeferencing.log_streams import select_streams
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.log_formats import read_log
 from pipeline.simulation.flight import (
-    CONSUMER_DRONE,
     LEVER_ARM_M,
     SIGMA_HORIZONTAL_M,
     SIGMA_VERTICAL_M,
     SimulatedLog,
-    logged_poses,
-    simulate_log,
-    simulate_trajectory,
 )
 from pipeline.simulation.renderer import CAMERA
-from pipeline.simulation.site import Site
+from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_bags import write_foxglove, write_ros2
 from tests.support.fuzzing import check
 
@@ -36,8 +32,7 @@ FLU_FROM_FRD = np.diag([1.0, -1.0, -1.0])
 
 @pytest.fixture(scope="module")
 def recording() -> SimulatedLog:
-    site = Site.from_seed(7)
-    return simulate_log(site, logged_poses(simulate_trajectory(site.terrain, 3, 7), CONSUMER_DRONE, 7))
+    return record_flight(3)
 
 
 @pytest.fixture(scope="module")

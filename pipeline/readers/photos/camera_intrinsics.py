@@ -474,7 +474,7 @@ def read_calibration(location: str) -> CameraCalibration:
     camera, stated = parse_calibration(data, location), parse_lens_accuracy(data, location)
     found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")
     least = found.sigmas
-    # A sigma of 0 comes from a flight without a rolling shutter, which says nothing of other modes of the camera.
+    # A sigma of 0 comes from a flight without a rolling shutter. Other modes of the camera may have one.
     if "readout_s" in stated and stated.get("sigma_readout_s") != 0.0:
         found = replace(found, camera=replace(camera, readout_s=stated["readout_s"]), states_readout=True)
         least = replace(least, readout_s=_SIGMA_READOUT_S)

@@ -21,14 +21,9 @@ from pipeline.readers.logs import dataflash
 from pipeline.readers.logs.dataflash import is_format, read
 from pipeline.simulation.dataflash_log import FIRMWARE, MESSAGES, encode_dataflash
 from pipeline.simulation.flight import (
-    CONSUMER_DRONE,
     SIGMA_HORIZONTAL_M,
     SimulatedLog,
-    logged_poses,
-    simulate_log,
-    simulate_trajectory,
 )
-from pipeline.simulation.site import Site
 from tests.support.files.big_logs import write_dataflash
 from tests.support.files.dataflash_files import (
     CAM,
@@ -43,6 +38,7 @@ from tests.support.files.dataflash_files import (
     read_bytes,
     rows_of,
 )
+from tests.support.files.recordings import record_flight
 from tests.support.fuzzing import check, mutations_wanted, survives
 from tests.support.real_data import optional
 
@@ -73,8 +69,7 @@ def stream(log: FlightLog, name: str) -> Any:
 
 @pytest.fixture(scope="module")
 def recording() -> SimulatedLog:
-    site = Site.from_seed(7)
-    return simulate_log(site, logged_poses(simulate_trajectory(site.terrain, 24, 7), CONSUMER_DRONE, 7))
+    return record_flight(24)
 
 
 @pytest.fixture(scope="module")

@@ -18,14 +18,10 @@ from pipeline.readers.log_formats import read_log
 from pipeline.readers.logs.mavlink import Telemetry, read_messages
 from pipeline.readers.logs.tlog import is_format, read
 from pipeline.simulation.flight import (
-    CONSUMER_DRONE,
     SIGMA_HORIZONTAL_M,
     SimulatedLog,
-    logged_poses,
-    simulate_log,
-    simulate_trajectory,
 )
-from pipeline.simulation.site import Site
+from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_tlog import encode_tlog
 from tests.support.files.tlog_files import BOOT_US, Link, flown
 from tests.support.fuzzing import check, mutations_wanted, survives
@@ -51,8 +47,7 @@ def utc_minus_log_s(log: FlightLog) -> np.ndarray:
 
 @pytest.fixture(scope="module")
 def recording() -> SimulatedLog:
-    site = Site.from_seed(7)
-    return simulate_log(site, logged_poses(simulate_trajectory(site.terrain, 12, 7), CONSUMER_DRONE, 7))
+    return record_flight(12)
 
 
 @pytest.fixture(scope="module")

@@ -16,14 +16,10 @@ from pipeline.readers.flight_log import AttitudeStream, PositionStream
 from pipeline.readers.logs import ulog
 from pipeline.readers.logs.ulog import is_format, read
 from pipeline.simulation.flight import (
-    CONSUMER_DRONE,
     EXTRA_TRIGGERS_S,
     SimulatedLog,
-    logged_poses,
-    simulate_log,
-    simulate_trajectory,
 )
-from pipeline.simulation.site import Site
+from tests.support.files.recordings import record_flight
 from tests.support.files.simulated_ulog import encode_ulog
 from tests.support.files.ulog_files import (
     ATTITUDE,
@@ -56,8 +52,7 @@ def compact(data: bytes) -> bytes:
 
 @pytest.fixture(scope="module")
 def recording() -> SimulatedLog:
-    site = Site.from_seed(7)
-    return simulate_log(site, logged_poses(simulate_trajectory(site.terrain, 12, 7), CONSUMER_DRONE, 7))
+    return record_flight(12)
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ override CLONES := $(value CLONES)
 override SEASON := $(value SEASON)
 export WORKFLOW OUT CLONES SEASON
 
-.PHONY: help example run season data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-accuracy docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -35,6 +35,7 @@ help:
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
+	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/method.md"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make results                 write the tables of docs/results/"
 	@echo "make docs                    write the documentation as web pages into docs/site"
@@ -138,6 +139,10 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
+# Takes about an hour. OPTIONS='dense --rule NAME' tries one rule.
+bench-rules: $(READY) data
+	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
+
 docs: $(READY)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[docs]'
 	$(BIN)/sphinx-build -q -W -b html docs docs/site
@@ -163,4 +168,4 @@ results: $(READY) example room/workflow.toml
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room logs careless flights damaged truth results windows coverage) $(VENV)
+	rm -rf example room $(addprefix runs/,example room logs careless flights damaged truth rules results windows coverage) $(VENV)

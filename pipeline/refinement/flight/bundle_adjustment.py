@@ -119,7 +119,7 @@ def refine_flight(
         frames,
         errors,
         cameras,
-        _estimates(problem, state, covariances, lens_covariance),
+        _estimates(replace(problem, held=noise.held), state, covariances, lens_covariance),
         noise.inflation,
         _count_components(tracks, len(names), noise.set_aside),
         state.converged,
@@ -207,7 +207,8 @@ def _estimates(
     values = np.concatenate([state.constant, state.lens[lenses.unknown]])
     priors = np.concatenate([shared.sigma, lenses.sigma[lenses.unknown]])
     variances = np.diag(covariances.block(problem.key_of_constant)), np.diag(lens_covariance)[: len(lenses.unknown)]
-    rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), strict=True)
+    free = [True] * len(shared.names) + np.broadcast_to(np.logical_not(problem.held), len(lenses.unknown)).tolist()
+    rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), free, strict=True)
     return tuple(EstimatedParameter(*row) for row in rows)
 
 

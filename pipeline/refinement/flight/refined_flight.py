@@ -41,6 +41,7 @@ class EstimatedParameter:
     value: float  # Correction of the log
     sigma: float  # After refinement
     prior_sigma: float  # Before refinement
+    determined: bool = True  # False for a focal length that the photos do not determine; it stays as given
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,1 @@
+"""What each rule of an algorithm earns on real data."""

@@ -119,7 +119,9 @@ def refine_flight(
         frames,
         errors,
         cameras,
-        _estimates(replace(problem, held=noise.held), state, covariances, lens_covariance),
+        _estimates(
+            replace(problem, held=noise.held[: len(problem.lenses.unknown)]), state, covariances, lens_covariance
+        ),
         noise.inflation,
         _count_components(tracks, len(names), noise.set_aside),
         state.converged,

@@ -32,6 +32,7 @@ from pipeline.refinement.control.datum_shift import check_shift, measure_control
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.survey_checks import (
     check_gcps,
@@ -54,27 +55,25 @@ from stages.runs.loading import add_orientation, find_control_points, load_fligh
 from stages.runs.settings import RefineConfig
 
 
-def run(config: RefineConfig, context: Context) -> str:
+def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
     log = add_orientation(context, load_flight(context, "cameras", "pairs"))
     if (ingested := context.facts_of(IngestFacts)).height_datum == TAKEOFF and ingested.origin:
         log = log.with_barometric_heights(ingested.origin.height_m)
     near = covisible_pairs(log)
     shards = match_shards(log, parquet_files(context.input_path("matches")))
-    joined, flight = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each), None
+    joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each, options)
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     named = config.control_points
-    surveyed, surface = _load_control(
-        context, config, log, partial(refine_flight, log, tracks, near, run=context.map_each)
-    )
+    adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options)
+    surveyed, surface = _load_control(context, config, log, partial(adjust, log))
     control = [point for point in surveyed if not is_checkpoint(point.name)]
     checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
     _, shifted = shift_priors(log, control, log.start_poses(), log.start_cameras())
     scale_sigma = config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
+    flight = None
     if config.mode == FLIGHT:
-        flight = refine_flight(
-            shifted, tracks, near, control=control, run=context.map_each, scale_sigma=scale_sigma, reference=surface
-        )
+        flight = adjust(shifted, control=control, scale_sigma=scale_sigma, reference=surface)
         flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
     statistics, frames = _write_pairs(context, config.mode, log, final, shards)

@@ -21,7 +21,6 @@ from tempfile import TemporaryDirectory
 import numpy as np
 from scipy.interpolate import CubicSpline
 
-from pipeline._released.consistent_matches import select_matches
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
@@ -143,7 +142,7 @@ def stored_tracks(log: Flight, true: list[CameraPose], pairs: list[FramePair], f
     found = matched_pairs(true)
     while some := [*islice(found, 32)]:
         pairs += [matched.pair for of_ref in some for matched in of_ref]
-        tracks = [one for of_ref in some for one in tracks_by_ref(select_matches(log, of_ref)[0], log.logged_poses)]
+        tracks = [one for of_ref in some for one in tracks_by_ref(of_ref, log.logged_poses)]
         yield TrackShard.of(tracks, folder / f"{len(pairs)}.tracks")
 
 

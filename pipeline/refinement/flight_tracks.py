@@ -25,9 +25,9 @@ from pipeline.refinement.feature_tracks import (
     tracks_by_ref,
     with_tracks,
 )
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.match_shards import MatchShard
 from pipeline.refinement.pair.refined_pair import NO_INLIER
-from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
 from schemas import FEATURES
 
 # Least and most frames in one shard.
@@ -60,10 +60,17 @@ class FlightTracks:
     rejected: Mapping[str, str]  # Reason by pair whose matches are too few for the adjustment
 
     @classmethod
-    def build(cls, frames: Sequence[str], parts: Sequence[MatchShard], folder: Path, run: Map) -> FlightTracks:
+    def build(
+        cls,
+        frames: Sequence[str],
+        parts: Sequence[MatchShard],
+        folder: Path,
+        run: Map,
+        options: AdjustmentOptions = DEFAULT_OPTIONS,
+    ) -> FlightTracks:
         """Connects the features photo by photo; only one number per feature of the flight is in memory at once."""
         files = [folder / f"{shard.file.stem}.inliers" for shard in parts]
-        stored = list(run(_store_inliers, zip(parts, files, strict=True)))
+        stored = list(run(partial(_store_inliers, options.fewest_matches), zip(parts, files, strict=True)))
         starts = [0, *accumulate(count for count, _ in stored)]
         parts_of: dict[str, list[_StoredShard]] = {}
         partners: dict[str, list[str]] = {}
@@ -107,7 +114,7 @@ class FlightTracks:
         return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
 
 
-def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
+def _store_inliers(fewest: int, job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
     """Writes a `_StoredShard`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
     shard, file = job
     pairs = [
@@ -116,8 +123,8 @@ def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
     frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(shard.log.logged_poses)})
     feature = number_features(frames[:, 0], pixels)
     file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))
-    few = f"too few matches: fewer than {LEAST_MATCHES}"
-    reasons = {one.pair.pair_id: few if len(one) else NO_INLIER for one in pairs if len(one) < LEAST_MATCHES}
+    few = f"too few matches: fewer than {fewest}"
+    reasons = {one.pair.pair_id: few if len(one) else NO_INLIER for one in pairs if len(one) < max(fewest, 1)}
     return int(feature.max(initial=-1)) + 1, reasons
 
 

@@ -18,7 +18,7 @@ from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covarianc
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import TrackShard
-from pipeline.refinement.flight.bundle_problem import DONE, FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import compare_control, leave_out_control
 from pipeline.refinement.flight.error_model import (
     FlightErrors,
@@ -29,6 +29,7 @@ from pipeline.refinement.flight.error_model import (
 )
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.noise_levels import estimate_noise
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.reference_control import ReferenceControl
 from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
 from pipeline.refinement.flight.self_check import SelfCheck
@@ -36,22 +37,16 @@ from pipeline.refinement.flight.surface_ties import PairPoints
 from pipeline.refinement.pair.refined_pair import RefinedFrame
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
-# First robust scale of the matches, in sigmas.
+# Robust scale of the matches at the start, in sigmas.
 _WIDEST = 200.0
-# Largest last step of the rounds before the last, in sigmas of the log.
-_DONE_BEFORE = 0.1
-# From first poses, a round ends when a step lowers the cost by less than this per frame. Pure noise in a pose's six
-# unknowns costs about 3. The early rounds only estimate the size of that noise, so they may stop sooner.
-_EARLY_GAIN, _LAST_GAIN = 0.3, 0.005
-# Each round estimates the noise of log and matches from the residuals of the last one.
-_ROUNDS = 4
+# Most rounds that only estimate weights.
+_ROUGH_ROUNDS = 3
+# The weights have settled if no sigma changes by a larger share.
 _SETTLED = 0.1
-# After these, the effect of what the lens model leaves out stands.
-_SHAPING_ROUNDS = 2
-# From first poses, the first round takes the matches at about the weight that they end with on real flights.
-_FIRST_INFLATION = 20.0
-# Root mean square of a term of the residual distortion, in half diagonals: 0.2 px at 1600 x 1200.
-_RESIDUAL_SIGMA = 2e-4
+# A rough round ends when a step lowers the cost by less than this per frame. The noise of a pose costs about 3.
+_ROUGH_GAIN = 0.3
+# The last round ends when a step lowers the cost by less than this per frame.
+_LAST_GAIN = 0.005
 _LOG_ERRORS = ("yaw", "pitch", "roll", "east", "north", "up")
 
 
@@ -64,6 +59,7 @@ def refine_flight(
     run: Map = map,
     scale_sigma: float = 0.0,
     reference: ReferenceSurface | None = None,
+    options: AdjustmentOptions = DEFAULT_OPTIONS,
 ) -> RefinedFlight:
     """Refines all frames and their lenses together.
 
@@ -74,7 +70,7 @@ def refine_flight(
     if not tracks and not control and not reference:
         return logged_flight(log, near)
     names = list(log.priors)
-    problem = BundleProblem.from_flight(log, tracks, control, run)
+    problem = BundleProblem.from_flight(log, tracks, control, run, options)
     fit: ReferenceFit | None = None
     try:
         noise, state, of_matches, covariances = _solve_problem(problem)
@@ -94,7 +90,7 @@ def refine_flight(
         ) from error
     wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
     lenses, left_out = noise.lenses, leave_out_control(noise, state, covariances)
-    check = SelfCheck(control=compare_control(left_out))
+    check = SelfCheck(control=compare_control(left_out) if options.control_check else None)
     model = FlightErrors(noise, covariances, modes, check.factor)
     lens_covariance = model.of_lenses()
     main, weights = lenses.main_errors(lens_covariance)
@@ -137,46 +133,59 @@ def refine_flight(
 
 def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, LinearSystem, Covariances]:
     """The problem with the noise that it shows, its minimum, the cost of the matches there, and the covariances."""
-    terms = np.where(problem.lenses.focal_sigmas > 0.0, _RESIDUAL_SIGMA, 0.0)
+    terms = np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
     problem, state = problem.with_residual_terms(problem.start(), terms)
-    usual = replace(problem, inflation=_FIRST_INFLATION)
-    held = find_open_focal_lengths(usual, state, usual.linearise_matches(state, _WIDEST))
-    return _solve_rounds(replace(problem if problem.first is None else usual, held=held), state, _WIDEST)
+    problem = replace(problem, inflation=problem.options.first_inflation)
+    held = find_open_focal_lengths(problem, state, problem.linearise_matches(state, _WIDEST))
+    return _solve_rounds(replace(problem, held=held), state, _WIDEST)
 
 
 def _solve_rounds(
-    problem: BundleProblem, state: AdjustmentState, first_scale: float = ROBUST_SCALE
+    problem: BundleProblem, state: AdjustmentState, scale: float = ROBUST_SCALE
 ) -> tuple[BundleProblem, AdjustmentState, LinearSystem, Covariances]:
-    """As `_solve_problem`, from a state whose matches are within `first_scale` sigmas."""
-    number, of_matches, common, held = 0, None, 1.0, problem.held
-    while True:
-        before, number = problem, number + 1
-        last = number >= _ROUNDS
-        least_gain = (_LAST_GAIN if last else _EARLY_GAIN) * problem.n_frames if problem.first else 0.0
-        widest = first_scale if number == 1 else ROBUST_SCALE
-        of_matches = problem.solve(state, widest, DONE if last else _DONE_BEFORE, of_matches, least_gain)
-        problem = replace(problem, inflation=state.scatter)
-        if number <= _SHAPING_ROUNDS:
-            common = measure_common_inflation(problem, state, problem.covariances(state, of_matches))
-        problem = replace(problem, inflation=problem.inflation * common)
-        held = held if last else find_open_focal_lengths(problem, state, of_matches)
-        covariances = problem.covariances(state, of_matches)
-        if last:
-            return problem, state, of_matches, covariances
-        (shown, change), wrong = estimate_noise(problem, state, covariances), problem.wrong_pairs(state)
-        of_lens = problem.lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens))
-        same = wrong == problem.set_aside and np.all(of_lens == 1.0) and np.array_equal(held, problem.held)
-        change = max(change, 0.5 * abs(np.log(problem.inflation / before.inflation)))
-        settled = same and change < _SETTLED and state.converged
-        if settled and not least_gain:
-            return problem, state, of_matches, covariances
-        # A large flight's take hundreds of megabytes, so never keep two.
-        del covariances
-        number = _ROUNDS if settled else number
-        if wrong != problem.set_aside:
+    """As `_solve_problem`, from a state whose matches are within `scale` sigmas.
+
+    How accurate log, matches and lens are shows only in the residuals. So each rough round solves with the weights
+    that the round before has found. The last round solves exactly.
+    """
+    of_matches: LinearSystem | None = None
+    for _ in range(_ROUGH_ROUNDS):
+        before = problem
+        of_matches = problem.solve(state, scale, known=of_matches, least_gain=_ROUGH_GAIN * problem.n_frames)
+        scale = ROBUST_SCALE
+        problem = _weigh_matches(problem, state, of_matches)
+        problem = replace(problem, held=find_open_focal_lengths(problem, state, of_matches))
+        problem, change = _weigh_priors(problem, state, problem.covariances(state, of_matches))
+        problem = replace(problem, set_aside=problem.wrong_pairs(state))
+        if problem.set_aside != before.set_aside:
             of_matches = None
-        lenses = replace(problem.lenses, sigma=problem.lenses.sigma * of_lens)
-        problem = replace(shown, set_aside=wrong, held=held, lenses=lenses)
+        elif state.converged and change < _SETTLED and _has_same_weights(problem, before):
+            break
+    of_matches = problem.solve(state, ROBUST_SCALE, known=of_matches, least_gain=_LAST_GAIN * problem.n_frames)
+    return problem, state, of_matches, problem.covariances(state, of_matches)
+
+
+def _weigh_matches(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> BundleProblem:
+    """The matches lose weight for their scatter, and for the error of the lens model that all photos share."""
+    problem = replace(problem, inflation=state.scatter if problem.options.match_scatter else 1.0)
+    common = measure_common_inflation(problem, state, problem.covariances(state, of_matches))
+    return replace(problem, inflation=problem.inflation * common)
+
+
+def _weigh_priors(
+    problem: BundleProblem, state: AdjustmentState, covariances: Covariances
+) -> tuple[BundleProblem, float]:
+    """Log and lenses get the sigmas that their residuals show; also returns the largest change, as a logarithm."""
+    lenses, options = problem.lenses, problem.options
+    wider = lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens), options.wrong_lens_sigmas)
+    problem, change = estimate_noise(problem, state, covariances) if options.log_noise else (problem, 0.0)
+    return replace(problem, lenses=replace(lenses, sigma=lenses.sigma * wider)), max(change, np.log(wider.max()))
+
+
+def _has_same_weights(problem: BundleProblem, before: BundleProblem) -> bool:
+    """Whether the matches have about the same sigma, and the same focal lengths are held."""
+    change = 0.5 * abs(np.log(problem.inflation / before.inflation))
+    return change < _SETTLED and np.array_equal(problem.held, before.held)
 
 
 def logged_flight(log: Flight, near: Ints) -> RefinedFlight:

@@ -19,40 +19,40 @@ from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.surface_ties import SurfaceTies
 from pipeline.refinement.flight.systematic_errors import DRIFTS, SystematicErrors, model_systematic_errors
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
+# Of Cauchy's loss, in sigmas.
 ROBUST_SCALE = 3.0
 _MOST_STEPS = 40
-# The robust scale falls by this factor at each step; faster from first poses, which fit the matches already.
-_NARROWING, _QUICK_NARROWING = 0.4, 0.2
+# The robust scale falls by this factor at each step.
+_NARROWING = 0.2
 _NONE = 1e-12
+# Largest share of the last step that the next one takes along.
 _MOST_CARRIED = 0.9
-# Damping after a step that did not lower the cost: the first one, its growth, and the one at which the search ends.
-_LEAST_DAMPING, _MORE_DAMPING, _MOST_DAMPING = 1e-7, 100.0, 100.0
+# Damping after the first step that did not lower the cost.
+_LEAST_DAMPING = 1e-7
+# Each further such step multiplies the damping by this factor. At a damping of this size, the search ends.
+_MORE_DAMPING = 100.0
 # Damping of the step back into a curved valley; it must not move along the valley again.
 _ACROSS_DAMPING = 1e-4
 # Damping that covers the rounding errors of eliminated depths.
 _ROUNDING = 1e-10
 # The cost jumps by up to this share where the depths of tracks with a wrong match change sides.
 _COST_NOISE = 0.002
-# A pair is wrong if its median residual is above so many sigmas, and so many times the usual one.
-_WRONG_PAIR = 6.0
 # Attitudes that come from the photos are no second measurement. Together they have this sigma, which holds the rotation
 # about a single strip.
 _REPLACED_SIGMA_RAD = np.radians(4.0)
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
-# Frames that deviate from the log by more than this, and by several times the usual, lose weight with the square of it.
-FAR_SIGMAS = 5.0
+FAR_SIGMAS = DEFAULT_OPTIONS.wrong_pose_sigmas
 # Median length of three independent errors, in sigmas.
 _USUAL_SIGMAS = 1.54
 _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
-# Rotation of a camera while it is read, relative to the sigma of its attitude.
-_TURN_SHARE = 0.2
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
 # Least drift of east, north and up, in sigmas of their noise. On nine real flights, heights drift by 1 to 8 of them.
@@ -104,16 +104,22 @@ class BundleProblem:
     drift_factors: Floats | float = 1.0  # (d,) by which the flight shows the DRIFTS to be larger than usual
     held: Bools | bool = False  # (u,) which of the unknown lens parameters stay as given
     ties: SurfaceTies | None = None  # Points that must lie on a reference surface
+    options: AdjustmentOptions = DEFAULT_OPTIONS
 
     @classmethod
     def from_flight(
-        cls, log: Flight, tracks: Sequence[TrackShard], control: Sequence[GroundControlPoint] = (), run: Map = map
+        cls,
+        log: Flight,
+        tracks: Sequence[TrackShard],
+        control: Sequence[GroundControlPoint] = (),
+        run: Map = map,
+        options: AdjustmentOptions = DEFAULT_OPTIONS,
     ) -> BundleProblem:
         """The problem with the accuracies of the log."""
         names, poses, time_s = list(log.priors), list(log.priors.values()), log.time_s
         first_m = np.array([pose.centre for pose in log.start_poses().values()])
-        shared = model_systematic_errors(poses, np.array([time_s[name] for name in names]), first_m)
-        turn_sigma_rad = _turn_sigmas(log)
+        shared = model_systematic_errors(poses, np.array([time_s[name] for name in names]), first_m, options)
+        turn_sigma_rad = options.shutter_turn_share * _attitude_noise_of_rolling(log)
         own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
         own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
         rotations, centres = np.stack([pose.rotation for pose in poses]), np.stack([pose.centre for pose in poses])
@@ -129,6 +135,7 @@ class BundleProblem:
             control,
             [np.array([names.index(frame) for frame in point.frames]) for point in control],
             run=run,
+            options=options,
         )
         problem = replace(problem, order=problem._elimination_order())
         return problem.with_first_poses(log) if log.first_poses else problem
@@ -148,11 +155,18 @@ class BundleProblem:
         errors, sigma = problem.own_errors(problem.start()) * self.own_sigma, self.own_sigma.copy()
         by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
-        noise = np.array([0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
+        noise = np.array(
+            [
+                0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 and self.options.first_noise else 0.0
+                for some in by_axis
+            ]
+        )
         replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
         sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
-        yaw_drift_rad = max(float(np.std(by_axis[0])) if len(by_axis[0]) else 0.0, _LEAST_RAD)
+        yaw_drift_rad = max(
+            float(np.std(by_axis[0])) if len(by_axis[0]) and self.options.yaw_drift else 0.0, _LEAST_RAD
+        )
         return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad)
 
     def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
@@ -218,7 +232,7 @@ class BundleProblem:
         """
         scales = [widest]
         while scales[-1] > ROBUST_SCALE:
-            scales.append(max(ROBUST_SCALE, scales[-1] * (_QUICK_NARROWING if self.first else _NARROWING)))
+            scales.append(max(ROBUST_SCALE, scales[-1] * _NARROWING))
         level, damping, narrowest = 0, 0.0, len(scales) - 1
         # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
         least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))
@@ -251,7 +265,7 @@ class BundleProblem:
                 state.last_step = None
             enough = least_gain if gained > 0.0 else max(least_gain, _COST_NOISE * cost)
             state.converged = level == narrowest and damping <= _LEAST_DAMPING and abs(gain) < enough
-            if state.converged or damping >= _MOST_DAMPING:
+            if state.converged or damping >= _MORE_DAMPING:
                 break
             if gained > 0.0:
                 damping = (
@@ -293,7 +307,7 @@ class BundleProblem:
     def wrong_pairs(self, state: AdjustmentState) -> frozenset[tuple[int, int]]:
         """Indices of ref and src, both ways, of the pairs whose matches contradict the rest of the flight."""
         left = {pair: sigmas for pair, sigmas in state.pair_residuals.items() if pair not in self.set_aside}
-        limit = _WRONG_PAIR * max(1.0, float(np.median([*left.values()] or [0.0])))
+        limit = self.options.wrong_pair_sigmas * max(1.0, float(np.median([*left.values()] or [0.0])))
         wrong = [pair for pair, sigmas in left.items() if min(sigmas, left.get(pair[::-1], np.inf)) > limit]
         return self.set_aside.union(wrong, (pair[::-1] for pair in wrong))
 
@@ -455,13 +469,18 @@ class BundleProblem:
         """(n, 2) weights of the logged rotations and positions."""
         far = self.deviation_sigmas(state)
         # If all frames are far, the noise level is wrong, not the frames.
-        limit = FAR_SIGMAS * np.maximum(1.0, np.median(far, axis=0) / _USUAL_SIGMAS)
-        return np.minimum(1.0, limit / np.maximum(far, 1e-9)) ** 2
+        limit = self.options.wrong_pose_sigmas * measure_spread(far)
+        return np.minimum(1.0, limit / np.maximum(far, _NONE)) ** 2
 
     def drift_sigmas(self) -> Floats:
         """(d,) sigmas of the DRIFTS. A receiver with more noise also drifts more; RTK does not drift."""
         shared = self.shared
-        by_noise_m = np.median(self.own_sigma[:, 3:], axis=0) * _DRIFT_PER_NOISE * (shared.drift_sigma_m > 0.0)
+        by_noise_m = (
+            np.median(self.own_sigma[:, 3:], axis=0)
+            * _DRIFT_PER_NOISE
+            * (shared.drift_sigma_m > 0.0)
+            * self.options.drift_per_noise
+        )
         given = [*np.maximum(shared.drift_sigma_m, by_noise_m), self.yaw_drift_rad, *shared.further_sigma]
         least = np.where(shared.drift_jacobian[0, 3:].any(axis=0), _LEAST_M, _LEAST_RAD)
         return np.maximum(given, least) * self.drift_factors
@@ -541,6 +560,11 @@ class BundleProblem:
         return moved, max(float(size), float(farthest)), gain
 
 
+def measure_spread(lengths: Floats) -> Floats:
+    """The factor, at least 1, by which most errors exceed their sigmas; from the lengths (n, ...) of three axes."""
+    return np.maximum(1.0, np.median(lengths, axis=0) / _USUAL_SIGMAS)
+
+
 def _adopt(state: AdjustmentState, trial: AdjustmentState) -> None:
     """Gives a state the values of a trial."""
     _delete_files(state.tracks, trial.tracks)
@@ -554,8 +578,8 @@ def _delete_files(tracks: Sequence[TrackState | Path], kept: Sequence[TrackState
         file.unlink()
 
 
-def _turn_sigmas(log: Flight) -> Floats:
-    """(n,) sigmas of the rotations of cameras while they are read, rad; zero for a global shutter.
+def _attitude_noise_of_rolling(log: Flight) -> Floats:
+    """(n,) largest sigma of each frame's attitude, rad; zero for a global shutter.
 
     A camera that is steady to 0.1 deg turns little between two rows, one on a fixed wing does.
     """
@@ -564,4 +588,4 @@ def _turn_sigmas(log: Flight) -> Floats:
         for name in log.priors
     ]
     unsteady = [float(np.max(pose.own.gimbal_rad)) for pose in log.priors.values()]
-    return _TURN_SHARE * np.array(unsteady) * np.array(rolling)
+    return np.array(unsteady) * np.array(rolling)

@@ -8,14 +8,15 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.gcp_solver import GcpError, point_gain
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.bundle_problem import (
+    FAR_SIGMAS,
+    ROBUST_SCALE,
+    AdjustmentState,
+    BundleProblem,
+    measure_spread,
+)
 from pipeline.refinement.flight.self_check import Difference
 from pipeline.refinement.sparse_cholesky import Covariances
-
-# Control points that are further off, in sigmas and compared with the others, are mistakes.
-_MISTAKE_SIGMAS = 5.0
-# Median length of three independent errors, in sigmas.
-_USUAL_LENGTH = 1.54
 
 
 def leave_out_control(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> list[GcpError]:
@@ -45,7 +46,7 @@ def compare_control(errors: Sequence[GcpError]) -> Difference | None:
         return None
     error_m, sigma_m = np.array([(one.error_m, one.sigma_m) for one in errors]).swapaxes(0, 1)
     length = np.linalg.norm(error_m / sigma_m, axis=1)
-    right = length < _MISTAKE_SIGMAS * max(1.0, float(np.median(length)) / _USUAL_LENGTH)
+    right = length < FAR_SIGMAS * measure_spread(length)
     return Difference(_rms(error_m[right]), _rms((error_m / sigma_m)[right]), float(right.sum()))
 
 

@@ -6,7 +6,6 @@ docs/method.md has the figure that each correction earns.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -15,21 +14,13 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
+from pipeline.images.cache import WORKING_PX
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
+from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 from pipeline.refinement.flight.systematic_errors import DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
-# What a lens model leaves of a real lens in each cell of the image, in photos of up to 1600 px.
-_MODEL_ERROR_PX = 0.16
-# More photos of a camera do not determine its lens any better.
-_MOST_PHOTOS = 50
-# A flight determines a focal length if it leaves less than this share of its sigma,
-_DETERMINED = 0.4
-# or of that of an EXIF tag, if this is larger. So a strong flight can still contradict a calibration file.
-_USUAL_FOCAL_SIGMA = 0.04
-# Other plausible models: the gimbal drifts by degrees, or the heights by metres. Their sigmas, rad and m.
-_OTHER_DRIFTS = ({"tilt": np.radians(3.0), "horizon": np.radians(3.0)}, {"height": 3.0})
-# No drift is more than so many times the usual one. In a third model, the matches have so many times less weight.
+# In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
 _MOST_DISTRUST = 10.0
 
 
@@ -47,7 +38,8 @@ class ErrorModes:
 def count_surplus(problem: BundleProblem) -> float:
     """How many times more photos there are than determine the lenses, at least 1."""
     lenses = problem.lenses
-    return max(1.0, problem.n_frames / len(lenses.cameras) / _MOST_PHOTOS) if len(lenses.unknown) else 1.0
+    photos = problem.n_frames / len(lenses.cameras)
+    return max(1.0, photos / problem.options.most_lens_photos) if len(lenses.unknown) else 1.0
 
 
 def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
@@ -59,7 +51,8 @@ def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, cov
     if not (unknown := len(problem.lenses.unknown)):
         return 1.0
     side_px = max(max(camera.width, camera.height) for camera in problem.lenses.cameras)
-    moved = problem.offset_effects(state, covariances) * _MODEL_ERROR_PX * max(1.0, side_px / 1600.0)
+    error_px = problem.options.lens_model_error_px * max(1.0, side_px / WORKING_PX)
+    moved = problem.offset_effects(state, covariances) * error_px
     excess = np.linalg.solve(covariances.block(problem.key_of_lens), moved.T @ moved)
     return 1.0 + float(np.trace(excess)) / unknown / count_surplus(problem)
 
@@ -73,10 +66,11 @@ def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_m
     is_focal = (unknown % len(LENS_PARAMETERS) == 0) & (unknown < problem.lenses.n_usual)
     if not is_focal.any():
         return is_focal
-    sigma[unknown[is_focal]] = np.maximum(sigma[unknown[is_focal]], _USUAL_FOCAL_SIGMA)
+    # So a strong flight can still contradict a calibration file.
+    sigma[unknown[is_focal]] = np.maximum(sigma[unknown[is_focal]], TAG_SIGMA)
     free = replace(problem, lenses=replace(problem.lenses, sigma=sigma), held=False)
     variance = np.diag(free.covariances(state, of_matches).block(free.key_of_lens)) * count_surplus(problem)
-    return is_focal & (np.sqrt(variance) > _DETERMINED * sigma[unknown])
+    return is_focal & ~is_determined(np.sqrt(variance), sigma[unknown], problem.options.open_focal_share)
 
 
 def find_error_modes(
@@ -111,13 +105,15 @@ def _model_differences(problem: BundleProblem, state: AdjustmentState, of_matche
         poses = np.stack([found[frame] for frame in range(problem.n_frames)])
         return ErrorModes(poses[..., None], found[problem.key_of_lens][:, None])
 
-    def drifting(sigmas: Mapping[str, float]) -> BundleProblem:
-        plausible = np.array([sigmas.get(name, 0.0) for name in DRIFTS])
-        factors = np.clip(plausible / problem.drift_sigmas(), 1.0, _MOST_DISTRUST)
+    def drifting(sigma: float, *names: str) -> BundleProblem:
+        factors = np.clip(sigma * np.isin(DRIFTS, names) / problem.drift_sigmas(), 1.0, _MOST_DISTRUST)
         return replace(problem, drift_factors=problem.drift_factors * factors)
 
-    weak_photos = replace(problem, inflation=problem.inflation * _MOST_DISTRUST, drift_factors=1.0)
-    own, others = step(problem), sum(map(step, map(drifting, _OTHER_DRIFTS)), step(weak_photos))
+    options, own = problem.options, step(problem)
+    others = step(drifting(np.radians(options.other_gimbal_drift_deg), "tilt", "horizon"))
+    others += step(drifting(options.other_height_drift_m, "height"))
+    if options.other_match_weight:
+        others += step(replace(problem, inflation=problem.inflation * _MOST_DISTRUST, drift_factors=1.0))
     return ErrorModes(others.poses - own.poses, others.lens - own.lens)
 
 

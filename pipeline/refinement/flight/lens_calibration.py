@@ -22,15 +22,14 @@ from pipeline.geometry.cameras import (
 from pipeline.geometry.lens_kernels import fill_turned
 from pipeline.geometry.lens_residual import RESIDUAL_TERMS, residual_terms
 from pipeline.refinement.feature_tracks import FeatureTracks
+from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.track_kernels import TrackRays, multiply
 
 _SIZE = len(LENS_PARAMETERS)
 # Dimensions of the summary of the lens errors, which depths and points use.
 LENS_ERRORS = 6
-# A lens that is farther from its parameters than this has wrong ones, for example those of another camera.
-_FAR_SIGMAS, _USUAL_SIGMAS = 4.0, 2.0
-# Largest share of its prior sigma that a parameter keeps if the flight determines it.
-_DETERMINED = 0.5
+# Longest step of a lens parameter, in sigmas of a lens without calibration.
 _STEP_SIGMAS = 3.0
 # Places of k1, k2, k3, p1 and p2, and the powers of the focal length with which they keep the distortion in pixels.
 _COEFFICIENTS, _POWERS = np.arange(4, READOUT), np.array([2, 4, 6, 1, 1])
@@ -250,7 +249,9 @@ class LensCalibration:
         weights[:, : turn.shape[1]] = vectors / root @ turn / scale[:, None]
         return out, weights
 
-    def prior_factors(self, change: Floats, covariance: Floats | None = None) -> Floats:
+    def prior_factors(
+        self, change: Floats, covariance: Floats | None = None, max_sigmas: float = DEFAULT_OPTIONS.wrong_lens_sigmas
+    ) -> Floats:
         """(10 c,) factors for the sigmas: above 1 if the photos contradict a lens, or its readout time.
 
         Only parameters that the flight determines can contradict; `covariance` (u, u) is that of the unknown ones. The
@@ -259,11 +260,12 @@ class LensCalibration:
         sigma = np.where(self.sigma > 0.0, self.sigma, np.inf)
         far = np.abs(change) / sigma
         widest = np.concatenate([_uncalibrated_sigmas(camera) for camera in self.cameras]) / sigma[: self.n_usual]
-        own = np.where(far > _FAR_SIGMAS, far / _USUAL_SIGMAS, 1.0)
+        # The change then has two sigmas.
+        own = np.where(far > max_sigmas, far / 2.0, 1.0)
         factors = own[: self.n_usual].reshape(-1, _SIZE).copy()
         factors[:, :READOUT] = factors[:, :READOUT].max(axis=1, keepdims=True)
         if covariance is not None:
-            own[self.unknown[np.sqrt(np.diag(covariance)) > _DETERMINED * sigma[self.unknown]]] = 1.0
+            own[self.unknown[~is_determined(np.sqrt(np.diag(covariance)), sigma[self.unknown])]] = 1.0
         own[: self.n_usual] = np.maximum(own[: self.n_usual], np.minimum(factors.ravel(), widest))
         return own
 
@@ -296,7 +298,7 @@ class LensRays:
 def _uncalibrated_sigmas(camera: Camera) -> Floats:
     """(10,) the largest sigmas that a lens gets without evidence."""
     size_px = max(camera.width, camera.height)
-    return LensSigmas(0.04, 0.01, 0.015 * size_px, 0.03 * size_px, 0.02).of_parameters(camera)
+    return LensSigmas(TAG_SIGMA, 0.01, 0.015 * size_px, 0.03 * size_px, 0.02).of_parameters(camera)
 
 
 def _predicted_offsets(tracks: FeatureTracks, residuals: Floats | Singles, sizes: Floats) -> Floats:

@@ -15,12 +15,8 @@ from pipeline.refinement.flight.bundle_problem import RTK_M, AdjustmentState, Bu
 from pipeline.refinement.flight.systematic_errors import DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances
 
-# The usual value of a noise level counts like so many residuals. Real logs differ tenfold, so these are few.
+# The usual value of a noise level counts like this number of residuals. It is small, because real logs differ tenfold.
 _USUAL_COUNT = 2.0
-# The same for the rotation of a camera while it is read: two photos.
-_USUAL_TURNS = 6.0
-# A drift with a smaller sigma, m or rad, does not exist: that of RTK, or of a second take-off in a flight with one.
-_NO_DRIFT = 2e-4
 
 
 def estimate_noise(
@@ -65,11 +61,11 @@ def _drift_factors(problem: BundleProblem, residuals: Floats, variances: Floats)
     square, redundancy = np.sum(residuals**2, axis=0), np.maximum(np.sum(1.0 - variances, axis=0), 0.0)
     same = np.equal.outer(DRIFTS, DRIFTS)
     found = (same @ (square * problem.drift_factors**2) + _USUAL_COUNT) / (same @ redundancy + _USUAL_COUNT)
-    return np.where(problem.drift_sigmas() > _NO_DRIFT * problem.drift_factors, np.sqrt(np.maximum(found, 1.0)), 1.0)
+    return np.sqrt(np.maximum(found, 1.0))
 
 
 def _turn_factor(problem: BundleProblem, residuals: Floats, variances: Floats) -> float:
     """The factor for `turn_sigma_rad`. A camera without a gimbal turns ten times as much as one with it."""
     turning = problem.turn_sigma_rad > 0.0
     square, redundancy = np.sum(residuals[turning] ** 2), np.sum(np.maximum(1.0 - variances[turning], 0.0))
-    return float(np.sqrt((square + _USUAL_TURNS) / (redundancy + _USUAL_TURNS)))
+    return float(np.sqrt((square + _USUAL_COUNT) / (redundancy + _USUAL_COUNT)))

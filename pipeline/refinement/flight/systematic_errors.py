@@ -4,57 +4,38 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import compress
 
 import numpy as np
+from numpy.typing import ArrayLike
 
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, MeasuredPose, split_legs, velocities
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
 BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
 CLOCK = "clock_s"
 LEVER = ("lever_forward_m", "lever_right_m", "lever_down_m")
 POSITION = ("position_east_m", "position_north_m", "position_up_m")
 BAROMETER = "barometer_scale"
-# A barometer assumes a temperature of the air. Each 3 K of difference make its heights 1 % wrong.
-_BAROMETER_SIGMA = 0.03
-# Smaller differences in height are mostly noise and drift, which would pass for a scale.
-_LEAST_CLIMB_M = 10.0
-# No weather explains a larger share: the height is wrong, or that of another take-off.
-_SAME_CLIMB = 0.25
 _CLOCK_SIGMA_S = 0.3
 _LEVER_SIGMA_M = 0.1
-# Largest shares of clock and lever arm in the log's common level sigma.
-_CLOCK_SHARE, _LEVER_SHARE = 0.7, 0.3
-# Smallest share of the constant in the variance of the position.
-_CONSTANT_SHARE = 0.3
+# The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
+_ONE_CAUSE = 0.5**0.5
 # Share of the variance of the position errors that a delay must explain.
 _DELAY_SHARE = 0.25
-_KNOT_EVERY_S = 30.0
-# A change of batteries takes longer.
-_BETWEEN_TAKEOFFS_S = 120.0
-# Fewer photos that are far from the others have wrong positions; they are no second drone.
-_FEWEST_OF_DRONE = 3
+_KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
 # How long the errors of a take-off hold: to its end.
 _TAKEOFF_HOLDS_S = 1e5
-# Of the common sigmas of mount and position: the share by which each take-off has its own.
-_TAKEOFF_SHARE = 0.7
-# A gimbal reports what it believes. Its pitch and roll drift: by 0.1 to 1.4 deg on five real flights.
-_TILT_DRIFT_RAD = np.radians(0.4)
-# Its horizon also leans towards one side of the site, whatever the heading: by 0.1 to 2.5 deg on these flights.
-_HORIZON_RAD = np.radians(0.5)
-# Both are at most this share of the common sigma of the attitudes. Without a gimbal, they are this share of the noise.
-_TILT_SHARE = 0.5
+_ENU = np.eye(3)
+_LEVEL, _UP = _ENU[:, :2], _ENU[:, 2:]
 
-DRIFTS = (
-    "level", "level", "height", "yaw", "tilt", "tilt",
-    "horizon", "horizon", "mount", "mount", "mount", "place", "place", "start height",
-)  # fmt: skip
-"""The errors that are estimated at the knots. The first six change within a minute, the others with each take-off.
-
-Those with the same name are axes of one error.
-"""
-_HOLDS_S = np.where(np.arange(len(DRIFTS)) < 6, DRIFT_HOLDS_S, _TAKEOFF_HOLDS_S)
+_WITHIN_A_MINUTE = ("level", "level", "height", "yaw", "tilt", "tilt")
+_WITH_EACH_TAKEOFF = ("horizon", "horizon", "mount", "mount", "mount", "place", "place", "start height")
+DRIFTS = _WITHIN_A_MINUTE + _WITH_EACH_TAKEOFF
+"""The errors that change, and are estimated at the knots. Those with the same name are axes of one error."""
+_HOLDS_S = np.where(np.isin(DRIFTS, _WITHIN_A_MINUTE), DRIFT_HOLDS_S, _TAKEOFF_HOLDS_S)
 _NONE = 1e-9
 
 
@@ -82,69 +63,108 @@ class SystematicErrors:
         return np.exp(-apart_s[:, None] / _HOLDS_S)
 
 
+@dataclass(frozen=True, slots=True)
+class _Error:
+    """One row of the model: an error with a axes, and what a unit of each axis does to n cameras."""
+
+    axes: Sequence[str]
+    sigma: ArrayLike  # (a,), or one for all axes
+    turns: ArrayLike = 0.0  # (n, 3, a) or (3, a), ENU, rad
+    shifts: ArrayLike = 0.0  # (n, 3, a) or (3, a), ENU, m
+
+
+def _stack(errors: Sequence[_Error], n: int) -> tuple[list[str], Floats, Floats]:
+    """The names, sigmas (c,) and effects (n, 6, c) of all axes."""
+    sigmas, effects = [], []
+    for error in errors:
+        shape = n, 3, len(error.axes)
+        sigmas.append(np.broadcast_to(error.sigma, len(error.axes)))
+        effects.append(np.hstack([np.broadcast_to(error.turns, shape), np.broadcast_to(error.shifts, shape)]))
+    return [axis for error in errors for axis in error.axes], np.concatenate(sigmas), np.dstack(effects)
+
+
 def model_systematic_errors(
-    poses: Sequence[MeasuredPose], time_s: Floats, first_m: Floats | None = None
+    poses: Sequence[MeasuredPose],
+    time_s: Floats,
+    first_m: Floats | None = None,
+    options: AdjustmentOptions = DEFAULT_OPTIONS,
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
     `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest.
     """
-    velocity, rest = velocities(np.stack([pose.centre for pose in poses]), time_s)
+    centre_m = np.stack([pose.centre for pose in poses])
+    velocity, unsteady = velocities(centre_m, time_s)
+    gimbal = np.stack([pose.error_axes for pose in poses])
+    body = np.stack([level_axes(pose.rotation) for pose in poses])
+    heights_m = _barometric_heights(poses, first_m, options)
+    takeoff = _number_takeoffs(centre_m, time_s, options)
+
+    # RTK positions are those of the exposures. Their common sigma is zero, and so are all that follow from it.
     common_m = np.median([pose.common.position_m for pose in poses], axis=0)
     common_rad = np.median([pose.common.gimbal_rad for pose in poses], axis=0)
-    # RTK positions are those of the exposures: their errors are independent, without clock and lever arm.
-    level_m = float(np.sqrt(np.mean(common_m[:2] ** 2)))
-    speed = float(np.sqrt(np.mean(np.sum(velocity**2, axis=1))))
-    clock_s = min(_CLOCK_SIGMA_S, _CLOCK_SHARE * level_m / speed) if speed > 0.0 else 0.0
-    sigma = np.array([*common_rad, clock_s, *[min(_LEVER_SIGMA_M, _LEVER_SHARE * level_m)] * 3, 0.0, 0.0, 0.0])
-    effect = np.zeros((len(poses), 6, len(sigma)))
-    for i, pose in enumerate(poses):
-        effect[i, :3, :3] = pose.error_axes
-        effect[i, 3:, 3] = velocity[i]
-        effect[i, 3:, 4:7] = level_axes(pose.rotation)
-        effect[i, 3:, 7:] = np.eye(3)
+    most_m = _ONE_CAUSE * np.sqrt(np.mean(common_m[:2] ** 2))
+    speed = np.sqrt(np.mean(np.sum(velocity**2, axis=1)))
+    clock_s = min(_CLOCK_SIGMA_S, most_m / speed) if speed > 0.0 else 0.0
+    lever_m = min(_LEVER_SIGMA_M, most_m)
     drift_m = np.minimum(DRIFT_M, DRIFT_SHARE * common_m)
-    # All parts together are the log's position variance.
-    explained_m2 = np.mean(np.sum((effect[:, 3:] * sigma) ** 2, axis=2), axis=0) + drift_m**2
-    sigma[7:] = np.sqrt(np.maximum(common_m**2 - explained_m2, _CONSTANT_SHARE * common_m**2))
-    sigma[7:] = np.hypot(sigma[7:], np.median([pose.datum_sigma_m for pose in poses], axis=0))
-    if first_m is not None:
-        delay_s = _find_delay(first_m - [pose.centre for pose in poses], velocity)
-        sigma[3] = clock_s = max(clock_s, abs(delay_s))
-    by_scale = np.outer(_barometric_heights(poses, first_m), np.eye(6)[5])
-    effect, sigma = np.dstack([effect, by_scale]), np.append(sigma, _BAROMETER_SIGMA * by_scale.any())
-    names = np.array([*BORESIGHT, CLOCK, *LEVER, *POSITION, BAROMETER])
+    rest_m2 = common_m**2 - np.mean((clock_s * velocity) ** 2, axis=0) - lever_m**2 - drift_m**2
+    datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
+    offset_m = np.sqrt(np.maximum(rest_m2, (_ONE_CAUSE * common_m) ** 2) + datum_m**2)
+    if first_m is not None and options.delay:
+        clock_s = max(clock_s, abs(_find_delay(first_m - centre_m, velocity)))
+    # Tilt and horizon are one cause, the gimbal.
+    most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
+    tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
+    noise_rad = np.median([pose.own.gimbal_rad[1:] for pose in poses])
+    if options.tilt_by_noise and noise_rad > np.radians(0.5) and common_m.any():
+        tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], 0.5 * noise_rad)
+    of_takeoff = _ONE_CAUSE if takeoff.any() else 0.0
+
+    constants = [
+        _Error(BORESIGHT, common_rad, turns=gimbal),
+        _Error([CLOCK], clock_s, shifts=velocity[:, :, None]),
+        _Error(LEVER, lever_m, shifts=body),
+        _Error(POSITION, offset_m, shifts=_ENU),
+        _Error([BAROMETER], options.barometer_scale * heights_m.any(), shifts=_UP * heights_m[:, None, None]),
+    ]
+    receiver = _Error(["level", "level", "height"], drift_m, shifts=_ENU)
+    # Only the first poses show how much the compass drifts: see `BundleProblem.yaw_drift_rad`.
+    compass = _Error(["yaw"], 0.0, turns=_UP)
+    further = [
+        _Error(["tilt"] * 2, tilt_rad, turns=gimbal[:, :, 1:]),
+        _Error(["horizon"] * 2, horizon_rad, turns=_LEVEL),
+        _Error(["mount"] * 3, of_takeoff * common_rad, turns=gimbal),
+        _Error(["place", "place", "start height"], of_takeoff * common_m, shifts=_ENU),
+    ]
+
+    names, sigma, effect = _stack(constants, len(poses))
     used = sigma > _NONE
-    takeoff = _number_takeoffs(np.stack([pose.centre for pose in poses]), time_s)
-    knot_s, knot_takeoff, before, share = _place_knots(time_s, takeoff)
-    of_takeoff = _TAKEOFF_SHARE * bool(takeoff.any()) * np.concatenate([common_rad, common_m])
-    tilt_rad = np.minimum([_TILT_DRIFT_RAD] * 2 + [_HORIZON_RAD] * 2, _TILT_SHARE * common_rad[1:].min())
-    if (noise_rad := np.median([pose.own.gimbal_rad[1:] for pose in poses])) > _HORIZON_RAD and common_m.any():
-        tilt_rad = np.maximum(tilt_rad, _TILT_SHARE * noise_rad)
-    turns, shifts = np.eye(6)[:, :3], np.eye(6)[:, 3:]
-    on_gimbal = [np.hstack([shifts, turns[:, 2:], one[:, 1:3], turns[:, :2], one[:, :3], shifts]) for one in effect]
+    knot_s, knot_takeoff, knot_index, knot_weight = _place_knots(time_s, takeoff)
     return SystematicErrors(
-        tuple(names[used].tolist()),
-        sigma[used],
-        effect[:, :, used],
-        knot_s,
-        drift_m,
-        before,
-        share,
-        clock_s * rest,
-        DRIFT_SHARE * common_m,
-        np.concatenate([tilt_rad, of_takeoff]),
-        np.array(on_gimbal),
-        knot_takeoff,
+        names=tuple(compress(names, used)),
+        sigma=sigma[used],
+        jacobian=effect[:, :, used],
+        clock_shift_sigma_m=clock_s * unsteady,
+        drift_sigma_m=drift_m,
+        most_drift_m=DRIFT_SHARE * common_m,
+        further_sigma=_stack(further, len(poses))[1],
+        drift_jacobian=_stack([receiver, compass, *further], len(poses))[2],
+        knot_s=knot_s,
+        knot_takeoff=knot_takeoff,
+        knot_index=knot_index,
+        knot_weight=knot_weight,
     )
 
 
-def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None) -> Floats:
+def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None, options: AdjustmentOptions) -> Floats:
     """(n,) the usual height above take-off, and the climbs from there that log and photos both show."""
     logged = np.array([pose.barometric_m for pose in poses])
     climb = logged - np.median(logged)
     seen = climb if first_m is None else first_m[:, 2] - np.median(first_m[:, 2])
-    is_real = (np.abs(climb) > _LEAST_CLIMB_M) & (np.abs(seen - climb) < _SAME_CLIMB * np.abs(climb))
+    is_real = (np.abs(climb) > options.least_climb_m) & (
+        np.abs(seen - climb) / options.same_climb_share < np.abs(climb)
+    )
     return np.median(logged) + climb * is_real
 
 
@@ -163,7 +183,7 @@ def level_axes(rotation: Floats) -> Floats:
     return np.stack([np.cross([0.0, 0.0, 1.0], right), right, [0.0, 0.0, -1.0]], axis=1)
 
 
-def _number_takeoffs(centre_m: Floats, time_s: Floats) -> Ints:
+def _number_takeoffs(centre_m: Floats, time_s: Floats, options: AdjustmentOptions) -> Ints:
     """(n,) the take-off of each frame: a new one after a long pause, and for a drone that flies at the same time."""
     takeoff, ends_s = np.zeros(len(time_s), np.int64), list[float]()
     known = np.flatnonzero(np.isfinite(time_s))
@@ -171,7 +191,7 @@ def _number_takeoffs(centre_m: Floats, time_s: Floats) -> Ints:
     for rows in (order[leg] for leg in split_legs(time_s[order], centre_m[order])):
         pause_s = time_s[rows[0]] - np.array(ends_s)
         continued = np.flatnonzero(
-            ((pause_s >= 0.0) | (len(rows) < _FEWEST_OF_DRONE)) & (pause_s <= _BETWEEN_TAKEOFFS_S)
+            ((pause_s >= 0.0) | (len(rows) < options.fewest_of_drone)) & (pause_s <= options.takeoff_pause_s)
         )
         takeoff[rows] = number = continued[-1] if len(continued) else len(ends_s)
         ends_s[number : number + 1] = [max([time_s[rows[-1]], *ends_s[number : number + 1]])]

@@ -26,10 +26,15 @@ from pipeline.refinement.track_kernels import (
     triangulate_inverse_depths,
 )
 
-_FIRST_DEPTH_STEPS, _DEPTH_STEPS = 6, 2
-# Derivatives are outdated if this share of the residuals changed by so many sigmas.
-_OUTDATED_SHARE, _OUTDATED_SIGMAS = 0.1, 1.5
-# No observation costs more than one that is off by so many robust scales; nor does one behind its camera.
+# Gauss-Newton steps of the depths, from their triangulation.
+_FIRST_DEPTH_STEPS = 6
+# Gauss-Newton steps of the depths, after a step of the poses.
+_DEPTH_STEPS = 2
+# A residual has changed if it differs by more sigmas.
+_OUTDATED_SIGMAS = 1.5
+# The derivatives are outdated if this share of the residuals has changed.
+_OUTDATED_SHARE = 0.1
+# The largest residual that adds to the cost, in robust scales. A point behind its camera has it too.
 _LOST_SCALES = 1000.0
 
 

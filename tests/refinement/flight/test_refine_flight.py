@@ -28,9 +28,9 @@ from pipeline.geometry.poses import (
 )
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.refinement.feature_tracks import FeatureTracks, PairInliers, TrackShard, build_tracks, tracks_by_ref
-from pipeline.refinement.flight import error_model
 from pipeline.refinement.flight.bundle_adjustment import BundleProblem, refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.systematic_errors import level_axes, model_systematic_errors
 from pipeline.refinement.nested_dissection import elimination_order
@@ -979,7 +979,7 @@ GIVEN = Camera("brown", 1600, 1300, 1973.0, 1956.0, 780.0, 638.0, (-0.423, 0.369
 RIGHT = Camera("brown", 1600, 1300, 1987.0, 1992.0, 789.5, 660.0, (-0.434, 0.361, 0.0012, 0.0002, -0.326))
 
 
-def vertical_flight(sites: int = 1) -> RefinedFlight:
+def vertical_flight(sites: int = 1, options=DEFAULT_OPTIONS) -> RefinedFlight:
     """16 photos of flat ground with a wrong lens, the same at each of several sites a kilometre apart."""
     names = [f"{site}_{i:02d}" for site in range(sites) for i in range(16)]
     truth, pairs, found = {}, [], []
@@ -1006,7 +1006,7 @@ def vertical_flight(sites: int = 1) -> RefinedFlight:
             found.append(matched(pair, ref_px[seen], noisy, covariance, dict.fromkeys(here, GIVEN)))
     sigmas = LensSigmas(0.04, 0.007, 16.0, 6.4, 0.0)
     log = replace(log_of(poses, pairs), cameras=dict.fromkeys(names, GIVEN), lens_sigmas=dict.fromkeys(names, sigmas))
-    return refined_flight(log, found)
+    return refined_flight(log, found, options)
 
 
 def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
@@ -1020,10 +1020,10 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
 
 
 @pytest.mark.slow
-def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain() -> None:
     """No lens model is exact, however many photos there are; but each photo's own matches stay as good as they are."""
-    monkeypatch.setattr(error_model, "_MOST_PHOTOS", 16)
-    one, many = vertical_flight(), vertical_flight(6)
+    options = AdjustmentOptions(most_lens_photos=16)
+    one, many = vertical_flight(1, options), vertical_flight(6, options)
     assert many.scatter == pytest.approx(one.scatter, rel=0.1)
     found = []
     for flight in (one, many):

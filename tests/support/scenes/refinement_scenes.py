@@ -15,6 +15,7 @@ from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas, relati
 from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.pair.relative_pose import LEAST_MATCHES
 from schemas import MATCHES
@@ -200,7 +201,7 @@ def robust_cost(found: Floats, scale: float) -> float:
     return float(0.5 * scale**2 * np.sum(np.log1p(np.sum(found**2, axis=1) / scale**2)))
 
 
-def refined_flight(log: Flight, found: Sequence[PairInliers]) -> RefinedFlight:
+def refined_flight(log: Flight, found: Sequence[PairInliers], options=DEFAULT_OPTIONS) -> RefinedFlight:
     """As the stages do it: a matcher fits each pair, then the flight is adjusted."""
     fitted, poses = [], log.start_poses()
     for one in found:
@@ -210,6 +211,7 @@ def refined_flight(log: Flight, found: Sequence[PairInliers]) -> RefinedFlight:
         log,
         [TrackShard.of(tracks_by_ref([one for one in fitted if len(one) >= LEAST_MATCHES], log.logged_poses))],
         covisible_pairs(log),
+        options=options,
     )
 
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from pipeline._released.consistent_matches import select_matches
 from pipeline.depth.estimation import DepthLimits, estimate_depths
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import Floats
@@ -23,13 +22,13 @@ from pipeline.geometry.poses import (
 )
 from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_vector
 from pipeline.geometry.transfer import VirtualView
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
-from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
+from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.flight.bundle_adjustment import logged_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
 from pipeline.refinement.pair.refined_pair import keep_logged_pose
 from pipeline.refinement.pair.relative_pose import refine_pair
 from tests.support.scenes.pixel_noise import drawn, slanted
-from tests.support.scenes.refinement_scenes import DEG, matched, named, placement
+from tests.support.scenes.refinement_scenes import DEG, matched, named, placement, refined_flight
 
 TRUE = Camera("brown", 1600, 1200, 1121.3, 1119.8, 803.2, 595.1, (-0.03, 0.01, 0.0004, -0.0003, 0.0), 0.027)
 LENS = LensSigmas(0.01, 0.002, 8.0, 4.0, 0.02)
@@ -189,8 +188,7 @@ def depth_errors(drawn_flight: Redraw, mode: str) -> tuple[Floats, Floats]:
     cameras, lens_errors = log.cameras, logged_flight(log, near).lens_errors
     flight = None
     if mode == "flight":
-        tracks = tracks_by_ref(select_matches(log, drawn_flight.matches)[0], log.logged_poses)
-        flight = refine_flight(log, [TrackShard.of(tracks)], near)
+        flight = refined_flight(log, drawn_flight.matches)
         cameras, lens_errors = flight.cameras, dict(flight.lens_errors)
     velocities, errors, sigmas = log.velocities(), [], []
     for some, true in zip(drawn_flight.matches, drawn_flight.depths, strict=True):

@@ -1,0 +1,88 @@
+"""The rules of the adjustment and of its error model. `make bench-rules` shows what each earns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.engine.rules import rule
+from pipeline.refinement.flight.focal_length import DETERMINED_SHARE
+
+
+@dataclass(frozen=True, slots=True)
+class AdjustmentOptions:
+    """No settings for users."""
+
+    # Errors of the log that many photos share.
+
+    # A gimbal reports what it believes. Sigma of the slow drift of its pitch and roll, deg.
+    tilt_drift_deg: float = rule(0.4, off=0.0)
+    # Sigma of a gimbal's lean towards one side of the site, whatever its heading, deg.
+    horizon_deg: float = rule(0.5, off=0.0)
+    # x
+    tilt_by_noise: bool = rule(True, off=False)
+    # The compass drifts by as much as the logged yaw scatters about the first poses.
+    yaw_drift: bool = rule(True, off=False)
+    # Sigma of the scale of barometric heights, as a share: air that is 3 K warmer makes them 1 % too low.
+    barometer_scale: float = rule(0.03, off=0.0)
+    # Only larger climbs show that scale, m. Smaller ones are mostly noise and drift.
+    least_climb_m: float = rule(10.0, off=0.0)
+    # If log and photos differ by a larger share of a climb, no weather explains it: the logged height is wrong.
+    same_climb_share: float = rule(0.25, off=np.inf)
+    # Fewer photos that are far from the others have wrong positions. They are no second drone.
+    fewest_of_drone: int = rule(3, off=0)
+    # After a longer pause, mount and position have new errors, s. A change of batteries takes longer.
+    takeoff_pause_s: float = rule(120.0, off=np.inf)
+    # x
+    delay: bool = rule(True, off=False)
+    # x
+    drift_per_noise: bool = rule(True, off=False)
+    # x
+    first_noise: bool = rule(True, off=False)
+    # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.
+    shutter_turn_share: float = rule(0.2, off=0.0)
+
+    # The lens.
+
+    # Sigma of each term of the distortion that the usual lens model lacks, in half diagonals: 0.2 px at 1600 x 1200.
+    residual_distortion: float = rule(2e-4, off=0.0)
+    # A focal length stays as given if the photos leave more than this share of its sigma.
+    open_focal_share: float = rule(DETERMINED_SHARE, off=np.inf)
+    # A lens parameter that moves by more prior sigmas was given wrong, and the priors of that lens widen.
+    wrong_lens_sigmas: float = rule(4.0, off=np.inf)
+
+    # Weights and outliers.
+
+    # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
+    log_noise: bool = rule(True, off=False)
+    # The weight of the matches follows the scatter of their residuals: neighbours have similar errors.
+    match_scatter: bool = rule(True, off=False)
+    # All photos share this error of the lens model in each part of the image, px of 1600. The matches lose so much
+    # weight that the sigmas of the lens cover it.
+    lens_model_error_px: float = rule(0.16, off=0.0)
+    # The first round divides the weight of the matches by this factor, which is about what real flights end with.
+    first_inflation: float = rule(20.0, off=1.0)
+    # A logged position or attitude that is off by more sigmas loses its weight.
+    wrong_pose_sigmas: float = rule(5.0, off=np.inf)
+    # A pair with fewer matches is left out.
+    fewest_matches: int = rule(20, off=0)
+    # A pair whose median residual has more sigmas is set aside.
+    wrong_pair_sigmas: float = rule(6.0, off=np.inf)
+
+    # What the normal equations leave out of the stated errors.
+
+    # More photos of a camera determine its lens no better: the errors of a lens model do not average out.
+    most_lens_photos: float = rule(50.0, off=np.inf)
+    # The difference to a map whose gimbal may drift by this angle counts as one sigma, deg.
+    other_gimbal_drift_deg: float = rule(3.0, off=0.0)
+    # The difference to a map whose logged heights may drift by this distance counts as one sigma, m.
+    other_height_drift_m: float = rule(3.0, off=0.0)
+    # The difference to a map that blames the photos counts as one sigma: its log drifts only as usual, and its
+    # matches have a tenth of their weight.
+    other_match_weight: bool = rule(True, off=False)
+    # Each control point is left out in turn. If they are further off than their sigmas allow, all sigmas grow.
+    control_check: bool = rule(True, off=False)
+
+
+DEFAULT_OPTIONS = AdjustmentOptions()

@@ -14,7 +14,7 @@ override CLONES := $(value CLONES)
 override SEASON := $(value SEASON)
 export WORKFLOW OUT CLONES SEASON
 
-.PHONY: help example run season data test test-slow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -22,6 +22,7 @@ help:
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
 	@echo "make test-slow               run the other tests: the slow ones, and those on real data"
+	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
 	@echo "make coverage                list the share of lines that the quick tests reach (ALL=1 for all tests)"
@@ -74,11 +75,24 @@ season: $(CORE)
 data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
+# COVERAGE=1 also measures the share of lines that the tests reach, and fails below that in pyproject.toml.
 test: $(READY)
+ifdef COVERAGE
+	$(BIN)/coverage erase
+	$(BIN)/coverage run $(PYTEST) $(if $(ALL),,-m 'not ($(SLOW))')
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report --skip-covered
+else
 	$(BIN)/python $(PYTEST) -m 'not ($(SLOW))'
+endif
 
 test-slow: $(READY)
 	$(BIN)/python $(PYTEST) -m '$(SLOW)'
+
+# Other vector instructions give other last digits. No test may depend on them.
+test-narrow: $(READY)
+	NUMBA_CPU_NAME=generic NPY_DISABLE_CPU_FEATURES='X86_V3 X86_V4 AVX512_ICL AVX512_SPR' OPENBLAS_CORETYPE=Nehalem \
+	OPENCV_CPU_DISABLE=AVX,FP16,AVX2,AVX512-SKX OPENCV_IPP=sse42 $(BIN)/python $(PYTEST) $(OPTIONS)
 
 test-data: $(CORE)
 	$(BIN)/python -m tests.support.real_data
@@ -86,11 +100,8 @@ test-data: $(CORE)
 test-windows: $(CORE)
 	tests/windows/wine.sh $(BIN)/python "$${OUT:-runs/windows}"
 
-coverage: $(READY)
-	$(BIN)/coverage erase
-	$(BIN)/coverage run $(PYTEST) $(if $(ALL),,-m 'not ($(SLOW))')
-	$(BIN)/coverage combine --quiet
-	$(BIN)/coverage report --skip-covered
+coverage:
+	$(MAKE) test COVERAGE=1
 
 fuzz: $(READY)
 	EPITRANSFER_FUZZ=10000 $(BIN)/python $(PYTEST) -m 'fuzz or hypothesis'
@@ -140,7 +151,8 @@ bench-truth: $(READY)
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
 # Takes about an hour. OPTIONS='dense --rule NAME' tries one rule.
-bench-rules: $(READY) data
+bench-rules: $(READY)
+	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer pairs'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)

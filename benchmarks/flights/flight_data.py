@@ -161,11 +161,25 @@ FLIGHTS = {
 }
 
 
+# Pairs with measured depths, by Middlebury College and ETH Zurich, for research: the folders with the files of each.
+PAIRS_SOURCE = PublicFlight("lliu00/RAFT-Stereo", "242dc2750fd9b2ac758852c9a4a7b094ec70c457", "datasets", 0)
+_MIDDLEBURY = ("Adirondack", "ArtL", "Jadeplant", "Motorcycle", "MotorcycleE", "Pipes", "Playroom", "Teddy")
+_ETH3D = [f"{scene}_{k}{size}" for scene in ("delivery_area", "electro", "playground") for k in "123" for size in "ls"]
+PAIRS = {name: (f"Middlebury/MiddEval3/trainingQ/{name}",) * 2 for name in _MIDDLEBURY} | {
+    name: (f"ETH3D/two_view_training/{name}", f"ETH3D/two_view_training_gt/{name}")
+    for name in (*_ETH3D, "forest_1s", "forest_2s")
+}
+
+
 def flight_name(text: str) -> str:
     """Checks the name of a flight on the command line."""
     if text not in FLIGHTS:
         raise argparse.ArgumentTypeError(f"unknown flight {text}; choose from {', '.join(FLIGHTS)}")
     return text
+
+
+def _flight_or_pairs(text: str) -> str:
+    return text if text == "pairs" else flight_name(text)
 
 
 def _git(clone: Path, *arguments: str) -> bytes:
@@ -239,10 +253,30 @@ def lay_out(flight: PublicFlight, out: Path, clones: Path | None = None, server:
     return True
 
 
+def lay_out_pairs(out: Path, clones: Path | None = None, server: str = _SERVER) -> bool:
+    """Writes a folder for each of the PAIRS, all or none; returns False if they are already there."""
+    if out.exists():
+        return False
+    out.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
+        source, new = PAIRS_SOURCE, Path(scratch, "pairs")
+        clone = _find_clone(source, clones) if clones else _download(source, server, Path(scratch, "clone"))
+        for name, (photos, truth) in PAIRS.items():
+            (new / name).mkdir(parents=True)
+            for folder, files in ((photos, "im0.png im1.png calib.txt"), (truth, "disp0GT.pfm mask0nocc.png")):
+                for file in files.split():
+                    place = f"{source.commit}:{source.folder}/{folder}/{file}"
+                    (new / name / file).write_bytes(_git(clone, "show", place))
+        new.rename(out)
+    return True
+
+
 def main() -> int:
     """Lays out the chosen flights; one that fails does not stop the others."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("flights", nargs="*", type=flight_name, help="default: all")
+    parser.add_argument(
+        "flights", nargs="*", type=_flight_or_pairs, help="default: all flights; `pairs` are with truth"
+    )
     parser.add_argument("--cache", type=Path, default=CACHE, help="default: flights/, where the workflows look")
     parser.add_argument("--clones", type=Path, help="folder with clones named OWNER/NAME or NAME; replaces downloads")
     options = parser.parse_args()
@@ -251,7 +285,10 @@ def main() -> int:
     failed = False
     for name in options.flights or FLIGHTS:
         try:
-            if lay_out(FLIGHTS[name], options.cache / name, options.clones):
+            if name == "pairs":
+                if lay_out_pairs(options.cache / name, options.clones):
+                    print(f"{name}: {len(PAIRS)} pairs in {options.cache / name}", flush=True)
+            elif lay_out(FLIGHTS[name], options.cache / name, options.clones):
                 print(f"{name}: {FLIGHTS[name].photos} photos in {options.cache / name}", flush=True)
         except FlightDataError as error:
             print(f"{name}: {error}", file=sys.stderr)

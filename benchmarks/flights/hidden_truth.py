@@ -36,7 +36,7 @@ from tests.support.files.tag_damages import EditedPhoto
 _SAME_PIXEL_PX, _FEWEST_POINTS = 1.0, 100
 _GIMBAL = ("horizon", "heading", "barometer", "drones")
 # By flight: the number of its subsets, and its damages. Larger flights are damaged in their first 32 photos.
-_PLAN = {
+PLAN = {
     "swindale": (15, ()),
     "mirafiori": (0, ("gnss",) * 4 + tuple(f"gnss+{name}" for name in _GIMBAL) * 2 + ("horizon", "heading")),
     "h20t": (15, _GIMBAL),
@@ -68,7 +68,8 @@ class Case:
         return f"{self.flight}-{self.label}"
 
 
-def _photos(flight: str) -> list[Path]:
+def list_photos(flight: str) -> list[Path]:
+    """Empty if the flight is not there."""
     folder = CACHE / flight / "photos"
     if flight == "mirafiori" and (shared := shared_folder()):
         folder = shared / "data" / "flights" / "mirafiori_rtk_strips"
@@ -77,7 +78,7 @@ def _photos(flight: str) -> list[Path]:
 
 def list_cases(flight: str, truth: Path) -> Iterator[Case]:
     """In turn 8 photos in a row, the 16 nearest to one place and 24 in a row; then the damaged copies."""
-    files, (count, damages) = {file.stem: file for file in _photos(flight)}, _PLAN[flight]
+    files, (count, damages) = {file.stem: file for file in list_photos(flight)}, PLAN[flight]
     frames = pd.read_parquet(truth / "frames.parquet").query("usable").sort_values(["time", "frame_id"])
     places, photos = frames[["east_m", "north_m"]].to_numpy(), np.array([files[name] for name in frames.frame_id])
     if flight == "swindale":
@@ -95,7 +96,8 @@ def list_cases(flight: str, truth: Path) -> Iterator[Case]:
         yield Case(flight, f"{k}-{names}", [*photos[:_MOST_DAMAGED]], names.split("+"))
 
 
-def _write_photos(case: Case, folder: Path) -> None:
+def write_photos(case: Case, folder: Path) -> None:
+    """Replaces the folder."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     if not case.damages:
@@ -111,16 +113,22 @@ def _write_photos(case: Case, folder: Path) -> None:
         photos = [folder / photo.name for photo in photos]
 
 
+def list_arguments(case: Case, folder: Path) -> list[str | Path]:
+    """The command line that maps FOLDER/photos into FOLDER/run."""
+    words: list[str | Path] = ["run", "--photos", folder / "photos", "--out", folder / "run", "--to", "fuse"]
+    if case.flight == "swindale":
+        words += ["--logs", CACHE / "swindale" / "ImageGeolocation.csv"]
+        words += ["--set", f"refine.control_points={CACHE / 'swindale' / 'gcp_list.txt'}"] * (case.label == "truth")
+    return words
+
+
 def run_case(options: argparse.Namespace, case: Case) -> int:
     """Maps a case; returns the exit code. Stages that are up to date are kept, unless `--from` names them."""
     folder = options.out / case.name
     if options.score_only:
         return int(not (folder / "run" / "points").is_dir())
-    _write_photos(case, folder / "photos")
-    command = [*options.program, "run", "--photos", folder / "photos", "--out", folder / "run", "--to", "fuse"]
-    if case.flight == "swindale":
-        command += ["--logs", CACHE / "swindale" / "ImageGeolocation.csv"]
-        command += ["--set", f"refine.control_points={CACHE / 'swindale' / 'gcp_list.txt'}"] * (case.label == "truth")
+    write_photos(case, folder / "photos")
+    command = [*options.program, *list_arguments(case, folder)]
     if options.first and (folder / "run" / "points").is_dir():
         command += ["--from", options.first]
     with (folder / "log").open("wb") as log:
@@ -180,13 +188,13 @@ def summarize(rows: pd.DataFrame) -> str:
 def main() -> None:
     """Maps the truth of each flight, then its cases; also writes the rows to OUT/rows.json."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("flights", nargs="*", metavar="FLIGHT", help=f"default: {' '.join(_PLAN)}")
+    parser.add_argument("flights", nargs="*", metavar="FLIGHT", help=f"default: {' '.join(PLAN)}")
     parser.add_argument("--from", dest="first", metavar="STAGE", help="run again from this stage")
     add_run_options(parser, "runs/truth")
     options = parser.parse_args()
-    if unknown := sorted({*options.flights} - _PLAN.keys()):
+    if unknown := sorted({*options.flights} - PLAN.keys()):
         parser.error(f"unknown flight {unknown[0]}")
-    truths = [Case(name, "truth", photos) for name in options.flights or _PLAN if (photos := _photos(name))]
+    truths = [Case(name, "truth", photos) for name in options.flights or PLAN if (photos := list_photos(name))]
     folders, rows = {one.flight: options.out / one.name / "run" for one in truths}, []
     with ThreadPoolExecutor(options.jobs) as pool:
         if any([*pool.map(partial(run_case, options), truths)]):

@@ -61,6 +61,19 @@ def lose_rtk(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
         photo.remove_xmp(r"Rtk\w+|GPSXYAccuracy|GPSZAccuracy")
 
 
+def raise_last_third(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
+    """The last third of the photos is logged 15 to 25 m too high, as after a take-off from a lower place."""
+    later = photos[2 * len(photos) // 3 :]
+    _move(later, np.tile((0.0, 0.0, rng.uniform(15.0, 25.0)), (len(later), 1)))
+
+
+def misplace_photos(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
+    """One position is 900 m off. Two others are 4 m too high, and two pitches 3 deg."""
+    some = [photos[k] for k in rng.choice(len(photos), 5, replace=False)]
+    _move(some[:3], np.array([(900.0, 0.0, 0.0), (0.0, 0.0, 4.0), (0.0, 0.0, 4.0)]))
+    _add_pitch(some[3:], np.full(2, 3.0))
+
+
 def _times(photos: Sequence[EditedPhoto]) -> Floats:
     times = [read_photo(str(photo.path)).time for photo in photos]
     return np.array([(time - min(times)).total_seconds() for time in times])
@@ -90,4 +103,6 @@ DAMAGES: dict[str, Damage] = {
     "barometer": drift_barometer,
     "drones": use_two_drones,
     "gnss": lose_rtk,
+    "step": raise_last_third,
+    "outliers": misplace_photos,
 }

@@ -22,6 +22,7 @@ from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import fill_gaps, resample
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
@@ -63,7 +64,7 @@ class SurfaceLayer(MapLayer):
     """The heights, with what a reader must know of each."""
 
     values: Singles
-    is_measured: Bools  # whether points are near
+    is_measured: Bools  # whether the cell or one of its eight neighbours has a point
     sigmas_m: Singles | None  # of the points, and from relief and gaps within a cell; None for an unusable map
     area_m2: float
 
@@ -118,7 +119,7 @@ def build_map_layers(
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
     )
-    surface = _shaded_surface(site, drape, points, sample, _nearest(of_points, extent, grid))
+    surface = _shaded_surface(site, drape, points, sample, resample(fill_gaps(of_points)[0], extent, grid))
     return (
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(judge_run(run.recorded)) else [surface, *sigmas]),
@@ -150,13 +151,6 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
     return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
 
 
-def _nearest(values: AnyArray, source: Grid, target: Grid) -> AnyArray:
-    """The values at the cells of another grid. Unlike interpolation, it does not widen the gaps."""
-    x, y = target.centres()
-    rows, columns = ((source.north - y) // source.cell).astype(int), ((x - source.west) // source.cell).astype(int)
-    return values[np.ix_(rows.clip(0, source.rows - 1), columns.clip(0, source.columns - 1))]
-
-
 def _cell_heights(site: CoarseSite, drape: Drape, sample: pa.Table) -> tuple[Singles, Singles]:
     """The mean height of the points in each cell, in their unit, and how far places in the cell differ from it, m.
 
@@ -180,14 +174,16 @@ def _shaded_surface(
 ) -> SurfaceLayer:
     """Heights as colours, lit by a sun; `sigmas_m` are those of the points near each cell."""
     shown, (height, spread_m) = site.covers(drape.grid), _cell_heights(site, drape, sample)
-    values = np.where(shown, height, np.nan)
+    values, has_points = np.where(shown, height, np.nan), np.zeros(shown.shape, np.uint8)
+    has_points.flat[drape.grid.cell_numbers(numpy_columns(sample, ("x", "y")))[0]] = 1
+    is_near = cv2.dilate(has_points, np.ones((3, 3), np.uint8)) > 0
     east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
     light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
     picture = _with_alpha(colours * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None], shown)
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
-        is_measured=np.isfinite(sigmas_m) & ~drape.is_gap, sigmas_m=np.hypot(sigmas_m, spread_m).astype(np.float32),
+        is_measured=is_near, sigmas_m=np.hypot(sigmas_m, spread_m).astype(np.float32),
         area_m2=float(np.count_nonzero(shown) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
 

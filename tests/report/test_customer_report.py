@@ -10,6 +10,7 @@ import pypdfium2
 import pytest
 import shapely
 from PIL import Image
+from scipy.spatial import KDTree
 
 from pipeline.engine.verdict import Doubt, Judgement, VerdictReason
 from pipeline.measuring.areas import Area
@@ -81,6 +82,19 @@ def test_the_heights_of_the_tools_are_within_their_sigmas(small_run, small_fligh
     sigmas = surface.sigmas_m.ravel()[cells][surface.is_measured.ravel()[cells]]
     assert np.mean(np.abs(errors[np.isfinite(errors)]) < 2.0 * sigmas[np.isfinite(errors)]) > 0.9
     assert 0.9 < np.median(sigmas) / np.median(pq.read_table(small_run / "points")["sigma_z_m"]) < 1.5
+
+
+def test_the_tools_have_a_height_at_every_point_on_the_map_and_none_far_from_all(small_run):
+    surface = find_surface(build_map_layers(gathered(small_run)))
+    table = pq.read_table(small_run / "points", columns=["x", "y"])
+    points, shown = np.column_stack([table["x"], table["y"]]), np.isfinite(surface.values)
+    middles = np.stack(np.meshgrid(*surface.grid.centres()), axis=-1)[shown]
+    cells_away = KDTree(points).query(middles, p=np.inf)[0] / surface.grid.cell
+    has_height = (surface.is_measured & np.isfinite(surface.sigmas_m))[shown]
+    assert has_height[cells_away < 1.4].mean() > 0.99
+    assert has_height[cells_away < 0.5].all()
+    assert (cells_away > 1.6).any()
+    assert not has_height[cells_away > 1.6].any()
 
 
 def test_the_pdf_has_the_users_texts_and_volumes_at_their_place(small_run, tmp_path):

@@ -79,7 +79,10 @@ def page(tmp_path):
 
 
 def open_ground(run, flight):
-    """Points of the run with level ground all around them, by the LiDAR: x, y, z, sigma; from west to east."""
+    """Points of the run with level ground all around them, by the LiDAR: x, y, z, sigma; from west to east.
+
+    The page shows the mean of a cell. It is near each of these points, whichever others share the cell.
+    """
     table = pq.read_table(run / "points", columns=["x", "y", "z", "sigma_z_m"])
     points = np.column_stack([column.to_numpy() for column in table.columns])
     lidar = np.concatenate([laspy.read(tile).xyz for tile in (flight / "lidar").iterdir()])
@@ -87,7 +90,8 @@ def open_ground(run, flight):
 
     def is_level(point):
         near = [tree.query_ball_point(point[:2], 3.0) for tree in trees]
-        return len(near[1]) > 7 and max(np.ptp(lidar[near[0], 2]), np.ptp(points[near[1], 2])) < 0.8
+        scatter_m = np.abs(points[near[1], 2] - point[2]).max()
+        return len(near[1]) > 9 and np.ptp(lidar[near[0], 2]) < 0.8 and scatter_m < 0.25
 
     return np.array(sorted(filter(is_level, points), key=lambda point: point[0]))
 

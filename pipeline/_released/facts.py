@@ -109,7 +109,8 @@ def _parameters(facts: RefineFacts) -> list[EstimatedParameter]:
     found = []
     for label, one in facts.shared_errors.items():
         name, scale = names.get(label.partition(", camera ")[0], label), 0.01 if one.unit == "%" else 1.0
-        found.append(EstimatedParameter(name, scale * one.correction, scale * one.sigma, scale * one.prior_sigma))
+        values = scale * one.correction, scale * one.sigma, scale * one.prior_sigma
+        found.append(EstimatedParameter(name, *values, one.determined))
     return found
 
 

@@ -6,9 +6,10 @@ The keys of later stages are digests of these facts. Runs of earlier versions la
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from typing import Any, ClassVar, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 Json = Mapping[str, Any]
 _Value = TypeVar("_Value")
@@ -162,6 +163,13 @@ class MatchFacts(StageFacts):
     pairs_by_sift: int = 0
 
 
+class ParameterKind(StrEnum):
+    """What an estimated parameter is, as far as a decision depends on it."""
+
+    FOCAL_LENGTH = "focal_length"
+    OTHER = "other"
+
+
 class SharedError(Facts):
     """An `EstimatedParameter` in the unit that people read."""
 
@@ -169,6 +177,8 @@ class SharedError(Facts):
     correction: float
     sigma: float
     prior_sigma: float
+    kind: ParameterKind = ParameterKind.OTHER
+    determined: bool = True  # False for a focal length that the photos do not determine
 
 
 class CheckedDifference(Facts):
@@ -178,7 +188,7 @@ class CheckedDifference(Facts):
 
 
 class CheckedSigmas(Facts):
-    """A `SelfCheck`."""
+    """A `SelfCheck`. Only runs of earlier versions have `focal`, `heights` and `lens_factor`."""
 
     focal: CheckedDifference | None = None
     heights: CheckedDifference | None = None
@@ -284,6 +294,23 @@ class RefineFacts(StageFacts):
     checkpoints: CheckpointErrors | None = None
     checkpoints_left_out: Sequence[str] = ()
     checkpoints_far_off: Sequence[str] = ()  # those of them that have enough marks
+
+    @field_validator("shared_errors")
+    @classmethod
+    def _upgrade_errors(cls, errors: dict[str, SharedError]) -> dict[str, SharedError]:
+        """Earlier versions recorded only a label, and judged a focal length by its sigma: 1 %, and 0.7 of its prior."""
+        for label, error in errors.items():
+            if "kind" not in error.model_fields_set and label.startswith("focal length"):
+                gained = error.sigma < 0.7 * error.prior_sigma or abs(error.correction) > error.prior_sigma
+                new = {"kind": ParameterKind.FOCAL_LENGTH, "determined": error.sigma <= 1.0 and gained}
+                # The new fields count as not given, so that the JSON and its digest stay.
+                errors[label] = SharedError.model_construct(error.model_fields_set, **dict(error) | new)
+        return errors
+
+    @property
+    def focal_lengths(self) -> list[SharedError]:
+        """The corrections of the focal lengths, %, one for each camera."""
+        return [error for error in self.shared_errors.values() if error.kind is ParameterKind.FOCAL_LENGTH]
 
     @property
     def is_tied(self) -> bool:

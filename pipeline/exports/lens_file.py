@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.facts import SharedError
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.flight import cameras_from_table, lens_sigmas_from_table, numpy_column
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import READOUT, Camera, LensSigmas
+from pipeline.refinement.flight.focal_length import is_determined
 
-# A focal length that keeps more of its sigma than this owes more to its prior than to the photos.
-_UNDETERMINED_SHARE = 0.7
 # Places of k1, k2, k3, p1 and p2 among the lens parameters.
 _DISTORTION = slice(4, READOUT)
 
@@ -29,10 +29,10 @@ class RefinedLens:
     camera: Camera
     sigmas: LensSigmas
     photos: int  # that were refined with it
-    is_determined: bool  # whether the photos tell more of the focal length than was known before
+    is_determined: bool  # whether the photos determine the focal length
 
 
-def find_refined_lenses(tables: Mapping[str, pa.Table]) -> list[RefinedLens]:
+def find_refined_lenses(tables: Mapping[str, pa.Table], focal_lengths: Sequence[SharedError] = ()) -> list[RefinedLens]:
     """The lenses from `frames`, `poses`, `cameras` and `refined_cameras`; that of most photos first."""
     frames, poses, table = tables["frames"], tables["poses"], tables["refined_cameras"]
     camera_of = dict(zip(numpy_column(frames, "frame_id"), numpy_column(frames, "camera_id"), strict=True))
@@ -40,18 +40,17 @@ def find_refined_lenses(tables: Mapping[str, pa.Table]) -> list[RefinedLens]:
     given, refined = cameras_from_table(tables["cameras"]), cameras_from_table(table)
     priors = lens_sigmas_from_table(table)
     covariances = dict(zip(refined, np.reshape(table.column("lens_covariance").to_pylist(), (-1, 10, 10)), strict=True))
-    return [
-        RefinedLens(
-            name,
-            refined[name],
-            _summarize_errors(refined[name], covariances[name], given[name].fx),
-            count,
-            bool(np.sqrt(covariances[name][0, 0]) < _UNDETERMINED_SHARE * priors[name].focal),
-        )
-        for name, count in photos.most_common()
-        # Runs of the first version took every lens as exact.
-        if covariances[name].any()
-    ]
+
+    def describe(name: str) -> RefinedLens:
+        sigma = np.sqrt(covariances[name][0, 0])
+        # The facts name no camera, but have the sigma of its focal length.
+        fact = min(focal_lengths, key=lambda focal: abs(focal.sigma - 100.0 * sigma), default=None)
+        determined = fact.determined if fact else bool(is_determined(sigma, priors[name].focal))
+        sigmas = _summarize_errors(refined[name], covariances[name], given[name].fx)
+        return RefinedLens(name, refined[name], sigmas, photos[name], determined)
+
+    # Runs of the first version took every lens as exact.
+    return [describe(name) for name, _ in photos.most_common() if covariances[name].any()]
 
 
 def _summarize_errors(camera: Camera, covariance: Floats, given_fx: float) -> LensSigmas:
@@ -80,7 +79,7 @@ def write_lens_file(lens: RefinedLens, path: Path, verdict: Judgement | None = N
         "%YAML 1.1",
         "---",
         f"# The lens of {lens.camera_id!a}, as EpiTransfer refined it with {lens.photos} photos.",
-        *([] if lens.is_determined else ["# These photos hardly improved the focal length."]),
+        *([] if lens.is_determined else ["# These photos do not determine the focal length."]),
         f"image_width: {camera.width}",
         f"image_height: {camera.height}",
         "camera_name: camera",

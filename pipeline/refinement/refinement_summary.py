@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import asdict
 
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import CheckedSigmas, RefineFacts, SharedError
+from pipeline.engine.facts import CheckedSigmas, ParameterKind, RefineFacts, SharedError
 from pipeline.engine.progress import pluralize
+from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 
-_WRONG_LENS_SIGMAS = 4.0
-# Report a parameter if the images at least halve its uncertainty.
-_MAX_SIGMA_RATIO = 0.5
+_WRONG_LENS_SIGMAS = 4.0  # of its prior; a focal length that moves farther belongs to another camera
 _ONLY_IN_REPORT = frozenset(
     {"aspect", "cx", "cy", "k1", "k2", "k3", "p1", "p2", "datum_east_m", "datum_north_m", "datum_up_m"}
 )
@@ -61,7 +61,7 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     return facts | RefineFacts(
         shared_errors=_label_parameters(flight.systematic_errors),
         log_noise=dict(flight.noise_factors),
-        self_check=CheckedSigmas.of(flight.check.facts()),
+        self_check=CheckedSigmas.of(asdict(flight.check) | {"factor": flight.check.factor}),
         parts=flight.n_components,
         settled=flight.converged,
         frames_refined=sum(frame.refined for frame in flight.frames.values()),
@@ -89,20 +89,18 @@ def summarize_refinement(pairs: str, mode: str, facts: RefineFacts, parameters: 
     if mode != FLIGHT:
         return f"{text} ({facts.share_of_pairs_refined:.0%} of the pairs; the others keep their logged poses)"
     corrections = [
-        f"{label} {shown.correction:+.3g} ± {shown.sigma:.2g} {shown.unit}"
-        for one, (label, shown) in zip(parameters, facts.shared_errors.items(), strict=True)
-        if one.sigma < _MAX_SIGMA_RATIO * one.prior_sigma and one.name not in _ONLY_IN_REPORT
+        f"{label} {error.correction:+.3g} ± {error.sigma:.2g} {error.unit}"
+        for parameter, (label, error) in zip(parameters, facts.shared_errors.items(), strict=True)
+        if parameter.name not in _ONLY_IN_REPORT
+        and (error.determined if parameter.name == "focal" else is_determined(error.sigma, error.prior_sigma))
     ]
-    return f"{text}; corrects {', '.join(corrections)}" if corrections else text
+    text += f"; corrects {', '.join(corrections)}" if corrections else ""
+    return text if facts.settled else f"{text}; not converged"
 
 
 def warn_of_refinement(facts: RefineFacts, parameters: Sequence[EstimatedParameter] = ()) -> list[str]:
     """Warnings about a refined flight, from `measure_refinement` and its estimated parameters."""
     warnings = []
-    if not facts.settled:
-        warnings.append(
-            "the refinement did not converge; compare the poses with those of refine.mode=pair before you use them"
-        )
     if facts.parts > 1:
         warnings.append(
             f"the flight falls into {facts.parts} parts that no photo pair connects, so they fit together only as "
@@ -132,9 +130,10 @@ def _label_parameters(found: Sequence[EstimatedParameter]) -> dict[str, SharedEr
         seen[one.name] += 1
         label, unit = _PARAMETER_LABELS[one.name]
         scale = {"deg": np.degrees(1.0), "%": 100.0}.get(unit, 1.0)
-        values = {"correction": one.value, "sigma": one.sigma, "prior_sigma": one.prior_sigma}
+        kind = ParameterKind.FOCAL_LENGTH if one.name == "focal" else ParameterKind.OTHER
+        correction, sigma, prior_sigma = (float(f"{x * scale:.6g}") for x in (one.value, one.sigma, one.prior_sigma))
         out[label if seen[one.name] == 1 else f"{label}, camera {seen[one.name]}"] = SharedError(
-            unit=unit, **{name: float(f"{value * scale:.6g}") for name, value in values.items()}
+            unit=unit, correction=correction, sigma=sigma, prior_sigma=prior_sigma, kind=kind, determined=one.determined
         )
     return out
 

@@ -10,11 +10,11 @@ from pipeline.engine.facts import CheckpointErrors, MapAccuracy, RunFacts
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
-from pipeline.refinement.flight.self_check import describe_growth
 
 # An error of the whole map above this many times the usual one is worth a remark.
 MUCH = 3.0
 _MOST_PARTS_LISTED = 5
+_NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 
 
 class _Topic(Enum):
@@ -38,7 +38,10 @@ def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
     ]
     if expected and not is_unusable(judgement):
         sentences += [text for _, text in _sentences(facts, expected)]
-        sentences.append(describe_growth(facts.refine.self_check.to_json()))
+        if (check := facts.refine.self_check).factor >= _NOTABLE_GROWTH:
+            off = check.control and f"Control points are {check.control.size:.2f} m off when left out,"
+            growth = f"the sigmas of the poses are {check.factor:.1f} times larger"
+            sentences.append(f"{off or 'Results differ'} more than predicted, so {growth}.")
     return " ".join(filter(None, sentences))
 
 

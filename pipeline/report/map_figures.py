@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.verdict import is_unusable, judge_run
+from pipeline.engine.verdict import is_unusable
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools, Bytes, Floats
@@ -307,7 +307,7 @@ def cloud_figures(run: RunData) -> list[Figure]:
         "height": _colours_by_value(shown.xyz[:, 2], ground.axes[2]),
         "sigma": _colours_by_value(shown.sigma_m, "sigma of the position (m)"),
     }
-    if is_unusable(judge_run(run.recorded)):
+    if is_unusable(run.judgement):
         del colours["sigma"]
     buttons = [
         {"label": name, "method": "restyle", "args": [{f"marker.{key}": [v] for key, v in look.items()}, [0]]}

@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.engine.verdict import is_unusable, judge_run
+from pipeline.engine.verdict import is_unusable
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.units import unit_symbols
@@ -122,7 +122,7 @@ def build_map_layers(
     surface = _shaded_surface(site, drape, points, sample, resample(fill_gaps(of_points)[0], extent, grid))
     return (
         *([photo] if photo else []),
-        *([replace(surface, sigmas_m=None)] if is_unusable(judge_run(run.recorded)) else [surface, *sigmas]),
+        *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
 

@@ -1,4 +1,4 @@
-"""What to distrust in a run."""
+"""What to distrust in a run: the reasons of its verdict, and what the summary above them does not say."""
 
 from __future__ import annotations
 
@@ -7,28 +7,21 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pipeline.engine.facts import OWN_SWEEPS, RefineFacts, require
-from pipeline.engine.progress import format_length, pluralize
-from pipeline.engine.verdict import Doubt, Judgement, is_unusable, judge_run
-from pipeline.refinement.refinement_summary import warn_of_refinement
-from pipeline.report.accuracy_statement import MUCH, describe_coverage
+from pipeline.engine.facts import OWN_SWEEPS
+from pipeline.engine.progress import pluralize
+from pipeline.engine.verdict import Judgement
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
 from pipeline.report.run_data import RunData, required_checkpoints
 
 # Serious are the reasons of the verdict, and nothing else.
 RANKS = SERIOUS, CAUTION, NOTE = ("serious", "caution", "note")
-# Shares of Gaussian errors within one and two sigmas, and how far the observed shares may be off.
-GAUSSIAN_SHARES = {1: 0.6827, 2: 0.9545}
-WITHIN_TOLERANCE = {1: 0.10, 2: 0.05}
-# A bin is reported if its error is this many times the overall error and it has at least this many pixels.
-BIN_TIMES, BIN_LEAST = 1.5, 100
-# Shares above which rejected depths, matches without a reference and pixels not common to all methods are reported.
-MASKED_SHARE, UNSEEN_SHARE, UNCOMMON_SHARE = 0.3, 0.3, 0.5
-# A shift is reported if it is larger than both.
-_SHIFT_M, _SHIFT_SIGMAS = 0.05, 3.0
-# With this share of the photos in the largest part, the others are only worth a note.
-_WHOLE_SHARE = 0.9
+BIN_TIMES = 1.5  # a bin is reported if its error is 1.5 times the overall error
+BIN_LEAST = 100  # pixels; the error of a smaller bin is chance
+MASKED_SHARE = 0.3  # of the depths; more rejected ones are reported
+UNCOMMON_SHARE = 0.5  # of the pixels; more that another method lacks are reported
+_SHIFT_M = 0.05  # a shift of the points below 5 cm is not reported
+_SHIFT_SIGMAS = 3.0  # nor is one that chance explains
 
 Numbers = Mapping[str, Any]
 
@@ -44,7 +37,7 @@ class QualityIssue:
 
 def find_issues(run: RunData, numbers: Numbers) -> list[QualityIssue]:
     """All issues, the most serious first, from the run and `report_numbers`."""
-    found = [issue for rule in RULES for issue in rule(run, numbers)]
+    found = [*list_serious_issues(run.judgement), *(issue for rule in RULES for issue in rule(run, numbers))]
     return sorted(found, key=lambda issue: RANKS.index(issue.rank))
 
 
@@ -53,34 +46,20 @@ def list_serious_issues(judgement: Judgement | None) -> list[QualityIssue]:
     return [QualityIssue(one.doubt.value, SERIOUS, one.sentence) for one in (judgement.reasons if judgement else ())]
 
 
-def _has_doubt(run: RunData, *doubts: Doubt) -> bool:
-    """Whether the verdict already says it."""
-    judgement = judge_run(run.recorded)
-    return judgement is not None and any(reason.doubt in doubts for reason in judgement.reasons)
-
-
-def _map(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
-    """The findings of the first paragraph."""
-    yield from list_serious_issues(judge_run(run.recorded))
-    facts = run.recorded.depth
-    # Refine warns of the parts that it knows.
-    known_parts = run.recorded.refine.parts
-    is_told = _has_doubt(run, Doubt.FEW_PHOTOS_MAPPED, Doubt.SEPARATE_PARTS)
-    if facts.parts and not is_told and (require(facts.mapped) < facts.photos or len(facts.parts) > known_parts):
-        rank = CAUTION if facts.parts[0] < _WHOLE_SHARE * facts.photos else NOTE
-        yield QualityIssue("mapped", rank, describe_coverage(run.records))
-    for phrase in run.recorded.ingest.overruled:
-        yield QualityIssue("overruled", NOTE, f"The photos overruled {phrase}.")
-
-
-def _nothing_independent(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    good = numbers["how_good"]
-    if good is None and not numbers["checkpoints"]:
+def _independent_checks(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
+    good, n = numbers["how_good"], (numbers["checkpoints"] or {"n": 0})["n"]
+    if good is None and not n:
         text = "No independent reference (LiDAR or checkpoints). All accuracies are only the run's own predictions."
         if "sweeps" in run.paths and any(run.paths["sweeps"].iterdir()):
             text += " The LiDAR scans of the bag can check them: epitransfer score RUN."
         yield QualityIssue("nothing independent", CAUTION, text)
-    elif good and (run.recorded.score.lidar == OWN_SWEEPS or (good["truth"] or {}).get("kind") == "sweeps"):
+    elif not n:
+        text = "No independent checkpoints. LiDAR shows errors of the depths, but not a shift of the whole map."
+        yield QualityIssue("checkpoints", CAUTION, text)
+    elif n < required_checkpoints():
+        text = f"{pluralize(n, 'checkpoint')}, but ASPRS requires {required_checkpoints()} for an accuracy statement."
+        yield QualityIssue("checkpoints", CAUTION, text)
+    if good and (run.recorded.score.lidar == OWN_SWEEPS or (good["truth"] or {}).get("kind") == "sweeps"):
         text = (
             "The reference is LiDAR from the same flight. It is positioned with the same logged poses, so errors of "
             "these poses do not show."
@@ -88,50 +67,13 @@ def _nothing_independent(run: RunData, numbers: Numbers) -> Iterator[QualityIssu
         yield QualityIssue("nothing independent", CAUTION, text)
 
 
-def _sigmas(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    calibration = (numbers["how_good"] or {}).get("calibration") or {}
-    one, two = (calibration.get(f"within_{k}_sigma") for k in (1, 2))
-    if one is None or two is None or _has_doubt(run, Doubt.SIGMAS):
-        return
-    shares = (
-        f"{percent(one)} of the errors are within one sigma and {percent(two)} within two (expected: 68 % and 95 %)."
-    )
-    if one < GAUSSIAN_SHARES[1] - WITHIN_TOLERANCE[1] or two < GAUSSIAN_SHARES[2] - WITHIN_TOLERANCE[2]:
-        text = (
-            f"The predicted errors (sigmas) may be too small: {shares} Errors that all frames share (position, "
-            "camera angles) do not average out within one flight."
-        )
-        yield QualityIssue("sigmas", CAUTION, text)
-    elif one > GAUSSIAN_SHARES[1] + WITHIN_TOLERANCE[1]:
-        yield QualityIssue("sigmas", NOTE, f"The real errors are smaller than predicted: {shares}")
-
-
-def _checkpoints(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    n = (numbers["checkpoints"] or {"n": 0})["n"]
-    if numbers["how_good"] is None and not n:
-        return
-    if not n:
-        text = "No independent checkpoints. LiDAR shows errors of the depths, but not a shift of the whole map."
-        yield QualityIssue("checkpoints", CAUTION, text)
-    elif n < required_checkpoints():
-        text = f"{pluralize(n, 'checkpoint')}, but ASPRS requires {required_checkpoints()} for an accuracy statement."
-        yield QualityIssue("checkpoints", CAUTION, text)
-
-
-def _whole_map(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    expected = run.recorded.fuse.accuracy
-    if not expected or is_unusable(judge_run(run.recorded)):
-        return
-    tied = run.recorded.refine.is_tied or numbers["checkpoints"] or run.recorded.score.heights
-    if expected.shared_m > MUCH * expected.within_m and not tied:
-        text = (
-            f"The whole map may be {format_length(expected.shared_m)} too high or too low (one sigma), because no "
-            "control points were used. Heights within the map are much more accurate."
-        )
-        yield QualityIssue("whole map", CAUTION, text)
-    if expected.worst_share > 0.0:
-        text = f"{percent(expected.worst_share)} of the points are uncertain. To leave them out, keep quality 1 to 3."
-        yield QualityIssue("uncertain points", NOTE, text)
+def _stage_warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
+    for stage, record in reversed([*run.records.items()]):
+        for text in record.get("warnings", []):
+            yield QualityIssue(f"warning of {stage}", CAUTION, text[:1].upper() + text[1:])
+        if stage != "ingest" and (items := record.get("items") or {}).get("failed"):
+            text = f"{items['failed']} of {items['total']} items failed in {stage}."
+            yield QualityIssue("failed items", CAUTION, text)
 
 
 def _shifted_points(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
@@ -151,26 +93,12 @@ def _shifted_points(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
         yield QualityIssue("shifted", CAUTION, text)
 
 
-def _refinement(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    facts = run.recorded.refine
-    if run.setting("refine", "mode") == "none" and not _has_doubt(run, Doubt.NOT_REFINED):
-        residual = facts.median_epipolar_residual_px
-        misfit = "" if residual is None else f" With these poses, the matches are {residual:.2f} px off (median)."
-        text = f'The poses are used as logged.{misfit} To correct the poses, set refine.mode = "flight".'
-        yield QualityIssue("refinement", CAUTION, text)
-    reasons = facts.pairs_not_refined | facts.pairs_set_aside
+def _pairs_as_logged(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
+    reasons = run.recorded.refine.pairs_not_refined | run.recorded.refine.pairs_set_aside
     selected = numbers["came_out"]["pairs"]["selected"]
     for why, n in sorted(reasons.items(), key=lambda item: -item[1]):
         rank = CAUTION if n > 0.1 * selected else NOTE
         yield QualityIssue("pairs as logged", rank, f"{n} of {pluralize(selected, 'pair')} not refined: {why}")
-
-
-def _warnings(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
-    repeated = warn_of_refinement(RefineFacts(settled=False)) if _has_doubt(run, Doubt.NOT_CONVERGED) else []
-    for stage in ("score", "sensitivity", "fuse", "depth", "refine", "match", "pair", "ingest"):
-        for text in run.records.get(stage, {}).get("warnings", []):
-            if text not in repeated:
-                yield QualityIssue(f"warning of {stage}", CAUTION, text[:1].upper() + text[1:])
 
 
 def _problems(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
@@ -187,14 +115,6 @@ def _problems(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
     if len(used) > run.recorded.ingest.photos_with_notes:
         text = f"{pluralize(len(used), 'frame')} used despite a problem, for example {used[0][0]}: {used[0][1]}"
         yield QualityIssue("frames", CAUTION, text)
-
-
-def _failed(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
-    for stage, record in run.records.items():
-        items = record.get("items") or {}
-        if stage != "ingest" and items.get("failed"):
-            text = f"{items['failed']} of {items['total']} items failed in {stage}."
-            yield QualityIssue("failed items", CAUTION, text)
 
 
 def _masked(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
@@ -242,20 +162,9 @@ def _few_common_pixels(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
         yield QualityIssue("common pixels", CAUTION, text)
 
 
-def _missing_reference(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    truth = (numbers["how_good"] or {}).get("truth")
-    if not truth or not truth["n_matches"]:
-        return
-    compared, matches = truth["n_with_reference"], truth["n_matches"]
-    if (unseen := 1.0 - compared / matches) > UNSEEN_SHARE:
-        text = f"{percent(unseen)} of the matches have no reference depth (too far away, hidden or outside the LiDAR)."
-        yield QualityIssue("coverage", NOTE, text)
-
-
 def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     """Heights that were stated or assumed, not read from a file."""
-    facts = run.recorded.ingest
-    datum, why = facts.height_datum, facts.height_datum_why
+    datum, why = run.recorded.ingest.height_datum, run.recorded.ingest.height_datum_why
     if run.is_local:
         return
     if run.recorded.refine.is_tied:
@@ -267,7 +176,7 @@ def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
     elif datum in {"takeoff", "local"}:
         text = f"The heights belong to no national height system. Their datum is: {datum} ({why})."
         yield QualityIssue("datum", CAUTION, text)
-    elif why == "stated by the user":
+    elif run.setting("ingest", "height_datum") not in {None, "auto"}:
         yield QualityIssue("datum", NOTE, f"The height datum, {datum}, was stated by the user. No file confirms it.")
     geoid = run.setting("ingest", "geoid")
     if isinstance(geoid, int | float):
@@ -277,39 +186,14 @@ def _datum(run: RunData, _: Numbers) -> Iterator[QualityIssue]:
         yield QualityIssue("height above ground", NOTE, text)
 
 
-def _lens_calibration(run: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    """An uncalibrated lens matters only if the refinement does not estimate it."""
-    if run.setting("refine", "mode") == "flight":
-        return
-    for camera in numbers["flown"]["cameras"]:
-        if camera["source"].startswith("EXIF"):
-            text = f"Camera {camera['camera_id']}: focal length from {camera['source']}, lens distortion unknown."
-            text += ' Set refine.mode = "flight" to estimate it, or set ingest.camera to a calibration file.'
-            yield QualityIssue("camera", CAUTION, text)
-
-
-def _untrained_networks(_: RunData, numbers: Numbers) -> Iterator[QualityIssue]:
-    for method in sorted((numbers["how_good"] or {}).get("untrained", ())):
-        text = f"{method_label(method)} ran with an untrained neural network (random weights). Ignore its errors."
-        yield QualityIssue("random weights", NOTE, text)
-
-
 RULES: Sequence[Callable[[RunData, Numbers], Iterator[QualityIssue]]] = (
-    _nothing_independent,
-    _map,
-    _sigmas,
-    _warnings,
-    _refinement,
+    _independent_checks,
+    _stage_warnings,
+    _pairs_as_logged,
     _problems,
-    _failed,
     _worst_bins,
     _few_common_pixels,
-    _checkpoints,
-    _whole_map,
     _shifted_points,
     _masked,
-    _missing_reference,
     _datum,
-    _lens_calibration,
-    _untrained_networks,
 )

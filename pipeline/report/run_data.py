@@ -17,6 +17,7 @@ import pyarrow as pa
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
+from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.flight import Flight, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import LOCAL_WORLD
@@ -40,6 +41,11 @@ class RunData:
     def recorded(self) -> RunFacts:
         """The facts that the stages recorded."""
         return RunFacts.from_records(self.records)
+
+    @cached_property
+    def judgement(self) -> Judgement | None:
+        """The verdict on the map; None without points."""
+        return judge_run(self.recorded)
 
     @cached_property
     def frames(self) -> pa.Table:
@@ -95,7 +101,8 @@ class RunData:
     @cached_property
     def points(self) -> PointDataset | None:
         """The sparse points; None if there are none."""
-        return open_points(self)
+        folder = self.paths.get("points")
+        return PointDataset(folder) if folder is not None and any(folder.glob("*.parquet")) else None
 
     @cached_property
     def dense_points(self) -> PointDataset | None:
@@ -312,12 +319,6 @@ class MapFrame:
         """(3,) a round offset near the local origin, m; coordinates minus this offset fit single precision."""
         east, north, _ = np.round(self.from_enu(np.zeros(3)), -2)
         return np.array([east, north, 0.0])
-
-
-def open_points(run: RunData) -> PointDataset | None:
-    """The run's points; None if there are none."""
-    folder = run.paths.get("points")
-    return PointDataset(folder) if folder is not None and any(folder.glob("*.parquet")) else None
 
 
 def map_frame(run: RunData) -> MapFrame:

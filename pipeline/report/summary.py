@@ -10,7 +10,7 @@ from typing import Any
 import pyarrow.compute as pc
 
 from pipeline.engine.progress import pluralize
-from pipeline.engine.verdict import is_unusable, judge_run
+from pipeline.engine.verdict import is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
@@ -143,7 +143,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         met = f"{format_number(truth['n_with_reference'])} of {format_number(truth['n_matches'])} matches compared"
         kind = {"tiles": "LiDAR tiles", "sweeps": "LiDAR of the same flight"}.get(truth["kind"], truth["kind"])
         met += ", only in blocks that did not tie the map" if truth.get("held_out_block_m") else ""
-        yield "Reference", f"{kind}, up to {truth['max_range_m']:g} m from the camera; {met}"
+        yield "Reference", f"{kind}, where visible within {truth['max_range_m']:g} m of the camera; {met}"
     for name in _trained_methods(good):
         found = good["methods"][name]["common"]
         relative = f"AbsRel {format_number(found['abs_rel'])}{format_interval(_interval(good, name, 'abs_rel'))}"
@@ -247,7 +247,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
-        "checkpoints": delivered_checkpoints(run), "judgement": judge_run(run.recorded),
+        "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
         "accuracy": describe_accuracy_by_topic(run.recorded, delivered_checkpoints(run)),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}

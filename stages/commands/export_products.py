@@ -265,7 +265,7 @@ class Exporter:
     def _camera(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         refined = open_result(self._run, "refine", "lenses").facts.refine
         names = ("frames", "poses", "cameras", "refined_cameras")
-        lenses = find_refined_lenses(self._tables(*names)) if refined.frames_refined else []
+        lenses = find_refined_lenses(self._tables(*names), refined.focal_lengths) if refined.frames_refined else []
         if not lenses:
             raise UsageError(
                 "E-EXPORT-16", "no lens was refined", where=str(self._run),

@@ -23,6 +23,20 @@ def test_the_facts_of_released_versions_keep_their_digests(name: str) -> None:
             assert digest_json(getattr(facts, stage).to_json()) == digest_json(record["facts"]), stage
 
 
+@pytest.mark.parametrize(
+    ("correction", "sigma", "prior_sigma", "determined"),
+    [(2.0, 0.3, 4.0, True), (0.0, 1.0, 1.0, False), (-17.0, 1.1, 4.0, False), (3.0, 0.2, 0.2, True)],
+)
+def test_focal_lengths_of_earlier_versions_are_known_by_their_label(
+    correction: float, sigma: float, prior_sigma: float, determined: bool
+) -> None:
+    error = {"unit": "%", "correction": correction, "sigma": sigma, "prior_sigma": prior_sigma}
+    recorded = {"shared_errors": dict.fromkeys(("focal length", "fy / fx", "focal length, camera 2"), error)}
+    facts = RefineFacts.of(recorded)
+    assert [focal.determined for focal in facts.focal_lengths] == [determined] * 2
+    assert facts.to_json() == recorded
+
+
 def test_every_stage_has_its_record() -> None:
     assert {name: facts.stage for name, facts in RunFacts()} == {name: name for name in STAGES}
 

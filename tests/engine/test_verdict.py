@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from pipeline.engine.facts import RunFacts
+from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.verdict import Judgement, join_judgements, judge_run, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 
@@ -31,9 +32,14 @@ def _judge(**changes: dict[str, Any]) -> Judgement:
     return judgement
 
 
-def _focal(correction: float, sigma: float, prior: float) -> dict[str, Any]:
+def _focal(correction: float, sigma: float, prior: float, label: str = "focal length", **more: Any) -> dict[str, Any]:
+    """Without `kind` in `more`, it is a record of an earlier version."""
     error = {"unit": "%", "correction": correction, "sigma": sigma, "prior_sigma": prior}
-    return {"shared_errors": {"focal length": error}}
+    return {"shared_errors": {label: error | more}}
+
+
+def _reference(**more: float) -> dict[str, Any]:
+    return {"reference": {"gap_share": 0.2, "changed_share": 0.1, "bend_m": 0.5, **more}}
 
 
 def _control(*up_m: float, **more: Any) -> dict[str, Any]:
@@ -69,6 +75,12 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"depth": _STRIP, "refine": _TIED}, "good", []),
         ({"depth": _STRIP, "refine": _control(0.0, 0.0, 0.0)}, "check", ["one strip"]),
         ({"depth": _STRIP, "refine": _control(0.0, 0.0, 0.0, 0.0, gap_share=0.5)}, "check", ["one strip"]),
+        ({"depth": _STRIP, "refine": _control(0.0, 0.0, 0.0, 0.0, in_row=True)}, "check", ["one strip"]),
+        ({"depth": _STRIP, "refine": _reference()}, "good", []),
+        ({"depth": _STRIP, "refine": _reference(gap_share=0.5)}, "check", ["one strip"]),
+        ({"refine": _reference(changed_share=0.29, bend_m=1.5)}, "good", []),
+        ({"refine": _reference(changed_share=0.31)}, "check", ["reference hardly fits"]),
+        ({"refine": _reference(bend_m=1.7)}, "check", ["reference hardly fits"]),
         (_RIG, "check", ["one strip"]),
         (_RIG | {"pair": {"forward_motion": True}}, "good", []),
         (_RIG | {"ingest": {"origin": None}}, "good", []),
@@ -79,6 +91,12 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"refine": _focal(0.0, 18.0, 20.0)}, "check", ["uncertain focal length"]),
         ({"refine": _focal(-17.0, 0.1, 4.0)}, "good", []),
         ({"refine": _focal(-17.0, 3.0, 4.0)}, "check", ["uncertain focal length"]),
+        ({"refine": _focal(-17.0, 3.0, 4.0, kind="focal_length", determined=True)}, "good", []),
+        (
+            {"refine": _focal(-17.0, 0.1, 4.0, "any label", kind="focal_length", determined=False)},
+            "check", ["uncertain focal length"],
+        ),
+        ({"refine": _focal(0.0, 18.0, 20.0, kind="other")}, "good", []),
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.5}}}, "good", []),
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.7}}}, "check", ["large error"]),
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 8.1}}}, "unusable", ["large error"]),
@@ -109,6 +127,10 @@ def test_rules(changes: dict[str, Any], verdict: str, doubts: list[str]) -> None
     told = describe_accuracy(_records(**changes))
     assert told.startswith(f"Verdict: {verdict}.")
     assert ("right to" in told) == ("worst 5 %" in told) == (verdict != "unusable")
+
+
+def test_every_doubt_has_a_row_with_a_condition() -> None:
+    assert {doubt for doubt, finding in FINDINGS.items() if finding.check or finding.unusable} == {*Doubt}
 
 
 def test_no_verdict_before_fuse() -> None:

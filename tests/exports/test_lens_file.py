@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.facts import SharedError
 from pipeline.engine.tables import read_table
 from pipeline.engine.verdict import Doubt, Judgement, VerdictReason
 from pipeline.exports.lens_file import RefinedLens, find_refined_lenses, write_lens_file
@@ -75,7 +76,7 @@ def test_the_camera_of_most_photos_comes_first_with_the_sigmas_of_its_covariance
     variances = _WIDE.of_parameters(_BROWN) ** 2 * [1, 1, 1, 1, 1, 0, 0, 0, 0, 1]
     rows = [
         camera_row(name, _BROWN, refined=True) | {"sigma_focal": prior, "lens_covariance": np.diag(variances).ravel()}
-        for name, prior in (("a", 0.021), ("b", 0.04))
+        for name, prior in (("a", 0.021), ("b", 0.06))
     ]
     frames = pa.table({"frame_id": [*"12345"], "camera_id": [*"aaabb"], "refined": [False, False, True, True, True]})
     cameras = pa.Table.from_pylist(rows)
@@ -84,6 +85,24 @@ def test_the_camera_of_most_photos_comes_first_with_the_sigmas_of_its_covariance
     )
     assert (first.camera_id, first.photos, first.is_determined, second.is_determined) == ("b", 2, True, False)
     assert astuple(first.sigmas) == pytest.approx(astuple(_WIDE))
+
+
+@pytest.mark.parametrize("determined", [True, False])
+def test_each_lens_is_as_determined_as_the_refinement_recorded(determined: bool) -> None:
+    rows = [
+        camera_row(name, _BROWN, refined=True) | {"sigma_focal": 0.04, "lens_covariance": np.eye(10).ravel() * sigma**2}
+        for name, sigma in (("a", 0.01), ("b", 0.03))
+    ]
+    frames = pa.table({"frame_id": [*"123"], "camera_id": [*"abb"], "refined": [True] * 3})
+    tables = {"frames": frames, "poses": frames} | dict.fromkeys(
+        ("cameras", "refined_cameras"), pa.Table.from_pylist(rows)
+    )
+    focal_lengths = [
+        SharedError(unit="%", correction=0.0, sigma=sigma, prior_sigma=4.0, determined=flag)
+        for sigma, flag in ((1.0, determined), (3.0, not determined))
+    ]
+    found = {lens.camera_id: lens.is_determined for lens in find_refined_lenses(tables, focal_lengths)}
+    assert found == {"a": determined, "b": not determined}
 
 
 @pytest.mark.slow

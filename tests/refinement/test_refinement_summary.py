@@ -1,6 +1,6 @@
 """What the refinement says about the lenses of several cameras."""
 
-import pkgutil
+import json
 
 import pyarrow as pa
 import pytest
@@ -11,9 +11,9 @@ from pipeline.refinement.flight.refined_flight import EstimatedParameter, Refine
 from pipeline.refinement.refinement_summary import measure_refinement, summarize_refinement, warn_of_refinement
 
 
-def lenses(*focal_errors: float) -> tuple[RefineFacts, list[EstimatedParameter]]:
+def lenses(*focal_errors: float, determined: bool = True) -> tuple[RefineFacts, list[EstimatedParameter]]:
     parameters = [
-        EstimatedParameter(name, value, 0.001, 0.01)
+        EstimatedParameter(name, value, 0.001, 0.01, determined)
         for error in focal_errors
         for name, value in (("focal", error), ("aspect", 0.3), ("cx", 0.3), ("k1", 0.3))
     ]
@@ -40,9 +40,17 @@ def test_the_summary_names_each_focal_length_and_no_other_part_of_a_lens() -> No
     assert text.endswith("; corrects focal length +1 ± 0.1 %, focal length, camera 2 +20 ± 0.1 %")
 
 
-def test_the_released_functions_say_the_same_from_json() -> None:
-    released = pkgutil.resolve_name("pipeline.refinement.refinement_summary")
-    facts, parameters = lenses(0.01, 0.2)
-    assert released.list_warnings(facts.to_json()) == warn_of_refinement(facts, parameters)
-    summary = summarize_refinement("1 pair", "flight", facts, parameters)
-    assert released.format_summary("1 pair", "flight", facts.to_json()) == summary
+@pytest.mark.parametrize("determined", [True, False])
+def test_the_refinement_decides_whether_a_focal_length_is_determined(determined: bool) -> None:
+    facts, parameters = lenses(0.01, 0.2, determined=determined)
+    recorded = RefineFacts.of(json.loads(json.dumps(facts.to_json())))
+    assert [(focal.correction, focal.determined) for focal in recorded.focal_lengths] == [
+        (1.0, determined), (20.0, determined)
+    ]  # fmt: skip
+    assert ("corrects focal length" in summarize_refinement("1 pair", "flight", facts, parameters)) == determined
+
+
+def test_the_summary_tells_of_a_refinement_that_did_not_converge() -> None:
+    facts, parameters = lenses(0.01)
+    text = summarize_refinement("1 pair", "flight", facts | RefineFacts(settled=False), parameters)
+    assert text == summarize_refinement("1 pair", "flight", facts, parameters) + "; not converged"

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from pipeline._released.adjustment import choose_residual_terms, compare_halves, widen_drift
+from pipeline._released.findings import describe_growth, facts
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_problem import BundleProblem
-from pipeline.refinement.flight.self_check import describe_growth
 from pipeline.refinement.flight.systematic_errors import model_systematic_errors
 from tests.support.truth.flight_errors import redraw
 
@@ -30,7 +30,7 @@ def solved(drawn, second_half_m):
 
 def test_halves_show_a_second_half_that_was_logged_too_high(drawn):
     problem, state = solved(drawn, 0.0)
-    assert "halves in height" not in describe_growth(compare_halves(problem, state).facts())
+    assert "halves in height" not in describe_growth(facts(compare_halves(problem, state)))
     assert choose_residual_terms(problem, state).shape == (1,)
     assert problem.surplus == 1.0
     covariances = problem.try_step(state)[1]

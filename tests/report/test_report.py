@@ -18,9 +18,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pipeline._released.functions import build_sections
 from pipeline.depth.estimation import measure_parts
 from pipeline.engine.digests import digest_json
+from pipeline.engine.facts import RefineFacts
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import stage_state
 from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS
@@ -28,12 +28,15 @@ from pipeline.fusion.depth_observations import DepthObservations
 from pipeline.fusion.map_accuracy import spread_places, summarize_accuracy
 from pipeline.geometry.poses import LENS, PoseCovariances
 from pipeline.points.geoparquet import PointDataset
+from pipeline.refinement.refinement_summary import warn_of_refinement
 from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.error_figures import calibration_figures, depth_error_figures, sensitivity_figures
 from pipeline.report.figures import Figure
 from pipeline.report.page import (
     Section,
     accuracy_tables,
+    build_map_section,
+    build_other_sections,
     checkpoint_table,
     cloud_table,
     control_table,
@@ -53,6 +56,10 @@ from tests.support.report_figures import axis_titles, gathered
 
 HOSTILE = "</script><script>alert('x')</script><img src=http://evil.example/x onerror=alert(1)>"
 PAGE_SCRIPTS = 2
+
+
+def build_sections(run: RunData) -> list[Section]:
+    return [build_map_section(run, ()), *build_other_sections(run)]
 
 
 def errors(n: int = 1000, abs_rel: float = 0.02, delta: float = 0.99) -> dict[str, Any]:
@@ -492,26 +499,6 @@ def test_a_sound_run_has_no_issue(small: RunData, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("within", "rank"),
-    [
-        ((0.683, 0.954), None),
-        ((0.59, 0.91), None),
-        ((0.60, 0.90), "caution"),
-        ((0.57, 0.96), "caution"),
-        ((0.77, 0.97), None),
-        ((0.80, 0.98), "note"),
-    ],
-)
-def test_sigmas_are_called_wrong_beyond_their_tolerance(
-    small: RunData, tmp_path: Path, within: tuple[float, float], rank: str | None
-) -> None:
-    found = sound()
-    found["how_good"]["calibration"] |= {"within_1_sigma": within[0], "within_2_sigma": within[1]}
-    ranks = [d.rank for d in find_issues(run_of(small, tmp_path), found) if d.rule == "sigmas"]
-    assert ranks == ([] if rank is None else [rank])
-
-
-@pytest.mark.parametrize(
     ("n", "said"), [(0, "No independent checkpoint"), (1, "1 checkpoint,"), (29, "29 checkpoints,")]
 )
 def test_too_few_checkpoints(small: RunData, tmp_path: Path, n: int, said: str) -> None:
@@ -544,19 +531,13 @@ def _changed(path: tuple[Any, ...], value: Any) -> dict[str, Any]:
     return found
 
 
-_EXIF = [{"camera_id": "c", "source": "EXIF 35 mm equivalent"}]
-
-
 @pytest.mark.parametrize(
     ("rule", "changed"),
     [
         ("nothing independent", _changed(("how_good",), None) | {"checkpoints": None}),
         ("masked", _changed(("came_out", "depths", "epitransfer", "kept"), 699)),
         ("common pixels", _changed(("how_good", "methods", "epitransfer", "common", "n"), 499)),
-        ("coverage", _changed(("how_good", "truth", "n_with_reference"), 800)),
-        ("random weights", _changed(("how_good", "untrained"), frozenset({"dlt"}))),
         ("frames", _changed(("flown", "usable"), 5)),
-        ("camera", _changed(("flown", "cameras"), _EXIF)),
     ],
 )
 def test_rules_of_numbers(small: RunData, tmp_path: Path, rule: str, changed: dict[str, Any]) -> None:
@@ -571,13 +552,12 @@ def _config(**values: Any) -> dict[str, Any]:
     ("rule", "rank", "records"),
     [
         ("warning of refine", "caution", {"refine": {"warnings": ["the flight falls into 2 parts"]}}),
-        ("refinement", "caution", {"refine": {**_config(mode="none"), "facts": {"median_epipolar_residual_px": 3.0}}}),
         ("pairs as logged", "note", {"refine": {"facts": {"pairs_not_refined": {"too few": 2}}}}),
         ("pairs as logged", "caution", {"refine": {"facts": {"pairs_not_refined": {"too few": 3}}}}),
         ("failed items", "caution", {"match": {"items": {"total": 9, "failed": 1}}}),
         ("nothing independent", "caution", {"score": {"facts": {"lidar": "the run's own sweeps"}}}),
         ("datum", "caution", {"ingest": {"facts": {"height_datum": "takeoff", "height_datum_why": "as logged"}}}),
-        ("datum", "note", {"ingest": {"facts": {"height_datum": "egm96", "height_datum_why": "stated by the user"}}}),
+        ("datum", "note", {"ingest": {"facts": {"height_datum": "egm96"}, **_config(height_datum="egm96")}}),
         ("geoid", "note", {"ingest": _config(geoid=-33.0)}),
         ("height above ground", "note", {"pair": {"facts": {"assumed_above_ground_m": 50.0}}}),
     ],
@@ -587,18 +567,40 @@ def test_rules_of_records(small: RunData, tmp_path: Path, rule: str, rank: str, 
     assert found[rule].rank == rank
 
 
+def test_a_datum_from_the_files_is_no_issue(small: RunData, tmp_path: Path) -> None:
+    ingest = {"facts": {"height_datum": "egm96"}, **_config(height_datum="auto")}
+    assert find_issues(run_of(small, tmp_path, ingest=ingest), sound()) == []
+
+
 @pytest.mark.parametrize(("shared_m", "control", "told"), [(0.4, 0, True), (0.4, 5, False), (0.05, 0, False)])
-def test_the_place_of_the_whole_map_and_uncertain_points(
-    small: RunData, tmp_path: Path, shared_m: float, control: int, told: bool
-) -> None:
+def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: int, told: bool) -> None:
     expected = {"shared_m": shared_m, "within_m": 0.04, "worst_share": 0.056}
     refined = {"control_points": {"points": control}} if control else {}
-    records = {"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": refined}}
-    found = find_issues(run_of(small, tmp_path, **records), {**sound(), "checkpoints": None})
-    texts = {issue.rule: issue.text for issue in found}
-    assert ("whole map" in texts) == told
-    assert not told or "40 cm too high or too low" in texts["whole map"]
-    assert texts["uncertain points"].startswith("5.6 % of the points")
+    answer = describe_accuracy({"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": refined}})
+    assert ("set refine.control_points" in answer) == told
+    assert ("whole map should be right to 40 cm" in answer) == (shared_m == 0.4)
+
+
+@pytest.mark.parametrize(
+    ("check", "said"),
+    [
+        ({"control": {"size": 0.2}, "factor": 1.04}, None),
+        ({"control": {"size": 0.2}, "factor": 1.5}, "Control points are 0.20 m off when left out, more than predicted"),
+        ({"heights": {"size": 0.2}, "factor": 1.5}, "Results differ more than predicted"),
+    ],
+)
+def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | None) -> None:
+    answer = describe_accuracy(_mapped([69], self_check=check))
+    assert answer.endswith(f"{said}, so the sigmas of the poses are 1.5 times larger.") == bool(said)
+    assert ("times larger" in answer) == bool(said)
+
+
+@pytest.mark.parametrize("refine", [{"settled": False}, {"frames_refined": 0, "share_of_pairs_refined": 0.0}])
+def test_a_reason_of_the_verdict_is_not_repeated(small: RunData, tmp_path: Path, refine: dict[str, Any]) -> None:
+    records = _mapped([40, 10], **refine) | {"score": {"facts": {"within_2_sigma": 0.5}}}
+    records["refine"] |= {"warnings": warn_of_refinement(RefineFacts.of(refine)), **_config(mode="none")}
+    numbers = _changed(("how_good", "calibration", "within_2_sigma"), 0.5)
+    assert [issue.rank for issue in find_issues(run_of(small, tmp_path, **records), numbers)] == ["serious"] * 4
 
 
 def test_the_most_serious_issue_comes_first(small: RunData, tmp_path: Path) -> None:

@@ -110,7 +110,7 @@ def test_measure_and_draw(page, small_run, small_flight, tmp_path, crs, unit_m):
     for part in ("#verdict", "#map", "#overview", "#tools"):
         assert page.tab.value(f"document.querySelector('{part}').getBoundingClientRect().bottom") < 768
 
-    start, end = ground[len(ground) // 10], ground[-len(ground) // 10]
+    start, end = ground[0], ground[-1]
     page.click(start)
     assert page.number("Height") == pytest.approx(start[2], abs=0.3 / unit_m)
     assert 0.7 < page.number("Height", 1) / start[3] < 2.0

@@ -5,7 +5,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from pipeline._released.functions import lens_derivatives
 from pipeline.geometry.lens_residual import residual_terms
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
@@ -45,7 +44,12 @@ def control_points(drawn, error_m):
 
 def test_residual_terms_hold_nothing_that_the_lens_model_can_describe():
     plain = replace(TRUE, distortion=(), cx=CENTRE[0], cy=CENTRE[1])
-    usual = lens_derivatives(plain, plain.rays(PIXELS)[:, :2]).reshape(-1, 9)
+    x, y, _ = plain.rays(PIXELS).T
+    r2, zero, one = x * x + y * y, np.zeros_like(x), np.ones_like(x)
+    # The derivatives of Brown's model by fx, fy, cx, cy, k1, k2, k3, p1 and p2.
+    radial = [(x * r2**power, y * r2**power) for power in (1, 2, 3)]
+    tangential = [(2.0 * x * y, r2 + 2.0 * y * y), (r2 + 2.0 * x * x, 2.0 * x * y)]
+    usual = np.array([(x, zero), (zero, y), (one, zero), (zero, one), *radial, *tangential]).T.reshape(-1, 9)
     terms = residual_terms(PIXELS, 1600, 1200).reshape(-1, 9)
     explained = usual @ np.linalg.lstsq(usual, terms, rcond=None)[0]
     assert np.all(np.sum(explained**2, axis=0) < 0.02 * np.sum(terms**2, axis=0))

@@ -1,0 +1,327 @@
+"""The table of what can make a map doubtful: when it applies, what it means, and what to do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from statistics import median
+
+from pipeline.engine.facts import ControlFit, RunFacts, SurveyError
+from pipeline.engine.progress import format_length, pluralize
+
+# In images of up to this size, a median residual of 1 px is too large. Good flights stay below 0.3 px.
+_RESIDUAL_IMAGE_PX = 1600
+# Share of the photos that are mapped. Ordinary flights lose some to take-off, turns and water.
+_LEAST_MAPPED_SHARE = 0.75
+# Share of the mapped photos in the largest part. Only the logged positions hold the other parts.
+_LEAST_JOINED_SHARE = 0.9
+# Share of the photos with another strip beside them. The bends of one winding strip give it a few.
+_LEAST_BESIDE_SHARE = 0.5
+# Fewer than ten positions level a map poorly, and a wrong one among them does not stand out.
+_FEWEST_PHOTOS = 10
+# Three control points level a map, and the fourth checks them.
+_FEWEST_CONTROL_POINTS = 4
+# See `measure_control_gap`: points at both ends of a strip leave 1/2, and one more in its middle 1/4.
+_LARGEST_CONTROL_GAP = 1.0 / 3.0
+_CALIBRATED_FOCAL = 0.5  # %; the sigma of a calibrated focal length is smaller
+_GUESSED_FOCAL = 5.0  # %; the sigma of the focal length in an EXIF tag is smaller
+_FAR_FOCAL_SIGMAS = 3.0  # of its prior; a focal length may move farther only if the photos determine it
+_LARGE_ERROR = 0.02  # of heights, as a share of the distance of the scene; ordinary flights stay below 1 %
+_USELESS_ERROR = 0.1  # the same share; ten times that of an ordinary flight
+_WRONG_POINT_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point
+_DOUBTFUL_SURVEY_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
+_WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
+# Errors at surveyed points below 0.1 % of the distance are about three pixels: marks are often that far off.
+_MARK_ERROR = 0.001
+# A map with smaller errors than 1 % of the distance still serves many purposes.
+_WRONG_SURVEY_ERROR = 0.01
+# A few checkpoints that are far off are mistakes in the list. A larger share may be the truth.
+_MOST_FAR_CHECKPOINTS = 0.2
+# Share of the errors against a reference within two sigmas: 95 %, less what the sample of one flight explains.
+_LEAST_WITHIN_TWO_SIGMAS = 0.9045
+# Share of the ground and roofs that may differ from a reference which holds the map.
+_MOST_CHANGED = 0.3
+# More names would not be read, and the metadata of some formats are short.
+_MOST_NAMES = 8
+
+
+class Doubt(StrEnum):
+    """The kinds of reasons. The text of a reason begins with the value."""
+
+    NOT_CONVERGED = "not converged"
+    LARGE_RESIDUAL = "large residual"
+    NOT_REFINED = "not refined"
+    FEW_PHOTOS_MAPPED = "few photos mapped"
+    SEPARATE_PARTS = "separate parts"
+    ONE_STRIP = "one strip"
+    SMALL_FLIGHT = "small flight"
+    EARLIER_VERSION = "earlier version"
+    FOCAL_LENGTH = "uncertain focal length"
+    LARGE_ERROR = "large error"
+    CONTROL_POINTS = "control points do not fit"
+    CONTROL_SHIFT = "control points contradict the log"
+    REFERENCE = "reference hardly fits"
+    CHECKPOINTS = "checkpoints are off"
+    SIGMAS = "sigmas too small"
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A row of the table. Each condition returns what it found, or None; it is named after the verdict that follows."""
+
+    meaning: str  # for the customer, without settings and commands
+    remedy: str  # for the operator
+    check: Callable[[RunFacts], str | None] | None = None
+    unusable: Callable[[RunFacts], str | None] | None = None
+
+
+def _large_residual(facts: RunFacts) -> str | None:
+    residual_px, side_px = facts.refine.median_epipolar_residual_after_px or 0.0, facts.depth.long_side_px or 0
+    limit_px = max(1.0, side_px / _RESIDUAL_IMAGE_PX)
+    if not (side_px and facts.refine.share_of_pairs_refined and residual_px > limit_px):
+        return None
+    return (
+        f"after refinement the matches are still {residual_px:.1f} px off (median; expected below {limit_px:.1f} px), "
+        "so the poses or the lens are wrong"
+    )
+
+
+def _not_refined(facts: RunFacts) -> str | None:
+    how = "refined only pair by pair" if facts.refine.share_of_pairs_refined else "used as logged"
+    return None if facts.refine.frames_refined else f"the poses are {how}, and the lens as given"
+
+
+def _few_photos_mapped(facts: RunFacts) -> str | None:
+    photos, parts = facts.depth.photos, facts.depth.parts
+    if parts is None or sum(parts) >= _LEAST_MAPPED_SHARE * photos:
+        return None
+    return f"{photos - sum(parts)} of {photos} photos are missing from the map"
+
+
+def _separate_parts(facts: RunFacts) -> str | None:
+    if not (parts := facts.depth.parts) or parts[0] >= _LEAST_JOINED_SHARE * sum(parts):
+        return None
+    return f"{sum(parts[1:])} photos are not joined to the largest part, so the map may have steps"
+
+
+def _weak_layout(facts: RunFacts) -> Doubt | None:
+    """Along one strip, a bend of the ground looks like distortion, and no position shows the tilt across it.
+
+    The residuals show neither, and the sigmas hold only as far as the models of lens and log do.
+    """
+    mapped, beside = facts.depth.mapped, facts.depth.beside_share
+    if _is_held_by_control(facts) or _is_known_rig(facts):
+        return None
+    if beside is None:
+        return Doubt.EARLIER_VERSION
+    if mapped and beside < _LEAST_BESIDE_SHARE:
+        return Doubt.ONE_STRIP
+    return Doubt.SMALL_FLIGHT if mapped and mapped < _FEWEST_PHOTOS else None
+
+
+def _if_layout(doubt: Doubt, found: str) -> Callable[[RunFacts], str | None]:
+    return lambda facts: found.format(mapped=facts.depth.mapped) if _weak_layout(facts) is doubt else None
+
+
+def _is_held_by_control(facts: RunFacts) -> bool:
+    control, reference = facts.refine.control_points, facts.refine.reference
+    if reference and reference.gap_share <= _LARGEST_CONTROL_GAP:
+        return True
+    if control is None or control.points < _FEWEST_CONTROL_POINTS or control.in_row:
+        return False
+    return control.gap_share is None or control.gap_share <= _LARGEST_CONTROL_GAP
+
+
+def _is_known_rig(facts: RunFacts) -> bool:
+    """A calibrated lens bends nothing. The tilt is known from a tracked pose, or harmless if the scene lies ahead."""
+    focals, orientation = facts.refine.focal_lengths, facts.ingest.orientation
+    is_calibrated = bool(focals) and all(focal.prior_sigma <= _CALIBRATED_FOCAL for focal in focals)
+    has_attitudes = orientation is None or 2 * orientation.attitudes_from_photos < facts.depth.photos
+    is_tracked = bool(facts.ingest) and facts.ingest.origin is None
+    return is_calibrated and has_attitudes and (is_tracked or bool(facts.pair.forward_motion))
+
+
+def _uncertain_focal_length(facts: RunFacts) -> str | None:
+    effect = "Heights and sizes may be off by as much"
+    for focal in facts.refine.focal_lengths:
+        if min(focal.sigma, focal.prior_sigma) > _GUESSED_FOCAL:
+            return f"it rests on a guess, and the photos determine it only to {focal.sigma:.0f} %. {effect}"
+        if abs(focal.correction) > _FAR_FOCAL_SIGMAS * focal.prior_sigma and not focal.determined:
+            return f"it is {focal.correction:+.0f} % from the given one, but the photos hardly determine it. {effect}"
+    return None
+
+
+def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
+    expected, measured, distance_m = facts.fuse.accuracy, facts.score.heights, _distance_m(facts)
+    error_m = measured.sigma_m if measured else expected.within_m if expected else 0.0
+    found = f"heights {verb} off by more than {100.0 * share:g} % of their distance from the camera"
+    return found if distance_m and error_m > share * distance_m else None
+
+
+def _small_sigmas(facts: RunFacts) -> str | None:
+    if (share := facts.score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
+        return None
+    return f"only {100.0 * share:.0f} % of the errors against the reference are within two sigmas (expected: 95 %)"
+
+
+def _distance_m(facts: RunFacts) -> float:
+    """The usual distance of the scene from the photos; 0 if it is unknown."""
+    return facts.depth.distance_m or (facts.pair.distances and facts.pair.distances.scene_m) or 0.0
+
+
+def _find_misfits(facts: RunFacts, points: Sequence[SurveyError], *, unusable: bool) -> list[tuple[float, str]]:
+    """Errors, m, and names of the surveyed points that make the map unusable, or else doubtful; the worst first."""
+
+    def beyond(sigmas: float, share: float) -> list[tuple[float, str]]:
+        found = []
+        for point in points:
+            axes = zip(point.error_m, point.sigma_m, strict=True)
+            in_sigmas, size_m = max((abs(error_m) / sigma_m, abs(error_m)) for error_m, sigma_m in axes)
+            if in_sigmas > sigmas and size_m > share * _distance_m(facts):
+                found.append((size_m, point.name))
+        return sorted(found, key=lambda misfit: -misfit[0])
+
+    if unusable:
+        # A single point that is off may be a mistake in the list.
+        wrong = beyond(_WRONG_SURVEY_SIGMAS, _WRONG_SURVEY_ERROR)
+        return wrong if len(wrong) > max(1, len(points) / 2) else []
+    doubtful = beyond(_DOUBTFUL_SURVEY_SIGMAS, _MARK_ERROR)
+    return doubtful if len(doubtful) > len(points) / 2 else beyond(_WRONG_POINT_SIGMAS, _MARK_ERROR)
+
+
+def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
+    control = facts.refine.control_points or ControlFit()
+    points = [error.model_copy(update={"name": name}) for name, error in control.left_out.items()]
+    off = _find_misfits(facts, points, unusable=unusable)
+    return _list_points(off, control.rejected) if off or (control.rejected and not unusable) else None
+
+
+def _control_shift(facts: RunFacts) -> str | None:
+    control, shift_m = facts.refine.control_points, facts.refine.control_shift_m
+    if not (control and control.contradicts_log and shift_m):
+        return None
+    east, north, up = (f"{metres:+.2f} m" for metres in shift_m)
+    return f"they move the flight by {east} east, {north} north and {up} up, far more than its accuracy allows"
+
+
+def _reference(facts: RunFacts) -> str | None:
+    """The larger part of a site is taken for unchanged, and a smooth change for an error of the map."""
+    fit, distance_m = facts.refine.reference, _distance_m(facts)
+    if fit and fit.changed_share > _MOST_CHANGED:
+        return f"{100.0 * fit.changed_share:.0f} % of the ground and roofs differ from the map"
+    if fit and distance_m and fit.bend_m > _LARGE_ERROR * distance_m:
+        return f"it tilts or bends the map by {format_length(fit.bend_m)}"
+    return None
+
+
+def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
+    refine, expected = facts.refine, facts.fuse.accuracy
+    points = refine.checkpoints.points if refine.checkpoints else ()
+    # Without control points, heights as logged or above take-off have no zero that could be wrong.
+    has_zero = refine.is_tied or facts.ingest.height_datum not in {"unknown", "takeoff"}
+    shift_m = median(point.error_m[2] for point in points) if points else 0.0
+    errors = []
+    for point in points:
+        (east, north, up), sigma_m = point.error_m, [*point.sigma_m]
+        error_m = [east, north, up if has_zero else up - shift_m]
+        if expected and not refine.is_tied:
+            # The large sigma of the whole map would hide a bend.
+            error_m.append(up - shift_m)
+            sigma_m.append(min(sigma_m[2], max(expected.within_m, (expected.worst_m or 0.0) / 2.0)))
+        errors.append(SurveyError(name=point.name, error_m=error_m, sigma_m=sigma_m))
+    off, far = _find_misfits(facts, errors, unusable=unusable), refine.checkpoints_far_off
+    are_many_far = len(far) > _MOST_FAR_CHECKPOINTS * (len(points) + len(far))
+    return f"{_list_points(off, far)}, much more than predicted" if off or (are_many_far and not unusable) else None
+
+
+def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
+    names = [f"{name} ({format_length(size_m)} off)" for size_m, name in off]
+    names += [f"{name} (its marks are far off)" for name in far if all(name != other for _, other in off)]
+    more = len(names) - _MOST_NAMES
+    return ", ".join(names[:_MOST_NAMES]) + (f" and {pluralize(more, 'other')}" if more > 0 else "")
+
+
+FINDINGS = {
+    Doubt.NOT_CONVERGED: Finding(
+        "The photos did not settle into one stable map.",
+        "Add photos with more overlap, or give a calibration of the camera (ingest.camera).",
+        unusable=lambda facts: None if facts.refine.settled else "the refinement found no stable poses and lens",
+    ),
+    Doubt.LARGE_RESIDUAL: Finding(
+        "The photos do not fit together.",
+        "Check that the log and the calibration belong to these photos.",
+        unusable=_large_residual,
+    ),
+    Doubt.NOT_REFINED: Finding(
+        "The photos were not adjusted as a whole, so the map has the errors of the drone's sensors.",
+        'Set refine.mode = "flight".',
+        _not_refined,
+    ),
+    Doubt.CONTROL_POINTS: Finding(
+        "Some control points do not fit the map.",
+        "Check their marks, names and coordinates. If these come from a map, raise refine.control_sigma_m.",
+        _control_points,
+        lambda facts: _control_points(facts, unusable=True),
+    ),
+    Doubt.CONTROL_SHIFT: Finding(
+        "The control points and the drone disagree on where the site is.",
+        "Check the CRS, the height datum and the unit of both (refine.control_height_datum, ingest.height_datum).",
+        _control_shift,
+    ),
+    Doubt.REFERENCE: Finding(
+        "The map hardly fits the earlier survey that it is tied to.",
+        "Check that refine.reference shows this site as it is now, or add checkpoints.",
+        _reference,
+    ),
+    Doubt.CHECKPOINTS: Finding(
+        "At some checkpoints, the map is much further off than predicted.",
+        "Check their marks, coordinates and datum. If these are right, the map is wrong: add control points.",
+        _checkpoints,
+        lambda facts: _checkpoints(facts, unusable=True),
+    ),
+    Doubt.FEW_PHOTOS_MAPPED: Finding(
+        "Many photos are missing from the map, so it may not cover the whole site.",
+        "Check that the map covers your site; the report marks the photos left out, and says why.",
+        _few_photos_mapped,
+    ),
+    Doubt.SEPARATE_PARTS: Finding(
+        "The map has separate parts, with possible steps between them.",
+        "Add photos between the parts, or control points in each.",
+        _separate_parts,
+    ),
+    Doubt.EARLIER_VERSION: Finding(
+        "The software that made this map did not test whether it is level.",
+        "Run the flight again (epitransfer run --out RUN).",
+        _if_layout(
+            Doubt.EARLIER_VERSION, "the version that made this map did not test whether its photos can hold it level"
+        ),
+    ),
+    Doubt.ONE_STRIP: Finding(
+        "The photos lie along one strip, so the map may be bent or tilted.",
+        f"Add a cross strip and a parallel one, or at least {_FEWEST_CONTROL_POINTS} control points on both sides of "
+        "the whole strip.",
+        _if_layout(Doubt.ONE_STRIP, "most photos have no other strip beside them, so the map may be bent or tilted"),
+    ),
+    Doubt.SMALL_FLIGHT: Finding(
+        "There are too few photos to be sure that the map is level.",
+        f"Use at least {_FEWEST_PHOTOS} photos, or {_FEWEST_CONTROL_POINTS} control points all over the site.",
+        _if_layout(Doubt.SMALL_FLIGHT, "{mapped} photos are too few to level the map and to check the lens"),
+    ),
+    Doubt.FOCAL_LENGTH: Finding(
+        "The lens is poorly known, so heights and sizes may be off.",
+        "Give a calibration of the camera (ingest.camera), or add oblique photos or some from another height.",
+        _uncertain_focal_length,
+    ),
+    Doubt.LARGE_ERROR: Finding(
+        "The errors of the heights are large for a flight like this.",
+        "Add photos with more overlap, or control points.",
+        lambda facts: _large_error(facts, _LARGE_ERROR, "may be"),
+        lambda facts: _large_error(facts, _USELESS_ERROR, "are"),
+    ),
+    Doubt.SIGMAS: Finding(
+        "The measured errors are larger than the predicted ones.",
+        "Rely on the measured errors, not on the sigmas.",
+        _small_sigmas,
+    ),
+}

@@ -10,18 +10,12 @@ from statistics import median
 from pipeline.engine.facts import ControlFit, RunFacts, SurveyError
 from pipeline.engine.progress import format_length, pluralize
 
-# In images of up to this size, a median residual of 1 px is too large. Good flights stay below 0.3 px.
-_RESIDUAL_IMAGE_PX = 1600
-# Share of the photos that are mapped. Ordinary flights lose some to take-off, turns and water.
-_LEAST_MAPPED_SHARE = 0.75
-# Share of the mapped photos in the largest part. Only the logged positions hold the other parts.
-_LEAST_JOINED_SHARE = 0.9
-# Share of the photos with another strip beside them. The bends of one winding strip give it a few.
-_LEAST_BESIDE_SHARE = 0.5
-# Fewer than ten positions level a map poorly, and a wrong one among them does not stand out.
-_FEWEST_PHOTOS = 10
-# Three control points level a map, and the fourth checks them.
-_FEWEST_CONTROL_POINTS = 4
+_RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too large; good flights stay below 0.3 px
+_LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
+_LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
+_LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
+_FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
+_FEWEST_CONTROL_POINTS = 4  # three level a map, and the fourth checks them
 # See `measure_control_gap`: points at both ends of a strip leave 1/2, and one more in its middle 1/4.
 _LARGEST_CONTROL_GAP = 1.0 / 3.0
 _CALIBRATED_FOCAL = 0.5  # %; the sigma of a calibrated focal length is smaller
@@ -32,18 +26,12 @@ _USELESS_ERROR = 0.1  # the same share; ten times that of an ordinary flight
 _WRONG_POINT_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point
 _DOUBTFUL_SURVEY_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
-# Errors at surveyed points below 0.1 % of the distance are about three pixels: marks are often that far off.
-_MARK_ERROR = 0.001
-# A map with smaller errors than 1 % of the distance still serves many purposes.
-_WRONG_SURVEY_ERROR = 0.01
-# A few checkpoints that are far off are mistakes in the list. A larger share may be the truth.
-_MOST_FAR_CHECKPOINTS = 0.2
-# Share of the errors against a reference within two sigmas: 95 %, less what the sample of one flight explains.
-_LEAST_WITHIN_TWO_SIGMAS = 0.9045
-# Share of the ground and roofs that may differ from a reference which holds the map.
-_MOST_CHANGED = 0.3
-# More names would not be read, and the metadata of some formats are short.
-_MOST_NAMES = 8
+_MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed points are often that far off
+_WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
+_MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
+_LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
+_MOST_CHANGED = 0.3  # of the ground and roofs may differ from a reference that holds the map
+_MOST_NAMES = 8  # more would not be read, and the metadata of some formats are short
 
 
 class Doubt(StrEnum):

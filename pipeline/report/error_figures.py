@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pyarrow.compute as pc
 
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import unit_symbols
-from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.geometry.arrays import Floats
 from pipeline.report.figures import (
     BAD,
     DIVERGING_COLORMAP,
@@ -46,17 +47,15 @@ _LINE, _DOTS = "lines+markers", "markers"
 def depth_error_figures(metrics: Mapping[str, Any], untrained: frozenset[str]) -> list[Figure]:
     """Depth errors by range, parallax and frame, without the methods with random weights (`untrained`)."""
     methods = {name: metrics["methods"][name] for name in sort_methods(metrics["methods"]) if name not in untrained}
-    found = [
-        _binned_error_figure(methods, "by_range", "Error by range", "Distance from the camera (m)"),
-        _binned_error_figure(
-            methods, "by_parallax", "Error by parallax", "Parallax, the angle between the two rays (deg)"
-        ),
-        _frame_error_figure(methods),
+    parallax = "Parallax, the angle between the two rays (deg)"
+    return [
+        *_binned_error_figure(methods, "by_range", "Error by range", "Distance from the camera (m)"),
+        *_binned_error_figure(methods, "by_parallax", "Error by parallax", parallax),
+        *_frame_error_figure(methods),
     ]
-    return [figure for figure in found if figure is not None]
 
 
-def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_title: str) -> Figure | None:
+def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_title: str) -> Iterator[Figure]:
     shades, traces = method_colours(methods), []
     spans, counts = [], {}
     for name, entry in methods.items():
@@ -68,7 +67,7 @@ def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_
             # The same pixels for all methods.
             spans, counts = list(bins), {label: found["n"] for label, found in bins.items() if found["n"]}
     if not traces:
-        return None
+        return
     look = {"yaxis": "y2", "showlegend": False, "marker": {"color": QUIET}}
     traces.insert(1, trace("bar", "Pixels", list(counts), list(counts.values()), hover="%{y:,} pixels", **look))
     layout = layout_with_legend(
@@ -81,7 +80,7 @@ def _binned_error_figure(methods: Mapping[str, Any], key: str, title: str, axis_
         "Top: mean relative error of the pixels common to all methods. Bottom: number of these pixels. The lines skip "
         f"bins with fewer than {LEAST_PIXELS}."
     )
-    return Figure(key.replace("_", "-"), title, caption, tuple(traces), layout, 480)
+    yield Figure(key.replace("_", "-"), title, caption, tuple(traces), layout, 480)
 
 
 def _method_trace(method: str, x: Sequence[str], found: Sequence[Mapping[str, Any]], mode: str) -> dict[str, Any]:
@@ -95,23 +94,21 @@ def _bin_label(one: Mapping[str, Any]) -> str:
     return f"over {one['from']:g}" if one["to"] is None else f"{one['from']:g} to {one['to']:g}"
 
 
-def _frame_error_figure(methods: Mapping[str, Any]) -> Figure | None:
+def _frame_error_figure(methods: Mapping[str, Any]) -> Iterator[Figure]:
     shades = method_colours(methods)
     traces: list[dict[str, Any]] = []
     for name, entry in methods.items():
         rows = [row for row in entry.get("per_frame") or [] if row["common"]["n"] >= LEAST_PIXELS]
-        if not rows:
-            continue
-        found = _method_trace(name, [row["frame_id"] for row in rows], [row["common"] for row in rows], _DOTS)
-        found |= {"marker": {"color": shades[name], "size": 8}, "zorder": -len(traces)}
-        traces.append(found)
+        if rows:
+            found = _method_trace(name, [row["frame_id"] for row in rows], [row["common"] for row in rows], _DOTS)
+            traces.append(found | {"marker": {"color": shades[name], "size": 8}, "zorder": -len(traces)})
     if not traces:
-        return None
+        return
     layout = layout_with_legend(
         axis("Frame (name)", type="category", tickangle=-45, automargin=True), axis(_RELATIVE, rangemode="tozero")
     )
     caption = "Mean relative error of each frame on the pixels common to all methods. Check the frames that stand out."
-    return Figure("by-frame", "Error by frame", caption, tuple(traces), layout)
+    yield Figure("by-frame", "Error by frame", caption, tuple(traces), layout)
 
 
 def _identity_line(low: float, high: float) -> dict[str, Any]:
@@ -122,24 +119,23 @@ def _identity_line(low: float, high: float) -> dict[str, Any]:
 def calibration_figures(metrics: Mapping[str, Any]) -> list[Figure]:
     """Observed against predicted errors."""
     calibration = metrics.get("calibration") or {}
-    found = [_reliability_diagram(calibration), _predicted_error_figure(calibration)]
-    return [figure for figure in found if figure is not None]
+    (colour,) = method_colours([calibration.get("method", "epitransfer")]).values()
+    return [*_reliability_diagram(calibration, colour), *_predicted_error_figure(calibration, colour)]
 
 
-def _reliability_diagram(calibration: Mapping[str, Any]) -> Figure | None:
+def _reliability_diagram(calibration: Mapping[str, Any], colour: str) -> Iterator[Figure]:
     traces = [_identity_line(0.0, 1.0)]
-    method = calibration.get("method", "epitransfer")
     without_pose = calibration.get("without_pose") or {}
     for name, entry, dash in (("Observed", calibration, "solid"), ("Without pose errors", without_pose, "dot")):
         curve = [point for point in entry.get("curve") or [] if point["observed"] is not None]
         if not curve:
             continue
         x, y = ([point[key] for point in curve] for key in ("nominal", "observed"))
-        look = {"line": {"color": method_colours([method])[method], "dash": dash, "width": 2}, "marker": {"size": 6}}
+        look = {"line": {"color": colour, "dash": dash, "width": 2}, "marker": {"size": 6}}
         hover = "%{x:.2f} expected, %{y:.3f} observed"
         traces.append(trace("scatter", name, x, y, hover=hover, mode=_LINE, **look))
     if len(traces) == 1:
-        return None
+        return
     layout = layout_with_legend(
         axis("Expected share of errors within the limit (1)", range=[0.0, 1.0]),
         axis("Observed share (1)", range=[0.0, 1.02]),
@@ -148,17 +144,16 @@ def _reliability_diagram(calibration: Mapping[str, Any]) -> Figure | None:
         "On the dashed line the predicted errors (sigmas) are right. Below it they are too small, above it too large. "
         "Errors that all frames share bend the whole curve."
     )
-    return Figure("calibration", "Are the predicted errors right?", caption, tuple(traces), layout)
+    yield Figure("calibration", "Are the predicted errors right?", caption, tuple(traces), layout)
 
 
-def _predicted_error_figure(calibration: Mapping[str, Any]) -> Figure | None:
+def _predicted_error_figure(calibration: Mapping[str, Any], colour: str) -> Iterator[Figure]:
     bins = [b for b in calibration.get("by_sigma") or [] if b["n"] >= LEAST_PIXELS and b["predicted"] and b["observed"]]
     if not bins:
-        return None
-    method = calibration.get("method", "epitransfer")
+        return
     predicted, observed, counts = ([b[key] for b in bins] for key in ("predicted", "observed", "n"))
     low, high = min(*predicted, *observed) / 1.5, max(*predicted, *observed) * 1.5
-    look = {"line": {"color": method_colours([method])[method], "width": 2}, "marker": {"size": 7}}
+    look = {"line": {"color": colour, "width": 2}, "marker": {"size": 7}}
     hover = "%{x:.4f} predicted, %{y:.4f} observed (%{customdata:,} pixels)"
     traces = (
         _identity_line(low, high),
@@ -172,7 +167,7 @@ def _predicted_error_figure(calibration: Mapping[str, Any]) -> Figure | None:
         "Depths grouped by their predicted relative error. Above the dashed line the real errors are larger than "
         "predicted."
     )
-    return Figure("by-sigma", "Observed against predicted error", caption, traces, layout)
+    yield Figure("by-sigma", "Observed against predicted error", caption, traces, layout)
 
 
 def sensitivity_figures(sensitivity: Mapping[str, Any] | None) -> list[Figure]:
@@ -215,16 +210,12 @@ def _sensitivity_traces(rows: Sequence[Mapping[str, Any]]) -> Iterator[dict[str,
 
 
 _COLUMNS = ("frame_id", "method", "u", "v", "depth_m", "reference_m")
-# More pixels would not change the figures.
-_MOST_PIXELS = 1_000_000
-# Number of bins of the histogram; its range is 1.5 times the 98 % quantile of the published method.
-_BINS, _SHARE, _ROOM = 60, 98.0, 1.5
-# Cells along the longer side of the image and of the ground map.
-_IMAGE_CELLS, _PLAN_CELLS = 32, 140
-# The colour range covers this percentage of the published method's cells.
-_CELL_SHARE = 95.0
-# Cells with fewer pixels stay empty.
-_LEAST = 3
+_MOST_PIXELS = 1_000_000  # more would not change the figures
+_BINS = 60  # of the histogram
+_IMAGE_CELLS = 32  # along the longer side of the image
+_PLAN_CELLS = 140  # along the longer side of the ground map
+_CELL_SHARE = 95.0  # % of the published method's cells lie within the colour range
+_LEAST = 3  # pixels; a cell with fewer stays empty
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,23 +246,18 @@ def read_depth_errors(run: RunData, ground: MapFrame) -> list[DepthErrors]:
     order = list(run.setting("depth", "methods") or ())
     by_method = rows_by_value(table, "method")
     names = sorted(by_method, key=lambda name: (order.index(name) if name in order else len(order), name))
-    return [
-        DepthErrors(name, share[rows], at[rows], error[rows], 100.0 * error[rows] / reference[rows])
-        for name, rows in ((name, by_method[name]) for name in names)
-    ]
+    columns = share, at, error, 100.0 * error / reference
+    return [DepthErrors(name, *(column[by_method[name]] for column in columns)) for name in names]
 
 
 def error_map_figures(run: RunData) -> list[Figure]:
     """Histogram, image map and ground map of the depth errors; none for a run without scores."""
-    ground = run.map_frame
-    errors = read_depth_errors(run, ground)
-    return (
-        [_error_histogram(errors), _image_heatmap(run, errors), _ground_heatmap(run, errors, ground)] if errors else []
-    )
+    errors = read_depth_errors(run, run.map_frame)
+    return [_error_histogram(errors), _image_heatmap(run, errors), _ground_heatmap(run, errors)] if errors else []
 
 
 def _error_histogram(errors: Sequence[DepthErrors]) -> Figure:
-    limit = max(_ROOM * float(np.percentile(np.abs(errors[0].percent), _SHARE)), 1e-3)
+    limit = max(1.5 * float(np.percentile(np.abs(errors[0].percent), 98.0)), 1e-3)
     colours, traces = method_colours(one.method for one in errors), []
     for one in errors:
         counts, edges = np.histogram(one.percent, _BINS, (-limit, limit))
@@ -305,30 +291,19 @@ def cell_means(places: Floats, values: Floats, edges: Sequence[Floats]) -> Float
 
 
 def _heatmaps(
-    methods: Sequence[str],
-    means: Floats,
-    corner: Sequence[float],
-    edges: Sequence[float],
-    limits: tuple[float, float],
-    scale: Bytes,
-    title: str,
-    hover: str,
-) -> list[dict[str, Any]]:
-    """One heatmap per method, of which only the first is visible; `means` (m, rows, columns) is NaN for no value."""
-    return [
-        heatmap(
-            cells,
-            corner,
-            edges,
-            limits,
-            scale,
-            title,
-            f"{hover}<extra>{method_label(name)}</extra>",
-            name=method_label(name),
-            visible=m == 0,
-        )
-        for m, (name, cells) in enumerate(zip(methods, means, strict=True))
-    ]
+    errors: Sequence[DepthErrors], means: Floats, draw: Callable[..., dict[str, Any]], hover: str, *, is_signed: bool
+) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """One heatmap per method, and the menu that shows one of them; `means` (m, rows, columns) is NaN for no value."""
+    known = np.abs(means[0][np.isfinite(means[0])])
+    limit = float(np.percentile(known, _CELL_SHARE)) if known.any() else 1.0
+    limits, scale = ((-limit, limit), DIVERGING_COLORMAP) if is_signed else ((0.0, limit), SEQUENTIAL_COLORMAP)
+    traces, buttons, numbers = [], [], list(range(len(errors)))
+    for m in numbers:
+        name = method_label(errors[m].method)
+        text = f"{hover}<extra>{name}</extra>"
+        traces.append(draw(means[m], limits=limits, scale=scale, hover=text, name=name, visible=m == 0))
+        buttons.append({"label": name, "method": "restyle", "args": [{"visible": [k == m for k in numbers]}, numbers]})
+    return traces, [button_menu(buttons, listed=True)] if len(errors) > 1 else []
 
 
 def _image_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
@@ -338,19 +313,15 @@ def _image_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
     cells = [max(round(_IMAGE_CELLS * side / max(width, height)), 1) for side in (width, height)]
     grid = [np.linspace(0.0, 1.0, n + 1) for n in cells]
     means = np.array([cell_means(one.image_share, np.abs(one.percent), grid) for one in errors])
-    edges, limits, methods = (
-        (width / cells[0], height / cells[1]),
-        (0.0, _cell_limit(means)),
-        [one.method for one in errors],
-    )
-    title, hover = "mean |error| (% of the reference)", "u %{x:.0f} px, v %{y:.0f} px: %{z:.2f} %"
-    traces = _heatmaps(methods, means, (-0.5, -0.5), edges, limits, SEQUENTIAL_COLORMAP, title, hover)
+    edges = width / cells[0], height / cells[1]
+    draw = partial(heatmap, corner=(-0.5, -0.5), edges=edges, title="mean |error| (% of the reference)")
+    traces, menus = _heatmaps(errors, means, draw, "u %{x:.0f} px, v %{y:.0f} px: %{z:.2f} %", is_signed=False)
     plain = {"constrain": "domain", "showgrid": False, "zeroline": False}
     layout = {
         # Keep the image next to its colour bar on wide pages.
         "xaxis": axis("column u (px)", range=[-0.5, width - 0.5], constraintoward="right", **plain),
         "yaxis": axis("row v (px)", range=[height - 0.5, -0.5], scaleanchor="x", **plain),
-        "updatemenus": _menus(methods, 0),
+        "updatemenus": menus,
         "margin": {"t": 56},
     }
     caption = (
@@ -361,42 +332,20 @@ def _image_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
     return Figure("error-image", "Errors over the image", caption, tuple(traces), layout, 500)
 
 
-def _ground_heatmap(run: RunData, errors: Sequence[DepthErrors], ground: MapFrame) -> Figure:
-    places, methods = np.concatenate([one.ground_m for one in errors]), [one.method for one in errors]
+def _ground_heatmap(run: RunData, errors: Sequence[DepthErrors]) -> Figure:
+    ground, places = run.map_frame, np.concatenate([one.ground_m for one in errors])
     low, high = np.nanmin(places, axis=0), np.nanmax(places, axis=0)
     cell = round_up(max(float((high - low).max()), 1e-2) / _PLAN_CELLS, (1.0, 2.0, 5.0, 10.0))
     grid = [np.arange(np.floor(a / cell), np.floor(b / cell) + 2.0) * cell for a, b in zip(low, high, strict=True)]
     means = np.array([cell_means(one.ground_m, one.error_m, grid) for one in errors])
-    limit, corner = _cell_limit(means), [float(edges[0]) for edges in grid]
-    title, hover = "mean error of the depth (m)", "%{x:,.1f}, %{y:,.1f}: %{z:.3f} m"
-    traces = _heatmaps(methods, means, corner, (cell, cell), (-limit, limit), DIVERGING_COLORMAP, title, hover)
+    draw = partial(heatmap, corner=(grid[0][0], grid[1][0]), edges=(cell, cell), title="mean error of the depth (m)")
+    traces, menus = _heatmaps(errors, means, draw, "%{x:,.1f}, %{y:,.1f}: %{z:.3f} m", is_signed=True)
     placed = run.flight.refined_poses
     at = np.round(ground.from_enu(np.array([pose.centre for pose in placed.values()]).reshape(-1, 3)), 2)
     look = {"text": list(placed), "marker": {"size": 6, "symbol": "triangle-up", "color": QUIET}}
     x, y = plotly_array(at[:, 0]), plotly_array(at[:, 1])
     traces.append(trace("scatter", "frames", x, y, hover="%{text}<extra></extra>", mode="markers", **look))
-    layout = map_layout(ground.axes) | {"updatemenus": _menus(methods, 1), "showlegend": False}
+    layout = map_layout(ground.axes) | {"updatemenus": menus, "showlegend": False}
     unit = "m" if ground.transform is None else unit_symbols(ground.transform.crs)[0]
     caption = f"Mean depth error in cells of {cell:g} {unit}. Red: depth too large. Blue: too small. Triangles: frames."
     return Figure("error-plan", "Errors on the ground", caption, tuple(traces), layout, 560)
-
-
-def _cell_limit(means: Floats) -> float:
-    """The end of the colour range, from the cells of the published method."""
-    found = np.abs(means[0][np.isfinite(means[0])])
-    return float(np.percentile(found, _CELL_SHARE)) if len(found) and found.any() else 1.0
-
-
-def _menus(methods: Sequence[str], others: int) -> list[dict[str, Any]]:
-    """A menu that selects the method; the last `others` traces are always shown."""
-    if len(methods) < 2:
-        return []
-    buttons = [
-        {
-            "label": method_label(name),
-            "method": "restyle",
-            "args": [{"visible": [m == shown for m in range(len(methods))] + [True] * others}],
-        }
-        for shown, name in enumerate(methods)
-    ]
-    return [button_menu(buttons, listed=True)]

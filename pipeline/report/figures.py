@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import html
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
@@ -153,9 +153,9 @@ def format_percent(value: float | None) -> str:
     return MISSING if value is None else f"{100.0 * value:.1f} %"
 
 
-def format_interval(bounds: Sequence[float] | None) -> str:
+def format_interval(bounds: Sequence[float] | None, show: Callable[[float], str] = format_number) -> str:
     """A 95 % interval in brackets; "" for None."""
-    return "" if not bounds else f" [{format_number(bounds[0])}, {format_number(bounds[1])}]"
+    return "" if not bounds else f" [{show(bounds[0])}, {show(bounds[1])}]"
 
 
 def format_signed(value: float | None) -> str:

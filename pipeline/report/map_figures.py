@@ -58,8 +58,6 @@ class DisplayedPoints:
 
 def subsample_points(run: RunData, limit: int) -> DisplayedPoints:
     """At most `limit` points; they are stored along a curve through each tile, so every n-th one shows all parts."""
-    if run.points is None:
-        return DisplayedPoints(np.empty((0, 3)), np.empty(0), np.empty((0, 3), np.uint8))
     return _displayed(thin_rows(run.point_sample, limit))
 
 
@@ -98,16 +96,13 @@ _CIRCLE = np.linspace(0.0, 2.0 * np.pi, 25)
 def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
     """The map: raster layers to choose from, or else the points, under the frames, pairs and control points."""
     ground, shown = run.map_frame, subsample_points(run, MOST_MAP_POINTS)
-    traces = [
-        *_pair_traces(run, ground), *_frame_traces(run, ground, shown), *_left_out_traces(run),
-        *_control_point_traces(run),
-    ]  # fmt: skip
+    traces = [*_pair_traces(run), *_frame_traces(run, shown)]
+    marks = [*_left_out_traces(run), *_control_point_traces(run)]
     layout = map_layout(ground.axes) | {"legend": LEGEND_BELOW, "hovermode": "closest", "margin": {"t": 40, "b": 96}}
     caption = "Drag to zoom, double-click to go back. Click on the legend to show or hide a layer."
     if layers:
         # The flight would cover the picture.
-        shown_first = ("photos left out", "control points")
-        marks = [one if one["name"] in shown_first else one | {"visible": "legendonly"} for one in traces]
+        marks = [*(line | {"visible": "legendonly"} for line in traces), *marks]
         rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
         caption = "A preview. Drag to move, scroll to zoom."
         return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(run, layout, layers), 570)
@@ -117,7 +112,7 @@ def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
         marker = {"size": 3, **_colours_by_value(shown.xyz[:, 2], ground.axes[2])}
         traces.insert(0, _markers("points", shown.xyz, hover, marker, customdata=heights))
         caption = f"{len(shown.xyz):,} of {run.points.rows:,} points. {caption}"
-    return Figure("map", "Frames, pairs and points", caption, tuple(traces), layout, 620)
+    return Figure("map", "Frames, pairs and points", caption, (*traces, *marks), layout, 620)
 
 
 def _layer_trace(layer: MapLayer) -> dict[str, Any]:
@@ -176,7 +171,7 @@ def _left_out_traces(run: RunData) -> list[dict[str, Any]]:
     return [_markers("photos left out", numpy_columns(photos, _XYZ), hover, marker, **more)]
 
 
-def _pair_traces(run: RunData, ground: MapFrame) -> list[dict[str, Any]]:
+def _pair_traces(run: RunData) -> list[dict[str, Any]]:
     centres = {name: placed.centre for name, placed in run.flight.refined_poses.items()}
     ends = [numpy_column(run.pairs, name) for name in ("ref_frame_id", "src_frame_id")]
     placed = np.array([one in centres and other in centres for one, other in zip(*ends, strict=True)], np.bool_)
@@ -186,7 +181,7 @@ def _pair_traces(run: RunData, ground: MapFrame) -> list[dict[str, Any]]:
 
     def lines(which: Bools) -> Floats:
         both = np.array([[centres[name] for name in end[which]] for end in ends]).reshape(2, -1, 3)
-        return _line_segments(*ground.from_enu(both))
+        return _line_segments(*run.map_frame.from_enu(both))
 
     return [
         _line_trace("rejected pairs", lines(drawn), _REJECTED, 0.45, 1.0),
@@ -210,8 +205,8 @@ def _markers(name: str, at: Floats, hover: str, marker: dict[str, Any], **more: 
     return trace("scatter", name, x, y, hover=hover, mode="markers", marker=marker, **more)
 
 
-def _frame_traces(run: RunData, ground: MapFrame, shown: DisplayedPoints) -> list[dict[str, Any]]:
-    placed = run.flight.refined_poses
+def _frame_traces(run: RunData, shown: DisplayedPoints) -> list[dict[str, Any]]:
+    placed, ground = run.flight.refined_poses, run.map_frame
     if not placed:
         return []
     centres = np.array([pose.centre for pose in placed.values()])
@@ -318,17 +313,12 @@ def cloud_figures(run: RunData) -> list[Figure]:
     hover = f"east %{{x:.2f}} {unit}, north %{{y:.2f}} {unit}, height %{{z:.2f}} {unit}<extra></extra>"
     traces = (
         _trace_3d("points", (shown.xyz - corner) * stretch, hover, mode="markers", marker=marker),
-        _camera_trace(run, ground, shown, corner, units),
+        _camera_trace(run, shown, corner, units),
     )
+    east, north, up = (axis(f"{name} ({unit})") for name in ("east", "north", "height"))
+    view = {"eye": {"x": -1.0, "y": -1.9, "z": 1.25}, "center": {"x": 0.0, "y": 0.0, "z": -0.2}}
     layout = {
-        "scene": {
-            "aspectmode": "data",
-            **{
-                f"{key}axis": axis(f"{name} ({unit})")
-                for key, name in zip("xyz", ("east", "north", "height"), strict=True)
-            },
-            "camera": {"eye": {"x": -1.0, "y": -1.9, "z": 1.25}, "center": {"x": 0.0, "y": 0.0, "z": -0.2}},
-        },
+        "scene": {"aspectmode": "data", "xaxis": east, "yaxis": north, "zaxis": up, "camera": view},
         "updatemenus": [button_menu(buttons, listed=False)],
         "margin": {"l": 0, "r": 0, "t": 44, "b": 0},
         "legend": {"x": 0.0, "y": 0.0, "yanchor": "bottom"},
@@ -341,10 +331,8 @@ def cloud_figures(run: RunData) -> list[Figure]:
     return [Figure("cloud", "Points and cameras", caption, traces, layout, 620)]
 
 
-def _camera_trace(
-    run: RunData, ground: MapFrame, shown: DisplayedPoints, corner: Floats, units: Floats
-) -> dict[str, Any]:
-    placed, cameras = run.flight.refined_poses, run.flight.cameras
+def _camera_trace(run: RunData, shown: DisplayedPoints, corner: Floats, units: Floats) -> dict[str, Any]:
+    placed, cameras, ground = run.flight.refined_poses, run.flight.cameras, run.map_frame
     names = list(placed)[:: 1 + len(placed) // _MOST_FRAMES]
     centres = np.array([placed[name].centre for name in names])
     span = np.ptp(np.concatenate([shown.xyz, ground.from_enu(centres)])[:, :2], axis=0).max()

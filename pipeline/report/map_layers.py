@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 import cv2
 import numpy as np
@@ -15,7 +16,7 @@ from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.verdict import is_unusable
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
-from pipeline.geodesy.units import unit_symbols
+from pipeline.geodesy.units import horizontal_part, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
@@ -28,22 +29,18 @@ from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
 from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
 from pipeline.readers.photos.image_decoding import halve_to
-from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
+from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits, plotly_float32
 from pipeline.report.run_data import RunData
 
-# Pixels of the orthophoto; a dense run can afford more.
-_SPARSE_PIXELS, _DENSE_PIXELS = 500_000, 2_500_000
-# Pixels along a cell of the surface.
-_LEAST_ZOOM = 3
+_SPARSE_PIXELS = 500_000  # of the orthophoto
+_DENSE_PIXELS = 2_500_000  # a dense run can afford more
+_LEAST_ZOOM = 3  # pixels along a cell of the surface
 _MOST_DENSE_POINTS = 1_500_000
-# WebP has at most 16,383 pixels per side.
-_LONGEST_PX = 8_000
-# A photo is used if it shows this share of its cells so many times better than the photos before it.
-_BETTER_SHARE, _BETTER = 0.04, 1.3
-# An orthophoto with less of the points is no map of them.
-_LEAST_SHARE = 0.25
-# Fewer points in a cell do not show how rough it is.
-_FEWEST_POINTS = 4
+_LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
+_BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
+_BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
+_LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
+_FEWEST_POINTS = 4  # fewer in a cell do not show how rough it is
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -72,6 +69,21 @@ class SurfaceLayer(MapLayer):
 def find_surface(layers: Sequence[MapLayer]) -> SurfaceLayer:
     """The layer with the heights; a map with layers has one."""
     return next(layer for layer in layers if isinstance(layer, SurfaceLayer))
+
+
+def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[str, Any]:
+    """The JSON object that map_tools.js reads. A cell far from all points has no height."""
+    surface = find_surface(layers)
+    grid, (level, up), scale = surface.grid, unit_symbols(points.crs), points.ground_scale()
+    # Outlines keep the CRS of the map: through longitude and latitude, they would move with PROJ's grids.
+    code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
+    return {
+        "west": grid.west, "north": grid.north, "cell": grid.cell, "rows": grid.rows, "columns": grid.columns,
+        "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
+        "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
+        "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
+        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
+    }  # fmt: skip
 
 
 def build_map_layers(

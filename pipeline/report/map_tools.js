@@ -1,4 +1,4 @@
-// The tools on the report's map: height, distance with profile, and outlines. map_tools.py writes their data.
+// The tools on the report's map: height, distance with profile, and outlines. map_layers.py writes their data.
 const addMapTools = (plot, dressed) => {
   const element = (id) => document.getElementById(id);
   const site = JSON.parse(element("tool-data").textContent);

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import resources
@@ -10,6 +9,7 @@ from typing import Any
 
 import numpy as np
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
+from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
 from pipeline.engine.facts import RunFacts
@@ -22,6 +22,7 @@ from pipeline.report.figures import (
     MISSING,
     Figure,
     OverlayRow,
+    format_interval,
     format_number,
     format_percent,
     format_signed,
@@ -29,11 +30,9 @@ from pipeline.report.figures import (
     sort_methods,
 )
 from pipeline.report.letterhead import Letterhead
-from pipeline.report.map_layers import MapLayer, find_surface
-from pipeline.report.map_tools import build_tool_data
-from pipeline.report.overview import Overview, build_overview
+from pipeline.report.map_layers import MapLayer, build_tool_data, find_surface
 from pipeline.report.run_data import RunData, delivered_checkpoints
-from pipeline.report.summary import untrained_methods
+from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
 
 # Key in metrics.json, label, and whether a smaller value is better; in the order of the paper.
 METRICS = (
@@ -81,33 +80,28 @@ def _accuracy_table(methods: Mapping[str, Any], which: str, caption: str, untrai
     strong: set[tuple[int, int]] = set()
     for key, words, less in METRICS:
         values = {name: entry[which][key] for name, entry in methods.items()}
-        shown = {name: _format_metric(value, key) for name, value in values.items()}
-        bounds = {name: ((e.get("interval_95") or {}).get(which) or {}).get(key) for name, e in methods.items()}
+        show = _format_share if key.startswith("delta") else format_number
+        shown = {name: show(value) for name, value in values.items()}
         judged = {name: v for name, v in values.items() if v is not None and name not in untrained}
         if len(judged) > 1:
             best = shown[(min if less else max)(judged, key=lambda name: judged[name])]
             strong |= {(len(rows), 1 + i) for i, name in enumerate(methods) if name in judged and shown[name] == best}
-        cells = (shown[name] + _format_metric_interval(bounds[name], key) for name in methods)
+        cells = (
+            shown[name] + format_interval(find_interval(entry, which, key), show) for name, entry in methods.items()
+        )
         rows.append((f"{words} {'↓' if less else '↑'}", *cells))
     rows.append(("Pixels", *(format_number(entry[which]["n"]) for entry in methods.values())))
     if which == "all":
         rows.append(("Pixels kept", *(format_percent(entry["kept_share"]) for entry in methods.values())))
-    note = (
-        "Bold: best value. In brackets: 95 % interval (bootstrap over frames). "
-        if any("[" in cell for row in rows for cell in row)
-        else ""
-    )
+    has_intervals = any(find_interval(entry, which, "abs_rel") for entry in methods.values())
+    note = "Bold: best value. In brackets: 95 % interval (bootstrap over frames). " if has_intervals else ""
     if untrained & set(methods):
         note += "Ignore columns with random weights: they only show that the neural network runs."
     return ReportTable(caption, head, tuple(rows), note.strip(), frozenset(strong))
 
 
-def _format_metric(value: float | None, key: str) -> str:
-    return f"{value:.4f}" if value is not None and key.startswith("delta") else format_number(value)
-
-
-def _format_metric_interval(bounds: Sequence[float] | None, key: str) -> str:
-    return f" [{_format_metric(bounds[0], key)}, {_format_metric(bounds[1], key)}]" if bounds else ""
+def _format_share(value: float | None) -> str:
+    return MISSING if value is None else f"{value:.4f}"
 
 
 def coordinate_tables(run: RunData) -> list[ReportTable]:
@@ -140,13 +134,8 @@ def checkpoint_table(checkpoints: Mapping[str, Any] | None) -> ReportTable | Non
     if not checkpoints or not checkpoints["n"]:
         return None
     rows = [
-        (
-            one["name"],
-            *(format_signed(e) for e in one["error_m"]),
-            *(format_number(s) for s in one["sigma_m"]),
-            format_number(one["rays"]),
-        )
-        for one in checkpoints["points"]
+        (point["name"], *map(format_signed, point["error_m"]), *map(format_number, [*point["sigma_m"], point["rays"]]))
+        for point in checkpoints["points"]
     ]
     mean = checkpoints.get("mean_m") or (None, None, None)
     rows.append(("Mean", *(format_signed(e) for e in mean), "", "", "", ""))
@@ -250,32 +239,22 @@ _LENS_LABELS = {
 
 def lens_tables(run: RunData) -> Iterator[ReportTable]:
     """The lens parameters of each camera with their sigmas and correlations."""
-    covariances = dict(
-        zip(*(run.cameras.column(name).to_pylist() for name in ("camera_id", "lens_covariance")), strict=True)
-    )
-    for camera_id, camera in cameras_from_table(run.cameras).items():
-        covariance = np.array(covariances[camera_id]).reshape(len(LENS_PARAMETERS), -1)
+    cameras, covariances = cameras_from_table(run.cameras), run.cameras.column("lens_covariance").to_pylist()
+    for (camera_id, camera), numbers in zip(cameras.items(), covariances, strict=True):
+        covariance = np.reshape(numbers, (len(LENS_PARAMETERS), -1))
         sigma, values = np.sqrt(np.diag(covariance)), lens_parameters(camera)
         shown = np.flatnonzero(sigma)
         if not len(shown):
             continue
         scale = np.where(np.arange(len(sigma)) == 0, camera.fx, 1.0)
         names = [_LENS_LABELS.get(LENS_PARAMETERS[k], LENS_PARAMETERS[k]) for k in shown]
-        rows = tuple(
-            (
-                name,
-                f"{values[k]:.6g}",
-                f"{sigma[k] * scale[k]:.2g}",
-                *(
-                    f"{covariance[k, other] / (sigma[k] * sigma[other]):.2f}" if other < k else ""
-                    for other in shown[:-1]
-                ),
-            )
-            for name, k in zip(names, shown, strict=True)
-        )
+        rows = []
+        for name, k in zip(names, shown, strict=True):
+            correlations = (f"{covariance[k, j] / (sigma[k] * sigma[j]):.2f}" if j < k else "" for j in shown[:-1])
+            rows.append((name, f"{values[k]:.6g}", f"{sigma[k] * scale[k]:.2g}", *correlations))
         head = ("Parameter", "Value", "Sigma", *(name.partition(" (")[0] for name in names[:-1]))
         note = "The columns on the right are correlations."
-        yield ReportTable(f"Lens of {camera_id}", head, rows, note)
+        yield ReportTable(f"Lens of {camera_id}", head, tuple(rows), note)
 
 
 def frame_table(run: RunData) -> ReportTable | None:
@@ -387,43 +366,33 @@ def build_other_sections(run: RunData) -> list[Section]:
             "How much an error of the logged camera pose changes the depths.",
             figures=tuple(error_figures.sensitivity_figures(run.sensitivity_results)),
         ),
-        _run_section(run),
+        Section(
+            "run",
+            "Run",
+            "Results, time and settings of each stage.",
+            tables=(stage_table(run.records),),
+            folded=tuple(filter(None, (frame_table(run), configuration_table(run.records)))),
+        ),
     ]
     return [one for one in found if one.tables or one.figures or one.rows or one.folded]
 
 
 def _accuracy_section(run: RunData) -> Section:
-    metrics, lenses, control = run.metrics, tuple(lens_tables(run)), tuple(control_tables(run.recorded))
-    if metrics is None:
-        checked = checkpoint_table(delivered_checkpoints(run))
-        return Section("accuracy", "Accuracy", "", tables=(checked, *control) if checked else control, folded=lenses)
-    random = untrained_methods(run)
-    others = (
+    metrics, random = run.metrics or {}, untrained_methods(run)
+    tables = (
+        *(accuracy_tables(metrics, random) if metrics else ()),
         checkpoint_table(metrics.get("checkpoints") or delivered_checkpoints(run)),
-        *control,
+        *control_tables(run.recorded),
         control_table(metrics.get("control_points")),
         cloud_table(metrics.get("cloud")),
         m3c2_table(metrics.get("m3c2_ep")),
     )
-    return Section(
-        "accuracy",
-        "Accuracy",
-        "Depths compared with the reference. ↓: smaller is better, ↑: larger is better.",
-        tables=(*accuracy_tables(metrics, random), *(table for table in others if table)),
-        figures=(*error_figures.depth_error_figures(metrics, random), *error_figures.error_map_figures(run)),
-        folded=lenses,
-    )
-
-
-def _run_section(run: RunData) -> Section:
-    frames = frame_table(run)
-    return Section(
-        "run",
-        "Run",
-        "Results, time and settings of each stage.",
-        tables=(stage_table(run.records),),
-        folded=(*((frames,) if frames else ()), configuration_table(run.records)),
-    )
+    section = Section("accuracy", "Accuracy", "", tuple(filter(None, tables)), folded=tuple(lens_tables(run)))
+    if not metrics:
+        return section
+    figures = (*error_figures.depth_error_figures(metrics, random), *error_figures.error_map_figures(run))
+    lead = "Depths compared with the reference. ↓: smaller is better, ↑: larger is better."
+    return replace(section, lead=lead, figures=figures)
 
 
 def render_page(numbers: dict[str, Any], parts: Sequence[Section], letterhead: Letterhead | None = None) -> str:
@@ -484,5 +453,5 @@ def load_template(name: str) -> Template:
 
 def figure_json(figure: Figure) -> Markup:
     """A figure as JSON for a script element, escaped so that no text can end the element."""
-    text = json.dumps({"traces": figure.traces, "layout": figure.layout}, separators=(",", ":"), allow_nan=False)
-    return Markup(text.replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026"))  # noqa: S704
+    data = {"traces": figure.traces, "layout": figure.layout}
+    return htmlsafe_json_dumps(data, separators=(",", ":"), allow_nan=False)

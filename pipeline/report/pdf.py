@@ -24,16 +24,14 @@ from pipeline.readers.text.outlines import SkippedOutline
 from pipeline.report.figures import MISSING, SEQUENTIAL_COLORMAP, colour_limits, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
-from pipeline.report.overview import build_overview
 from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
 from pipeline.report.run_data import RunData, delivered_checkpoints
-from pipeline.report.summary import Numbers, flight_lines, report_numbers
+from pipeline.report.summary import Numbers, build_overview, path_lines, report_numbers
 
 _MOST_PAGES = 4
 # Rows of one table: more never fit, and fewer say nothing.
 _MOST_ROWS, _FEWEST_ROWS = 150, 3
-_FLIGHT_LINES = ("Path", "Height above ground", "Ground sampling distance")
 _CAPTIONS = {
     "orthophoto": "The site from above, at reduced resolution.",
     "shaded surface": "Heights of the surface. Gaps, as in water or trees, are filled from their rim.",
@@ -130,7 +128,7 @@ def _survey_tables(run: RunData) -> Iterator[ReportTable]:
 
 
 def _flight_tables(run: RunData, numbers: Numbers, *, with_sigmas: bool) -> Iterator[ReportTable]:
-    lines = [line for line in flight_lines(numbers) if line[0] in _FLIGHT_LINES]
+    lines = list(path_lines(numbers))
     for one in numbers["flown"]["cameras"]:
         size = f"{one['width']} x {one['height']} pixels, focal length {one['fx']:.0f} pixels"
         lines.append(("Camera", f"{one['camera_id']}: {size}"))
@@ -141,7 +139,7 @@ def _flight_tables(run: RunData, numbers: Numbers, *, with_sigmas: bool) -> Iter
 
 
 def _shorten(table: ReportTable, most: int) -> ReportTable:
-    """A table with at most so many rows. The last stays: it may be a mean."""
+    """A table with at most `most` rows. The last stays: it may be a mean."""
     if len(table.rows) <= most:
         return table
     gap = ("…", *[""] * (len(table.rows[0]) - 1))

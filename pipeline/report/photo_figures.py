@@ -29,6 +29,7 @@ from pipeline.report.figures import (
     Figure,
     OverlayRow,
     apply_colormap,
+    colour_limits,
     method_label,
     plotly_colorscale,
     round_up,
@@ -139,9 +140,7 @@ MAX_SHOWN_FRAMES = 6
 
 _DLT = "dlt"
 _ROWS = ("frame_id", "method", "u", "v", "depth_m", "sigma_depth_m")
-# Percentiles at the ends of the colour ranges, so that outliers do not stretch them.
-_DEPTH_SHARES = (2.0, 98.0)
-_ERROR_SHARE = 90.0
+_ERROR_SHARE = 90.0  # % of the errors lie within the colour range, so that outliers do not stretch it
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +176,7 @@ def overlay_rows(run: RunData) -> list[OverlayRow]:
         scored = _read_depths([path], "pixels", list(chosen), (*_ROWS, "reference_m"))
     # Depths of the learned methods are only in the scores.
     shown = {frame_id: {**scored.get(frame_id, {}), **depths.get(frame_id, {})} for frame_id in chosen}
-    published = _published(run)
+    published = run.published_method
     methods = sorted(
         {name for of_frame in shown.values() for name in of_frame},
         key=lambda name: (name != published, name != _DLT, name.startswith(published), name),
@@ -208,12 +207,14 @@ def _panels(
         return image_panel(f"overlay-{frame_id}-{name}", title, caption, picture, full, width_px, bar)
 
     found = [panel("photo", "Photo", caption, photo)]
-    span = _depth_range([dots.depth_m for dots in depths.values()])
+    # All methods get the colours of the first one that has depths.
+    span = colour_limits(next((dots.depth_m for dots in depths.values() if len(dots.depth_m)), np.empty(0)))
     for method, dots in depths.items():
         picture = draw_dots(ground, full, dots.pixels, apply_colormap(dots.depth_m, *span, DEPTH_COLORMAP))
         bar = _colour_bar("depth (m)", *span, DEPTH_COLORMAP)
         found.append(panel(method, method_label(method), f"{len(dots.depth_m):,} depths.", picture, bar))
-    limit = _error_limit([dots.error_percent for dots in errors.values()])
+    sizes = np.abs(np.concatenate([np.empty(0), *(dots.error_percent for dots in errors.values())]))
+    limit = round_up(max(float(np.percentile(sizes, _ERROR_SHARE)), 1e-3), (1, 2, 3, 5, 10)) if len(sizes) else 1.0
     for method, dots in errors.items():
         # The largest errors last, so that they stay visible.
         order = np.argsort(np.abs(dots.error_percent), kind="stable")
@@ -230,7 +231,7 @@ def select_frames(run: RunData) -> dict[str, str]:
     with_depths = {key[0] for counts in run.depth_counts.values() for key in counts}
     ordered = [name for name in run.poses.column("frame_id").to_pylist() if name in with_depths]
     reasons: dict[str, str] = {}
-    per_frame = run.metrics["methods"].get(_published(run), {}).get("per_frame", []) if run.metrics else []
+    per_frame = run.metrics["methods"].get(run.published_method, {}).get("per_frame", []) if run.metrics else []
     error = {row["frame_id"]: row["all"]["abs_rel"] for row in per_frame if row["all"]["n"]}
     ranked = sorted((name for name in ordered if name in error), key=lambda name: error[name])
     for place, words in ((-1, "largest"), (0, "smallest"), (len(ranked) // 2, "median")):
@@ -243,12 +244,6 @@ def select_frames(run: RunData) -> dict[str, str]:
         if len(reasons) < count and free:
             reasons[ordered[free[0][1]]] = "evenly spread selection"
     return {name: reasons[name] for name in ordered if name in reasons}
-
-
-def _published(run: RunData) -> str:
-    """The method that gives the points."""
-    methods = run.setting("depth", "methods")
-    return str(methods[0]) if methods else "epitransfer"
 
 
 def _read_depths(
@@ -271,20 +266,3 @@ def _read_depths(
         by_method = rows_by_value(here, "method")
         found[frame_id] = {method: _FrameDepths.from_table(here.take(some)) for method, some in by_method.items()}
     return found
-
-
-def _depth_range(by_method: Sequence[Floats]) -> tuple[float, float]:
-    """The colour range of a row: that of the first (published) method, or of all if it has no depths."""
-    values = by_method[0] if by_method and len(by_method[0]) else np.concatenate([np.empty(0), *by_method])
-    if not len(values):
-        return 0.0, 1.0
-    low, high = np.percentile(values, _DEPTH_SHARES)
-    return float(low), float(max(high, low + 1e-3))
-
-
-def _error_limit(errors: Sequence[Floats]) -> float:
-    """The end of the colour range of errors, %, as a round number."""
-    values = np.abs(np.concatenate([np.empty(0), *errors]))
-    if not len(values):
-        return 1.0
-    return round_up(max(float(np.percentile(values, _ERROR_SHARE)), 1e-3), (1.0, 2.0, 3.0, 5.0, 10.0))

@@ -134,6 +134,11 @@ class RunData:
         return mapped_frames(kept, {pair.pair_id: pair for pair in selected_pairs(self.pairs)})
 
     @property
+    def published_method(self) -> str:
+        """The method that gives the points."""
+        return str((self.setting("depth", "methods") or ["epitransfer"])[0])
+
+    @property
     def is_local(self) -> bool:
         """Whether the run has a local frame without a position on earth."""
         return self.recorded.ingest.world == LOCAL_WORLD
@@ -155,8 +160,8 @@ def sample_rows(path: Path, name: str, columns: Sequence[str], most: int, rows: 
     """At most `most` rows of a table or dataset, evenly spaced; `rows` is a filter."""
     with table_errors(path, name):
         dataset = open_dataset(path)
-        step, first, found = max(-(-dataset.count_rows(filter=rows) // most), 1), 0, [dataset.schema.empty_table()]
-        found = [found[0].select(list(columns))]
+        step, first = max(-(-dataset.count_rows(filter=rows) // most), 1), 0
+        found = [dataset.schema.empty_table().select(list(columns))]
         for batch in dataset.to_batches(columns=list(columns), filter=rows):
             found.append(pa.Table.from_batches([batch]).take(np.arange(first, batch.num_rows, step)))
             first = (first - batch.num_rows) % step
@@ -189,8 +194,8 @@ _MOST_RANKED = 20_000
 
 def count_rejections(run: RunData) -> dict[str, int]:
     """The number of pairs that each rule rejected, in descending order."""
-    reasons = Counter(rejection_rule(reason) for reason in run.pairs.column("reason").to_pylist() if reason)
-    return dict(sorted(reasons.items(), key=lambda item: (-item[1], item[0])))
+    rules = sorted(rejection_rule(reason) for reason in run.pairs.column("reason").to_pylist() if reason)
+    return dict(Counter(rules).most_common())
 
 
 def rejection_rule(reason: str) -> str:
@@ -295,8 +300,7 @@ def control_point_places(run: RunData) -> dict[str, Floats]:
 
 def count_values(table: pa.Table, name: str) -> list[dict[str, Any]]:
     """The values of a text column with their number of rows, the most common first."""
-    found = Counter(table.column(name).to_pylist())
-    return [{"value": value, "n": n} for value, n in sorted(found.items(), key=lambda item: (-item[1], item[0]))]
+    return [{"value": value, "n": n} for value, n in Counter(sorted(table.column(name).to_pylist())).most_common()]
 
 
 _LOCAL_AXES = ("east of the origin (m)", "north of the origin (m)", "height above the origin (m)")

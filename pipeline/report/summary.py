@@ -1,4 +1,4 @@
-"""The numbers of the report, and its summary."""
+"""The numbers of the report, the overview for the customer, and the summary for the operator."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ from typing import Any
 
 import pyarrow.compute as pc
 
-from pipeline.engine.progress import pluralize
-from pipeline.engine.verdict import is_unusable
+from pipeline.engine.findings import FINDINGS
+from pipeline.engine.progress import format_duration, format_length
+from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
@@ -39,6 +40,48 @@ class Card:
 
 # A line of a panel: its name and its text.
 Line = tuple[str, str]
+_MEANINGS = {
+    Verdict.GOOD: "The automatic checks found no reason to doubt this map.",
+    Verdict.CHECK: "Have this map checked before you rely on it.",
+    Verdict.UNUSABLE: "Do not rely on this map.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """What the customer reads first, in the page and in the PDF. It names no setting and no command."""
+
+    verdict: Verdict | None  # None without points
+    meaning: str
+    doubts: tuple[str, ...]
+    lines: tuple[Line, ...]
+
+
+def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
+    """The overview from `report_numbers`. `area_m2` is that of the map; default: the area with points."""
+    judgement: Judgement | None = numbers.get("judgement")
+    lines = tuple(_overview_lines(numbers, area_m2 or numbers["came_out"]["points"]["area_m2"]))
+    if judgement is None:
+        return Overview(None, "", (), lines)
+    doubts = dict.fromkeys(FINDINGS[reason.doubt].meaning for reason in judgement.reasons)
+    return Overview(judgement.verdict, _MEANINGS[judgement.verdict], tuple(doubts), lines)
+
+
+def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
+    flown, dense = numbers["flown"], numbers["came_out"].get("dense")
+    mapped = flown["usable"] if flown.get("mapped") is None else flown["mapped"]
+    yield "Area", f"{format_area(area_m2)}, from {mapped} of {flown['frames']} photos"
+    if flown["date"]:
+        yield "Flown on", flown["date"]
+    if gsd_m := flown["gsd_m"]["median"]:
+        heights = f"; a height every {format_length(dense['spacing_m'])}" if dense else ""
+        yield "Resolution", f"{format_length(gsd_m)} per pixel of a photo{heights}"
+    if flown["crs"]:
+        yield "Coordinate system", flown["crs"]
+    if is_unusable(numbers.get("judgement")):
+        yield "Accuracy", "None is stated, because the map is unusable."
+    else:
+        yield from numbers.get("accuracy", ())
 
 
 def headline(numbers: Numbers) -> list[Card]:
@@ -79,15 +122,7 @@ def flight_lines(numbers: Numbers) -> Iterator[Line]:
     """The panel "Flight"."""
     flown = numbers["flown"]
     yield "Frames", f"{flown['usable']} of {flown['frames']} usable" + (f", {flown['date']}" if flown["date"] else "")
-    if flown["distance_m"] is not None:
-        yield "Path", f"{format_number(flown['distance_m'])} m in {_duration(flown['duration_s'])}"
-    above, gsd, reach = flown["above_ground_m"], flown["gsd_m"], flown["range_m"]
-    if above["median"] is not None:
-        span = f"{format_number(above['p05'])} to {format_number(above['p95'])}"
-        yield "Height above ground", f"{format_number(above['median'])} m ({span} m)"
-    if gsd["median"] is not None:
-        text = f"{format_number(100.0 * gsd['median'])} cm at the median range, {format_number(reach['median'])} m"
-        yield "Ground sampling distance", text
+    yield from path_lines(numbers)
     for camera in flown["cameras"]:
         size = f"{camera['width']} x {camera['height']}, {camera['model']}, f = {camera['fx']:.0f} px"
         yield "Camera", f"{camera['camera_id']}: {size}; calibration from {camera['source']}"
@@ -98,6 +133,20 @@ def flight_lines(numbers: Numbers) -> Iterator[Line]:
         yield "Coordinate system of the points", flown["crs"]
     if flown["height_datum"]:
         yield "Heights in the log", f"{flown['height_datum']} ({flown['height_datum_why']})"
+
+
+def path_lines(numbers: Numbers) -> Iterator[Line]:
+    """How far and how high the drone flew."""
+    flown = numbers["flown"]
+    if flown["distance_m"] is not None:
+        yield "Path", f"{format_number(flown['distance_m'])} m in {format_duration(flown['duration_s'])}"
+    above, gsd, reach = flown["above_ground_m"], flown["gsd_m"], flown["range_m"]
+    if above["median"] is not None:
+        span = f"{format_number(above['p05'])} to {format_number(above['p95'])}"
+        yield "Height above ground", f"{format_number(above['median'])} m ({span} m)"
+    if gsd["median"] is not None:
+        text = f"{format_number(100.0 * gsd['median'])} cm at the median range, {format_number(reach['median'])} m"
+        yield "Ground sampling distance", text
 
 
 def output_lines(numbers: Numbers) -> Iterator[Line]:
@@ -114,10 +163,8 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
     if depths := came["depths"].get(method):
         kept = format_percent(depths["kept"] / depths["n"] if depths["n"] else None)
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
-    yield (
-        "Points",
-        f"{points['n']:,} over {format_area(points['area_m2'])}, {format_number(points['per_m2'], 2)} per m²",
-    )
+    density = format_number(points["per_m2"], 2)
+    yield "Points", f"{points['n']:,} over {format_area(points['area_m2'])}, {density} per m²"
     sigmas = () if is_unusable(numbers.get("judgement")) else (("horizontal", "sigma_h_m"), ("height", "sigma_z_m"))
     for name, key in sigmas:
         text = f"{_format_metres(points[key])} (median), 95 % of the points below {_format_metres(points[key], 'p95')}"
@@ -133,11 +180,9 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
     if is_unusable(numbers.get("judgement")):
         yield "None", "The map is unusable, so no accuracy is stated."
         return
-    if good is None and checked:
-        yield "Checkpoints", _describe_checkpoints(checked)
-        return
     if good is None:
-        yield "Unknown", "There is no independent reference. The sigmas are only the run's own prediction."
+        unknown = "Unknown", "There is no independent reference. The sigmas are only the run's own prediction."
+        yield ("Checkpoints", _describe_checkpoints(checked)) if checked else unknown
         return
     if truth := good["truth"]:
         met = f"{format_number(truth['n_with_reference'])} of {format_number(truth['n_matches'])} matches compared"
@@ -145,10 +190,12 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         met += ", only in blocks that did not tie the map" if truth.get("held_out_block_m") else ""
         yield "Reference", f"{kind}, where visible within {truth['max_range_m']:g} m of the camera; {met}"
     for name in _trained_methods(good):
-        found = good["methods"][name]["common"]
-        relative = f"AbsRel {format_number(found['abs_rel'])}{format_interval(_interval(good, name, 'abs_rel'))}"
-        metric = f"RMSE {format_number(found['rmse'])} m{format_interval(_interval(good, name, 'rmse'))}"
-        yield method_label(name), f"{relative}, {metric}"
+        method = good["methods"][name]
+        relative, metres = (
+            format_number(method["common"][key]) + unit + format_interval(find_interval(method, "common", key))
+            for key, unit in (("abs_rel", ""), ("rmse", " m"))
+        )
+        yield method_label(name), f"AbsRel {relative}, RMSE {metres}"
     if good.get("without_control"):
         yield "Control points" if good["control_points"] else "Shift", _describe_shift(good)
     yield from _comparison(good)
@@ -188,15 +235,13 @@ def _describe_shift(good: Mapping[str, Any]) -> str:
 
 def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
     """Whether the published method differs significantly from the best other one."""
-    own, errors = (
-        good["calibration"]["method"],
-        {name: good["methods"][name]["common"] for name in _trained_methods(good)},
-    )
+    own = good["calibration"]["method"]
+    errors = {name: good["methods"][name]["common"] for name in _trained_methods(good)}
     others = [name for name, found in errors.items() if name != own and found["abs_rel"] is not None]
     if own not in errors or errors[own]["abs_rel"] is None or not others:
         return
     rival = min(others, key=lambda name: errors[name]["abs_rel"])
-    mine, theirs = (_interval(good, name, "abs_rel") for name in (own, rival))
+    mine, theirs = (find_interval(good["methods"][name], "common", "abs_rel") for name in (own, rival))
     if not mine or not theirs:
         verdict = "too few frames to compare"
     elif mine[0] <= theirs[1] and theirs[0] <= mine[1]:
@@ -211,9 +256,9 @@ def _trained_methods(good: Mapping[str, Any]) -> list[str]:
     return [name for name in sort_methods(good["methods"]) if name not in good["untrained"]]
 
 
-def _interval(good: Mapping[str, Any], method: str, metric: str) -> Sequence[float] | None:
-    """The 95 % interval of a metric on the common pixels."""
-    return ((good["methods"][method].get("interval_95") or {}).get("common") or {}).get(metric)
+def find_interval(method: Mapping[str, Any], pixels: str, metric: str) -> Sequence[float] | None:
+    """The 95 % interval of a metric of a method in metrics.json, on the pixels "common" or "all"."""
+    return ((method.get("interval_95") or {}).get(pixels) or {}).get(metric)
 
 
 def _format_metres(values: Mapping[str, float | None], which: str = "median") -> str:
@@ -224,10 +269,6 @@ def _format_metres(values: Mapping[str, float | None], which: str = "median") ->
 def format_area(area_m2: float) -> str:
     """An area in hectares, or a small one in square metres."""
     return f"{format_number(area_m2 / 1e4, 2)} ha" if area_m2 >= 1000.0 else f"{format_number(area_m2)} m²"
-
-
-def _duration(seconds: float) -> str:
-    return f"{format_number(seconds)} s" if seconds < 120.0 else pluralize(round(seconds / 60.0), "minute")
 
 
 def untrained_methods(run: RunData) -> frozenset[str]:
@@ -288,7 +329,6 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
 
 def _output_numbers(run: RunData) -> dict[str, Any]:
     reasons = count_depths_by_reason(run)
-    published = (run.setting("depth", "methods") or [None])[0]
     selected = run.pairs.column("selected").to_pylist().count(True)
     refine = run.recorded.refine
     return {
@@ -299,7 +339,7 @@ def _output_numbers(run: RunData) -> dict[str, Any]:
             "as_logged": refine.median_epipolar_residual_px,
             "used": refine.median_epipolar_residual_after_px,
         },
-        "published_method": published,
+        "published_method": run.published_method,
         "depths": {
             method: {
                 "n": sum(by_reason.values()),

@@ -17,8 +17,7 @@ from pipeline.measuring.areas import Area
 from pipeline.readers.text.outlines import SkippedOutline
 from pipeline.report import pdf
 from pipeline.report.map_layers import build_map_layers, find_surface
-from pipeline.report.overview import build_overview
-from pipeline.report.summary import report_numbers
+from pipeline.report.summary import build_overview, report_numbers
 from tests.support.flights import change_manifest, copied, epitransfer
 from tests.support.report_figures import gathered
 

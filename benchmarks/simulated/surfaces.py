@@ -95,6 +95,9 @@ def example(folder: Path, run: Path, *, dense: bool) -> None:
         volume, sigma = measure(run, points, outlines)
         known = np.isfinite(volume)
         show(f"{kind}: volumes of {name}", (volume - truth)[known], sigma[known], "m³")
+        if name == "houses":
+            percent = 100.0 / np.array(truth)[known]
+            show("the same as a share of each house", (volume - truth)[known] * percent, sigma[known] * percent, "%")
 
 
 def hillside(work: Path) -> None:

@@ -1,5 +1,6 @@
 """The examples of the manual run, and its links lead somewhere."""
 
+import json
 import re
 import runpy
 import shutil
@@ -9,6 +10,9 @@ from pathlib import Path
 
 import laspy
 import pytest
+
+from pipeline.engine.findings import Doubt
+from tests.support.flights import epitransfer
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -53,6 +57,22 @@ def test_pages_that_the_sources_name_exist() -> None:
     named = {page for file in files for page in re.findall(r"\bdocs/([\w/]+\.md)", file.read_text("utf-8"))}
     assert "limits.md" in named
     assert {page for page in named if not (DOCS / page).exists()} == set()
+
+
+def test_each_reason_of_the_verdict_has_its_limit_and_a_remedy_with_real_settings_and_commands() -> None:
+    page = "\n".join(runpy.run_path(str(DOCS / "reference.py"))["remedies"]())
+    for text in (page, (DOCS / "accuracy.md").read_text("utf-8")):
+        assert [doubt for doubt in Doubt if f"\n| `{doubt}` |" not in text] == []
+    settings = json.loads(epitransfer("config", "--json").stdout)
+    keys = re.findall(r"`(\w+)\.(\w+)", page)
+    assert ("refine", "mode") in keys
+    assert [(stage, key) for stage, key in keys if key not in settings[stage]] == []
+    commands = re.findall(r"`epitransfer (\w+)([^`]*)`", page)
+    assert commands
+    for command, words in commands:
+        done = epitransfer(command, "--help")
+        assert done.returncode == 0
+        assert all(flag in done.stdout for flag in re.findall(r"--[\w-]+", words))
 
 
 def test_make_results_replaces_only_the_text_between_its_marks(tmp_path: Path) -> None:

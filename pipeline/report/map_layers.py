@@ -6,43 +6,41 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 import cv2
 import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.engine.verdict import is_unusable, judge_run
+from pipeline.engine.verdict import is_unusable
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
-from pipeline.geodesy.units import unit_symbols
+from pipeline.geodesy.units import horizontal_part, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import fill_gaps, resample
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
 from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
 from pipeline.readers.photos.image_decoding import halve_to
-from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
+from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits, plotly_float32
 from pipeline.report.run_data import RunData
 
-# Pixels of the orthophoto; a dense run can afford more.
-_SPARSE_PIXELS, _DENSE_PIXELS = 500_000, 2_500_000
-# Pixels along a cell of the surface.
-_LEAST_ZOOM = 3
+_SPARSE_PIXELS = 500_000  # of the orthophoto
+_DENSE_PIXELS = 2_500_000  # a dense run can afford more
+_LEAST_ZOOM = 3  # pixels along a cell of the surface
 _MOST_DENSE_POINTS = 1_500_000
-# WebP has at most 16,383 pixels per side.
-_LONGEST_PX = 8_000
-# A photo is used if it shows this share of its cells so many times better than the photos before it.
-_BETTER_SHARE, _BETTER = 0.04, 1.3
-# An orthophoto with less of the points is no map of them.
-_LEAST_SHARE = 0.25
-# Fewer points in a cell do not show how rough it is.
-_FEWEST_POINTS = 4
+_LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
+_BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
+_BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
+_LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
+_FEWEST_POINTS = 4  # fewer in a cell do not show how rough it is
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -63,7 +61,7 @@ class SurfaceLayer(MapLayer):
     """The heights, with what a reader must know of each."""
 
     values: Singles
-    is_measured: Bools  # whether points are near
+    is_measured: Bools  # whether the cell or one of its eight neighbours has a point
     sigmas_m: Singles | None  # of the points, and from relief and gaps within a cell; None for an unusable map
     area_m2: float
 
@@ -71,6 +69,21 @@ class SurfaceLayer(MapLayer):
 def find_surface(layers: Sequence[MapLayer]) -> SurfaceLayer:
     """The layer with the heights; a map with layers has one."""
     return next(layer for layer in layers if isinstance(layer, SurfaceLayer))
+
+
+def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[str, Any]:
+    """The JSON object that map_tools.js reads. A cell far from all points has no height."""
+    surface = find_surface(layers)
+    grid, (level, up), scale = surface.grid, unit_symbols(points.crs), points.ground_scale()
+    # Outlines keep the CRS of the map: through longitude and latitude, they would move with PROJ's grids.
+    code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
+    return {
+        "west": grid.west, "north": grid.north, "cell": grid.cell, "rows": grid.rows, "columns": grid.columns,
+        "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
+        "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
+        "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
+        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
+    }  # fmt: skip
 
 
 def build_map_layers(
@@ -118,10 +131,10 @@ def build_map_layers(
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
     )
-    surface = _shaded_surface(site, drape, points, sample, _nearest(of_points, extent, grid))
+    surface = _shaded_surface(site, drape, points, sample, resample(fill_gaps(of_points)[0], extent, grid))
     return (
         *([photo] if photo else []),
-        *([replace(surface, sigmas_m=None)] if is_unusable(judge_run(run.recorded)) else [surface, *sigmas]),
+        *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
 
@@ -150,13 +163,6 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
     return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
 
 
-def _nearest(values: AnyArray, source: Grid, target: Grid) -> AnyArray:
-    """The values at the cells of another grid. Unlike interpolation, it does not widen the gaps."""
-    x, y = target.centres()
-    rows, columns = ((source.north - y) // source.cell).astype(int), ((x - source.west) // source.cell).astype(int)
-    return values[np.ix_(rows.clip(0, source.rows - 1), columns.clip(0, source.columns - 1))]
-
-
 def _cell_heights(site: CoarseSite, drape: Drape, sample: pa.Table) -> tuple[Singles, Singles]:
     """The mean height of the points in each cell, in their unit, and how far places in the cell differ from it, m.
 
@@ -180,14 +186,16 @@ def _shaded_surface(
 ) -> SurfaceLayer:
     """Heights as colours, lit by a sun; `sigmas_m` are those of the points near each cell."""
     shown, (height, spread_m) = site.covers(drape.grid), _cell_heights(site, drape, sample)
-    values = np.where(shown, height, np.nan)
+    values, has_points = np.where(shown, height, np.nan), np.zeros(shown.shape, np.uint8)
+    has_points.flat[drape.grid.cell_numbers(numpy_columns(sample, ("x", "y")))[0]] = 1
+    is_near = cv2.dilate(has_points, np.ones((3, 3), np.uint8)) > 0
     east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
     light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
     picture = _with_alpha(colours * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None], shown)
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
-        is_measured=np.isfinite(sigmas_m) & ~drape.is_gap, sigmas_m=np.hypot(sigmas_m, spread_m).astype(np.float32),
+        is_measured=is_near, sigmas_m=np.hypot(sigmas_m, spread_m).astype(np.float32),
         area_m2=float(np.count_nonzero(shown) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
 

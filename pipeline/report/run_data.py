@@ -17,6 +17,7 @@ import pyarrow as pa
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
+from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.flight import Flight, numpy_column, numpy_columns, selected_pairs
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import LOCAL_WORLD
@@ -40,6 +41,11 @@ class RunData:
     def recorded(self) -> RunFacts:
         """The facts that the stages recorded."""
         return RunFacts.from_records(self.records)
+
+    @cached_property
+    def judgement(self) -> Judgement | None:
+        """The verdict on the map; None without points."""
+        return judge_run(self.recorded)
 
     @cached_property
     def frames(self) -> pa.Table:
@@ -95,7 +101,8 @@ class RunData:
     @cached_property
     def points(self) -> PointDataset | None:
         """The sparse points; None if there are none."""
-        return open_points(self)
+        folder = self.paths.get("points")
+        return PointDataset(folder) if folder is not None and any(folder.glob("*.parquet")) else None
 
     @cached_property
     def dense_points(self) -> PointDataset | None:
@@ -127,6 +134,11 @@ class RunData:
         return mapped_frames(kept, {pair.pair_id: pair for pair in selected_pairs(self.pairs)})
 
     @property
+    def published_method(self) -> str:
+        """The method that gives the points."""
+        return str((self.setting("depth", "methods") or ["epitransfer"])[0])
+
+    @property
     def is_local(self) -> bool:
         """Whether the run has a local frame without a position on earth."""
         return self.recorded.ingest.world == LOCAL_WORLD
@@ -148,8 +160,8 @@ def sample_rows(path: Path, name: str, columns: Sequence[str], most: int, rows: 
     """At most `most` rows of a table or dataset, evenly spaced; `rows` is a filter."""
     with table_errors(path, name):
         dataset = open_dataset(path)
-        step, first, found = max(-(-dataset.count_rows(filter=rows) // most), 1), 0, [dataset.schema.empty_table()]
-        found = [found[0].select(list(columns))]
+        step, first = max(-(-dataset.count_rows(filter=rows) // most), 1), 0
+        found = [dataset.schema.empty_table().select(list(columns))]
         for batch in dataset.to_batches(columns=list(columns), filter=rows):
             found.append(pa.Table.from_batches([batch]).take(np.arange(first, batch.num_rows, step)))
             first = (first - batch.num_rows) % step
@@ -182,8 +194,8 @@ _MOST_RANKED = 20_000
 
 def count_rejections(run: RunData) -> dict[str, int]:
     """The number of pairs that each rule rejected, in descending order."""
-    reasons = Counter(rejection_rule(reason) for reason in run.pairs.column("reason").to_pylist() if reason)
-    return dict(sorted(reasons.items(), key=lambda item: (-item[1], item[0])))
+    rules = sorted(rejection_rule(reason) for reason in run.pairs.column("reason").to_pylist() if reason)
+    return dict(Counter(rules).most_common())
 
 
 def rejection_rule(reason: str) -> str:
@@ -288,8 +300,7 @@ def control_point_places(run: RunData) -> dict[str, Floats]:
 
 def count_values(table: pa.Table, name: str) -> list[dict[str, Any]]:
     """The values of a text column with their number of rows, the most common first."""
-    found = Counter(table.column(name).to_pylist())
-    return [{"value": value, "n": n} for value, n in sorted(found.items(), key=lambda item: (-item[1], item[0]))]
+    return [{"value": value, "n": n} for value, n in Counter(sorted(table.column(name).to_pylist())).most_common()]
 
 
 _LOCAL_AXES = ("east of the origin (m)", "north of the origin (m)", "height above the origin (m)")
@@ -312,12 +323,6 @@ class MapFrame:
         """(3,) a round offset near the local origin, m; coordinates minus this offset fit single precision."""
         east, north, _ = np.round(self.from_enu(np.zeros(3)), -2)
         return np.array([east, north, 0.0])
-
-
-def open_points(run: RunData) -> PointDataset | None:
-    """The run's points; None if there are none."""
-    folder = run.paths.get("points")
-    return PointDataset(folder) if folder is not None and any(folder.glob("*.parquet")) else None
 
 
 def map_frame(run: RunData) -> MapFrame:

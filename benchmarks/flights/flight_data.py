@@ -81,7 +81,7 @@ def convert_kitti(read: Callable[[str], str], out: Path) -> None:
     projection = np.array(calibration["P2"].split(), float).reshape(3, 4)
     with Image.open(photos[0]) as image:
         width, height = image.size
-    _write_camera(out, width, height, projection[:, :3].ravel().tolist())
+    write_camera(out, width, height, projection[:, :3].ravel().tolist())
     # P2 = K [I | t]: camera 2 has the axes of camera 0, and its centre is at -t.
     centre_in_cam0 = np.append(-np.linalg.solve(projection[:, :3], projection[:, 3]), 1.0)
     world_from_start = np.array([[1.0, 0.0, 0.0], [0.0, 0.0, 1.0], [0.0, -1.0, 0.0]])
@@ -99,16 +99,19 @@ def convert_village(read: Callable[[str], str], out: Path) -> None:
     (out / "trajectory.txt").write_bytes(read("trajectory.txt").encode())
     lens = read("config.cfg").partition("Camera.Paraments=[")[2].partition("]")[0]
     width, height, fx, fy, cx, cy = map(float, lens.split(","))
-    _write_camera(out, int(width), int(height), [fx, 0.0, cx, 0.0, fy, cy, 0.0, 0.0, 1.0])
+    write_camera(out, int(width), int(height), [fx, 0.0, cx, 0.0, fy, cy, 0.0, 0.0, 1.0])
 
 
-def _write_camera(out: Path, width: int, height: int, matrix: list[float]) -> None:
+def write_camera(
+    out: Path, width: int, height: int, matrix: list[float], distortion: Sequence[float] = (0.0,) * 5
+) -> None:
+    """Writes camera.yaml as ROS does."""
     camera = {
         "image_width": width,
         "image_height": height,
         "camera_matrix": {"rows": 3, "cols": 3, "data": matrix},
         "distortion_model": "plumb_bob",
-        "distortion_coefficients": {"rows": 1, "cols": 5, "data": [0.0] * 5},
+        "distortion_coefficients": {"rows": 1, "cols": 5, "data": [*distortion]},
     }
     (out / "camera.yaml").write_text(yaml.safe_dump(camera, default_flow_style=None), encoding="utf-8")
 

@@ -17,6 +17,7 @@ Damage = Callable[[Sequence[EditedPhoto], np.random.Generator], None]
 _HORIZON_DEG, _BAROMETER_DRIFT_M = 1.0, 3.0
 # A receiver without corrections and a barometer: sigmas east, north and up of the offset, the drift and the noise.
 _OFFSET_M, _DRIFT_M, _NOISE_M, _DRIFT_HOLDS_S = (1.5, 1.5, 0.5), (0.4, 0.4, 0.3), 0.05, 60.0
+_COMPASS_DRIFT_DEG = 9.0
 _EARTH_M = 6_371_000.0
 
 
@@ -35,6 +36,13 @@ def drift_barometer(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> 
     """The heights drift by 3 m from the first photo to the last."""
     time_s = _times(photos)
     _move(photos, np.outer(time_s / time_s.max(), (0.0, 0.0, _BAROMETER_DRIFT_M * rng.choice((-1.0, 1.0)))))
+
+
+def drift_compass(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
+    """The yaw drifts by 9 deg from the first photo to the last."""
+    time_s = _times(photos)
+    for photo, added in zip(photos, _COMPASS_DRIFT_DEG * rng.choice((-1.0, 1.0)) * time_s / time_s.max(), strict=True):
+        photo.change_xmp("GimbalYawDegree", lambda yaw_deg, added=added: yaw_deg + added)
 
 
 def use_two_drones(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
@@ -61,16 +69,10 @@ def lose_rtk(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
         photo.remove_xmp(r"Rtk\w+|GPSXYAccuracy|GPSZAccuracy")
 
 
-def raise_last_third(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
-    """The last third of the photos is logged 15 to 25 m too high, as after a take-off from a lower place."""
-    later = photos[2 * len(photos) // 3 :]
-    _move(later, np.tile((0.0, 0.0, rng.uniform(15.0, 25.0)), (len(later), 1)))
-
-
 def misplace_photos(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
-    """One position is 900 m off. Two others are 4 m too high, and two pitches 3 deg."""
+    """One position is 900 m off, one is 50 m too low, one 4 m too high, and two pitches are 3 deg off."""
     some = [photos[k] for k in rng.choice(len(photos), 5, replace=False)]
-    _move(some[:3], np.array([(900.0, 0.0, 0.0), (0.0, 0.0, 4.0), (0.0, 0.0, 4.0)]))
+    _move(some[:3], np.array([(900.0, 0.0, 0.0), (0.0, 0.0, -50.0), (0.0, 0.0, 4.0)]))
     _add_pitch(some[3:], np.full(2, 3.0))
 
 
@@ -101,8 +103,8 @@ DAMAGES: dict[str, Damage] = {
     "horizon": tilt_horizon,
     "heading": tilt_horizon_with_heading,
     "barometer": drift_barometer,
+    "compass": drift_compass,
     "drones": use_two_drones,
     "gnss": lose_rtk,
-    "step": raise_last_third,
     "outliers": misplace_photos,
 }

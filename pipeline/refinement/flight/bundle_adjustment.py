@@ -166,10 +166,9 @@ def _solve_rounds(
 
 
 def _weigh_matches(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> BundleProblem:
-    """The matches lose weight for their scatter, and for the error of the lens model that all photos share."""
-    problem = replace(problem, inflation=state.scatter if problem.options.match_scatter else 1.0)
-    common = measure_common_inflation(problem, state, problem.covariances(state, of_matches))
-    return replace(problem, inflation=problem.inflation * common)
+    """The matches lose weight for the error of the lens model that all photos share."""
+    whole = replace(problem, inflation=1.0)
+    return replace(problem, inflation=measure_common_inflation(whole, state, whole.covariances(state, of_matches)))
 
 
 def _weigh_priors(

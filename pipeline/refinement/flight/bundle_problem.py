@@ -55,8 +55,6 @@ _USUAL_SIGMAS = 1.54
 _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
-# Least drift of east, north and up, in sigmas of their noise. On nine real flights, heights drift by 1 to 8 of them.
-_DRIFT_PER_NOISE = (1.0, 1.0, 2.0)
 # A held lens parameter has this share of its sigma in the normal equations.
 _HELD = 1e-3
 
@@ -73,7 +71,7 @@ class AdjustmentState:
     lens: Floats  # Changes of the lens parameters
     tracks: list[TrackState | Path]  # Depths and residuals of each shard
     points: list[Floats]  # (3,) of each control point, ENU m
-    scatter: float = 1.0  # Factor by which the information of the matches seems too large
+    scatter: float = 1.0  # Only for released programs
     converged: bool = False  # Whether the last step was small enough
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
     pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas
@@ -155,12 +153,8 @@ class BundleProblem:
         errors, sigma = problem.own_errors(problem.start()) * self.own_sigma, self.own_sigma.copy()
         by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
-        noise = np.array(
-            [
-                0.5 * np.median(np.abs(np.diff(some))) if len(some) > 3 and self.options.first_noise else 0.0
-                for some in by_axis
-            ]
-        )
+        steps = np.array([np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
+        noise = self.options.first_noise_share * steps
         replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
         sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
@@ -388,20 +382,18 @@ class BundleProblem:
     def _linearise_matches(
         self, state: AdjustmentState, eliminator: TrackEliminator, before: AdjustmentState | None = None
     ) -> LinearSystem:
-        """The cost of the matches alone; also improves the depths, and the last time measures the scatter."""
+        """The cost of the matches alone; also improves the depths, and at last measures each pair's residual."""
         system = LinearSystem(self._units(), self.order)
-        tracks, scatters, by_pair = [], list[float](), dict[tuple[int, int], float]()
+        tracks, by_pair = [], dict[tuple[int, int], float]()
         state.costs = np.zeros(len(eliminator.cost_scales))
         for i, found in enumerate(self.run(eliminator.reduce, zip(self.tracks, state.tracks, strict=True))):
             tracks.append(found.state)
-            scatters += found.scatters
             by_pair |= found.pair_residuals
             state.costs += found.costs
             system.add_quadratics([*map(self._keys, self.tracks[i].frames)], found.systems)
         _delete_files(state.tracks, before.tracks if before else ())
         state.tracks = tracks
         if eliminator.last:
-            state.scatter = max(1.0, float(np.mean(scatters))) if scatters else 1.0
             state.pair_residuals = by_pair
         return system
 
@@ -475,12 +467,8 @@ class BundleProblem:
     def drift_sigmas(self) -> Floats:
         """(d,) sigmas of the DRIFTS. A receiver with more noise also drifts more; RTK does not drift."""
         shared = self.shared
-        by_noise_m = (
-            np.median(self.own_sigma[:, 3:], axis=0)
-            * _DRIFT_PER_NOISE
-            * (shared.drift_sigma_m > 0.0)
-            * self.options.drift_per_noise
-        )
+        per_noise = self.options.drift_per_noise * np.array([1.0, 1.0, 2.0])
+        by_noise_m = per_noise * np.median(self.own_sigma[:, 3:], axis=0) * (shared.drift_sigma_m > 0.0)
         given = [*np.maximum(shared.drift_sigma_m, by_noise_m), self.yaw_drift_rad, *shared.further_sigma]
         least = np.where(shared.drift_jacobian[0, 3:].any(axis=0), _LEAST_M, _LEAST_RAD)
         return np.maximum(given, least) * self.drift_factors

@@ -20,26 +20,22 @@ class AdjustmentOptions:
     tilt_drift_deg: float = rule(0.4, off=0.0)
     # Sigma of a gimbal's lean towards one side of the site, whatever its heading, deg.
     horizon_deg: float = rule(0.5, off=0.0)
-    # x
-    tilt_by_noise: bool = rule(True, off=False)
+    # A camera without a gimbal drifts more: tilt and horizon have at least this share of the noise of its attitude.
+    tilt_per_noise: float = rule(0.5, off=0.0)
     # The compass drifts by as much as the logged yaw scatters about the first poses.
     yaw_drift: bool = rule(True, off=False)
     # Sigma of the scale of barometric heights, as a share: air that is 3 K warmer makes them 1 % too low.
     barometer_scale: float = rule(0.03, off=0.0)
-    # Only larger climbs show that scale, m. Smaller ones are mostly noise and drift.
+    # Only larger climbs, in both log and photos, show that scale, m. Smaller ones are mostly noise and drift.
     least_climb_m: float = rule(10.0, off=0.0)
-    # If log and photos differ by a larger share of a climb, no weather explains it: the logged height is wrong.
-    same_climb_share: float = rule(0.25, off=np.inf)
-    # Fewer photos that are far from the others have wrong positions. They are no second drone.
-    fewest_of_drone: int = rule(3, off=0)
     # After a longer pause, mount and position have new errors, s. A change of batteries takes longer.
     takeoff_pause_s: float = rule(120.0, off=np.inf)
-    # x
-    delay: bool = rule(True, off=False)
-    # x
-    drift_per_noise: bool = rule(True, off=False)
-    # x
-    first_noise: bool = rule(True, off=False)
+    # Fewer photos that are far from the others have wrong positions. They are no second drone.
+    fewest_of_drone: int = rule(3, off=0)
+    # If a delay explains this share of the variance of the positions' errors, the clock's sigma grows to that delay.
+    delay_share: float = rule(0.25, off=np.inf)
+    # A noisy receiver drifts more: by at least this many sigmas of its noise, and by twice that in height.
+    drift_per_noise: float = rule(1.0, off=0.0)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.
     shutter_turn_share: float = rule(0.2, off=0.0)
 
@@ -54,12 +50,12 @@ class AdjustmentOptions:
 
     # Weights and outliers.
 
+    # The noise of the log starts at this share of its median step from photo to photo, against the first poses.
+    first_noise_share: float = rule(0.5, off=0.0)
     # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
     log_noise: bool = rule(True, off=False)
-    # The weight of the matches follows the scatter of their residuals: neighbours have similar errors.
-    match_scatter: bool = rule(True, off=False)
-    # All photos share this error of the lens model in each part of the image, px of 1600. The matches lose so much
-    # weight that the sigmas of the lens cover it.
+    # All photos share this error of the lens model in each part of the image, px at 1600 px. The matches lose
+    # weight until the sigmas of the lens cover it.
     lens_model_error_px: float = rule(0.16, off=0.0)
     # The first round divides the weight of the matches by this factor, which is about what real flights end with.
     first_inflation: float = rule(20.0, off=1.0)

@@ -23,8 +23,6 @@ _CLOCK_SIGMA_S = 0.3
 _LEVER_SIGMA_M = 0.1
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
 _ONE_CAUSE = 0.5**0.5
-# Share of the variance of the position errors that a delay must explain.
-_DELAY_SHARE = 0.25
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
 # How long the errors of a take-off hold: to its end.
 _TAKEOFF_HOLDS_S = 1e5
@@ -97,7 +95,7 @@ def model_systematic_errors(
     velocity, unsteady = velocities(centre_m, time_s)
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
-    heights_m = _barometric_heights(poses, first_m, options)
+    heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
     takeoff = _number_takeoffs(centre_m, time_s, options)
 
     # RTK positions are those of the exposures. Their common sigma is zero, and so are all that follow from it.
@@ -110,15 +108,16 @@ def model_systematic_errors(
     drift_m = np.minimum(DRIFT_M, DRIFT_SHARE * common_m)
     rest_m2 = common_m**2 - np.mean((clock_s * velocity) ** 2, axis=0) - lever_m**2 - drift_m**2
     datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
-    offset_m = np.sqrt(np.maximum(rest_m2, (_ONE_CAUSE * common_m) ** 2) + datum_m**2)
-    if first_m is not None and options.delay:
-        clock_s = max(clock_s, abs(_find_delay(first_m - centre_m, velocity)))
+    # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
+    offset_m = np.sqrt(np.maximum(rest_m2, (common_m / 2.0) ** 2) + datum_m**2)
+    if first_m is not None:
+        clock_s = max(clock_s, abs(_find_delay(first_m - centre_m, velocity, options.delay_share)))
     # Tilt and horizon are one cause, the gimbal.
     most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
     tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
     noise_rad = np.median([pose.own.gimbal_rad[1:] for pose in poses])
-    if options.tilt_by_noise and noise_rad > np.radians(0.5) and common_m.any():
-        tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], 0.5 * noise_rad)
+    if common_m.any():
+        tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], options.tilt_per_noise * noise_rad)
     of_takeoff = _ONE_CAUSE if takeoff.any() else 0.0
 
     constants = [
@@ -157,22 +156,19 @@ def model_systematic_errors(
     )
 
 
-def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None, options: AdjustmentOptions) -> Floats:
+def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None, least_climb_m: float) -> Floats:
     """(n,) the usual height above take-off, and the climbs from there that log and photos both show."""
     logged = np.array([pose.barometric_m for pose in poses])
     climb = logged - np.median(logged)
     seen = climb if first_m is None else first_m[:, 2] - np.median(first_m[:, 2])
-    is_real = (np.abs(climb) > options.least_climb_m) & (
-        np.abs(seen - climb) / options.same_climb_share < np.abs(climb)
-    )
-    return np.median(logged) + climb * is_real
+    return np.median(logged) + climb * (np.minimum(np.abs(climb), np.abs(seen)) > least_climb_m)
 
 
-def _find_delay(off_m: Floats, velocity: Floats) -> float:
+def _find_delay(off_m: Floats, velocity: Floats, least_share: float) -> float:
     """The time in s that explains much of the errors (n, 3) of positions; 0 if none does."""
     off_m, velocity = off_m - off_m.mean(axis=0), velocity - velocity.mean(axis=0)
     along, square = np.sum(off_m * velocity), np.sum(velocity**2)
-    return float(along / square) if along**2 > _DELAY_SHARE * square * np.sum(off_m**2) else 0.0
+    return float(along / square) if along**2 / least_share > square * np.sum(off_m**2) else 0.0
 
 
 def level_axes(rotation: Floats) -> Floats:
@@ -190,9 +186,8 @@ def _number_takeoffs(centre_m: Floats, time_s: Floats, options: AdjustmentOption
     order = known[np.argsort(time_s[known], kind="stable")]
     for rows in (order[leg] for leg in split_legs(time_s[order], centre_m[order])):
         pause_s = time_s[rows[0]] - np.array(ends_s)
-        continued = np.flatnonzero(
-            ((pause_s >= 0.0) | (len(rows) < options.fewest_of_drone)) & (pause_s <= options.takeoff_pause_s)
-        )
+        is_same_drone = (pause_s >= 0.0) | (len(rows) < options.fewest_of_drone)
+        continued = np.flatnonzero(is_same_drone & (pause_s <= options.takeoff_pause_s))
         takeoff[rows] = number = continued[-1] if len(continued) else len(ends_s)
         ends_s[number : number + 1] = [max([time_s[rows[-1]], *ends_s[number : number + 1]])]
     return takeoff

@@ -15,7 +15,6 @@ from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.refinement.feature_tracks import FeatureTracks, TrackShard, load_stored
 from pipeline.refinement.flight.lens_calibration import N_CELLS, LensCalibration
-from pipeline.refinement.pair.relative_pose import N_REF_CELLS, ref_cells, variance_inflation
 from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 from pipeline.refinement.track_kernels import (
     FramePoses,
@@ -60,7 +59,7 @@ class ReducedTracks:
     """A shard without its depths, by ref frame."""
 
     systems: Sequence[ReducedCameraSystem]
-    scatters: Sequence[float]  # Factors by which the information seems too large; empty unless asked for
+    scatters: Sequence[float]  # Empty; only for released programs
     state: TrackState | Path
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # At each of `TrackEliminator.cost_scales`
     # Median residual in sigmas, by the indices of ref and src; empty unless asked for
@@ -76,29 +75,28 @@ class TrackEliminator:
     lens: Floats  # Changes of the lens parameters
     turned: Floats | None  # (n, 3) rotation of every frame's camera while it was read; None if no camera turns
     scale: float  # Robust scale, in sigmas
-    last: bool = False  # Whether to measure the scatter and the residuals of the pairs too
+    last: bool = False  # Whether to measure the residuals of the pairs too
     cost_scales: Sequence[float] = ()  # Robust scales at which the cost is wanted
     set_aside: frozenset[tuple[int, int]] = frozenset()  # Indices of ref and src of the pairs that do not count
 
     def reduce(self, job: tuple[TrackShard, TrackState | Path]) -> ReducedTracks:
         """Improves the depths of a shard and eliminates them."""
-        depths, systems, scatters, left = [], [], [], []
+        depths, systems, left = [], [], []
         scales, by_pair = np.array(self.cost_scales), dict[tuple[int, int], float]()
         costs = np.zeros(len(scales))
         for one, rays, at, depth in self._follow(job[0].load(), load_stored(job[1])):
-            cell, cells = (ref_cells(one.ref_px), N_REF_CELLS) if self.last else (np.zeros(len(depth), np.int64), 1)
-            information, by_cell, residual, _, _ = eliminate_depths(rays, at, depth, self.scale, cell, cells)
+            one_cell = np.zeros(len(depth), np.int64), 1
+            information, (gradient,), residual, _, _ = eliminate_depths(rays, at, depth, self.scale, *one_cell)
             depths.append(depth)
             left.append(residual.astype(np.float32))
-            systems.append(ReducedCameraSystem(information, by_cell.sum(axis=0)))
+            systems.append(ReducedCameraSystem(information, gradient))
             length = np.sqrt(residual[:, 0] ** 2 + residual[:, 1] ** 2)
             length[length == 0.0] = np.inf
             costs += 0.5 * scales**2 * np.log(1.0 + np.minimum(length / scales[:, None], _LOST_SCALES) ** 2).sum(axis=1)
             if self.last and 0.0 < np.trace(information) < np.inf:
-                scatters.append(variance_inflation(by_cell, information))
                 for src, rows in rows_by_group(one.src_frames).items():
                     by_pair[int(one.frames[0]), src] = float(np.sort(length[rows])[len(rows) // 2])
-        return ReducedTracks(systems, scatters, TrackState(depths, left).beside(job[0]), costs, by_pair)
+        return ReducedTracks(systems, (), TrackState(depths, left).beside(job[0]), costs, by_pair)
 
     def _improve(self, rays: TrackRays, at: FramePoses, depth: Floats | None, before: Floats) -> tuple[Floats, Floats]:
         """The inverse depths and residuals of a ref frame's tracks with the new poses."""

@@ -514,7 +514,7 @@ def test_what_the_log_leaves_room_for() -> None:
     np.testing.assert_allclose([room[f"boresight_{n}_rad"] for n in ("yaw", "pitch", "roll")], COMMON.gimbal_rad)
     # Seven tenths of 0.25 m of a level position, at two and a half metres a second.
     assert 0.065 < room["clock_s"] < 0.08
-    assert 0.07 < room["lever_down_m"] < 0.08
+    assert room["lever_down_m"] == 0.1
     # All together are what the log says of a whole position.
     together = shared.drift_sigma_m**2 + np.mean(np.sum((shared.jacobian[:, 3:] * shared.sigma) ** 2, axis=2), axis=0)
     # The constant keeps a share of its own where clock, lever arm and drift explain all.

@@ -1,0 +1,212 @@
+"""The rules of the adjustment, on the cases of `hidden_truth`. Only `refine` and the stages after it run again."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+from filelock import FileLock
+from scipy.spatial.transform import Rotation
+
+from benchmarks.flights.flight_data import CACHE, write_camera
+from benchmarks.flights.hidden_truth import PLAN, Case, judge, list_arguments, list_cases, list_photos, write_photos
+from benchmarks.flights.log_damages import DAMAGES
+from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
+from benchmarks.support.map_scores import stage_facts
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from tests.support.scenes import refinement_scenes as scenes
+
+_COLUMNS = ["error m", "worst m", "shift m", "shift / sigma", "turn deg", "focal %", "ratio", "converged", "CPU s"]
+_DAMAGED_PHOTOS = 24
+_WRONG_FOCAL = 1.08
+
+
+def _refine(case: Case, folder: Path, options: AdjustmentOptions, *more: str | Path) -> tuple[int, float]:
+    """The exit code, and the CPU time from `refine` on."""
+    words = [*list_arguments(case, folder), *more]
+    if not (folder / "run").exists():
+        write_photos(case, folder / "photos")
+        run_command([*words, "--to", "match"], folder / "log")
+    start = time.process_time()
+    code = run_command([*words, "--from", "refine"], folder / "log", refine=options)
+    return code, time.process_time() - start
+
+
+def _map_truth(flight: str, root: Path) -> Path:
+    """The run of a whole flight with all rules; it is made once."""
+    folder = root / f"{flight}-truth"
+    with FileLock(root / f"{flight}.lock"):
+        if not (folder / "run" / "points").is_dir():
+            _refine(Case(flight, "truth", list_photos(flight)), folder, DEFAULT_OPTIONS)
+    return folder / "run"
+
+
+def _find_case(name: str, root: Path) -> tuple[Case, Path] | None:
+    """A case such as "chia-3" or "chia-compass", and its truth; None if its photos are missing or repeat a case."""
+    flight = name.partition("-")[0]
+    if not list_photos(flight):
+        return None
+    truth = _map_truth(flight, root)
+    if (damage := name.partition("-")[2]) in DAMAGES:
+        return Case(flight, damage, list_photos(flight)[:_DAMAGED_PHOTOS], [damage]), truth
+    return next(((case, truth) for case in list_cases(flight, truth) if f"{case.name}-".startswith(f"{name}-")), None)
+
+
+def _judge(run: Path, truth: Path) -> Figures:
+    """As `judge`, with the median turn of the poses, and the sigma of the whole map's height."""
+    own, true = (pd.read_parquet(folder / "poses.parquet").set_index("frame_id") for folder in (run, truth))
+    names = own.index.intersection(true.index)
+    own, true = (
+        Rotation.from_quat(poses.loc[names, ["qx", "qy", "qz", "qw"]].to_numpy(copy=True)) for poses in (own, true)
+    )
+    turn_deg = np.degrees(np.median((own * true.inv()).magnitude()))
+    shared_m = stage_facts(run, "fuse")["accuracy"]["shared_m"]
+    cells = judge(run, truth)
+    return cells | {"turn deg": turn_deg, "shift / sigma": cells.get("shift m", np.nan) / shared_m}
+
+
+def _measure(name: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    # Trials share their runs.
+    root = folder.parents[1]
+    if not (found := _find_case(name, root)):
+        return {}
+    case, truth = found
+    code, cpu_s = _refine(case, root / case.name, options)
+    return {"CPU s": cpu_s} | ({} if code else _judge(root / case.name / "run", truth))
+
+
+def _measure_wrong_lens(name: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    """With a calibration file whose focal length is too long."""
+    case, truth = _find_case(name, folder.parents[1])
+    lens = pd.read_parquet(truth / "refined_cameras.parquet").iloc[0]
+    matrix = [_WRONG_FOCAL * lens.fx, 0.0, lens.cx, 0.0, _WRONG_FOCAL * lens.fy, lens.cy, 0.0, 0.0, 1.0]
+    write_camera(folder, int(lens.width), int(lens.height), [*map(float, matrix)], lens.distortion.tolist())
+    code, cpu_s = _refine(case, folder, options, "--camera", folder / "camera.yaml")
+    return {"CPU s": cpu_s} | ({} if code else _judge(folder / "run", truth))
+
+
+def _measure_survey(noise_m: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    """`swindale` with control points that have more noise than they state. The checkpoints stay right."""
+    lines = (CACHE / "swindale" / "gcp_list.txt").read_text(encoding="utf-8").splitlines()
+    rng, off_m = np.random.default_rng(0), {}
+    for row, words in enumerate(map(str.split, lines[2:]), 2):
+        if not words[6].startswith("CHK-"):
+            place_m = np.array(words[:3], float) + off_m.setdefault(words[6], rng.normal(0.0, float(noise_m), 3))
+            lines[row] = " ".join([*map(str, place_m), *words[3:]])
+    (folder / "gcp_list.txt").write_text("\n".join(lines), encoding="utf-8")
+    if not (run := folder / "run").exists():
+        shutil.copytree(_map_truth("swindale", folder.parents[1]), run)
+    words = [
+        "run",
+        "--out",
+        run,
+        "--from",
+        "refine",
+        "--to",
+        "refine",
+        "--set",
+        f"refine.control_points={folder / 'gcp_list.txt'}",
+    ]
+    run_command(words, folder / "log", refine=options)
+    found = stage_facts(run, "refine")["checkpoints"]
+    sigmas = np.array([np.divide(point["error_m"], point["sigma_m"]) for point in found["points"]])
+    return {"across m": found["rmse_h_m"], "up m": found["rmse_v_m"], "error / sigma": np.sqrt(np.mean(sigmas**2))}
+
+
+def _measure_jump(seed: str, options: AdjustmentOptions, _: Path) -> Figures:
+    """A generated flight without first poses, in which one position is 30 m off."""
+    rng, truth = np.random.default_rng(int(seed)), scenes.straight(6, "sideways")
+    pairs, errors = scenes.chained(list(truth)), scenes.Errors.drawn(rng, len(truth))
+    errors.own[2, 3] += 30.0
+    log = scenes.log_of(scenes.logged(truth, errors), pairs)
+    flight = scenes.refined_flight(log, scenes.matches_by_pair(truth, pairs, rng, 100), options)
+    off_m = [np.linalg.norm(flight.frames[name].placed.centre - pose.centre) for name, pose in truth.items()]
+    return {"error of the positions m": np.mean(off_m), "share that names it": bool(flight.frames["f02"].problem)}
+
+
+def _summarize(figures: Sequence[Figures]) -> Figures:
+    """Errors differ a hundredfold between the cases, so their mean is the geometric one."""
+    rows = pd.DataFrame([row for row in figures if row], columns=_COLUMNS)
+    return {
+        "error m": np.exp(np.log(rows["error m"]).mean()),
+        "worst places m": np.exp(np.log(rows["worst m"]).mean()),
+        "shift m": rows["shift m"].abs().mean(),
+        "shift / sigma": np.sqrt((rows["shift / sigma"] ** 2).mean()),
+        "turn deg": rows["turn deg"].mean(),
+        "focal length %": np.sqrt((rows["focal %"] ** 2).mean()),
+        "error / stated": np.exp(np.log(rows["ratio"]).mean()),
+        "largest error / stated": rows["ratio"].max(),
+        "cases over twice": (rows["ratio"] > 2.0).sum(),
+        "not converged": rows["converged"].ne(True).sum(),
+        "CPU s": rows["CPU s"].sum(),
+    }
+
+
+def _choose(*flights: str, damage: str | None = None) -> Trial:
+    """The cases with odd numbers, or all with one damage."""
+    names = [
+        f"{flight}-{k}"
+        for flight in flights or PLAN
+        for k, damages in enumerate([""] * PLAN[flight][0] + [*PLAN[flight][1]])
+        if (damage in damages if damage else k % 2)
+    ]
+    return Trial(names, _measure, _summarize)
+
+
+# Rules were deleted by the cases with even numbers. The table quotes the others.
+_HALF = "half of the cases"
+_ALL = "all cases of `bench-truth`"
+_ERROR, _STATED = ("error m", "cases over twice"), ("error / stated", "cases over twice")
+_TRIALS = {
+    _HALF: _choose(),
+    "`seneca`, `lewis`": _choose("seneca", "lewis"),
+    "`h20t`": _choose("h20t"),
+    "`chia`": _choose("chia"),
+    "`weedon`": _choose("weedon"),
+    "`lewis`": Trial(["lewis-2", "lewis-8"], _measure, _summarize),
+    "a gimbal's pitch off with the heading": _choose(damage="heading"),
+    "two drones": _choose(damage="drones"),
+    "a drifting barometer": _choose(damage="barometer"),
+    "a drifting compass": Trial(["h20t-compass", "chia-compass"], _measure, _summarize),
+    "wrong poses": Trial(["h20t-outliers", "chia-outliers"], _measure, _summarize),
+    "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
+    "checkpoints of `swindale`": Trial(["0"], _measure_survey),
+    "control points 15 cm off": Trial(["0.15"], _measure_survey),
+    "a generated jump": Trial(["0", "1", "2", "3"], _measure_jump),
+}
+SUITE = Suite(
+    DEFAULT_OPTIONS,
+    _TRIALS,
+    {
+        "tilt_drift_deg": Evidence("five gimbals", {_HALF: _ERROR}),
+        "horizon_deg": Evidence("five gimbals", {"a gimbal's pitch off with the heading": _ERROR}),
+        "tilt_per_noise": Evidence(_ALL, {"`seneca`, `lewis`": _ERROR}),
+        "yaw_drift": Evidence("no limit", {"a drifting compass": ["turn deg"]}),
+        "barometer_scale": Evidence("the standard atmosphere", {"`chia`": ["shift m", "shift / sigma"]}),
+        "least_climb_m": Evidence("not recorded", {"`h20t`": ["shift m"]}),
+        "takeoff_pause_s": Evidence("the time to change a battery", {"two drones": _ERROR}),
+        "fewest_of_drone": Evidence("generated flights", {"a generated jump": ["share that names it"]}),
+        "delay_share": Evidence("not recorded", {"`weedon`": ["error m"]}),
+        "drift_per_noise": Evidence("nine real flights", {_HALF: _ERROR}),
+        "shutter_turn_share": Evidence("not recorded", {_HALF: _ERROR}),
+        "residual_distortion": Evidence("not recorded", {_HALF: _ERROR}),
+        "open_focal_share": Evidence(_ALL, {_HALF: ["focal length %", "error m"]}),
+        "wrong_lens_sigmas": Evidence("not recorded", {"a focal length 8 % off": ["focal length %"]}),
+        "first_noise_share": Evidence("not recorded", {_HALF: _ERROR}),
+        "log_noise": Evidence("no limit", {_HALF: _ERROR}),
+        "lens_model_error_px": Evidence("not recorded", {_HALF: _ERROR}),
+        "first_inflation": Evidence("not recorded", {"`h20t`": ["error m", "not converged", "CPU s"]}),
+        "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m"]}),
+        "fewest_matches": Evidence("not recorded", {"`h20t`": _ERROR}),
+        "wrong_pair_sigmas": Evidence("not recorded", {"`lewis`": ["error m", "worst places m"]}),
+        "most_lens_photos": Evidence("not recorded", {"checkpoints of `swindale`": ["across m", "up m"]}),
+        "other_gimbal_drift_deg": Evidence(_ALL, {_HALF: _STATED}),
+        "other_height_drift_m": Evidence(_ALL, {"a drifting barometer": _STATED}),
+        "other_match_weight": Evidence(_ALL, {_HALF: _STATED}),
+        "control_check": Evidence("no limit", {"control points 15 cm off": ["error / sigma"]}),
+    },
+)

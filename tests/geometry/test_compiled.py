@@ -1,4 +1,4 @@
-"""The compiler's short cuts beside Python, and its cache after updates, damage, and with several processes."""
+"""Compiled loops beside Python, and their cache after updates, damage, and with several processes."""
 
 import importlib
 import os
@@ -81,13 +81,13 @@ def test_only_a_change_of_what_the_code_is_made_from_compiles_again(project):
         path = project / f"{name}.py"
         path.write_text(path.read_text().replace(old, new))
         assert start_anew() == expected, new
-    assert len(list(project.rglob("*.bin"))) == 1
+    assert len(list(project.rglob("loops.*.bin"))) == 1
 
 
 @pytest.mark.parametrize("damage", [lambda _: b"", lambda data: data[:-9], lambda data: data[:99] + data[99:][::-1]])
 def test_a_damaged_file_is_replaced(project, damage):
     start_anew()
-    (path,) = project.rglob("*.bin")
+    (path,) = project.rglob("loops.*.bin")
     path.write_bytes(damage(path.read_bytes()))
     assert [start_anew(), start_anew()] == [(False, 28.0), (True, 28.0)]
 
@@ -110,11 +110,17 @@ def test_a_read_only_installation_gives_what_it_has(project, monkeypatch):
 
 def test_a_class_that_was_defined_again_finds_its_code(project):
     start_anew()
-    loops, (path,) = sys.modules["loops"], project.rglob("*.bin")
+    loops, (path,) = sys.modules["loops"], project.rglob("loops.*.bin")
     path.unlink()
     importlib.reload(sys.modules["parts_of_loops"])
     assert in_place(loops.loop.py_func)(loops.Pair(3.0, 4.0)) == 28.0
     assert start_anew() == (True, 28.0)
+
+
+@pytest.mark.parametrize("part", ["_reduce", "_rebuild"])
+def test_a_numba_that_stores_code_in_another_way_compiles_each_time(project, monkeypatch, part):
+    monkeypatch.delattr(numba.core.compiler.CompileResult, part)
+    assert [start_anew(), start_anew()] == [(False, 28.0)] * 2
 
 
 def test_each_processor_and_each_kind_of_arguments_has_its_own_entry(project):
@@ -131,7 +137,7 @@ def test_each_processor_and_each_kind_of_arguments_has_its_own_entry(project):
 def test_processes_that_start_together_compile_each_loop_once(project):
     code = (
         "import sys, numpy, loops; kind = getattr(numpy, sys.argv[1]); print(flush=True); input();"
-        "print(loops.loop(loops.Pair(kind(3), kind(4))), sum(loops.loop.stats.cache_misses.values()))"
+        "print(loops.loop(loops.Pair(kind(3), kind(4))), len(loops.loop._cache._uncached.signatures))"
     )
     options = {"cwd": project, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     kinds = ["float32", "int64"] * 2

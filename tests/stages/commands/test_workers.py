@@ -14,7 +14,7 @@ from pipeline.refinement import track_kernels
 from stages.commands import workers
 workers.load_kernels(["ingest", "pair"], 2)
 for loop in quick_sift._fill_extrema, track_kernels._fill_rows:
-    print(len(loop.signatures), len(loop.stats.cache_misses))
+    print(len(loop.signatures), len(loop._cache._uncached.signatures))
 """
 
 

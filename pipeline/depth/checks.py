@@ -12,6 +12,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.depth.estimation import TOO_UNCERTAIN, MethodDepths
 from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
+from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.tracks import distinct_pixels
 
 CONTRADICTED = "a third photo gives another depth"
@@ -83,14 +84,10 @@ def fit_surface(pixels: Floats, depth_m: Floats, sigma_m: Floats) -> SurfaceFit:
     inverse = np.bincount(which, weight / depth_m) * variance
     near = np.asarray(cKDTree(distinct, balanced_tree=False).query(distinct, _NEIGHBOURS + 1)[1]).T.copy()
     # The inverse depth of a plane is linear in the pixels.
-    u, v, w = (some - some.mean(axis=0) for some in np.array([*distinct.T, inverse]).take(near, 1))
-    uu, uv, vv, uw, vw = ((a * b).sum(axis=0) for a, b in ((u, u), (u, v), (v, v), (u, w), (v, w)))
-    # Neighbours on a line leave the slope across it open.
-    uu, vv = uu + 1.0, vv + 1.0
-    left = w - (u * (vv * uw - uv * vw) + v * (uu * vw - uv * uw)) / (uu * vv - uv * uv)
+    planes = fit_heights(np.array([*distinct.T, inverse]).take(near, 1).T)
     expected = variance[near].mean(axis=0)
-    excess = np.clip((left * left).sum(axis=0) / (len(near) - 3) - expected, 0.0, _ROUGH_SIGMAS**2 * expected)
-    distance = np.abs(left).max(axis=0) / inverse
+    excess = np.clip(planes.scatter**2 - expected, 0.0, _ROUGH_SIGMAS**2 * expected)
+    distance = np.abs(planes.above).max(axis=0) / inverse
     around, lone = distance[near].max(axis=0), (distance > JUMP) & (np.bincount(which) == 1)
     return SurfaceFit(np.where(around > JUMP, around, distance)[which], lone[which], np.sqrt(excess)[which] * depth_m)
 

@@ -22,6 +22,7 @@ from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns
 from pipeline.flight import numpy_column
 from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.geometry.planes import fit_normals
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile
@@ -75,18 +76,15 @@ def _fit_block(
 ) -> tuple[Floats, Floats, Floats, Bools]:
     distance, rows = (np.asarray(found) for found in tree.query(points, k=NEIGHBOURS))
     near = returns[rows]
-    centre = near.mean(axis=1)
-    centred = near - centre[:, None, :]
-    value, vector = np.linalg.eigh(np.einsum("nki,nkj->nij", centred, centred) / NEIGHBOURS)
-    normal = vector[:, :, 0] * np.where(vector[:, 2, 0] < 0.0, -1.0, 1.0)[:, None]
+    centre, normal, value = fit_normals(near)
     offset = points - centre
     signed = np.einsum("ni,ni->n", offset, normal)
     aside = offset - signed[:, None] * normal
     foot = centre + aside
     extent = value[:, 1] + value[:, 2]
-    spread = np.sqrt(np.maximum(value[:, 0], 0.0) * NEIGHBOURS / (NEIGHBOURS - 3))
+    spread = np.sqrt(value[:, 0] * NEIGHBOURS / (NEIGHBOURS - 3))
     reach = np.sqrt((_REACH_SPACINGS * spacing_m) ** 2 + 2.0 * np.abs(signed) * _FAR_NOISES * spread)
-    sound: Bools = is_planar(spread, np.sqrt(np.maximum(value[:, 1], 0.0)))
+    sound: Bools = is_planar(spread, np.sqrt(value[:, 1]))
     sound &= value[:, 1] * value[:, 2] > (_LEAST_ROUNDNESS * extent) ** 2
     sound &= np.einsum("ni,ni->n", aside, aside) <= _OFF_CENTRE**2 * extent
     sound &= np.linalg.norm(near - foot[:, None, :], axis=2).max(axis=1) <= reach

@@ -12,6 +12,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.poses import CameraPose
 
 # Number of rays per image side that define the view cone, and its safety factor.
@@ -285,13 +286,17 @@ class ReferenceDepths:
         inverse depths, 1/m. The inverse depth of a plane is linear in undistorted pixels, so the fit is exact for any
         slope.
         """
-        level, gradient, residual, sound = _fit_planes(offset, inverse)
+        planes = fit_heights(np.dstack([offset, inverse]))
+        level, residual, trace = planes.height_at(np.zeros(2)), planes.scatter, planes.moments.trace(axis1=1, axis2=2)
+        # The neighbours must lie on no line, and surround the pixel.
+        sound = np.linalg.det(planes.moments) > (_LEAST_ROUNDNESS * trace) ** 2
+        sound &= np.sum(planes.middle[:, :2] ** 2, axis=1) <= _OFF_CENTRE**2 * trace / offset.shape[1]
         sound &= (level > 0.0) & (residual <= largest_spread * level)
         rows, level, residual = rows[sound], level[sound], residual[sound]
         depth, spread, slope = np.full(count, np.nan), np.full(count, np.nan), np.full((count, 2), np.nan)
         depth[rows] = 1.0 / level
         spread[rows] = residual / level**2
-        slope[rows] = gradient[sound]
+        slope[rows] = planes.slope[sound]
         return cls(depth, spread, slope, np.isfinite(depth))
 
     def planes(self, camera: Camera, pixels: Floats) -> Floats:
@@ -342,27 +347,6 @@ def reference_depth(
 ) -> ReferenceDepths:
     """Reference depths at pixels (n, 2) of the original image."""
     return SurfaceSamples(camera, visible.pixels, visible.depth_m, visible.footprint_px, largest_spread).at(pixels)
-
-
-def _fit_planes(offset: Floats, inverse: Floats) -> tuple[Floats, Floats, Floats, Bools]:
-    """Fits inverse depths (n, k), 1/m, as a linear function of pixel offsets (n, k, 2).
-
-    Returns the value at offset zero (n,), the slope (n, 2), the RMS residual with k - 3 degrees of freedom (n,), and
-    whether the neighbours surround the pixel and define a plane (n,).
-    """
-    mean = offset.mean(axis=1)
-    centred = offset - mean[:, None, :]
-    level = inverse.mean(axis=1)
-    scatter = np.einsum("nki,nkj->nij", centred, centred)
-    trace, determinant = np.trace(scatter, axis1=1, axis2=2), np.linalg.det(scatter)
-    sound: Bools = determinant > (_LEAST_ROUNDNESS * trace) ** 2
-    sound &= np.einsum("ni,ni->n", mean, mean) <= _OFF_CENTRE**2 * trace / offset.shape[1]
-    scatter = np.where(sound[:, None, None], scatter, np.eye(2))
-    moment = np.einsum("nki,nk->ni", centred, inverse - level[:, None])
-    slope = np.linalg.solve(scatter, moment[..., None])[..., 0]
-    residual = inverse - level[:, None] - np.einsum("nki,ni->nk", centred, slope)
-    rms = np.sqrt(np.sum(residual**2, axis=1) / (offset.shape[1] - 3))
-    return level - np.einsum("ni,ni->n", mean, slope), slope, rms, sound
 
 
 _MOST_IN_TREE, _ASKED = 500_000, 4_000

@@ -18,6 +18,7 @@ from scipy.spatial import KDTree
 
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.geometry.planes import fit_heights
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import Layer, PointCells, disc, fill_gaps
@@ -114,15 +115,8 @@ class _Planes:
     @classmethod
     def fit(cls, xyz: Floats) -> _Planes:
         distance, neighbours = KDTree(xyz[:, :2], balanced_tree=False).query(xyz[:, :2], _NEIGHBOURS)
-        x, y, z = (near - near.mean(axis=1, keepdims=True) for near in xyz.T.astype(np.float32)[:, neighbours])
-        xx, xy, yy, xz, yz = (np.einsum("nk,nk->n", *two) for two in ((x, x), (x, y), (y, y), (x, z), (y, z)))
-        # Across points on one line, the plane stays level.
-        damping = 1e-3 * (xx + yy)
-        xx, yy = xx + damping, yy + damping
-        slope = np.column_stack([yy * xz - xy * yz, xx * yz - xy * xz]) / (xx * yy - xy * xy)[:, None]
-        off = z - slope[:, :1] * x - slope[:, 1:] * y
-        scatter = np.sqrt(np.sum(off**2, axis=1) / (_NEIGHBOURS - 3))
-        return cls(np.asarray(neighbours), np.asarray(distance), slope, scatter, off[:, 0])
+        planes = fit_heights(xyz.T.astype(np.float32).take(np.transpose(neighbours), 1).T, damping=1e-3)
+        return cls(np.asarray(neighbours), np.asarray(distance), planes.slope, planes.scatter, planes.above[0])
 
 
 def _has_support(xyz: Floats, planes: _Planes) -> Bools:

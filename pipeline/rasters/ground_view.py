@@ -8,6 +8,7 @@ from scipy.spatial import KDTree
 
 from pipeline.flight import Flight, numpy_column, numpy_columns
 from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.planes import fit_normals
 from pipeline.points.geoparquet import PointDataset, coordinates
 
 LEAST_DEPRESSION_DEG = 15.0
@@ -23,9 +24,8 @@ def shows_ground(flight: Flight, points: PointDataset) -> bool:
     if sample.num_rows < _NEIGHBOURS:
         return False
     xyz = coordinates(sample) * metres_per_unit(points.crs)
-    near = xyz[KDTree(xyz).query(xyz, _NEIGHBOURS)[1]]
-    normals = np.linalg.svd(near - near.mean(axis=1, keepdims=True), full_matrices=False)[2][:, 2]
-    level = np.abs(normals[:, 2]) > np.cos(np.radians(_STEEPEST_DEG))
+    _, normals, _ = fit_normals(xyz[KDTree(xyz).query(xyz, _NEIGHBOURS)[1]])
+    level = normals[:, 2] > np.cos(np.radians(_STEEPEST_DEG))
     frames, pixels, down = numpy_column(sample, "frame_id"), numpy_columns(sample, ("u", "v")), np.zeros(len(xyz))
     for frame in {*frames} & flight.refined_poses.keys() & flight.cameras.keys():
         rays = flight.cameras[frame].rays(pixels[frames == frame])

@@ -14,13 +14,13 @@ from scipy.ndimage import convolve, find_objects, label
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
-from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import fill_gaps
 from pipeline.rasters.surface import SurfaceModel, cell_size, check_good_points, covered_tiles, write_grid
+from pipeline.refinement.control.surface_shift import SEARCH_M, fit_bend
 from schemas import CHANGES
 
 # Changes above this many sigmas are significant; a single cell may be an outlier.
@@ -29,15 +29,11 @@ SIGNIFICANT, _FEWEST_SIGNIFICANT = 3.0, 2
 _FEWEST_CELLS = 50
 # Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
 _MOST_CELLS = 4_000_000
-_ROUNDS, _MOST_FITTED = 20, 200_000
-# Between two flights without RTK.
-_LARGEST_SHIFT_M = 8.0
+_MOST_FITTED = 200_000
 # Below this correlation, the ground is too plain to show a shift.
 _LEAST_AGREEMENT = 0.3
-# Half of all normal errors are smaller.
-_MEDIAN_SIGMAS = 0.6745
 _FEWEST_SQUARES = 8
-# A cell without points is filled if so many of its eight neighbours have some.
+# A cell without points is filled if five of its eight neighbours have some.
 _FEWEST_NEIGHBOURS = 5
 
 
@@ -120,7 +116,7 @@ class SurfaceChanges:
         edges, sigmas_m, edge = [0], [0.0], 1
         while (full := sums[0] > 0.5 * edge**2).sum() >= _FEWEST_SQUARES:
             edges.append(edge)
-            sigmas_m.append(float(np.median(np.abs(sums[1][full] / sums[0][full]))) / _MEDIAN_SIGMAS)
+            sigmas_m.append(float(np.median(np.abs(sums[1][full] / sums[0][full]))) * SIGMA_PER_MAD)
             for axis in (1, 2):
                 sums = np.add.reduceat(sums, np.arange(0, sums.shape[axis], 2), axis)
             edge *= 2
@@ -142,8 +138,7 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     # In smaller cells, one wrong match would look like several significant changes.
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
-    dense = before.is_dense or after.is_dense
-    offset = _align(before, after, grid) if dense else np.zeros(2)
+    offset = _align(before, after, grid) if before.is_dense or after.is_dense else np.zeros(2)
     first_m, difference, sigma = _difference(before, after, grid, offset)
     known = np.isfinite(difference)
     if known.sum() < _FEWEST_CELLS:
@@ -152,10 +147,10 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
             found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m",
             expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
         )  # fmt: skip
-    between, moved = _fit_between(first_m, difference, sigma, grid.cell)
+    between, moved = _fit_between(first_m, difference, sigma, grid)
     change = difference - between
     # The unchanged ground shows whether the sigmas are right.
-    usual = float(np.median(np.abs(change[known]) / sigma[known])) / _MEDIAN_SIGMAS
+    usual = float(np.median(np.abs(change[known]) / sigma[known])) * SIGMA_PER_MAD
     east, north = (offset + moved).tolist()
     shift = east * x_m, north * y_m, float(np.median(between[known]))
     change, sigma = _fill_lone_cells(change, sigma * max(usual, 1.0))
@@ -177,7 +172,7 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
 
 def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
     """The shift (2,) at which the small forms of both maps agree best; slopes show only shifts below a cell."""
-    reach = int(np.ceil(_LARGEST_SHIFT_M / (grid.cell * metres_per_unit(before.crs)[0])))
+    reach = int(np.ceil(SEARCH_M / (grid.cell * metres_per_unit(before.crs)[0])))
     reach = min(reach, min(grid.shape) // 4) + 1
     first, offset = _small_forms(before, grid), np.zeros(2)
     # The place of a peak between cells is drawn to the nearest one, so it is found twice.
@@ -208,18 +203,13 @@ def _moved(grid: Grid, offset: Floats) -> Grid:
     return replace(grid, west=grid.west + offset[0], north=grid.north + offset[1])
 
 
-def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, cell: float) -> tuple[Floats, Floats]:
+def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, grid: Grid) -> tuple[Floats, Floats]:
     """The part of a difference that is no change, and the shift (2,) of the second map in it."""
-    known = np.nonzero(np.isfinite(difference))
-    used = tuple(index[:: 1 + len(index) // _MOST_FITTED] for index in known)
+    used, (x, y) = np.isfinite(difference), grid.centres()
+    used[used] = np.arange(used.sum()) % (1 + used.sum() // _MOST_FITTED) == 0
     # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
-    down, across = (np.nan_to_num(layer / cell) for layer in np.gradient(first_m))
-    # Small errors of lens and attitudes tilt and bend a map.
-    v, u = ((np.indices(sigma.shape, sparse=True)[axis] - known[axis].mean()) / max(sigma.shape) for axis in (0, 1))
-    terms = np.broadcast_arrays(1.0, -across, down, u, v, u * u, u * v, v * v)
-    design = np.column_stack([term[used] / sigma[used] for term in terms])
-    found = fit_most(design, difference[used] / sigma[used], geman_mcclure, _ROUNDS)
-    return np.asarray(sum(factor * term for factor, term in zip(found, terms, strict=True))), found[1:3]
+    down, across = (np.nan_to_num(layer / grid.cell) for layer in np.gradient(first_m))
+    return fit_bend(x, y[:, None], difference, used, (-across, down), sigma)
 
 
 def _fill_lone_cells(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:

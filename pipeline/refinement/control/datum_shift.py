@@ -18,12 +18,9 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseCovariances
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import SurveyedFlight, warn_of_shift
+from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
 
 Pose = TypeVar("Pose", bound=CameraPose)
-# Sigma of an offset about which the log says nothing.
-_FREE_M = 100.0
-# A larger level offset is a difference of datums, not an error of the log.
-_LEVEL_SIGMAS = 3.0
 # Neither a receiver nor an inexact datum transform explains a larger level offset.
 _MOST_LEVEL_M = 50.0
 
@@ -39,11 +36,11 @@ def shift_priors(
     if not control:
         return np.zeros(3), log
     shift = _find_shift(log, control, poses, cameras)
-    level = bool(np.any(np.abs(shift[:2]) > _LEVEL_SIGMAS * _position_sigmas(log)[:2]))
+    level = bool(np.any(np.abs(shift[:2]) > OUTLIER_SIGMAS * _position_sigmas(log)[:2]))
     free = np.array([level, level, True])
     shift = np.where(free, shift, 0.0)
     # A wider common sigma would also let RTK positions drift.
-    sigma_m = tuple((free * _FREE_M).tolist())
+    sigma_m = tuple((free * FREE_M).tolist())
     moved = {name: replace(shift_pose(pose, shift), datum_sigma_m=sigma_m) for name, pose in log.logged_poses.items()}
     first = {name: shift_pose(pose, shift) for name, pose in log.first_poses.items()}
     return shift, replace(log, prior_poses=moved, first_poses=first)
@@ -64,7 +61,7 @@ def check_shift(
     """
     shift = np.median([pose.centre - log.logged_poses[name].centre for name, pose in refined.items()], axis=0)
     sigma = _position_sigmas(log)
-    most_m = _MOST_LEVEL_M + _LEVEL_SIGMAS * float(np.max(sigma[:2]))
+    most_m = _MOST_LEVEL_M + OUTLIER_SIGMAS * float(np.max(sigma[:2]))
     if np.linalg.norm(shift[:2]) > most_m:
         raise InputError(
             "E-CONTROL-17", "the control points are not where the flight was logged", where=where,

@@ -20,13 +20,19 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.geometry.rotations import skew
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 
-# One sigma of a measured pixel, by hand or by a detector.
 SIGMA_PX = 1.0
-_NEAREST_M = 0.1
-_STEPS = 4
-_DONE_SIGMAS = 1e-3
+"""One sigma of a measured pixel, by hand or by a detector."""
+FEWEST_POINTS = 3
+"""The number of points that hold a flight, or one photo."""
+_STEPS = 4  # of each least squares
+_DONE_SIGMAS = 1e-3  # a smaller step ends a triangulation
+_ANY_SHIFT_M = 50_000.0  # sigma of a shift that is not known at all
+_MEDIAN_LENGTH = 0.83  # of an error on two independent axes, in units of its root mean square
+_LEAST_PARALLAX_RAD = np.radians(1.0)  # rays with a smaller angle between them give no position
+_USUAL_PX = 20.0  # a median error of the marks up to this size is always accepted
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +64,7 @@ class PixelRays:
         away = point_m - self.centre
         y = np.einsum("mij,mj->mi", into_cam, away)
         # Ignore points behind the camera: mirrored, they could seem to fit.
-        front = y[:, 2] > _NEAREST_M
+        front = y[:, 2] > 0.0
         z = np.where(front, y[:, 2], 1.0)
         x = y[:, :2] / z[:, None]
         residual = np.einsum("mij,mj->mi", self.pixel_by_xy, x - self.xy)
@@ -148,22 +154,6 @@ def point_gain(
     return -np.einsum("mku,mki->ui", jacobian, weighted) @ covariance, np.asarray(covariance)
 
 
-# Larger errors have less weight while mistakes are unknown.
-_ROBUST_SIGMAS = 3.0
-# Sigma of a shift that is not known at all.
-_ANY_SHIFT_M = 50_000.0
-# A pixel is a mistake if it is off by this many times the expected error, or the usual error if that is larger.
-_WRONG_SIGMAS = 5.0
-# Median length of an error in units of its root mean square, for two independent axes.
-_MEDIAN_LENGTH = 0.83
-# Rays with a smaller angle between them do not give a position.
-_LEAST_PARALLAX_RAD = np.radians(1.0)
-# Largest usual error: some pixels, or this many times the expected error.
-_USUAL_PX, _USUAL_SIGMAS = 20.0, 3.0
-_FAR_SIGMAS = 5.0
-FEWEST_POINTS = 3
-
-
 @dataclass(frozen=True, slots=True)
 class GcpResiduals:
     """Distances between a projected control point and its pixels."""
@@ -218,7 +208,7 @@ class SurveyedFlight:
     def find_mistakes(self, shift_m: Floats) -> Bools:
         """(m,) which pixels do not fit, because they, their photo or the coordinates of their point are wrong."""
         off = self.errors_px(shift_m) / self.expected_px(shift_m)
-        return ~np.isfinite(off) | (off > _WRONG_SIGMAS * max(1.0, float(np.median(off)) / _MEDIAN_LENGTH))
+        return ~np.isfinite(off) | (off > MISTAKE_SIGMAS * max(1.0, float(np.median(off)) / _MEDIAN_LENGTH))
 
     def fit_shift(self) -> tuple[Floats, Floats, list[GcpError]]:
         """The shift (3,) that brings the survey to the poses, ENU m, and its covariance (3, 3), without mistakes.
@@ -230,7 +220,7 @@ class SurveyedFlight:
         groups = [everything, *(self.point == i for i in range(len(self.points)))]
         shift = min((self._nearest_to_rays(rows) for rows in groups), key=self._median_residual)
         for _ in range(_STEPS):
-            shift = shift - self._step(shift, everything, _ROBUST_SIGMAS)[0][-1]
+            shift = shift - self._step(shift, everything, OUTLIER_SIGMAS)[0][-1]
         right = ~self.find_mistakes(shift)
         for _ in range(_STEPS):
             steps, covariance = self._step(shift, right)
@@ -298,12 +288,11 @@ class SurveyedFlight:
     @property
     def determines_shift(self) -> bool:
         """Whether the rays have different directions, so that they fix a shift along them too."""
-        sine = np.linalg.norm(np.cross(self._directions, self._directions[0]), axis=1)
-        return bool(np.max(sine) > np.sin(_LEAST_PARALLAX_RAD))
+        return self._can_triangulate(np.arange(len(self.frames)))
 
     def _can_triangulate(self, rows: Ints) -> bool:
-        """Whether the rays of some rows intersect."""
-        sine = np.linalg.norm(np.cross(self._directions[rows, None], self._directions[None, rows]), axis=2)
+        """Whether the ray of any row has another direction than that of the first."""
+        sine = np.linalg.norm(np.cross(self._directions[rows], self._directions[rows[:1]]), axis=1)
         return bool(np.max(sine, initial=0.0) > np.sin(_LEAST_PARALLAX_RAD))
 
 
@@ -333,7 +322,7 @@ def check_control_points(
         for point, of in zip(seen.points, rows, strict=True)
     ]
     allowed, plausible = (
-        max(_USUAL_PX, _USUAL_SIGMAS * float(np.median(seen.expected_px(shift_m, with_poses=with_poses))))
+        max(_USUAL_PX, OUTLIER_SIGMAS * float(np.median(seen.expected_px(shift_m, with_poses=with_poses))))
         for with_poses in (not is_held, True)
     )
     usual = float(np.median(after))
@@ -394,11 +383,11 @@ def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
 
 def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats, *, heights: bool = True) -> list[str]:
     """A warning if the control points shift something by more than the sigmas (3,) allow; up only with `heights`."""
-    if not np.any((np.abs(shift_m) > _FAR_SIGMAS * sigma_m)[: 3 if heights else 2]):
+    if not np.any((np.abs(shift_m) > MISTAKE_SIGMAS * sigma_m)[: 3 if heights else 2]):
         return []
     moved = ", ".join(f"{m:+.2f} m {axis}" for m, axis in zip(shift_m, ("east", "north", "up"), strict=True))
     sigmas = ", ".join(f"{m:.2f}" for m in sigma_m)
-    text = f"the control points shift the {what} by {moved}, more than {_FAR_SIGMAS:g} sigmas ({sigmas} m)"
+    text = f"the control points shift the {what} by {moved}, more than {MISTAKE_SIGMAS:g} sigmas ({sigmas} m)"
     return [f"{text}. Check the CRS and height datum of flight and control points"]
 
 

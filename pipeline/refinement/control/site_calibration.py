@@ -14,15 +14,14 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS, SurveyedFlight
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 
 # No log gives a flight a scale that is further off.
 _MOST_SCALE_ERROR = 0.15
-# A point is a mistake beyond so many times the usual distance, and a fit beyond this share of the points' spread.
-_MISTAKE, _MOST_MISFIT = 5.0, 0.1
-# Pairs among so many points are tried as a start.
+# The largest misfit of the points, as a share of their spread.
+_MOST_MISFIT = 0.1
+# Pairs among the first 30 points are tried as a start.
 _MOST_TRIED = 30
-# Marks that are further off lose weight.
-_ROBUST_PX = 3.0
 
 
 def calibrate_site(points: Sequence[GroundControlPoint], flight: Flight, where: str) -> SiteGrid:
@@ -41,7 +40,7 @@ def calibrate_site(points: Sequence[GroundControlPoint], flight: Flight, where: 
     site = np.array([complex(*points[i].surveyed_m[:2]) for i in found])
     enu = np.array([complex(*position[:2]) for position in found.values()])
     (turn, fits, misfit_m), mirrored_m = _fit_similarity(site, enu), _fit_similarity(site.conj(), enu)[2]
-    is_mirrored = _MISTAKE * mirrored_m < misfit_m
+    is_mirrored = MISTAKE_SIGMAS * mirrored_m < misfit_m
     if is_mirrored or misfit_m > _MOST_MISFIT * np.std(enu) or abs(abs(turn) - 1.0) > _MOST_SCALE_ERROR:
         raise InputError(
             "E-CONTROL-19", "the site grid does not fit the flight", where=where,
@@ -72,7 +71,9 @@ def _fit_marks(seen: SurveyedFlight, middle: Floats, turn: complex, place: Float
         points = values[2:] + np.column_stack([level.real, level.imag, around[:, 2] * np.hypot(*values[:2])])
         return seen.rays.linearise(points)[0].ravel()
 
-    found = least_squares(residuals, [turn.real, turn.imag, *place], loss="cauchy", f_scale=_ROBUST_PX, x_scale="jac").x
+    found = least_squares(
+        residuals, [turn.real, turn.imag, *place], loss="cauchy", f_scale=OUTLIER_SIGMAS, x_scale="jac"
+    ).x
     return complex(*found[:2]), found[2:]
 
 
@@ -87,6 +88,6 @@ def _fit_similarity(site: AnyArray, enu: AnyArray) -> tuple[complex, Bools, floa
     # Two points always fit, so the usual distance is the median of the others.
     starts = (fit(np.array(pair))[1] for pair in combinations(range(min(len(site), _MOST_TRIED)), 2))
     usual_m, off_m = min(((np.sort(some)[(len(site) + 1) // 2], some) for some in starts), key=lambda one: one[0])
-    fits = off_m <= _MISTAKE * usual_m
+    fits = off_m <= MISTAKE_SIGMAS * usual_m
     turn, off_m = fit(fits)
     return turn, fits, float(np.sqrt(np.mean(off_m[fits] ** 2)))

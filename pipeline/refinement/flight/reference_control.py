@@ -10,36 +10,30 @@ from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import ReferenceFit
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.datum_shift import measure_gap
+from pipeline.refinement.control.gcp_solver import FEWEST_POINTS as FEWEST_CONTROL_POINTS
+from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
     LOOSE_M,
-    SEARCH_M,
     ReferenceSurface,
     SurfaceComparison,
     is_held_out,
 )
+from pipeline.refinement.control.surface_shift import SEARCH_M
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.surface_ties import PairPoints, SurfaceTies
 from pipeline.refinement.flight.systematic_errors import POSITION
 
 KEY = "refine.reference"
 _AXES = ("east", "north", "up")
-# Sigmas of the log's datum against that of the reference. Heights are free.
-_FREE_M, _SAME_M = 100.0, 0.001
-# Positions are free too if the relief contradicts them by so many sigmas, or fixes them so many times better.
-_LEVEL_SIGMAS, _BETTER = 3.0, 2.0
-# Airborne LiDAR is about three times as accurate in height as across.
-_LEVEL_PER_VERTICAL = 3.0
-# Largest last step of a round, in sigmas of the log.
-_DONE = 0.1
-# Points that fit may scatter by so many times what is expected.
-_MOST_FACTOR = 2.0
-# The least shares that fit: of the even ground, and of all that the reference covers.
-_LEAST_UNCHANGED, _LEAST_OPEN = 0.5, 0.1
-# A photo with fewer tied points is not held by the reference.
-_FEWEST_OF_PHOTO = 5
-# Control points and reference that are further apart, as a share of the distance, have different datums.
-_MOST_APART = 0.01
+_SAME_M = 0.001  # sigma of the log's datum across, where it is taken for that of the reference
+_BETTER = 2.0  # that datum is free across if the relief fixes the position twice as well as the log
+_LEVEL_PER_VERTICAL = 3.0  # airborne LiDAR is about three times as accurate in height as across
+_DONE = 0.1  # largest last step of a round, in sigmas of the log
+_MOST_FACTOR = 2.0  # points that fit may scatter twice as much as expected
+_LEAST_UNCHANGED = 0.5  # share of the even ground that must fit
+_LEAST_OPEN = 0.1  # share of all covered points that must fit
+_MOST_APART = 0.01  # between control points and reference in one datum, as a share of the distance of the scene
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +80,11 @@ class ReferenceControl:
         _, points, covariance = self._locate(problem, state)
         found = self.surface.compare(points - state.constant[-3:], covariance, most_factor=_MOST_FACTOR)
         # A trend is now a misfit too: the photos did not allow that bend.
-        fits = found.unchanged & (np.abs(found.above_m) < _LEVEL_SIGMAS * found.factor * found.sigma_m)
+        fits = found.unchanged & (np.abs(found.above_m) < OUTLIER_SIGMAS * found.factor * found.sigma_m)
         if fits.sum() < max(_LEAST_UNCHANGED * found.even.sum(), _LEAST_OPEN * found.covered.sum(), FEWEST_POINTS):
             raise _misfit_error(replace(found, unchanged=fits))
         tied = problem.ties.seen.frames if problem.ties else np.zeros((0, 2), np.int64)
-        held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= _FEWEST_OF_PHOTO
+        held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= FEWEST_CONTROL_POINTS
         checks_m = found.above_m[fits & ~found.on_wall & is_held_out(points, self.surface.block_m)]
         return ReferenceFit(
             points=len(tied),
@@ -113,7 +107,7 @@ class ReferenceControl:
         """Adds two constant errors: the shift of the log's datum, then the error of the whole reference."""
         shared = problem.shared
         logged_m = np.array([dict(zip(shared.names, shared.sigma, strict=True)).get(name, 0.0) for name in POSITION])
-        is_elsewhere = np.any((np.abs(shift_m) > _LEVEL_SIGMAS * np.hypot(logged_m, sigma_m))[:2])
+        is_elsewhere = np.any((np.abs(shift_m) > OUTLIER_SIGMAS * np.hypot(logged_m, sigma_m))[:2])
         is_free = is_elsewhere or np.all((_BETTER * sigma_m < logged_m)[:2])
         level_m, survey_m = SEARCH_M if is_free else _SAME_M, self.surface.sigma_m
         effect = np.zeros((problem.n_frames, 6, 6))
@@ -121,7 +115,7 @@ class ReferenceControl:
         shared = replace(
             shared,
             names=(*shared.names, *(f"{what}_{axis}_m" for what in ("datum", "reference") for axis in _AXES)),
-            sigma=np.append(shared.sigma, [level_m, level_m, _FREE_M, *[_LEVEL_PER_VERTICAL * survey_m] * 2, survey_m]),
+            sigma=np.append(shared.sigma, [level_m, level_m, FREE_M, *[_LEVEL_PER_VERTICAL * survey_m] * 2, survey_m]),
             jacobian=np.dstack([shared.jacobian, effect]),
         )
         moved_m = shift_m * (is_free, is_free, True)
@@ -130,7 +124,7 @@ class ReferenceControl:
         return replace(problem, shared=shared), replace(state, placed=placed, constant=constant)
 
     def _check_with_control(self, shift_m: Floats, sigma_m: Floats) -> None:
-        if np.any(np.abs(shift_m) > _MOST_APART * self.surface.distance_m + _LEVEL_SIGMAS * sigma_m):
+        if np.any(np.abs(shift_m) > _MOST_APART * self.surface.distance_m + OUTLIER_SIGMAS * sigma_m):
             raise InputError(
                 "E-REFERENCE-04", "the reference and the control points disagree", where=KEY,
                 found="the reference lies {:+.2f} m east, {:+.2f} m north and {:+.2f} m up".format(*shift_m),

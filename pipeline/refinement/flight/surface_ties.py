@@ -70,7 +70,7 @@ class PairPoints:
         by_rotation, by_xy = -follows @ skew(away), follows @ rotation[:, :, :2] * depth[:, None, None]
         by_pose, by_turn = np.dstack([by_rotation, follows]), by_rotation @ rotation * seen.row_share[:, None, None]
         by_lens = by_xy @ seen.by_lens + follows @ seen.shift_by_lens
-        by_pixel = by_xy[m:] @ np.linalg.inv(np.nan_to_num(seen.pixel_by_xy[m:]) + 1e-9 * np.eye(2))
+        by_pixel = by_xy[m:] @ np.linalg.inv(seen.pixel_by_xy[m:])
         sigma_px = _SIGMA_PX * max(1.0, max(max(one.width, one.height) for one in lenses.cameras) / 1600.0)
         return Triangulation(
             np.where((np.minimum(depth[:m], depth[m:]) > 0.0)[:, None], points, np.nan),
@@ -115,5 +115,5 @@ class SurfaceTies:
         residuals, frames = self.residuals(found, constant), self.seen.frames
         return {
             tuple(frames[some[0]]): ReducedCameraSystem(rows[some].T @ rows[some], rows[some].T @ residuals[some])
-            for some in rows_by_group(number_groups(frames @ (1 << 31, 1))).values()
+            for some in rows_by_group(number_groups(frames @ (frames.max(initial=0) + 1, 1))).values()
         }

@@ -33,7 +33,7 @@ from pipeline.evaluation.scoring import (
 from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
-from pipeline.refinement.control.reference_surface import SEARCH_M
+from pipeline.refinement.control.surface_shift import SEARCH_M
 from stages.runs.loading import load_flight
 from stages.runs.results import has_dense_points
 from stages.runs.score_inputs import (

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from pipeline.flight import numpy_columns
-from pipeline.simulation.flight_truth import facts
+from tests.support.truth.flight_truth import facts
 
 SIDE_PX = 900
 

@@ -18,7 +18,7 @@ from pipeline.engine.tables import read_table
 from pipeline.evaluation.metrics import DELTA_BASE
 from pipeline.flight import selected_pairs
 from pipeline.geometry.arrays import Floats
-from pipeline.simulation.flight_truth import LEGS, FlightTruth, configured
+from tests.support.truth.flight_truth import LEGS, FlightTruth, configured
 from tests.support.truth.true_depths import MAX_RANGE_M, NAMES, Scored, clipped, scored
 
 # Methods whose kept pixels are the ones that all are compared on.

@@ -21,10 +21,10 @@ from pipeline.engine.tables import read_table
 from pipeline.flight import Flight, numpy_columns, split_by_pair
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.cameras import Camera
-from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors
 from pipeline.simulation.site import GROUND, enu_from_flight_axes
 from pipeline.simulation.solids import TOP
 from tests.support.scenes.lawn import HALL_INDEX, LAWN_M, Crown, lawn_site, write_lawn
+from tests.support.truth.flight_truth import FlightTruth, reprojection_errors
 
 MATCHERS = ("track", "sift", "xfeat", "raft", "dis")
 SURFACES = ("lawn", "trees", "facade", "roof", "other")

@@ -31,7 +31,8 @@ from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import ScaleErrors, measure_each
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.surface import SurfaceModel, cell_size
+from pipeline.rasters.gridding import PointCells
+from pipeline.rasters.surface import cell_size
 from pipeline.rasters.terrain import build_terrain
 from pipeline.simulation.site import UNDULATION_M, Site
 from pipeline.simulation.solids import Building
@@ -132,9 +133,10 @@ def piles(work: Path, flights: int) -> None:
         site, folder = ConeSite(seed, has_heaps=False), work / str(seed)
         points, shift_m = fly(folder, seed, site)
         grid = Grid.covering(points.box, cell_size(points))
-        surface = SurfaceModel.of_window(points, grid)
+        surface = PointCells.from_points(points, grid)
         known = surface.count > 0
-        heights.append((surface.height[known] - site.height(middles(grid)[known]), surface.sigma_m[known]))
+        sigma_m = np.hypot(surface.sigma_local_m, surface.sigma_common_m)
+        heights.append((surface.height_m[known] - site.height(middles(grid)[known]), sigma_m[known]))
         outlines = [shapely.Point(shift_m + at).buffer(radius + 1.5) for *at, radius in CONES]
         volume, sigma = 100.0 * measure(folder / "run", points, outlines) / true_m3
         volumes.append(np.array([volume - 100.0, sigma])[:, np.isfinite(volume)])

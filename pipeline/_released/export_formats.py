@@ -9,16 +9,41 @@ from functools import partial
 from pathlib import Path
 
 from pipeline.engine.export_settings import Product
-from pipeline.exports.formats import STYLE_FILE, find_format
-from pipeline.exports.point_files import DATASET_FORMATS
+from pipeline.engine.verdict import Judgement
+from pipeline.exports.files import new_file
+from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
+from pipeline.exports.las import GroundTest
+from pipeline.exports.styles import write_surface_style
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.contours import Contours
 
+DATASET_FORMATS = tuple(one for one in FORMATS if one.kind is FormatKind.POINTS or Product.SURFACE in one.products)
+"""The formats whose writers need only the points."""
 COLMAP_SUFFIX = ".colmap"
 LAS_SUFFIXES = (".copc.laz", ".laz", ".las")
 WRITERS: dict[str, Callable[[PointDataset, Path], object]] = {
     one.suffixes[0]: partial(pkgutil.resolve_name(one.writer), **one.options) for one in DATASET_FORMATS
 }
+
+
+def export_points(
+    points: PointDataset,
+    target: Path,
+    *,
+    overwrite: bool = False,
+    is_ground: GroundTest | None = None,
+    verdict: Judgement | None = None,
+) -> int:
+    """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
+    chosen = find_format(target, among=DATASET_FORMATS)
+    with new_file(target, points.crs, overwrite=overwrite, export_format=chosen) as path:
+        if is_ground is None:
+            chosen.write(points, path, verdict=verdict)
+        else:
+            chosen.write(points, path, is_ground=is_ground, verdict=verdict)
+        if STYLE_FILE in chosen.companions:
+            write_surface_style(points, path)
+    return points.rows
 
 
 def find_writer(target: Path) -> Callable[[PointDataset, Path], object]:

@@ -10,21 +10,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
-from pipeline.engine.export_settings import Product
 from pipeline.engine.verdict import Judgement, verdict_fields, verdict_lines
-from pipeline.exports.files import new_file
-from pipeline.exports.formats import FORMATS, STYLE_FILE, VERDICT_FILE, FormatKind, find_format
-from pipeline.exports.las import GroundTest
+from pipeline.exports.formats import VERDICT_FILE
 from pipeline.exports.spreadsheets import escape_formulas
-from pipeline.exports.styles import write_surface_style
 from pipeline.geodesy.crs_texts import crs_label
 from pipeline.geodesy.units import extra_decimals
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
 from schemas import POINTS
 from schemas.points import GEOMETRY
-
-DATASET_FORMATS = tuple(one for one in FORMATS if one.kind is FormatKind.POINTS or Product.SURFACE in one.products)
-"""The formats whose writers need only the points."""
 
 # 0.1 mm, less than the sigma of any point.
 _COORDINATE_DECIMALS = 4
@@ -34,26 +27,6 @@ _PLY_TYPES = {"double": "double", "float": "float", "uint8": "uchar", "int64": "
 _PLY_DTYPES = {"double": "<f8", "float": "<f4", "uchar": "u1", "int": "<i4"}
 # MeshLab and Open3D fail on long lines, such as the WKT of a CRS.
 _PLY_LINE = 250
-
-
-def export_points(
-    points: PointDataset,
-    target: Path,
-    *,
-    overwrite: bool = False,
-    is_ground: GroundTest | None = None,
-    verdict: Judgement | None = None,
-) -> int:
-    """Writes points to one file, whose suffix selects the format; returns their number. `is_ground` is for LAS."""
-    chosen = find_format(target, among=DATASET_FORMATS)
-    with new_file(target, points.crs, overwrite=overwrite, export_format=chosen) as path:
-        if is_ground is None:
-            chosen.write(points, path, verdict=verdict)
-        else:
-            chosen.write(points, path, is_ground=is_ground, verdict=verdict)
-        if STYLE_FILE in chosen.companions:
-            write_surface_style(points, path)
-    return points.rows
 
 
 def write_csv(points: PointDataset, path: Path, verdict: Judgement | None = None) -> None:

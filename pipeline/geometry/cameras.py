@@ -56,10 +56,6 @@ class Camera:
         _kernels().fill_rays(*_numbers(self), plain(pixels).reshape(-1, 2), rays.reshape(-1, 3))
         return rays
 
-    def distort(self, xy: Floats) -> Floats:
-        """Distorts coordinates (..., 2) with z = 1; NaN beyond the fold, where rays would return into the image."""
-        return self._unit().project(np.concatenate([xy, np.ones((*np.shape(xy)[:-1], 1))], axis=-1))
-
     def _unit(self) -> Camera:
         """The distortion alone."""
         return Camera(self.model, 1, 1, 1.0, 1.0, 0.0, 0.0, self.distortion)
@@ -108,10 +104,6 @@ class Camera:
         sx, sy = width / self.width, height / self.height
         cx, cy = (self.cx + 0.5) * sx - 0.5, (self.cy + 0.5) * sy - 0.5
         return replace(self, width=width, height=height, fx=self.fx * sx, fy=self.fy * sy, cx=cx, cy=cy)
-
-    def distort_with_slope(self, xy: Floats) -> tuple[Floats, Floats]:
-        """Distorts (..., 2) without a check for the fold; also returns the Jacobian (..., 2, 2)."""
-        return _slopes(self._unit(), xy)[:2]
 
 
 @cache

@@ -1,6 +1,6 @@
 """Compiles loops over arrays to machine code with numba, and keeps the code in the cache of `kernel_cache`."""
 
-# mypy: disable-error-code="no-untyped-call, attr-defined"
+# mypy: disable-error-code="no-untyped-call, attr-defined, call-overload, call-arg"
 from __future__ import annotations
 
 import gc

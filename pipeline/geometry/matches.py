@@ -58,12 +58,6 @@ class SeenLens:
     errors: Floats  # (10, 6) change of the lens parameters by each main lens error
     velocity_m_s: Floats  # (3,) of the camera, ENU
 
-    def effects(self, pixels: Floats) -> tuple[Floats, Floats, Floats]:
-        """For n pixels: (n, 3) shift of the camera, (n, 2, 6) change of the rays, (n, 3, 6) change of the shift."""
-        by_row = self.camera.row_shares(pixels)[:, None] * self.velocity_m_s
-        change = self.ray_changes(self.camera.rays(pixels))
-        return self.camera.readout_s * by_row, change, by_row[:, :, None] * self.errors[READOUT]
-
     def ray_changes(self, rays: Floats) -> Floats:
         """(n, 2, 6) change of rays (n, 3) by each main lens error."""
         change = ray_derivatives(self.camera, rays).reshape(-1, READOUT) @ self.errors[:READOUT]

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import AnyArray, Floats, Singles
 
 
 class HeightPlanes(NamedTuple):
@@ -23,10 +23,10 @@ class HeightPlanes(NamedTuple):
         return self.middle[:, 2] + np.sum(self.slope * (xy - self.middle[:, :2]), axis=1)
 
 
-def fit_heights(near: Floats, damping: float = 1e-9) -> HeightPlanes:
+def fit_heights(near: Floats | Singles, damping: float = 1e-9) -> HeightPlanes:
     """Fits planes to points (n, k, 3). `damping`, a share of the moments, keeps them level across points on a line."""
     # With the groups along the last axis, the sums run over whole rows, which is several times faster.
-    points = np.ascontiguousarray(near.T)
+    points: AnyArray = np.ascontiguousarray(near.T)
     middle = points.mean(axis=1)
     x, y, z = points - middle[:, None]
     xx, xy, yy, xz, yz = (np.einsum("kn,kn->n", *two) for two in ((x, x), (x, y), (y, y), (x, z), (y, z)))

@@ -18,8 +18,8 @@ from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats, Int
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid, round_up
-from pipeline.rasters.gridding import fill_gaps
-from pipeline.rasters.surface import SurfaceModel, cell_size, check_good_points, covered_tiles, write_grid
+from pipeline.rasters.gridding import PointCells, fill_gaps
+from pipeline.rasters.surface import cell_size, check_good_points, covered_tiles, write_grid
 from pipeline.refinement.control.surface_shift import SEARCH_M, fit_bend
 from schemas import CHANGES
 
@@ -161,12 +161,12 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
 
 def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
     """(3, rows, columns) the first surface, the second one at an offset (2,) minus the first, and its sigma, m."""
-    layers, z_m = np.full((3, *grid.shape), np.nan), metres_per_unit(before.crs)[2]
+    layers = np.full((3, *grid.shape), np.nan)
     for tile in covered_tiles(before, grid):
-        first = SurfaceModel.of_window(before, tile)
-        second = SurfaceModel.of_window(after, _moved(tile, offset))
+        first = PointCells.from_points(before, tile)
+        second = PointCells.from_points(after, _moved(tile, offset))
         sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
-        layers[:, *grid.slices(tile)] = first.height * z_m, (second.height - first.height) * z_m, sigma
+        layers[:, *grid.slices(tile)] = first.height_m, second.height_m - first.height_m, sigma
     return layers
 
 
@@ -192,7 +192,7 @@ def _small_forms(points: PointDataset, grid: Grid) -> AnyArray:
     """Heights above their surroundings; limited, so that one pile that was moved does not decide."""
     height: AnyArray = np.full(grid.shape, np.nan, np.float32)
     for tile in covered_tiles(points, grid):
-        height[grid.slices(tile)] = SurfaceModel.of_window(points, tile).height
+        height[grid.slices(tile)] = PointCells.from_points(points, tile).height_m
     forms = height - cv2.GaussianBlur(fill_gaps(height)[0], (0, 0), 2.0)
     known = np.isfinite(forms)
     limit = float(np.quantile(np.abs(forms[known]), 0.9)) if known.any() else 0.0
@@ -208,7 +208,7 @@ def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, grid: Grid)
     used, (x, y) = np.isfinite(difference), grid.centres()
     used[used] = np.arange(used.sum()) % (1 + used.sum() // _MOST_FITTED) == 0
     # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
-    down, across = (np.nan_to_num(layer / grid.cell) for layer in np.gradient(first_m))
+    down, across = np.nan_to_num(np.array(np.gradient(first_m, grid.cell)))
     return fit_bend(x, y[:, None], difference, used, (-across, down), sigma)
 
 

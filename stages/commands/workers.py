@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
+from pkgutil import resolve_name
 
 import pyarrow as pa
 
@@ -28,22 +28,17 @@ def _quiet(_: str) -> None:
     return
 
 
-def _compile_renderer() -> None:
-    from pipeline.simulation.renderer import compile_kernels  # noqa: PLC0415 - no run needs it
-
-    compile_kernels()
-
-
-def _compile_stereo(name: str) -> None:
-    getattr(import_module("pipeline.stereo.first_use"), name)()
+def _compile_late(place: str) -> None:
+    """Calls `module:function`, for loops that most runs need not import."""
+    resolve_name(place)()
 
 
 # Each call compiles some loops, or reads them from disk; with the commands that need them. The slowest come first.
 _KERNELS: dict[Callable[[], None], set[str]] = {
-    partial(_compile_stereo, "compile_search"): {"dense"},
-    partial(_compile_stereo, "compile_checks"): {"dense"},
+    partial(_compile_late, "pipeline.stereo.first_use:compile_search"): {"dense"},
+    partial(_compile_late, "pipeline.stereo.first_use:compile_checks"): {"dense"},
     patch_kernels.compile_kernels: {"match"},
-    _compile_renderer: {"example"},
+    partial(_compile_late, "pipeline.simulation.renderer:compile_kernels"): {"example"},
     flight_fusion.compile_kernels: {"depth", "fuse"},
     partial(track_kernels.compile_kernels, _quiet): {"ingest", "refine"},
     point_search.compile_kernels: {"match"},

@@ -27,7 +27,8 @@ from pipeline.readers.files import find_reference_files
 from pipeline.readers.lidar.height_rasters import read_raster_cells
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
-from pipeline.refinement.control.reference_surface import FEWEST_POINTS, SEARCH_M, ReferenceSurface
+from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
+from pipeline.refinement.control.surface_shift import SEARCH_M
 from stages.runs.settings import RefineConfig
 
 # Points further from every camera, in usual distances of the scene, are too uncertain to tie a map.

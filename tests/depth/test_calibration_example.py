@@ -15,7 +15,6 @@ from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
 from pipeline.simulation.example import write_example
 from pipeline.simulation.flight import NO_ERRORS, SIDEWAYS
-from pipeline.simulation.flight_truth import LEGS, FlightTruth, reprojection_errors, sampled
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import Site
 from stages.runs.registry import CONFIG_MODELS
@@ -30,6 +29,7 @@ from tests.support.truth.calibration import (
     pairs_with_truth,
     turned,
 )
+from tests.support.truth.flight_truth import LEGS, FlightTruth, reprojection_errors, sampled
 from tests.support.truth.true_depths import Scored, clipped, scored
 
 FRAMES, SEED, REDRAWS, PER_PAIR = 7, 7, 200, 60

@@ -3,7 +3,6 @@
 import os
 from operator import neg
 
-from pipeline._released.work import TileWork
 from pipeline.engine.executors import ProcessExecutor
 from pipeline.engine.work import Work
 
@@ -30,7 +29,3 @@ def test_its_own_folder_ends_with_it():
     assert folder.is_dir()
     del work
     assert not folder.exists()
-
-
-def test_the_released_way_still_maps():
-    assert list(TileWork().here().map(neg, range(3), "tiles")) == [0, -1, -2]

@@ -15,7 +15,6 @@ from pyproj import CRS, Transformer
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.engine.work import Work
 from pipeline.exports.contours import write_contours_dxf
-from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import check_map_axes, horizontal_map_crs, output_transform
 from pipeline.geodesy.crs_texts import prj_text
 from pipeline.geodesy.enu import EnuFrame
@@ -24,7 +23,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points
 from pipeline.rasters.contours import trace_contours
 from pipeline.rasters.terrain import build_terrain
-from tests.support.files.point_files import LOW, synthetic_columns, write_points
+from tests.support.files.point_files import LOW, export_points, synthetic_columns, write_points
 
 NO_FACTS: dict[str, Any] = {"ingest": {}, "refine": {}, "fuse": {}}
 GRIDS = [

@@ -21,13 +21,12 @@ from typer.testing import CliRunner
 
 from pipeline.engine.errors import InputError, ResourceError, UsageError
 from pipeline.exports.las import gps_time, to_wkt1
-from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints, run_transform
 from stages.commands.export import command
-from tests.support.files.point_files import COMPOUND, SUFFIXES, synthetic_columns, write_points
+from tests.support.files.point_files import COMPOUND, SUFFIXES, export_points, synthetic_columns, write_points
 from tests.support.flights import epitransfer
 
 COUNT = 6000
@@ -35,7 +34,7 @@ FULL_DISK = """
 import resource, signal, sys
 from pathlib import Path
 from pipeline.engine.errors import ResourceError
-from pipeline.exports.point_files import export_points
+from tests.support.files.point_files import export_points
 from pipeline.points.geoparquet import PointDataset
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 if __name__ == "__main__":

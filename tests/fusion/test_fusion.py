@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pipeline._released.functions import fuse_tile
 from pipeline.flight import Flight as RefinedFlight
 from pipeline.fusion.covariances import (
     difference_covariances,
@@ -429,7 +428,7 @@ def test_a_tile_of_which_nothing_survives_is_empty(tmp_path: Path, lies_here: bo
     folder = tmp_path / tile_name(corner)
     folder.mkdir()
     observed.save(folder / "a.npz")
-    table, counts = fuse_tile(scene_of(flight), folder, Asked(1, 0.1, 1000))
+    table, _, counts = fuse_tile_with_tracks(scene_of(flight), folder, Asked(1, 0.1, 1000))
     assert table.num_rows == 0
     assert counts == (FusionCounts(observations=2, contradictory=1) if lies_here else FusionCounts())
 

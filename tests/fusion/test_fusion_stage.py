@@ -15,8 +15,8 @@ from scipy.spatial import cKDTree
 from pipeline.engine.tables import read_table
 from pipeline.geometry.arrays import Floats
 from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.simulation.flight_truth import FlightTruth
 from tests.support.flights import SMALL, copied, epitransfer
+from tests.support.truth.flight_truth import FlightTruth
 
 # An edge that cuts the flight's ground into dozens of tiles.
 SMALL_TILE_M = 20

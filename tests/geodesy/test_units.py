@@ -12,9 +12,7 @@ from laspy.vlrs.known import GeoKeyDirectoryVlr, GeoKeyEntryStruct
 from pyproj import CRS, Geod, Transformer
 from pyproj.crs import Datum
 
-from pipeline._released.functions import read_areas
 from pipeline.engine.errors import EmptyResultError, MissingInformationError
-from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.measuring.changes import compare_surfaces
@@ -24,9 +22,9 @@ from pipeline.points.reprojection import convert_points
 from pipeline.readers.lidar import decoding as lidar_decoding
 from pipeline.readers.lidar.tiles import tile_crs
 from stages.commands import compare
-from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.files.point_files import export_points, synthetic_columns, write_points
 from tests.support.scenes.changed_hills import flown
-from tests.support.scenes.volume_scenes import EXACT, areas, ring, site
+from tests.support.scenes.volume_scenes import EXACT, areas, placed_areas, ring, site
 
 FOOT = 1200 / 3937
 
@@ -70,7 +68,7 @@ def test_areas_and_volumes_are_on_the_ground(tmp_path: Path, crs: str) -> None:
     points, outline = converted(site(tmp_path, 1), crs), ring(-15.0, 9.5)
     # The second outline is the boundary of the site.
     file = areas(tmp_path / "a.geojson", outline, ring(0.0, 90.0))
-    (found,), (skipped,) = measure_each(points, read_areas(file, points.crs), EXACT)
+    (found,), (skipped,) = measure_each(points, placed_areas(file, points.crs), EXACT)
     assert found.area_m2 == pytest.approx(
         Geod(ellps="WGS84").polygon_area_perimeter(*np.transpose(outline))[0], rel=1e-4
     )

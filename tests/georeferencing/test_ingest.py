@@ -13,11 +13,10 @@ from PIL.TiffImagePlugin import IFDRational
 from pydantic import ValidationError
 from typer.testing import CliRunner
 
-from pipeline._released.functions import next_step
 from pipeline.engine.errors import InputError
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_quaternion
-from pipeline.inspection import describe
+from pipeline.inspection import advise, describe
 from pipeline.readers.files import common_root, find_images, relative_to
 from pipeline.readers.photos.dji_tags import PositionAccuracy
 from pipeline.readers.photos.pose_accuracy import pose_sigmas
@@ -307,7 +306,7 @@ def test_inspect_ends_with_the_next_command(small_flight: Path) -> None:
         (f"{photos}/DJI_0001.JPG",): "missing: at least 2 usable photos",
     }
     for sources, expected in said.items():
-        assert next_step([item for source in sources for item in describe(source)]) == expected
+        assert advise([item for source in sources for item in describe(source)])[-1] == expected
 
 
 @pytest.mark.real

@@ -13,11 +13,10 @@ import pytest
 from pyproj import CRS, Transformer
 
 from pipeline.engine.errors import UsageError
-from pipeline.exports.point_files import export_points
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
-from tests.support.files.point_files import SUFFIXES
+from tests.support.files.point_files import SUFFIXES, export_points
 from tests.support.flights import epitransfer, moved
 from tests.support.ingesting import ingest
 

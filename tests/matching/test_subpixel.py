@@ -19,8 +19,8 @@ from pipeline.geometry.poses import RelativePose
 from pipeline.images.reading import read_grey
 from pipeline.matching.subpixel import level_sizes, refine_subpixel
 from pipeline.matching.warps import predict_affines
-from pipeline.simulation.flight_truth import FlightTruth, reprojection_errors
 from tests.support.flights import SMALL
+from tests.support.truth.flight_truth import FlightTruth, reprojection_errors
 
 WIDTH, HEIGHT = 320, 240
 PLAIN = WIDTH

@@ -8,13 +8,15 @@ import rasterio
 import shapely
 from scipy.ndimage import gaussian_filter
 
-from pipeline._released.functions import measure_volumes
 from pipeline.measuring.areas import Area
 from pipeline.measuring.changes import compare_surfaces
 from pipeline.measuring.volume import ScaleErrors
 from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.surface import SurfaceModel, write_surface
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import PointCells
+from pipeline.rasters.surface import write_surface
 from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, ground, houses, write_heights
+from tests.support.scenes.volume_scenes import measure_all
 
 XY = (np.indices((320, 320)).reshape(2, -1).T + 0.5) * 0.25
 CORRELATION_M = 1.0
@@ -26,8 +28,9 @@ def errors(seed: int, width_m: float = 0.4) -> np.ndarray:
 
 
 def test_more_points_in_a_cell_do_not_make_it_more_accurate(tmp_path: Path) -> None:
-    surface = SurfaceModel.from_points(write_heights(tmp_path / "points", XY, errors(0), CORRELATION_M), 1.0)
-    assert 0.7 < np.nanstd(surface.height / surface.sigma_m) < 1.1
+    points = write_heights(tmp_path / "points", XY, errors(0), CORRELATION_M)
+    cells = PointCells.from_points(points, Grid.covering(points.box, 1.0))
+    assert 0.7 < np.nanstd(cells.height_m / np.hypot(cells.sigma_local_m, cells.sigma_common_m)) < 1.1
 
 
 def test_each_point_is_in_one_tile_of_the_surface(tmp_path: Path) -> None:
@@ -47,7 +50,7 @@ def test_sigmas_of_volumes_hold_for_shared_errors(tmp_path: Path, width_m: float
     cones = np.clip(2.0 - 0.5 * np.linalg.norm(XY % 20.0 - 10.0, axis=1), 0.0, None)
     points = write_heights(tmp_path / "points", XY, cones + errors(1, width_m), CORRELATION_M)
     discs = shapely.buffer(shapely.points(CORNER + 10.0 + 20.0 * np.indices((4, 4)).reshape(2, -1).T), 5.0)
-    found = measure_volumes(points, [Area("", (shapely.get_coordinates(one),)) for one in discs], ScaleErrors(0.0, 0.0))
+    found = measure_all(points, [Area("", (shapely.get_coordinates(one),)) for one in discs], ScaleErrors(0.0, 0.0))
     off = [(one.volume_m3 - np.pi * 4.0**2 * 2.0 / 3.0) / one.sigma_m3 for one in found]
     assert 0.35 < np.sqrt(np.mean(np.square(off))) < 1.3
     assert found[0].n_points == pytest.approx(16.0 * np.pi * 5.0**2, rel=0.03)

@@ -5,17 +5,18 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline._released.functions import measure_volumes, read_areas
-from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.measuring.volume import ScaleErrors, Volume
+from pipeline.engine.errors import InputError
+from pipeline.measuring.areas import place_outlines
+from pipeline.measuring.volume import ScaleErrors, Volume, measure_each
 from pipeline.points.geoparquet import PointDataset
+from pipeline.readers.text.outlines import read_outlines
 from tests.support.files.point_files import COMPOUND, synthetic_columns, write_points
-from tests.support.scenes.volume_scenes import COUNT, EXACT, MIDDLE, areas, ring, site
+from tests.support.scenes.volume_scenes import COUNT, EXACT, MIDDLE, areas, measure_all, placed_areas, ring, site
 
 
 def measured(folder: Path, seed: int, scale: ScaleErrors = EXACT) -> list[Volume]:
     file = areas(folder / "piles.geojson", ring(-15.0, 9.5), ring(15.0, 9.5))
-    return measure_volumes(site(folder, seed), read_areas(file, COMPOUND), scale)
+    return measure_all(site(folder, seed), placed_areas(file, COMPOUND), scale)
 
 
 @pytest.mark.slow
@@ -36,7 +37,7 @@ def test_a_pile_and_a_pit(tmp_path: Path) -> None:
 
 
 def measured_again(folder: Path, scale: ScaleErrors) -> list[Volume]:
-    return measure_volumes(PointDataset(folder / "points"), read_areas(folder / "piles.geojson", COMPOUND), scale)
+    return measure_all(PointDataset(folder / "points"), placed_areas(folder / "piles.geojson", COMPOUND), scale)
 
 
 def test_walls_make_a_volume_uncertain(tmp_path: Path) -> None:
@@ -49,7 +50,7 @@ def test_walls_make_a_volume_uncertain(tmp_path: Path) -> None:
     xyz[np.abs(xyz[:, :2] - MIDDLE).max(axis=1) < 5.0, 2] += 6.0
     write_points(tmp_path / "house" / "points", columns | dict(zip("xyz", xyz.T, strict=True)))
     file = areas(tmp_path / "house.geojson", ring(0.0, 9.0))
-    (found,) = measure_volumes(PointDataset(tmp_path / "house" / "points"), read_areas(file, COMPOUND), EXACT)
+    (found,) = measure_all(PointDataset(tmp_path / "house" / "points"), placed_areas(file, COMPOUND), EXACT)
     assert 5.0 < found.sigma_m3 < 80.0
     assert abs(found.volume_m3 - 600.0) < 2.0 * found.sigma_m3
 
@@ -58,12 +59,16 @@ def test_areas_in_another_crs_or_without_points(tmp_path: Path) -> None:
     points = site(tmp_path, 2)
     square = (MIDDLE + np.array([[-25, -9], [-5, -9], [-5, 9], [-25, 9], [-25, -9]])).tolist()
     named = {"crs": {"type": "name", "properties": {"name": "urn:ogc:def:crs:EPSG::32617"}}}
-    (found,) = measure_volumes(points, read_areas(areas(tmp_path / "a.geojson", square, **named), COMPOUND), EXACT)
+    (found,) = measure_all(points, placed_areas(areas(tmp_path / "a.geojson", square, **named), COMPOUND), EXACT)
     assert found.volume_m3 == pytest.approx(np.pi * 8.0**2 * 4.0 / 3.0, rel=0.03)
-    with pytest.raises(EmptyResultError, match="E-VOLUME-02"):
-        measure_volumes(points, read_areas(areas(tmp_path / "b.geojson", ring(60.0, 5.0)), COMPOUND), EXACT)
-    with pytest.raises(InputError, match="not longitude and latitude"):
-        read_areas(areas(tmp_path / "c.geojson", square), COMPOUND)
+    found, (skipped,) = measure_each(
+        points, placed_areas(areas(tmp_path / "b.geojson", ring(60.0, 5.0)), COMPOUND), EXACT
+    )
+    assert not found
+    assert "too few points" in skipped.problem
+    placed, (unplaced,) = place_outlines(read_outlines(areas(tmp_path / "c.geojson", square))[0], COMPOUND)
+    assert not placed
+    assert "not longitude and latitude" in unplaced.problem
 
 
 @pytest.mark.parametrize(
@@ -74,4 +79,4 @@ def test_files_without_polygons(tmp_path: Path, text: str) -> None:
     (tmp_path / "a.geojson").write_text(text)
     for name in ("a.geojson", "missing.geojson"):
         with pytest.raises(InputError, match="E-VOLUME-01"):
-            read_areas(tmp_path / name, COMPOUND)
+            read_outlines(tmp_path / name)

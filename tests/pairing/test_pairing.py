@@ -295,7 +295,7 @@ def test_distortion_does_not_fold_far_points_into_the_image() -> None:
     angles = np.radians(np.linspace(47.0, 89.0, 60))
     turns = np.linspace(0.0, 2.0 * np.pi, 60)
     points = np.stack([np.sin(angles) * np.cos(turns), np.sin(angles) * np.sin(turns), np.cos(angles)], axis=1)
-    folded = STRONG.distort_with_slope(points[:, :2] / points[:, 2:])[0] * 3600.0 + (1999.5, 1499.5)
+    folded = points[:, :2] / points[:, 2:] * (1.0 - 0.3 * np.tan(angles)[:, None] ** 2) * 3600.0 + (1999.5, 1499.5)
     assert np.any(np.all((folded > 0.0) & (folded < (3999.0, 2999.0)), axis=1)), "the trap is real"
     assert not seen(STRONG, points).any()
     assert seen(STRONG, np.array([[0.3, 0.2, 1.0]])).all()

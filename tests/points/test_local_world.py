@@ -26,7 +26,6 @@ from pipeline.engine.runner import run_stage, stage_state
 from pipeline.engine.stage import Context, Stage, StageConfig
 from pipeline.evaluation.lidar_depth import surface_spacing_m, visible_returns
 from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.exports.point_files import export_points
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.enu import LOCAL_CRS_WKT, IdentityTransform, is_engineering
 from pipeline.geometry.cameras import Camera
@@ -39,7 +38,7 @@ from pipeline.readers.lidar.tiles import read_tile
 from schemas import CLOCKS
 from stages import fuse, score
 from stages.runs.settings import FuseConfig, ScoreConfig
-from tests.support.files.point_files import SUFFIXES, synthetic_columns, write_points
+from tests.support.files.point_files import SUFFIXES, export_points, synthetic_columns, write_points
 from tests.support.scenes.score_scenes import HEIGHT_M, FakeContext, make_context, scores
 
 LOCAL = CRS.from_wkt(LOCAL_CRS_WKT)

@@ -12,9 +12,9 @@ from pipeline._released.neighbour_checks import estimate_attitude_offset
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
 from pipeline.orientation.scene_distance import MatchedRays
-from pipeline.simulation.flight_truth import FlightTruth
 from tests.support.flights import epitransfer
 from tests.support.truth.careless_cases import CASES, Case, Flights, Result, depth_errors, run_case
+from tests.support.truth.flight_truth import FlightTruth
 
 
 def run(name: str, flight: Path, folder: Path) -> Result:

@@ -14,11 +14,11 @@ from scipy.spatial.transform import Rotation
 from pipeline._released.neighbour_checks import estimate_quarter_turns
 from pipeline.flight import measured_poses_from_table
 from pipeline.readers.photos import dji_tags
-from pipeline.simulation.flight_truth import FlightTruth
 from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.flights import SMALL, epitransfer
 from tests.support.ingesting import ingest
 from tests.support.truth.careless_cases import depth_errors
+from tests.support.truth.flight_truth import FlightTruth
 
 _TURNS = {1: Image.Transpose.ROTATE_270, 2: Image.Transpose.ROTATE_180, 3: Image.Transpose.ROTATE_90}
 

@@ -34,11 +34,11 @@ from pipeline.simulation.flight import (
     logged_poses,
     simulate_trajectory,
 )
-from pipeline.simulation.flight_truth import FlightTruth
 from pipeline.simulation.renderer import CAMERA, Renderer, Shader, camera_rays, file_calibration
 from pipeline.simulation.site import GROUND, SKY, UNDULATION_M, Hill, Site, Terrain
 from pipeline.simulation.solids import TOP, Building, Pole
 from pipeline.simulation.survey import project_control_points
+from tests.support.truth.flight_truth import FlightTruth
 
 SMALL = CAMERA.resize(640, 480)
 FRAMES, SEED = 4, 7

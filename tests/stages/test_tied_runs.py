@@ -14,9 +14,9 @@ from scipy.interpolate import griddata
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.site_grid import is_same_site_grid, place_site_grid
 from pipeline.points.geoparquet import PointDataset
-from pipeline.simulation.flight_truth import facts
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import copied, epitransfer
+from tests.support.truth.flight_truth import facts
 from tests.support.truth.true_points import point_errors
 
 LOCAL = 'LOCAL_CS["Pit <b>",LOCAL_DATUM["Site",0],UNIT["{}",{}],AXIS["Easting",EAST],AXIS["Northing",NORTH]]'

@@ -7,7 +7,7 @@ Every filter has a limited reach, so that neighbouring tiles agree.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import InitVar, dataclass, replace
 from functools import partial
 
 import cv2
@@ -56,7 +56,7 @@ class Drape:
     side: Singles  # positive where the second level holds; it crosses zero on a smooth line along each wall
     is_gap: Bools  # far from any point
     obstacles: Singles  # the heights that block a view; `lift` leaves them
-    highest: Singles  # the greatest height within _NEAR_CELLS; only released programs read it
+    highest: InitVar[Singles | None]  # released programs pass it; its default is the property below
     beyond: Relief | None = None  # what blocks a view beyond the grid
 
     @classmethod
@@ -79,9 +79,13 @@ class Drape:
         # Smoothing rounds the corners of roofs, but they still hide the ground.
         corners = cv2.dilate(cv2.medianBlur(raw, 3), disc(_OVERHANG_CELLS))
         near = np.where(corners > height + _WALL_CELLS * grid.cell, corners, height).astype(np.float32)
-        highest = np.asarray(cv2.dilate(height, np.ones((2 * _NEAR_CELLS + 1,) * 2, np.uint8)), np.float32)
         beyond = Relief(coarse.grid, np.asarray(high, np.float32))
-        return cls(grid, height, np.sqrt(variance), raw, levels, side, is_gap, near, highest, beyond)
+        return cls(grid, height, np.sqrt(variance), raw, levels, side, is_gap, near, None, beyond)
+
+    @property
+    def highest(self) -> Singles:
+        """The greatest height within 96 cells. Only released programs read it."""
+        return np.asarray(cv2.dilate(self.height, np.ones((2 * _NEAR_CELLS + 1,) * 2, np.uint8)), np.float32)
 
     def lift(self, window: Grid, mask: Bools, reach: int) -> Drape:
         """The surface with some cells of a window at the greatest height within `reach` cells."""
@@ -92,7 +96,7 @@ class Drape:
         pairs = zip((new_height, *new_levels, new_side), (self.height, *self.levels, self.side), strict=True)
         height, foot, top, side = (np.where(near, new, old) for new, old in pairs)
         sigma = np.hypot(self.sigma, raised - self.height)
-        return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side)
+        return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side, highest=None)
 
     def places(self, rows: Ints, columns: Ints, level: Singles | None = None) -> Floats:
         """The points (n, 3) of the surface, or of one of its levels, in some cells."""

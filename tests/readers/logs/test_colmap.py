@@ -12,9 +12,9 @@ import typer
 from scipy.spatial.transform import Rotation
 from typer.testing import CliRunner
 
-from pipeline._released.functions import export_colmap
 from pipeline.engine.errors import InputError, ResourceError, UsageError
 from pipeline.engine.tables import write_table
+from pipeline.exports.colmap_model import write_colmap_model
 from pipeline.flight import TURN
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import quaternion_from_rotation, rotation_from_quaternion
@@ -253,6 +253,11 @@ def run_folder(folder: Path, *, refined: bool = False) -> dict[str, tuple[np.nda
         write_table(folder / "refined_cameras.parquet", TABLES["refined_cameras"].from_rows(refined_cameras))
         write_table(folder / "poses.parquet", TABLES["poses"].from_rows(poses))
     return expected
+
+
+def export_colmap(run: Path, folder: Path, *, overwrite: bool = False) -> int:
+    """Writes the model without points; returns the number of images."""
+    return write_colmap_model(run, folder, None, overwrite=overwrite)[0]
 
 
 @pytest.mark.parametrize("refined", [False, True])

@@ -13,12 +13,12 @@ import pytest
 import shapely
 from pyproj import CRS, Transformer
 
-from pipeline._released.functions import read_areas
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import NESTING, OUTLINE_BYTES, OUTLINE_CORNERS, OUTLINES
 from pipeline.measuring.areas import place_outlines
 from pipeline.readers.text.outlines import read_outlines
 from tests.support.fuzzing import mutations_wanted, survives
+from tests.support.scenes.volume_scenes import placed_areas
 
 MAP = CRS("EPSG:32617+5703")
 SQUARE = shapely.box(738_700, 4_153_800, 738_720, 4_153_820)
@@ -130,7 +130,7 @@ def test_a_bad_outline_does_not_stop_the_others(tmp_path: Path, bad: Any, proble
 def test_every_layer_has_its_own_crs(tmp_path: Path) -> None:
     for code in (3857, 4326):
         write(tmp_path / "a.gpkg", code, f"layer{code}")
-    assert [area.polygon.area for area in read_areas(tmp_path / "a.gpkg", MAP)] == pytest.approx([400.0, 400.0])
+    assert [area.polygon.area for area in placed_areas(tmp_path / "a.gpkg", MAP)] == pytest.approx([400.0, 400.0])
 
 
 def test_missing_parts_of_a_shapefile(tmp_path: Path) -> None:

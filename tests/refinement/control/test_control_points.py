@@ -16,7 +16,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pipeline._released.functions import control_points_in_enu
 from pipeline.engine.errors import EmptyResultError, EpiTransferError, InputError, MissingInformationError, UsageError
 from pipeline.flight import Flight
 from pipeline.geodesy.enu import EnuFrame
@@ -24,7 +23,12 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.geometry.poses import CameraPose, PoseSigmas
-from pipeline.georeferencing.control_points import GroundControlPoint, load_surveyed_points, match_observations
+from pipeline.georeferencing.control_points import (
+    GroundControlPoint,
+    _places_in_enu,
+    load_surveyed_points,
+    match_observations,
+)
 from pipeline.readers.text.control_points import (
     ControlPoint,
     GcpImagePoint,
@@ -199,8 +203,8 @@ def test_a_missing_list(tmp_path: Path) -> None:
 # --- its places ---
 
 
-def places(found: GcpList, stated: str | None, datum: str = "navd88", geoid: float | None = -33.0) -> Floats:
-    return control_points_in_enu(found, FRAME, datum, geoid, stated, KEY)[0]
+def places(found: GcpList, stated: str | None, datum: str = ELLIPSOIDAL, geoid: float | None = -33.0) -> Floats:
+    return _places_in_enu(found, FRAME, datum, geoid, stated, KEY)[0]
 
 
 def test_heights_are_brought_to_the_flight_s() -> None:

@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy.optimize import least_squares
 
-from pipeline._released.functions import control_points_in_enu
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS, checkpoint_metrics, independent_points
 from pipeline.evaluation.reference import FrameView
@@ -22,7 +21,7 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import PoseSigmas
-from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.georeferencing.control_points import GroundControlPoint, _places_in_enu
 from pipeline.readers.text.control_points import parse_control_points
 from pipeline.refinement.control.gcp_solver import GcpError, gcp_statistics
 from tests.support.scenes.control_scenes import CLICK_PX, FRAMES, SURVEY_M, Scene, scene
@@ -219,7 +218,7 @@ def test_coordinates_of_other_points_or_axes_are_refused(how: str) -> None:
 def test_exchanged_axes_and_another_zone_are_refused_before(head: str, x: float, y: float) -> None:
     listed = parse_control_points(f"{head}\n{x} {y} 120 10 20 a.jpg\n".encode(), "gcp_list.txt")
     with pytest.raises(InputError, match="E-CONTROL-11") as told:
-        control_points_in_enu(
+        _places_in_enu(
             listed, EnuFrame(37.5, -78.3, 120.0), ELLIPSOIDAL, None, ELLIPSOIDAL, "score.control_height_datum"
         )
     assert "order of x and y" in told.value.hint
@@ -371,6 +370,6 @@ def test_a_real_list_that_is_read_in_wrong_places_is_refused(shared: Path) -> No
     exchanged = [" ".join([f[1], f[0], *f[2:]]) for f in (row.split() for row in rows)]
     listed = parse_control_points("\n".join([head, *exchanged]).encode(), "gcp_file.txt")
     with pytest.raises(InputError, match="E-CONTROL-11"):
-        control_points_in_enu(
+        _places_in_enu(
             listed, EnuFrame(28.04, -82.70, 3.0), ELLIPSOIDAL, None, ELLIPSOIDAL, "score.control_height_datum"
         )

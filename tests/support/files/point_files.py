@@ -7,17 +7,31 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
-from pipeline.exports.point_files import DATASET_FORMATS
+from pipeline.engine.export_settings import Product
+from pipeline.exports.files import new_file
+from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
+from pipeline.exports.styles import write_surface_style
 from pipeline.points import geoparquet
-from pipeline.points.geoparquet import tile_table, write_dataset
+from pipeline.points.geoparquet import PointDataset, tile_table, write_dataset
 from pipeline.points.stac import TileFile
 
 COMPOUND = CRS("EPSG:32617+5703")
-# What `export_points` writes.
+# The formats whose writers need only the points.
+DATASET_FORMATS = tuple(one for one in FORMATS if one.kind is FormatKind.POINTS or Product.SURFACE in one.products)
 SUFFIXES = [one.suffixes[0] for one in DATASET_FORMATS]
 COUNT = 120_000
 TILE_M = 250
 LOW, HIGH = np.array([704_200.0, 4_152_000.0]), np.array([704_500.0, 4_152_250.0])
+
+
+def export_points(points: PointDataset, target: Path, *, overwrite: bool = False) -> int:
+    """Writes points in the format of a suffix, as `export` does for a run; returns their number."""
+    chosen = find_format(target, among=DATASET_FORMATS)
+    with new_file(target, points.crs, overwrite=overwrite, export_format=chosen) as path:
+        chosen.write(points, path)
+        if STYLE_FILE in chosen.companions:
+            write_surface_style(points, path)
+    return points.rows
 
 
 def synthetic_columns(count: int = COUNT, seed: int = 3) -> dict[str, object]:

@@ -4,16 +4,33 @@ import json
 from pathlib import Path
 
 import numpy as np
-from pyproj import Transformer
+from pyproj import CRS, Transformer
 
 from pipeline.geometry.arrays import Floats
-from pipeline.measuring.volume import ScaleErrors
+from pipeline.measuring.areas import Area, place_outlines
+from pipeline.measuring.volume import ScaleErrors, Volume, measure_each
 from pipeline.points.geoparquet import PointDataset
+from pipeline.readers.text.outlines import read_outlines
 from tests.support.files.point_files import synthetic_columns, write_points
 
 COUNT, NOISE_M = 9000, 0.03
 MIDDLE = np.array([738_700.0, 4_153_800.0])
 EXACT = ScaleErrors(0.0, 0.0)
+
+
+def placed_areas(path: Path, crs: CRS) -> list[Area]:
+    """The polygons of a file, all of which must be usable."""
+    outlines, unread = read_outlines(path)
+    found, unplaced = place_outlines(outlines, crs)
+    assert not [*unread, *unplaced]
+    return found
+
+
+def measure_all(points: PointDataset, wanted: list[Area], scale: ScaleErrors) -> list[Volume]:
+    """The volumes of areas, all of which must have one."""
+    volumes, skipped = measure_each(points, wanted, scale)
+    assert not skipped
+    return volumes
 
 
 def ring(east_m: float, radius_m: float) -> list[list[float]]:

@@ -20,7 +20,7 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import MeasuredPose, relative_pose
 from pipeline.geometry.transfer import VirtualView
-from pipeline.simulation.flight_truth import BETWEEN, LEGS, FlightTruth, configured, facts, reprojection_errors
+from tests.support.truth.flight_truth import BETWEEN, LEGS, FlightTruth, configured, facts, reprojection_errors
 from tests.support.truth.planted import redrawn_poses, turned
 
 __all__ = ["MEDIAN_SQUARE", "Outcome", "PairTruth", "groups", "limits_of", "outcomes", "pairs_with_truth", "turned"]

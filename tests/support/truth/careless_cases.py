@@ -28,10 +28,10 @@ from pipeline.simulation.flight import (
     simulate_log,
     simulate_trajectory,
 )
-from pipeline.simulation.flight_truth import FlightTruth
 from pipeline.simulation.renderer import CAMERA, file_calibration
 from pipeline.simulation.site import Site
 from tests.support.flights import epitransfer
+from tests.support.truth.flight_truth import FlightTruth
 
 FRAMES, SEED = 8, 7
 SMALL = CAMERA.resize(480, 360)

@@ -10,7 +10,7 @@ from pipeline.flight import camera_pose_row
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import gimbal_angles, rotation_from_vector
-from pipeline.simulation.flight_truth import TruePose
+from tests.support.truth.flight_truth import TruePose
 
 POSITION, GIMBAL = ("east_m", "north_m", "up_m"), ("yaw_deg", "pitch_deg", "roll_deg")
 

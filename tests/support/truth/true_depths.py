@@ -13,7 +13,7 @@ import pyarrow.dataset as ds
 from pipeline.engine.tables import read_table
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.simulation.flight_truth import FlightTruth
+from tests.support.truth.flight_truth import FlightTruth
 
 # Nothing farther is scored, and an unmasked depth is clipped to this.
 MAX_RANGE_M, LEAST_M = 100.0, 0.1

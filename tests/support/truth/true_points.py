@@ -12,8 +12,8 @@ from pipeline.geodesy.crs import CrsTransform
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.points.geoparquet import PointDataset
-from pipeline.simulation.flight_truth import FlightTruth
 from pipeline.simulation.site import ORIGIN, UNDULATION_M
+from tests.support.truth.flight_truth import FlightTruth
 
 
 def point_errors(example: Path, run: Path) -> tuple[Floats, Floats]:

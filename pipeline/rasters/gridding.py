@@ -5,6 +5,7 @@ Gaps in smooth things, such as the terrain, are spanned by `fill_gaps`. Those am
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
@@ -196,10 +197,10 @@ def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) 
     return height, np.hypot(sigma, np.float32(_GAP_SLOPE * cell) * distance)
 
 
-def blur_between_walls(height: Singles, cell: float) -> Singles:
-    """Smooths heights over about four cells. Walls stay upright, and planes stay as they are."""
+def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:
+    """Smooths heights over about four cells times `width`. Walls stay upright, and planes stay as they are."""
     height, step = np.asarray(cv2.medianBlur(cv2.medianBlur(height, 5), 5), np.float32), STEP_CELLS * cell
-    for _ in range(_BLUR_ROUNDS):
+    for _ in range(math.ceil(_BLUR_ROUNDS * width**2)):
         median, mean = cv2.medianBlur(height, 5), cv2.blur(height, (5, 5), borderType=cv2.BORDER_REPLICATE)
         rise = cv2.morphologyEx(height, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8))
         # More medians would bite the corners off.

@@ -275,7 +275,7 @@ def test_the_orthophoto_and_the_surface_have_the_colours_and_heights_of_the_poin
         ]
         for shift in ((0, 0), (0, 4), (0, -4), (4, 0), (-4, 0))
     )
-    assert right > 1.3 * max(0.3, *shifted)
+    assert right > max(0.5, 1.3 * max(shifted))
     cells, inside = surface.grid.cell_numbers(points.xyz)
     assert np.nanmedian(np.abs(surface.values.ravel()[cells] - points.xyz[inside, 2])) < 0.2
     assert 3 <= np.nanmax(overlap.values) <= run.poses.num_rows

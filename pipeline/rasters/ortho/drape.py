@@ -36,7 +36,7 @@ from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls
 MARGIN_CELLS = WALL_MARGIN_CELLS + REACH_CELLS
 """How far beyond a tile the surface must be known."""
 _OVERHANG_CELLS, _NEAR_CELLS = 2, 96
-# In larger cells, a house would pass for noise: walls are found as in cells of this size.
+# In larger cells, a house would pass for noise: walls are found, and heights blurred, as in cells of this size.
 _COARSEST_BLUR_M = 0.25
 # Higher walls become vertical; on a slope they would show as a smeared ribbon.
 _WALL_CELLS = 10.0
@@ -70,7 +70,8 @@ class Drape:
         raw, step = straighten_walls(filled, grid.cell), STEP_CELLS * grid.cell
         is_gap = gap_distance(np.isnan(top)) > _OPEN_CELLS
         # Noise would bend the straight lines on a roof.
-        plain = blur_between_walls(raw, min(grid.cell, _COARSEST_BLUR_M / units_m[0]))
+        blur_cell = min(grid.cell, _COARSEST_BLUR_M / units_m[0])
+        plain = blur_between_walls(raw, blur_cell, blur_cell / grid.cell)
         # The edge of a roof stays straight if all of it is projected at the height of the roof.
         wider = cv2.dilate(plain, disc(_OVERHANG_CELLS))
         height = plain + np.clip(2.0 * (wider - plain) / step - 1.0, 0.0, 1.0) * (wider - plain)

@@ -11,9 +11,9 @@ from pipeline.engine.export_settings import Product
 from pipeline.exports.files import new_file
 from pipeline.exports.formats import FORMATS, STYLE_FILE, FormatKind, find_format
 from pipeline.exports.styles import write_surface_style
-from pipeline.points import geoparquet
 from pipeline.points.geoparquet import PointDataset, tile_table, write_dataset
 from pipeline.points.stac import TileFile
+from pipeline.points.tiling import hilbert_order, parse_tile_name, rows_by_tile
 
 COMPOUND = CRS("EPSG:32617+5703")
 # The formats whose writers need only the points.
@@ -65,7 +65,8 @@ def synthetic_columns(count: int = COUNT, seed: int = 3) -> dict[str, object]:
 
 def tables_of(columns: dict[str, object]) -> Iterator[pa.Table]:
     xyz = np.column_stack([columns[axis] for axis in "xyz"])
-    for name, rows in geoparquet.split_by_tile(xyz, TILE_M):
+    for name, inside in rows_by_tile(xyz, xyz, TILE_M):
+        rows = inside[hilbert_order(xyz[inside], parse_tile_name(name), TILE_M)]
         taken = {key: v.take(pa.array(rows)) if isinstance(v, pa.Array) else v[rows] for key, v in columns.items()}
         yield tile_table(taken, name)
 

@@ -14,8 +14,8 @@ import numpy as np
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import rotation_from_quaternion
-from pipeline.simulation.flight import FORWARD, SIDEWAYS
 
+FORWARD, SIDEWAYS = "forward", "sideways"
 BETWEEN = "between"
 LEGS = (FORWARD, SIDEWAYS)
 # Where neighbouring pixels' depths differ by more, the pixel lies on an outline, and what it shows is not certain.

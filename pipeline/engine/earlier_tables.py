@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.geometry.planes import fit_heights
 from schemas import TABLES, SchemaError
 
 _VERSION = b"epitransfer:version"
@@ -65,7 +64,11 @@ def _points(table: pa.Table) -> _Columns:
 
         xyz = np.stack([table.column(axis).to_numpy() for axis in "xyz"], axis=-1)
         near = xyz[KDTree(xyz[:, :2]).query(xyz[:, :2], _NEIGHBOURS)[1]]
-        sigma_m = np.clip(fit_heights(near).scatter, _LEAST_SIGMA_M, sigma_m)
+        near -= near.mean(axis=1, keepdims=True)
+        across, up = near[..., :2], near[..., 2:]
+        residuals = up - across @ (np.linalg.pinv(across) @ up)
+        scatter_m = np.sqrt((residuals**2).sum(axis=(1, 2)) / (_NEIGHBOURS - 3))
+        sigma_m = np.clip(scatter_m, _LEAST_SIGMA_M, sigma_m)
     quality = 4 - np.clip(table.column("n_pairs").to_numpy(), 1, 3)
     return {"sigma_local_m": sigma_m.astype(np.float32), "quality": quality}
 

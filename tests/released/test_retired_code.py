@@ -24,7 +24,6 @@ from pipeline.geometry.matches import SeenLens
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.ortho.drape import Drape
 from pipeline.readers.text.control_points import parse_control_points
-from pipeline.simulation.surfaces import NoiseTexture
 from tests.support.files.point_files import COMPOUND
 from tests.support.scenes.terrain_scenes import write_heights
 from tests.support.scenes.volume_scenes import EXACT, areas, ring, site
@@ -90,11 +89,6 @@ def test_a_camera_moves_while_its_rows_are_read():
     assert shift_m[1] - shift_m[0] == pytest.approx([0.2, 0.0, 0.0], rel=0.01)
     assert of_shift[..., 0] == pytest.approx(shift_m / 4.0)
     assert not of_rays.any()
-
-
-def test_a_wave_has_unit_variance():
-    x, y = np.random.default_rng(0).uniform(0.0, 100.0, (2, 5000))
-    assert methods.sample_wave(NoiseTexture.from_seed(1), x, y, 2.0, 0).std() == pytest.approx(1.0, abs=0.15)
 
 
 @pytest.mark.parametrize("compiler", [KernelCompiler, PartCompiler])

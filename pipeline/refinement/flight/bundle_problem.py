@@ -29,8 +29,8 @@ from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 # Of Cauchy's loss, in sigmas.
 ROBUST_SCALE = 3.0
 _MOST_STEPS = 40
-# The robust scale falls by this factor at each step.
-_NARROWING = 0.2
+# The robust scale falls by this factor at each step. Any faster, a logged position that jumps stays where it is.
+_NARROWING = 0.4
 _NONE = 1e-12
 # Largest share of the last step that the next one takes along.
 _MOST_CARRIED = 0.9
@@ -224,9 +224,10 @@ class BundleProblem:
         result of the last call, if only weights have changed since, and `widest` is ROBUST_SCALE. The search also
         ends if a step promises less than `least_gain`.
         """
-        scales = [widest]
+        # First poses fit the matches already, so they take two levels at a time.
+        scales, narrowing = [widest], _NARROWING**2 if self.first else _NARROWING
         while scales[-1] > ROBUST_SCALE:
-            scales.append(max(ROBUST_SCALE, scales[-1] * _NARROWING))
+            scales.append(max(ROBUST_SCALE, scales[-1] * narrowing))
         level, damping, narrowest = 0, 0.0, len(scales) - 1
         # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
         least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))

@@ -38,6 +38,11 @@ def drift_barometer(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> 
     _move(photos, np.outer(time_s / time_s.max(), (0.0, 0.0, _BAROMETER_DRIFT_M * rng.choice((-1.0, 1.0)))))
 
 
+def shake_barometer(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
+    """Each height has a noise of 1 m."""
+    _move(photos, np.outer(rng.normal(size=len(photos)), (0.0, 0.0, 1.0)))
+
+
 def drift_compass(photos: Sequence[EditedPhoto], rng: np.random.Generator) -> None:
     """The yaw drifts by 9 deg from the first photo to the last."""
     time_s = _times(photos)
@@ -104,6 +109,7 @@ DAMAGES: dict[str, Damage] = {
     "heading": tilt_horizon_with_heading,
     "barometer": drift_barometer,
     "compass": drift_compass,
+    "gusts": shake_barometer,
     "drones": use_two_drones,
     "gnss": lose_rtk,
     "outliers": misplace_photos,

@@ -18,7 +18,6 @@ from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.support.map_scores import stage_facts
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
-from tests.support.scenes import refinement_scenes as scenes
 
 _COLUMNS = ["error m", "worst m", "shift m", "shift / sigma", "turn deg", "focal %", "ratio", "converged", "CPU s"]
 _DAMAGED_PHOTOS = 24
@@ -112,20 +111,16 @@ def _measure_survey(noise_m: str, options: AdjustmentOptions, folder: Path) -> F
         f"refine.control_points={folder / 'gcp_list.txt'}",
     ]
     run_command(words, folder / "log", refine=options)
-    found = stage_facts(run, "refine")["checkpoints"]
-    sigmas = np.array([np.divide(point["error_m"], point["sigma_m"]) for point in found["points"]])
-    return {"across m": found["rmse_h_m"], "up m": found["rmse_v_m"], "error / sigma": np.sqrt(np.mean(sigmas**2))}
+    points = stage_facts(run, "refine")["checkpoints"]["points"]
+    sigmas = np.array([np.divide(point["error_m"], point["sigma_m"]) for point in points])
+    return {"error / sigma": np.sqrt(np.mean(sigmas**2))}
 
 
-def _measure_jump(seed: str, options: AdjustmentOptions, _: Path) -> Figures:
-    """A generated flight without first poses, in which one position is 30 m off."""
-    rng, truth = np.random.default_rng(int(seed)), scenes.straight(6, "sideways")
-    pairs, errors = scenes.chained(list(truth)), scenes.Errors.drawn(rng, len(truth))
-    errors.own[2, 3] += 30.0
-    log = scenes.log_of(scenes.logged(truth, errors), pairs)
-    flight = scenes.refined_flight(log, scenes.matches_by_pair(truth, pairs, rng, 100), options)
-    off_m = [np.linalg.norm(flight.frames[name].placed.centre - pose.centre) for name, pose in truth.items()]
-    return {"error of the positions m": np.mean(off_m), "share that names it": bool(flight.frames["f02"].problem)}
+def _measure_flight(flight: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    """A whole flight. It has no truth, but its residuals show what the model cannot follow."""
+    _refine(Case(flight, "whole", list_photos(flight)), folder, options)
+    refine, fuse = (stage_facts(folder / "run", stage) for stage in ("refine", "fuse"))
+    return {"residual px": refine["median_epipolar_residual_after_px"], "stated m": fuse["accuracy"]["within_m"]}
 
 
 def _summarize(figures: Sequence[Figures]) -> Figures:
@@ -141,7 +136,7 @@ def _summarize(figures: Sequence[Figures]) -> Figures:
         "error / stated": np.exp(np.log(rows["ratio"]).mean()),
         "largest error / stated": rows["ratio"].max(),
         "cases over twice": (rows["ratio"] > 2.0).sum(),
-        "not converged": rows["converged"].ne(True).sum(),
+        "not converged": rows["converged"].eq(False).sum(),
         "CPU s": rows["CPU s"].sum(),
     }
 
@@ -172,11 +167,12 @@ _TRIALS = {
     "two drones": _choose(damage="drones"),
     "a drifting barometer": _choose(damage="barometer"),
     "a drifting compass": Trial(["h20t-compass", "chia-compass"], _measure, _summarize),
+    "heights with a noise of 1 m": Trial(["h20t-gusts", "weedon-gusts"], _measure, _summarize),
     "wrong poses": Trial(["h20t-outliers", "chia-outliers"], _measure, _summarize),
     "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
-    "checkpoints of `swindale`": Trial(["0"], _measure_survey),
+    "all of `river`": Trial(["river"], _measure_flight),
+    "all of `sheffield`": Trial(["sheffield"], _measure_flight),
     "control points 15 cm off": Trial(["0.15"], _measure_survey),
-    "a generated jump": Trial(["0", "1", "2", "3"], _measure_jump),
 }
 SUITE = Suite(
     DEFAULT_OPTIONS,
@@ -185,14 +181,13 @@ SUITE = Suite(
         "tilt_drift_deg": Evidence("five gimbals", {_HALF: _ERROR}),
         "horizon_deg": Evidence("five gimbals", {"a gimbal's pitch off with the heading": _ERROR}),
         "tilt_per_noise": Evidence(_ALL, {"`seneca`, `lewis`": _ERROR}),
-        "yaw_drift": Evidence("no limit", {"a drifting compass": ["turn deg"]}),
+        "yaw_drift": Evidence("no limit", {"a drifting compass": ["turn deg", "error m"]}),
         "barometer_scale": Evidence("the standard atmosphere", {"`chia`": ["shift m", "shift / sigma"]}),
-        "least_climb_m": Evidence("not recorded", {"`h20t`": ["shift m"]}),
+        "least_climb_m": Evidence("not recorded", {"heights with a noise of 1 m": ["shift m"]}),
         "takeoff_pause_s": Evidence("the time to change a battery", {"two drones": _ERROR}),
-        "fewest_of_drone": Evidence("generated flights", {"a generated jump": ["share that names it"]}),
         "delay_share": Evidence("not recorded", {"`weedon`": ["error m"]}),
         "drift_per_noise": Evidence("nine real flights", {_HALF: _ERROR}),
-        "shutter_turn_share": Evidence("not recorded", {_HALF: _ERROR}),
+        "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),
         "residual_distortion": Evidence("not recorded", {_HALF: _ERROR}),
         "open_focal_share": Evidence(_ALL, {_HALF: ["focal length %", "error m"]}),
         "wrong_lens_sigmas": Evidence("not recorded", {"a focal length 8 % off": ["focal length %"]}),
@@ -203,7 +198,7 @@ SUITE = Suite(
         "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m"]}),
         "fewest_matches": Evidence("not recorded", {"`h20t`": _ERROR}),
         "wrong_pair_sigmas": Evidence("not recorded", {"`lewis`": ["error m", "worst places m"]}),
-        "most_lens_photos": Evidence("not recorded", {"checkpoints of `swindale`": ["across m", "up m"]}),
+        "most_lens_photos": Evidence("not recorded", {"all of `sheffield`": ["residual px", "stated m"]}),
         "other_gimbal_drift_deg": Evidence(_ALL, {_HALF: _STATED}),
         "other_height_drift_m": Evidence(_ALL, {"a drifting barometer": _STATED}),
         "other_match_weight": Evidence(_ALL, {_HALF: _STATED}),

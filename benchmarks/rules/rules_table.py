@@ -1,6 +1,6 @@
 """Turns each rule off in turn, prints all figures, and writes the tables of docs/method.md.
 
-A table is written only if all rules of its suite have run.
+With --rule, the other rows stay as they are.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import inspect
 import re
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from importlib import import_module
 from pathlib import Path
@@ -54,8 +54,8 @@ def _round(value: float) -> str:
     return "none" if np.isnan(value) else f"{value:.0f}" if abs(value) >= 100.0 else f"{value:.3g}"
 
 
-def measure_rules(pool: Executor, suite: Suite, rules: Sequence[str], out: Path) -> list[str]:
-    """The rows of the table for some rules."""
+def measure_rules(pool: Executor, suite: Suite, rules: Sequence[str], out: Path) -> dict[str, str]:
+    """The rows of the table, by rule."""
 
     def run(name: str, options: Any, label: str) -> Figures:
         start = time.monotonic()
@@ -65,7 +65,7 @@ def measure_rules(pool: Executor, suite: Suite, rules: Sequence[str], out: Path)
         return figures
 
     needed = [name for name in suite.trials if any(name in suite.evidence[rule].figures for rule in rules)]
-    with_all, rows = {name: run(name, suite.options, "all rules") for name in needed}, []
+    with_all, rows = {name: run(name, suite.options, "all rules") for name in needed}, {}
     for rule in rules:
         evidence, earned = suite.evidence[rule], []
         for name, keys in evidence.figures.items():
@@ -74,18 +74,21 @@ def measure_rules(pool: Executor, suite: Suite, rules: Sequence[str], out: Path)
             earned.append(f"{name}: {', '.join(changes)}")
         limit = getattr(suite.options, rule)
         title = f"`{rule}`" if isinstance(limit, bool) else f"`{rule}` = {limit:g}"
-        rows.append(f"| {title} | {describe_rule(suite.options, rule)} | {evidence.set_on} | {'<br>'.join(earned)} |")
+        rows[rule] = f"| {title} | {describe_rule(suite.options, rule)} | {evidence.set_on} | {'<br>'.join(earned)} |"
     return rows
 
 
-def write_table(manual: Path, name: str, rows: Sequence[str]) -> None:
-    """Replaces the text between the two marks of a suite."""
+def write_table(manual: Path, name: str, rules: Sequence[str], rows: Mapping[str, str]) -> None:
+    """Writes a row for each rule between the two marks of a suite; one that is not in `rows` keeps its row."""
     start, end = f"<!-- rules of {name}: written by make bench-rules -->", f"<!-- end of the rules of {name} -->"
     before, found, rest = manual.read_text(encoding="utf-8").partition(start)
     if not found or end not in rest:
         raise SystemExit(f"{manual} lacks the line {end if found else start}")
-    table = ["| rule | what it does | limit set on | with it → without it |", "|---|---|---|---|", *rows]
-    manual.write_text("\n".join([before + start, "", *table, "", rest[rest.index(end) :]]), encoding="utf-8")
+    old, _, after = rest.partition(end)
+    rows = {line.split("`")[1]: line for line in old.splitlines() if line.startswith("| `")} | {**rows}
+    heading = "| rule | what it does | limit set on | with it → without it |\n|---|---|---|---|"
+    table = [heading, *(rows[rule] for rule in rules if rule in rows)]
+    manual.write_text("\n".join([before + start, "", *table, "", end + after]), encoding="utf-8")
 
 
 def main() -> None:
@@ -109,8 +112,7 @@ def main() -> None:
                 shutil.rmtree(options.out / name, ignore_errors=True)
             rules = [rule for rule in list_rules(suite.options) if rule in (options.rule or [rule])]
             rows = measure_rules(pool, suite, rules, options.out.resolve() / name)
-            if not options.rule:
-                write_table(options.manual, name, rows)
+            write_table(options.manual, name, [*list_rules(suite.options)], rows)
 
 
 if __name__ == "__main__":

@@ -28,14 +28,16 @@ def test_the_table_has_the_figures_with_and_without_each_rule(tmp_path):
     suite = Suite(Options(), {"two": Trial(["1", "9"], measure)}, {"largest": Evidence("one", {"two": ["mean"]})})
     with ThreadPoolExecutor() as pool:
         rows = measure_rules(pool, suite, [*list_rules(suite.options)], tmp_path)
-    assert rows == ["| `largest` = 5 | Larger values are dropped: they are wrong. | one | two: mean 6 → 10 |"]
+    assert rows["largest"] == "| `largest` = 5 | Larger values are dropped: they are wrong. | one | two: mean 6 → 10 |"
     start, end = "<!-- rules of a: written by make bench-rules -->", "<!-- end of the rules of a -->"
-    (page := tmp_path / "page.md").write_text(f"before\n{start}\nold\n{end}\nafter\n", encoding="utf-8")
-    write_table(page, "a", rows)
+    (page := tmp_path / "page.md").write_text(
+        f"before\n{start}\n| `gone` |\n| `largest` |\n| `kept` |\n{end}\nafter\n", encoding="utf-8"
+    )
+    write_table(page, "a", ["kept", "largest"], rows)
     lines = page.read_text(encoding="utf-8").splitlines()
-    assert lines[:3] + lines[5:] == ["before", start, "", *rows, "", end, "after"]
+    assert lines[:3] + lines[5:] == ["before", start, "", "| `kept` |", rows["largest"], "", end, "after"]
     with pytest.raises(SystemExit, match="lacks the line <!-- rules of b"):
-        write_table(page, "b", rows)
+        write_table(page, "b", [], rows)
 
 
 @pytest.mark.parametrize("name", SUITES)

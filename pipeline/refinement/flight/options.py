@@ -30,8 +30,6 @@ class AdjustmentOptions:
     least_climb_m: float = rule(10.0, off=0.0)
     # After a longer pause, mount and position have new errors, s. A change of batteries takes longer.
     takeoff_pause_s: float = rule(120.0, off=np.inf)
-    # Fewer photos that are far from the others have wrong positions. They are no second drone.
-    fewest_of_drone: int = rule(3, off=0)
     # If a delay explains this share of the variance of the positions' errors, the clock's sigma grows to that delay.
     delay_share: float = rule(0.25, off=np.inf)
     # A noisy receiver drifts more: by at least this many sigmas of its noise, and by twice that in height.

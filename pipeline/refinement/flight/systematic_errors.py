@@ -96,7 +96,7 @@ def model_systematic_errors(
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
     heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
-    takeoff = _number_takeoffs(centre_m, time_s, options)
+    takeoff = _number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
 
     # RTK positions are those of the exposures. Their common sigma is zero, and so are all that follow from it.
     common_m = np.median([pose.common.position_m for pose in poses], axis=0)
@@ -179,17 +179,16 @@ def level_axes(rotation: Floats) -> Floats:
     return np.stack([np.cross([0.0, 0.0, 1.0], right), right, [0.0, 0.0, -1.0]], axis=1)
 
 
-def _number_takeoffs(centre_m: Floats, time_s: Floats, options: AdjustmentOptions) -> Ints:
+def _number_takeoffs(centre_m: Floats, time_s: Floats, longest_pause_s: float) -> Ints:
     """(n,) the take-off of each frame: a new one after a long pause, and for a drone that flies at the same time."""
     takeoff, ends_s = np.zeros(len(time_s), np.int64), list[float]()
     known = np.flatnonzero(np.isfinite(time_s))
     order = known[np.argsort(time_s[known], kind="stable")]
     for rows in (order[leg] for leg in split_legs(time_s[order], centre_m[order])):
         pause_s = time_s[rows[0]] - np.array(ends_s)
-        is_same_drone = (pause_s >= 0.0) | (len(rows) < options.fewest_of_drone)
-        continued = np.flatnonzero(is_same_drone & (pause_s <= options.takeoff_pause_s))
+        continued = np.flatnonzero((pause_s >= 0.0) & (pause_s <= longest_pause_s))
         takeoff[rows] = number = continued[-1] if len(continued) else len(ends_s)
-        ends_s[number : number + 1] = [max([time_s[rows[-1]], *ends_s[number : number + 1]])]
+        ends_s[number : number + 1] = [time_s[rows[-1]]]
     return takeoff
 
 

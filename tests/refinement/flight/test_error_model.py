@@ -90,7 +90,6 @@ def test_take_offs_are_told_apart_by_pauses_and_by_drones_that_fly_together():
     assert count(5.0 * k, 2.0 * k + 60.0 * (k > 9)) == 1
     assert count(5.0 * k, 2.0 * k + 200.0 * (k > 9)) == 2
     assert count(5.0 * k + 900.0 * (k % 2), 2.0 * k) == 2
-    assert count(5.0 * k + 900.0 * (k == 7), 2.0 * k) == 1
 
 
 def test_nadir_photos_keep_the_given_focal_length_with_its_whole_sigma():

@@ -1,4 +1,4 @@
-"""A linear fit to most of the values. Unlike `scipy.optimize.least_squares`, it finds the scale of the errors too."""
+"""Small fits that callers repeat with new weights. Unlike SciPy's, `fit_most` finds the scale of the errors too."""
 
 from __future__ import annotations
 
@@ -27,3 +27,9 @@ def fit_most(design: Floats, values: Floats, weigh: Callable[[Floats], Floats], 
         off = np.abs(values - design @ found)
         weight = weigh(off / max(float(np.median(off)), 1e-9))
     return found.astype(np.float64)
+
+
+def best_rotation(ours: Floats, theirs: Floats) -> Floats:
+    """The rotation that turns vectors (n, 3) nearest to others (Kabsch); long vectors weigh more."""
+    left, _, right = np.linalg.svd(theirs.T @ ours)
+    return (left * (1.0, 1.0, np.linalg.det(left @ right))) @ right

@@ -528,7 +528,7 @@ def test_level_ground_is_no_obstacle_to_a_good_log(way: str) -> None:
 
 
 def test_level_ground_and_a_poor_log_leave_two_poses() -> None:
-    assert_refused(scene(0, depths=flat, own=LOOSE), "the matches lie on a plane that two poses explain")
+    assert_refused(scene(0, depths=flat, own=LOOSE), "two poses explain the matches, as on a plane")
     # With things that stand on it there is one.
     assert_refined(scene(0, own=LOOSE))
 

@@ -482,11 +482,27 @@ _MOST_PHOTOS = 60
 _FARTHEST_M = 15.0
 # Least sigma of a photo's distance to the track: rounding and receiver noise.
 _LEAST_SIGMA_M = 0.5
-# Another offset this far from the best must be less likely by this margin (log-odds).
-_APART_S, _MARGIN = 3.0, 10.0
+# Offsets that differ by more than this are rivals.
+_APART_S = 3.0
 _LEAST_SPEED_M_S = 0.5
-# Photo positions are the last fix before the exposure. This lag is systematic, so averaging does not remove it.
+# A rival of the best offset must be less likely by this margin (log-odds).
+OFFSET_MARGIN = 6.0
+# Logged positions and attitudes are late by an unknown time. This lag is systematic, so averaging does not remove it.
 _LAG_SIGMA_S = 0.1
+
+
+def choose_offset(
+    offsets_s: Floats, costs: Floats, apart_s: float, margin: float = OFFSET_MARGIN
+) -> tuple[int, float] | None:
+    """The index of the most likely offset, and its sigma, s; None if one more than `apart_s` away is nearly as likely.
+
+    `costs` (n,) are negative log-likelihoods. `offsets_s` are (n,), or (n, 2) at the start and the end of a recording.
+    """
+    best = int(np.argmin(costs))
+    away_s, rise = np.abs(offsets_s - offsets_s[best]).reshape(len(costs), -1).max(axis=1), costs - costs[best]
+    if np.any(rise[away_s > apart_s] < margin):
+        return None
+    return best, float(np.hypot(away_s[rise < 0.5].max(), _LAG_SIGMA_S))
 
 
 @dataclass(frozen=True, slots=True)
@@ -548,9 +564,9 @@ def fit_offset_to_track(photo_s: Floats, photo_m: Floats, track_s: Floats, track
     if not len(coarse):
         return "the log's track is too short to match the photos to it"
     costs = np.concatenate([costs_m2(coarse[start : start + _BLOCK]) for start in range(0, len(coarse), _BLOCK)])
-    fine = np.arange(-_STEP_S, _STEP_S, _FINE_S) + coarse[np.argmin(costs)]
-    best_s, least_m2 = float(fine[np.argmin(costs_m2(fine))]), float(costs_m2(fine).min())
-    (apart_m,) = distances_m(np.array([best_s]))
+    fine = np.arange(-_APART_S, _APART_S, _FINE_S) + coarse[np.argmin(costs)]
+    offsets_s, costs = np.append(coarse, fine), np.append(costs, costs_m2(fine))
+    (apart_m,) = distances_m(offsets_s[[np.argmin(costs)]])
     inside = apart_m < _FARTHEST_M
     if np.count_nonzero(inside) < max(FEWEST_MATCHES, np.count_nonzero(np.isfinite(apart_m)) / 2):
         return f"the photo positions are {np.median(apart_m[np.isfinite(apart_m)]):.0f} m from the track at best"
@@ -559,14 +575,9 @@ def fit_offset_to_track(photo_s: Floats, photo_m: Floats, track_s: Floats, track
     if not np.any(speed > _LEAST_SPEED_M_S):
         return "the vehicle hardly moved, so positions cannot show the clock offset"
     sigma_m = max(float(np.median(apart_m[inside])) / np.sqrt(2.0 * np.log(2.0)), _LEAST_SIGMA_M)
-    # One sigma is the shift that makes the positions less likely by half a unit of log-odds.
-    shifts = np.geomspace(_FINE_S, _APART_S, 40)
-    rises_m2 = np.minimum(costs_m2(best_s - shifts), costs_m2(best_s + shifts)) - least_m2
-    sigma_s = float(np.hypot(shifts[rises_m2 > sigma_m**2].min(initial=_APART_S), _LAG_SIGMA_S))
-    rivals = costs[np.abs(coarse - best_s) > _APART_S]
-    if sigma_s > _APART_S / 2.0 or np.any(rivals - least_m2 < 2.0 * _MARGIN * sigma_m**2):
+    if not (found := choose_offset(offsets_s, 0.5 * costs / sigma_m**2, _APART_S)):
         return "several offsets fit the photo positions equally well"
-    return TrackOffset(best_s, sigma_s, int(np.count_nonzero(inside)))
+    return TrackOffset(float(offsets_s[found[0]]), found[1], int(np.count_nonzero(inside)))
 
 
 # --- by a given offset

@@ -24,6 +24,7 @@ from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.log_checks import suggest_mount
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import admit_without_attitude, orient_tables
 from pipeline.orientation.video_timing import align_videos
 from pipeline.readers.files import as_list, find_logs, find_videos
@@ -33,7 +34,7 @@ from pipeline.readers.photos.pose_accuracy import local_sigmas
 from stages.runs.settings import IngestConfig, MountConfig
 
 
-def run(config: IngestConfig, context: Context) -> str:
+def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:
     """Reads all input files and writes the tables; `frames` has the reason why an image is not usable."""
     mount = _mount(config.mount)
     calibration = read_calibration(config.camera) if config.camera else None
@@ -50,7 +51,7 @@ def run(config: IngestConfig, context: Context) -> str:
         position_epoch=config.position_epoch,
     )
     sources = read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader)
-    sources = align_videos(context, sources)
+    sources = align_videos(context, sources, options)
     lines = [source.streams for source in sources]
     extracted = context.output_path("images")
     images = extract_stream_images(
@@ -65,9 +66,9 @@ def run(config: IngestConfig, context: Context) -> str:
         lines,
         {record.location: stamp for record, stamp in images},
         clock_offset_s,
-        partial(correct_clock_offset, context),
+        partial(correct_clock_offset, context, options=options),
         assignment.mark_by_photo,
-        partial(measure_candidates, context),
+        partial(measure_candidates, context, options=options),
     )
     found = build_tables(
         admit_without_attitude(placed.records),
@@ -94,8 +95,8 @@ def run(config: IngestConfig, context: Context) -> str:
     context.check_later_stages(facts)
     problems = [record.pose_problem for record in placed.records]
     files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
-    frames, fixed = find_fixed_content(context, found.frames, files(found.frames), extracted)
-    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems)
+    frames, fixed = find_fixed_content(context, found.frames, files(found.frames), extracted, options)
+    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options)
     for text in (*fixed, *oriented.warnings):
         context.warn(text)
     if not oriented.verdicts:

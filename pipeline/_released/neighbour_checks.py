@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 from scipy.optimize import least_squares
 from scipy.spatial.transform import Rotation
 
+from pipeline._released.orientation import MatchedRays, measure_pair
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
@@ -26,7 +27,7 @@ from pipeline.geometry.rotations import (
 )
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.images.image_files import image_files
-from pipeline.orientation.scene_distance import MatchedRays, combine_pairs, measure_pair
+from pipeline.orientation.scene_distance import combine_pairs
 from pipeline.orientation.view_graph import ViewGraph
 
 # Largest error of a correct rotation: a few degrees, from the attitude of a fixed wing.

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import numpy as np
 
+from pipeline._released.orientation import Reconstruction
 from pipeline._released.work import orient_frames
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.ingest_tables import IngestTables
-from pipeline.orientation.alignment import Reconstruction
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import orient
 from pipeline.orientation.oriented_tables import admit_without_attitude

@@ -19,19 +19,20 @@ from pipeline.images import pattern_search as search
 from pipeline.images.cache import read_luminance
 from pipeline.images.fixed_pattern import FixedPattern, subtract_offsets
 from pipeline.images.image_files import RUN_IMAGES, ImageFile
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.photos.image_decoding import halve_to
 
 # Among fewer places, edges of the ground agree by chance.
 _FEWEST_PLACES = 12
-# So many places decide whether anything is fixed; more would only cost time.
+# The search for fixed content compares this many places; more would only cost time.
 _SEARCH_PLACES = 16
-# A pattern is the mean of at most so many photos. A seventh of their noise stays in it.
+# A pattern is the mean of at most this many photos. A seventh of their noise stays in it.
 _PATTERN_PLACES = 48
 # With fewer places between two calibrations of a sensor, their mean holds too much of the ground.
 _FEWEST_OF_STRETCH = 8
-# Photos are from one place if they are nearer than so many sigmas of their positions.
+# Photos are from one place if they are nearer than this many sigmas of their positions.
 _APART_SIGMAS = 3.0
-# The search halves the photos as often as their longer side keeps so many pixels.
+# The search halves the photos as often as their longer side keeps this many pixels.
 _SEARCH_PX = 480
 _SHARD = 16
 
@@ -60,7 +61,7 @@ class _CameraPhotos:
 
 
 def find_fixed_content(
-    work: Work, frames: pa.Table, images: Mapping[str, ImageFile], folder: Path
+    work: Work, frames: pa.Table, images: Mapping[str, ImageFile], folder: Path, options: OrientationOptions = ALL_RULES
 ) -> tuple[pa.Table, list[str]]:
     """The frames with their `fixed_pattern`, and a warning for each camera that has one.
 
@@ -73,13 +74,13 @@ def find_fixed_content(
     patterns, warnings = dict[str, str](), []
     for camera_id in sorted(set(cameras.tolist())):
         own = (cameras == camera_id) & np.isfinite(centres_m).all(axis=1)
-        if np.count_nonzero(own) < _FEWEST_PLACES:
+        if not options.fixed_content or np.count_nonzero(own) < _FEWEST_PLACES:
             continue
         apart_m = _APART_SIGMAS * float(np.median(sigmas_m[own]))
         photos = _CameraPhotos([images[name] for name in names[own]], centres_m[own], apart_m, work.cache)
         # The orientation reports photos that cannot be read.
         with suppress(InputError):
-            if found := _search_camera(work, photos):
+            if found := _search_camera(work, photos, options):
                 for rows, pattern in found:
                     patterns |= dict.fromkeys(names[own][rows].tolist(), RUN_IMAGES + pattern.save(folder))
                 warnings.append(_describe(camera_id, [pattern for _, pattern in found]))
@@ -88,7 +89,7 @@ def find_fixed_content(
     return frames.set_column(index, frames.schema.field(index), column), warnings
 
 
-def _search_camera(work: Work, photos: _CameraPhotos) -> list[tuple[Ints, FixedPattern]]:
+def _search_camera(work: Work, photos: _CameraPhotos, options: OrientationOptions) -> list[tuple[Ints, FixedPattern]]:
     """Groups of photos, each with what is fixed in them; empty if nothing is."""
     rows = np.arange(len(photos.files))
     if len(files := photos.choose_places(rows, _SEARCH_PLACES)) < _FEWEST_PLACES:
@@ -100,7 +101,8 @@ def _search_camera(work: Work, photos: _CameraPhotos) -> list[tuple[Ints, FixedP
     obstacles = search.find_obstacles(sample, usual)
     if not search.shows_pattern(usual):
         return [] if obstacles is None else [(rows, FixedPattern(None, obstacles))]
-    return [(some, FixedPattern(offsets, obstacles)) for some, offsets in _find_stretches(work, photos)]
+    found = _find_stretches(work, photos) if options.pattern_stretches else [(rows, photos.estimate_offsets(rows))]
+    return [(some, FixedPattern(offsets, obstacles)) for some, offsets in found]
 
 
 def _find_stretches(work: Work, photos: _CameraPhotos) -> list[tuple[Ints, Singles]]:

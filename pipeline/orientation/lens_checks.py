@@ -10,64 +10,55 @@ import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.arrays import Floats
-from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, lens_parameters
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import look_straight_down
+from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
-from pipeline.orientation.model import Orientation
+from pipeline.orientation.model import DOWNWARD, Orientation, is_nadir
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
+from pipeline.refinement.flight.focal_length import is_determined
 
 Row = dict[str, Any]
-# A stated focal length is wrong beyond this factor.
-_WRONG_FOCAL = 1.25
-# The photos determine a focal length if they leave a smaller sigma, and do not all look straight down.
-_DETERMINED = 0.08
-# Sigma of a focal length from the photos, wide because refinement sees the same photos; and of one that rests on
-# ground as high as the take-off point.
-_FOUND_SIGMA, _TAKEOFF_SIGMA = 0.1, 0.2
-# The height above take-off overrules a doubtful focal length beyond this factor: two of its sigmas.
-_DOUBTFUL_HEIGHT = 1.5
-# Beside a trusted focal length, it gives a warning beyond this factor. Hills explain it as well as a wrong tag.
+# Sigma of a focal length from the photos, as a share. It is wide, because refinement sees the same photos.
+_FOUND_SIGMA = 0.1
+# The height above take-off questions a trusted focal length beyond this factor. Hills explain it as well.
 _SURPRISING_HEIGHT = 2.0
-# A camera looks down if the cosine of its tilt is higher.
-_DOWNWARD = 0.9
-# A lens is a fisheye below this k1, if its corner is this many focal lengths from the centre.
-_FISHEYE_K1, _FISHEYE_RADIUS = -0.15, 0.75
-# An action camera has straightened its photos above this k1 of the fisheye model, in which a pinhole has 1 / 3.
-_STRAIGHT_K1 = 0.2
+# The corner of a fisheye is at least this many focal lengths from the centre.
+_FISHEYE_RADIUS = 0.75
 # Least sigma of the principal point of a turned photo, as a share of its size.
 _TURNED_CENTRE = 0.015
 
 
-def revise_lenses(frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation) -> list[str]:
+def revise_lenses(
+    frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, options: OrientationOptions = ALL_RULES
+) -> list[str]:
     """Changes the rows of `cameras` whose lens the photos contradict; returns short phrases for what was replaced."""
     changed = []
     for camera_id, row in cameras.items():
         if not (own := _posed_frames(frames, camera_id, found)):
             continue
         name, guessed = own[0]["frame_id"], row["sigma_focal"] >= GUESSED_FOCAL_SIGMA
-        lens = _lens(name, found)
+        lens = found.flight.start_cameras()[name]
         radius = 0.5 * np.hypot(lens.width, lens.height) / lens.focal_px
         k1 = lens_parameters(lens)[LENS_PARAMETERS.index("k1")]
-        if row["model"] == "pinhole" and k1 < _FISHEYE_K1 and radius > _FISHEYE_RADIUS:
+        if row["model"] == "pinhole" and k1 < -options.other_model_k1 and radius > _FISHEYE_RADIUS:
             row.update(model="fisheye", distortion=[0.0] * 4, source=f"{row['source']}; fisheye from {SOURCE}")
             row["sigma_focal"] = max(row["sigma_focal"], _FOUND_SIGMA)
             changed.append(f"the lens model of {camera_id} (a fisheye)")
             continue
-        if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > _STRAIGHT_K1:
+        if row["model"] == "fisheye" and not any(row["distortion"]) and k1 > options.other_model_k1:
             row.update(model="pinhole", distortion=[], source=f"{row['source']}; straightened, from {SOURCE}")
             changed.append(f"the lens model of {camera_id} (no fisheye)")
             continue
-        is_nadir, by_height_px = _is_nadir(own, found), _focal_by_height(own, found)
-        doubtful = row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"
-        if not is_nadir and found.focal_sigmas.get(name, np.inf) <= _DETERMINED:
-            if not guessed and not _differ(lens.fx, row["fx"], _WRONG_FOCAL):
+        nadir, by_height_px = is_nadir(*_rotations(own, found)), _focal_by_height(own, found)
+        doubtful = nadir and row["sigma_focal"] >= DOUBTFUL_FOCAL_SIGMA and row["model"] != "fisheye"
+        if not nadir and is_determined(found.focal_sigmas.get(name, np.inf), GUESSED_FOCAL_SIGMA):
+            if not guessed and not _differ(lens.fx, row["fx"], options.wrong_focal_factor):
                 continue
             focal_px, sigma, source = lens.fx, _FOUND_SIGMA, SOURCE
         elif by_height_px and (
-            guessed or (doubtful and is_nadir and _differ(by_height_px, row["fx"], _DOUBTFUL_HEIGHT))
+            guessed or (doubtful and _differ(by_height_px, row["fx"], options.doubtful_focal_factor))
         ):
-            focal_px, sigma, source = by_height_px, _TAKEOFF_SIGMA, "the height above take-off"
+            focal_px, sigma, source = by_height_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off"
         elif guessed:
             raise _unknown_focal_error(own[0])
         else:
@@ -82,7 +73,7 @@ def warn_of_heights(frames: Sequence[Row], cameras: Mapping[str, Row], found: Or
     warnings = []
     for camera_id, row in cameras.items():
         own = _posed_frames(frames, camera_id, found)
-        focal_px = _focal_by_height(own, found) if own and _is_nadir(own, found) else None
+        focal_px = _focal_by_height(own, found) if own and is_nadir(*_rotations(own, found)) else None
         if focal_px and _differ(focal_px, row["fx"], _SURPRISING_HEIGHT):
             warnings.append(
                 f"the ground is {row['fx'] / focal_px:.2g} times as far below {camera_id} as the take-off point. "
@@ -98,32 +89,23 @@ def _posed_frames(frames: Sequence[Row], camera_id: str, found: Orientation) -> 
     return [frame for frame in frames if frame["camera_id"] == camera_id and frame["frame_id"] in posed]
 
 
-def _lens(name: str, found: Orientation) -> Camera:
-    """The lens that the tie points of a frame rest on."""
-    return found.flight.cameras[name] if found.is_confirmed else found.flight.first_poses[name].camera
-
-
-def _rotations(frames: Sequence[Row], poses: Mapping[str, CameraPose]) -> Floats:
-    return np.array([poses[frame["frame_id"]].rotation for frame in frames])
+def _rotations(frames: Sequence[Row], found: Orientation) -> Floats:
+    """(2, n, 3, 3) start rotations and logged rotations of some frames."""
+    both = found.flight.start_poses(), found.flight.logged_poses
+    return np.array([[poses[frame["frame_id"]].rotation for frame in frames] for poses in both])
 
 
 def _differ(one: float, other: float, factor: float) -> bool:
     return bool(abs(np.log(one / other)) >= np.log(factor))
 
 
-def _is_nadir(frames: Sequence[Row], found: Orientation) -> bool:
-    """Whether all photos look straight down. A wrong lens or a lone strip tilts first poses, so the log counts too."""
-    first, logged = (_rotations(frames, poses) for poses in (found.flight.start_poses(), found.flight.logged_poses))
-    return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > _DOWNWARD))
-
-
 def _focal_by_height(frames: Sequence[Row], found: Orientation) -> float | None:
     """The focal length in px that puts the ground at the height of the take-off point; None if nothing tells it."""
-    points, down = found.flight.tie_points, -_rotations(frames, found.flight.start_poses())[:, 2, 2] > _DOWNWARD
+    points, lenses = found.flight.tie_points, found.flight.start_cameras()
     # The ground is below trees and roofs.
     focals_px = [
-        _lens(name, found).fx * height_m / np.quantile(points[name][:, 2], 0.9)
-        for frame in compress(frames, down)
+        lenses[name].fx * height_m / np.quantile(points[name][:, 2], 0.9)
+        for frame in compress(frames, -_rotations(frames, found)[0, :, 2, 2] > DOWNWARD)
         if (name := frame["frame_id"]) in points and (height_m := frame["above_takeoff_m"] or 0.0) > 0.0
     ]
     return float(np.median(focals_px)) if focals_px else None

@@ -25,27 +25,27 @@ from pipeline.images.fixed_pattern import shows_scene
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import resize_quickly, to_full_pixels
 from pipeline.matching.features import Features, keep_features, mutual_matches, root_sift
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from pipeline.refinement.pair.relative_pose import IDEAL_CAMERA, poses_of_plane
 
 FEWEST_MATCHES = 15
 # More do not improve a first pose.
 _MOST_MATCHES = 150
 _RATIO = 0.82
-# The strongest features are compared first, which is quick. If they give so many matches, the others are not needed.
-_STRONGEST, _PLENTY = 600, 55
+# This many of the strongest features are compared first, which is quick.
+_STRONGEST = 600
 # Longer side of the small image, to which limits refer.
 _SMALL_PX = 640
 # Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.
 _LARGEST_ERROR_PX = 2.0
 # Usual epipolar error, as a share of the largest.
 _USUAL_ERROR = 0.2
-# A pose explains n matches as well as the best if its mean cost is higher by at most the first number, for the error
-# of the lens, plus the second over the root of n.
-_AS_GOOD = 0.05, 0.8
-# A second look needs so many matches within so many pixels of an affine map, which changes areas by a limited factor.
-_FEWEST_SEEDS, _SEED_PX, _LEAST_AREA = 5, 4.0, 0.08
+# A pose explains n matches as well as the best if its mean cost is higher by at most `_BY_LENS + _BY_CHANCE / sqrt(n)`.
+_BY_LENS, _BY_CHANCE = 0.05, 0.8
+# A second look needs `_FEWEST_SEEDS` matches that fit an affine map, which shrinks areas to at least `_LEAST_AREA`.
+_FEWEST_SEEDS, _LEAST_AREA = 5, 0.08
 _Described = tuple[Floats, Singles]
 """Pixels (n, 2) and RootSIFT descriptors of features."""
-_IDEAL_CAMERA = {"model": "SIMPLE_PINHOLE", "width": 1, "height": 1, "params": [1.0, 0.0, 0.0]}
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +131,7 @@ def link_photos(
     *,
     rectify: bool = False,
     kept: Path | None = None,
+    options: OrientationOptions = ALL_RULES,
 ) -> list[Link]:
     """The links of those pairs of ref and src that overlap; with `rectify`, a few matches get a second look.
 
@@ -160,32 +161,20 @@ def link_photos(
     links = []
     for ref, src in couples:
         counts = len(load(ref.file)[0]), len(load(src.file)[0])
-        link = None
-        if min(counts) > _STRONGEST:
-            link = _link_strongest(ref, src, *match(ref.file, src.file, _STRONGEST), _STRONGEST / min(counts))
-        link = link or fit_link(ref, src, *(matches := match(ref.file, src.file, max(counts))))
+        link, plenty = None, options.plenty_matches
+        if min(counts) > max(_STRONGEST, plenty):
+            matches = match(ref.file, src.file, _STRONGEST)
+            link = fit_link(ref, src, *matches, options) if len(matches[0]) >= plenty else None
+        if link and link.n_matches >= 0.7 * plenty:
+            link = replace(link, n_matches=round(link.n_matches * min(counts) / _STRONGEST))
+        else:
+            link = fit_link(ref, src, *(matches := match(ref.file, src.file, max(counts))), options)
         if link is None and rectify:
-            link = fit_link(ref, src, *_match_rectified(cache, ref, src, *matches))
+            seeds = _move_like_neighbours(*matches, options.shared_neighbours)
+            link = fit_link(ref, src, *_match_rectified(cache, ref, src, matches[0][seeds], matches[1][seeds]), options)
         links.append(link)
         count_item()
     return [link for link in links if link is not None]
-
-
-def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
-    """Fits the poses of links again, with other lenses of ref and src."""
-    return [
-        replace(
-            fit_link(ref, src, link.ref_px.astype(np.float64), link.src_px.astype(np.float64)) or link,
-            n_matches=link.n_matches,
-        )
-        for ref, src, link in jobs
-    ]
-
-
-def _link_strongest(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats, share: float) -> Link | None:
-    """The link from the matches (n, 2) among the strongest share of the features, if it is a strong one."""
-    link = fit_link(ref, src, ref_px, src_px) if len(ref_px) >= _PLENTY else None
-    return replace(link, n_matches=round(link.n_matches / share)) if link and link.n_matches >= 0.7 * _PLENTY else None
 
 
 def _on_scene(found: Features, photo: LinkedPhoto) -> Features:
@@ -211,11 +200,11 @@ def _match_rectified(
     cache: Path, ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats
 ) -> tuple[Floats, Floats]:
     """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines."""
-    seeds = _move_like_neighbours(ref_px, src_px)
-    ref_px, src_px = ref_px[seeds], src_px[seeds]
     if len(ref_px) < _FEWEST_SEEDS:
         return ref_px, src_px
-    affine, agree = cv2.estimateAffine2D(ref_px, src_px, ransacReprojThreshold=_SEED_PX * pixel_size(src.camera))
+    affine, agree = cv2.estimateAffine2D(
+        ref_px, src_px, ransacReprojThreshold=2.0 * _LARGEST_ERROR_PX * pixel_size(src.camera)
+    )
     if np.count_nonzero(agree) < _FEWEST_SEEDS or not _LEAST_AREA < np.linalg.det(affine[:, :2]) < 1.0 / _LEAST_AREA:
         return ref_px, src_px
     side, step = _SMALL_PX, 0.5 * pixel_size(ref.camera)
@@ -235,9 +224,11 @@ def _match_rectified(
     return _match(*described)
 
 
-def fit_link(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats) -> Link | None:
+def fit_link(
+    ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats, options: OrientationOptions = ALL_RULES
+) -> Link | None:
     """The link from matches (n, 2), the strongest first; None if too few agree with one pose."""
-    rows = np.flatnonzero(_move_like_neighbours(ref_px, src_px))
+    rows = np.flatnonzero(_move_like_neighbours(ref_px, src_px, options.shared_neighbours))
     some = rows[:_MOST_MATCHES]
     one, other = ref.camera.rays(ref_px[some]), src.camera.rays(src_px[some])
     known = np.isfinite(one + other).all(axis=1)
@@ -249,7 +240,8 @@ def fit_link(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats)
     fits = [intersect_rays(one, other @ pose.rotation.T, pose.centre) for pose in poses]
     counts = np.array([np.count_nonzero(error < limit) for _, error in fits])
     costs = np.array([np.log1p((np.fmin(error / limit, 1.0) / _USUAL_ERROR) ** 2).mean() for _, error in fits])
-    best = int(np.argmax(costs <= costs.min() + _AS_GOOD[0] + _AS_GOOD[1] / math.sqrt(len(some))))
+    as_good = _BY_LENS + _BY_CHANCE / math.sqrt(len(some)) if options.plausible_pose else 0.0
+    best = int(np.argmax(costs <= costs.min() + as_good))
     if counts[best] < FEWEST_MATCHES:
         return None
     (inverse_range, error), pose = fits[best], poses[best]
@@ -259,12 +251,12 @@ def fit_link(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats)
     return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, spread)
 
 
-def _move_like_neighbours(ref_px: Floats, src_px: Floats) -> Bools:
-    """(n,) matches with some of the same neighbours in both photos. Chance matches may fit a pose, but not this."""
+def _move_like_neighbours(ref_px: Floats, src_px: Floats, fewest: int) -> Bools:
+    """(n,) matches that share at least `fewest` of their six nearest neighbours in both photos."""
     if len(ref_px) < FEWEST_MATCHES:
         return np.zeros(len(ref_px), np.bool_)
     one, other = (np.asarray(cKDTree(pixels).query(pixels, 7)[1])[:, 1:] for pixels in (ref_px, src_px))
-    return np.sum(one[:, :, None] == other[:, None, :], axis=(1, 2)) >= 3
+    return np.sum(one[:, :, None] == other[:, None, :], axis=(1, 2)) >= fewest
 
 
 def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose, limit: float) -> list[CameraPose]:
@@ -274,7 +266,7 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
     """
     options = {"max_epipolar_error": limit, "min_iterations": 30, "max_iterations": 500}
     polish = {"loss_scale": _USUAL_ERROR * limit, "max_iterations": 25}
-    cameras = _IDEAL_CAMERA, _IDEAL_CAMERA
+    cameras = IDEAL_CAMERA, IDEAL_CAMERA
     best, report = poselib.estimate_relative_pose(other[:, :2], one[:, :2], *cameras, options, polish)
     good = np.flatnonzero(report["inliers"])
     found = []
@@ -285,7 +277,7 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
         starts = (
             (ref.rotation.T @ src.rotation, (src.centre - ref.centre) @ ref.rotation),
             (rotation_from_vector(np.array([0.0, 0.0, turn])), np.array([shift.real, shift.imag, 0.0])),
-            *_poses_of_plane(one[good], other[good], limit),
+            *poses_of_plane(one[good], other[good], limit),
         )
         for rotation, centre in starts:
             if np.isfinite(rotation).all() and centre.any():
@@ -293,16 +285,6 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
                 start.R, start.t = rotation, unit_vectors(centre)
                 found.append(poselib.refine_relative_pose(other[good, :2], one[good, :2], start, *cameras, polish)[0])
     return [CameraPose(np.array(pose.R), unit_vectors(np.array(pose.t))) for pose in (*found, best)]
-
-
-def _poses_of_plane(one: Floats, other: Floats, limit: float) -> list[tuple[Floats, Floats]]:
-    """Rotations and centres of src that explain the main plane of rays (n, 3). Samples of five often find only one."""
-    homography, agree = cv2.findHomography(other[:, :2], one[:, :2], cv2.RANSAC, limit, maxIters=60)
-    if not np.any(agree):
-        return []
-    solutions = zip(*cv2.decomposeHomographyMat(homography, np.eye(3))[1:], strict=True)
-    ahead = other.mean(axis=0)
-    return [(np.asarray(turn), np.ravel(shift)) for turn, shift, normal in solutions if ahead @ np.ravel(normal) > 0.0]
 
 
 def unit_vectors(vectors: Floats) -> Floats:

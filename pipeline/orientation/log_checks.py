@@ -25,12 +25,13 @@ from pipeline.geometry.rotations import (
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation.alignment import tilt_errors
 from pipeline.orientation.model import Orientation
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 
 SOURCE = "matches between photos"
-# A logged angle is wrong beyond this, and beyond so many sigmas. Refinement corrects smaller errors.
-_WRONG_RAD, _WRONG_SIGMAS = np.radians(10.0), 4.0
-# A logged position is wrong beyond so many times the usual error, and beyond this share of the scene's distance.
-_WRONG_POSITION, _WRONG_SHARE = 8.0, 0.15
+# A wrong value is off by more than `_WRONG_SIGMAS` sigmas; a position also by `_TIMES_USUAL` median errors of all.
+_WRONG_SIGMAS, _TIMES_USUAL = 4.0, 8.0
+# Quarter turns or a mount explain wrong attitudes if what they leave would not count as wrong.
+_WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 # One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
 OWN_SIGMA_RAD = np.radians(0.5)
 # One sigma of a position from the photos, as a share of the scene's distance.
@@ -59,7 +60,7 @@ class LogVerdict:
         return int(np.argmax(np.trace(turns, axis1=1, axis2=2) > 1.0 + 2.0 * np.cos(_WRONG_RAD)))
 
 
-def judge_log(found: Orientation) -> dict[str, LogVerdict]:
+def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> dict[str, LogVerdict]:
     """The verdict for each frame with a first pose."""
     first, logged = found.flight.first_poses, found.flight.logged_poses
     off_m = {name: float(np.linalg.norm(pose.centre - logged[name].centre)) for name, pose in first.items()}
@@ -67,11 +68,11 @@ def judge_log(found: Orientation) -> dict[str, LogVerdict]:
     for name, pose in first.items():
         given, offset = logged[name], logged[name].rotation.T @ pose.rotation
         sigma_rad = np.hypot(np.hypot(given.own.gimbal_rad, given.common.gimbal_rad), attitude_sigmas(found, name))
-        limit_rad = np.maximum(_WRONG_RAD, _WRONG_SIGMAS * sigma_rad)
+        limit_rad = np.maximum(np.radians(options.wrong_angle_deg), _WRONG_SIGMAS * sigma_rad)
         tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
         yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
-        least_m = max(_WRONG_SHARE * pose.distance_m, _WRONG_SIGMAS * given.common.position_m.max())
-        position = off_m[name] > max(_WRONG_POSITION * usual_m, least_m)
+        least_m = max(options.wrong_position_share * pose.distance_m, _WRONG_SIGMAS * given.common.position_m.max())
+        position = off_m[name] > max(_TIMES_USUAL * usual_m, least_m)
         verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
     return verdicts
 

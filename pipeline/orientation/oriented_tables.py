@@ -18,6 +18,7 @@ from pipeline.images.image_files import ImageFile
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
 from pipeline.orientation.model import Orientation, orient
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.scene_distance import combine_pairs
 from pipeline.readers.photos.photo_records import PhotoRecord
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
@@ -50,6 +51,7 @@ def orient_tables(
     images: Mapping[str, ImageFile],
     origin: EnuFrame | None,
     problems: Sequence[str],
+    options: OrientationOptions = ALL_RULES,
 ) -> OrientedTables:
     """Orients the usable frames; `problems` says for each frame why it has no attitude, if so.
 
@@ -64,17 +66,18 @@ def orient_tables(
 
     def orient_rows() -> Orientation:
         now = tables()
-        return orient(work, Flight.from_tables(now | {"frames": remove_geoid_slope(now["frames"]).take(order)}, images))
+        now["frames"] = remove_geoid_slope(now["frames"]).take(order)
+        return orient(work, Flight.from_tables(now, images), options)
 
     found, overruled = orient_rows(), []
-    if separate_turned_photos(rows, lenses, judge_log(found)):
+    if separate_turned_photos(rows, lenses, judge_log(found, options)):
         found = orient_rows()
     # The model of a lens is settled before its focal length.
     for _ in range(2):
-        if changed := revise_lenses(rows, lenses, found):
+        if changed := revise_lenses(rows, lenses, found, options):
             overruled += changed
             found = orient_rows()
-    verdicts = judge_log(found)
+    verdicts = judge_log(found, options)
     for row in rows:
         if verdict := verdicts.get(row["frame_id"]):
             correct_frame(row, verdict, found, origin)

@@ -1,7 +1,7 @@
 """Coarse poses of linked photos, from their relative poses and the logged positions.
 
-The rotations are averaged as in COLMAP's global mapper. To find positions from the photos alone, it needs points
-that three photos see; the logged positions also hold strips together that only pairs of photos connect.
+To find positions from the photos alone, COLMAP's global mapper needs points that three photos see. The logged
+positions also hold strips together that only pairs of photos connect.
 """
 
 from __future__ import annotations
@@ -10,13 +10,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
+from scipy.sparse import csr_matrix
+from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
 
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross, skew, vector_from_rotation
 from pipeline.orientation.alignment import align_baselines, level_directions
 from pipeline.orientation.links import Link
-from pipeline.orientation.rotation_averaging import average_rotations
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import LinearSystem
@@ -24,13 +26,12 @@ from pipeline.refinement.sparse_cholesky import LinearSystem
 # Of a link's rotation and direction, with a lens that is not calibrated.
 _LINK_SIGMA_RAD = np.radians(2.0)
 _TILT_SIGMA_RAD = np.radians(15.0)
-# Of each step, in sigmas.
-_ROBUST_SCALES = (20.0, 10.0, 5.0, 3.0, 2.0, 2.0, 2.0, 2.0)
-# A link is wrong beyond so many sigmas.
-_WRONG_SIGMAS = 8.0
-# A logged baseline contradicts a link if it is off by this share of its length, or so many times too long.
-_OFF_SHARE, _TOO_LONG = 0.6, 5.0
-_FEW_MISPLACED = 0.1
+# The robust scale of the links starts at `_WIDEST` sigmas, and halves with each step, down to that of all other terms.
+_STEPS, _WIDEST, _ROBUST_SCALE = 8, 20.0, 2.5
+# A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `_OFF_SIGMAS` of a position.
+_OFF_SHARE, _OFF_SIGMAS = 0.6, 4.0
+# A baseline counts as at most this many times as long as its link suggests.
+_LONGEST = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,9 @@ class CoarsePoses:
     n_contradicting: int  # Number of links that contradict the logged positions
 
 
-def fit_coarse_poses(links: Sequence[Link], logged: CameraPose, sigma_m: float) -> CoarsePoses:
+def fit_coarse_poses(
+    links: Sequence[Link], logged: CameraPose, sigma_m: float, options: OrientationOptions = ALL_RULES
+) -> CoarsePoses:
     """Fits a connected part to the log. Its links count the photos from 0; logged rotations may be NaN.
 
     `sigma_m` is that of a logged position against its neighbours.
@@ -55,12 +58,12 @@ def fit_coarse_poses(links: Sequence[Link], logged: CameraPose, sigma_m: float) 
     length_m = np.linalg.norm(baseline, axis=1)
     expected_m = spread * scene_distance(links, logged.centre)
     sigma_rad = _LINK_SIGMA_RAD * np.hypot(1.0, 3.0 * LEAST_SPREAD / np.maximum(spread, 1e-4))
-    rotation = average_rotations(ends, links)
+    rotation = chain_rotations(ends, links)
     total_rad = np.hypot(sigma_rad, sigma_m / np.maximum(length_m, 1e-6))
     rotation = align_baselines(_rotate(rotation[ref], direction), baseline, total_rad, rotation, logged.rotation)
 
     def distances_to_log(rotation: Floats) -> Floats:
-        along_m = np.minimum(length_m, _TOO_LONG * expected_m)
+        along_m = np.minimum(length_m, _LONGEST * expected_m)
         return np.linalg.norm(baseline - along_m[:, None] * _rotate(rotation[ref], direction), axis=1)
 
     graph = _PoseGraph(
@@ -71,9 +74,9 @@ def fit_coarse_poses(links: Sequence[Link], logged: CameraPose, sigma_m: float) 
     sigmas_m = np.full(len(rotation), noise_m)
     poses, errors = graph.solve(CameraPose(rotation, logged.centre), length_m, sigmas_m)
     excess_m = distances_to_log(poses.rotation) - _OFF_SHARE * length_m
-    wrong = excess_m > 4.0 * noise_m
+    wrong = excess_m > _OFF_SIGMAS * noise_m
     against, total = np.bincount(ends[wrong].ravel(), minlength=len(rotation)), np.bincount(ends.ravel())
-    misplaced = (against > 0.7 * total) & (against > 1)
+    misplaced = (against > options.misplaced_share * total) & (against > 1)
     loose = misplaced[ends].any(axis=1)
     if misplaced.any() and not loose.all():
         step, centre = expected_m[:, None] * _rotate(poses.rotation[ref], direction), poses.centre.copy()
@@ -82,11 +85,21 @@ def fit_coarse_poses(links: Sequence[Link], logged: CameraPose, sigma_m: float) 
             centre[k] = np.median(np.concatenate(places), axis=0)
         sigmas_m[misplaced] = np.inf
         poses, errors = graph.solve(CameraPose(poses.rotation, centre), np.where(loose, expected_m, length_m), sigmas_m)
-    too_long = ~loose & wrong & (length_m > _TOO_LONG * expected_m)
-    # Single wrong positions say nothing against the log as a whole.
-    excused = loose & (np.count_nonzero(misplaced) <= max(1.0, _FEW_MISPLACED * len(misplaced)))
-    contradicting = int(np.count_nonzero((excess_m > 4.0 * sigma_m) & ~excused))
-    return CoarsePoses(poses, (errors < _WRONG_SIGMAS) & ~too_long, misplaced, contradicting)
+    contradicting = int(np.count_nonzero(excess_m > _OFF_SIGMAS * sigma_m))
+    return CoarsePoses(poses, errors < options.false_link_sigmas, misplaced, contradicting)
+
+
+def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
+    """(n, 3, 3) rotations to the axes of the first camera, along the tree of the links with the most matches."""
+    count, lengths = int(ends.max()) + 1, [1.0 / (1.0 + link.n_matches) for link in links]
+    tree = minimum_spanning_tree(csr_matrix((lengths, tuple(ends.T)), (count, count)))
+    order, parent = breadth_first_order(tree, 0, directed=False)
+    steps = {(ref, src): link.ref_from_src for (ref, src), link in zip(ends.tolist(), links, strict=True)}
+    steps |= {(src, ref): step.T for (ref, src), step in steps.items()}
+    rotation = np.tile(np.eye(3), (count, 1, 1))
+    for photo in order[1:].tolist():
+        rotation[photo] = rotation[parent[photo]] @ steps[parent[photo], photo]
+    return rotation
 
 
 def _rotate(rotations: Floats, vectors: Floats) -> Floats:
@@ -110,7 +123,7 @@ class _PoseGraph:
         order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
         across_m = self.sigma_rad * length_m + 0.1 * sigma_m.min()
         errors = np.zeros(len(ref))
-        for scale in _ROBUST_SCALES:
+        for scale in np.maximum(_ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_STEPS)):
             system = LinearSystem(units, order)
             way = _rotate(poses.rotation[ref], self.direction)
             along = way[:, :, None] * way[:, None, :]
@@ -123,11 +136,11 @@ class _PoseGraph:
             rows[:, 3:, :3] = whitening @ skew(length_m[:, None] * way)
             rows[:, 3:, 3:6], rows[:, 3:, 9:] = -whitening, whitening
             turned = _add_robustly(system, self.ends, rows[:, :3], turn / _LINK_SIGMA_RAD, scale)
-            shifted = _add_robustly(system, self.ends, rows[:, 3:], _rotate(whitening, shift), min(scale, 3.0))
+            shifted = _add_robustly(system, self.ends, rows[:, 3:], _rotate(whitening, shift), _ROBUST_SCALE)
             # A short link between two noisy positions may still be right.
             errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m.min()))
             off = (poses.centre - self.position_m) / sigma_m[:, None]
-            _add_robustly(system, photos[:, None], np.eye(6)[3:] / sigma_m[:, None, None], off, 3.0)
+            _add_robustly(system, photos[:, None], np.eye(6)[3:] / sigma_m[:, None, None], off, _ROBUST_SCALE)
             level = self.level @ poses.rotation.swapaxes(1, 2) / _TILT_SIGMA_RAD
             rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
             _add_robustly(system, photos[:, None], rows, level[:, :, 2], 1.0)

@@ -15,7 +15,7 @@ from pipeline.pairing import PairingFrames, scene_inverse_depths, two_digits
 
 # Typical height of a mapping flight, used if neither log nor photos tell it.
 ASSUMED_ABOVE_GROUND_M = 50.0
-# The photos replace a logged height that differs by more than this factor, if their own error is below this share.
+# The photos replace a logged height that differs by the factor `_CONTRADICTION`, if their error is below `_CERTAIN`.
 _CONTRADICTION, _CERTAIN = 1.5, 0.15
 
 
@@ -46,16 +46,15 @@ class SceneExtent:
 def find_scene(usable: pa.Table, start: Flight, measured: MeasuredScene | Json, given_m: float | None) -> SceneExtent:
     """The height above ground from the configuration, the first poses, the log or the photos, in this order."""
     logged, up = (numpy_column(usable, name).astype(np.float64) for name in ("above_takeoff_m", "up_m"))
-    warning, is_assumed = "", False
-    measured = MeasuredScene.of(measured)
+    measured, warning, known = MeasuredScene.of(measured), "", logged > 0.0
     distance_m, ground_m = measured.distance_m, measured.above_ground_m
-    known = logged > 0.0
     median_m = float(np.median(logged[known])) if known.any() else 0.0
+    trusts_photos = bool(start.first_poses) or not median_m
+    if ground_m and not trusts_photos and require(measured.relative_error) < _CERTAIN:
+        trusts_photos = not 1.0 / _CONTRADICTION < median_m / ground_m < _CONTRADICTION
     if given_m is not None:
         above, source = np.full(len(up), given_m), "pair.above_ground_m"
-    elif start.first_poses and distance_m and not ground_m:
-        return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
-    elif ground_m and (start.first_poses or _contradicts(median_m, ground_m, require(measured.relative_error))):
+    elif trusts_photos and ground_m:
         # A frame near the ground, for example before take-off, still needs a height.
         above, source = np.maximum(up - np.median(up) + ground_m, 0.1 * ground_m), "measured from the photos"
         if median_m and not start.first_poses:
@@ -63,30 +62,20 @@ def find_scene(usable: pa.Table, start: Flight, measured: MeasuredScene | Json, 
                 f"height above ground: {ground_m:g} m from the photos is used, not {two_digits(median_m):g} m above "
                 "the take-off point. To change it: --set pair.above_ground_m=HEIGHT"
             )
+    elif trusts_photos and distance_m:
+        return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
     elif median_m:
         above, source = np.where(known, logged, median_m), "height above take-off"
-    elif distance_m:
-        return SceneExtent(np.full(len(up), np.inf), distance_m, "measured from the photos")
     else:
-        is_assumed = True
-        if len(up):
-            warning = (
-                f"the height above ground is unknown, and {ASSUMED_ABOVE_GROUND_M:g} m is assumed. To change it: "
-                "--set pair.above_ground_m=HEIGHT"
-            )
-        above, source = np.full(len(up), ASSUMED_ABOVE_GROUND_M), "assumed"
+        warning = (
+            f"the height above ground is unknown, and {ASSUMED_ABOVE_GROUND_M:g} m is assumed. To change it: "
+            "--set pair.above_ground_m=HEIGHT"
+        )
+        above = np.full(len(up), ASSUMED_ABOVE_GROUND_M)
+        return SceneExtent(above, ASSUMED_ABOVE_GROUND_M, "assumed", warning if len(up) else "", is_assumed=True)
     typical_m = float(np.median(above)) if len(above) else ASSUMED_ABOVE_GROUND_M
     # Before a facade, the scene is nearer than the ground.
-    return SceneExtent(
-        above, typical_m if ground_m or not distance_m else min(typical_m, distance_m), source, warning, is_assumed
-    )
-
-
-def _contradicts(logged_m: float, measured_m: float, relative_error: float) -> bool:
-    """Whether a measured height replaces the logged one; always if nothing is logged."""
-    if not logged_m:
-        return True
-    return relative_error < _CERTAIN and not 1.0 / _CONTRADICTION < logged_m / measured_m < _CONTRADICTION
+    return SceneExtent(above, typical_m if ground_m or not distance_m else min(typical_m, distance_m), source, warning)
 
 
 def pairing_frames(start: Flight, scene: SceneExtent) -> PairingFrames:

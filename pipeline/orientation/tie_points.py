@@ -11,12 +11,12 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Singles
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.orientation.links import Link
-from pipeline.orientation.scene_distance import MatchedRays, PairDistance, measure_pair
+from pipeline.orientation.scene_distance import PairDistance, measure_points
 from pipeline.refinement.feature_tracks import grid_cells
 
-# Rays at a smaller angle give no useful depth, unless it is so many times the error of rays and attitudes.
+# Rays give a depth at an angle above `_LEAST_PARALLAX_RAD`, or above `_LEAST_SIGMAS` errors of rays and attitudes.
 _LEAST_PARALLAX_RAD, _LEAST_SIGMAS = 0.01, 10.0
-# A photo keeps one tie point in each.
+# A photo keeps one tie point in each cell of this grid.
 _CELLS = (12, 9)
 
 
@@ -41,15 +41,14 @@ def intersect_links(links: Sequence[Link], flight: Flight) -> list[LinkPoints]:
         one, other, baseline = in_ref @ ref.rotation.T, in_src @ src.rotation.T, src.centre - ref.centre
         inverse_range, error = intersect_rays(one, other, baseline)
         usual = float(np.median(np.nan_to_num(error, nan=np.pi)))
-        good = (error <= 4.0 * usual) & (inverse_range > 0.0)
         sigma_rad = np.linalg.norm([usual, ref.own.gimbal_rad.max(), src.own.gimbal_rad.max()])
-        good &= np.linalg.norm(one - other, axis=1) > min(_LEAST_PARALLAX_RAD, _LEAST_SIGMAS * sigma_rad)
+        least_rad = min(_LEAST_PARALLAX_RAD, _LEAST_SIGMAS * sigma_rad)
+        good = (inverse_range > 0.0) & (np.linalg.norm(one - other, axis=1) > least_rad)
         points = one[good] / inverse_range[good, None]
         of_ref = np.column_stack([link.ref_px[good], points @ ref.rotation[:, 2]]).astype(np.float32)
         of_src = np.column_stack([link.src_px[good], (points - baseline) @ src.rotation[:, 2]]).astype(np.float32)
         ahead = of_src[:, 2] > 0.0
-        distance = measure_pair(MatchedRays(in_ref[good], in_src[good], ref, src))
-        found.append(LinkPoints(link, usual, of_ref[ahead], of_src[ahead], distance))
+        found.append(LinkPoints(link, usual, of_ref[ahead], of_src[ahead], measure_points(points[ahead], ref, src)))
     return found
 
 

@@ -21,39 +21,37 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.georeferencing.camera_clock import OFFSET_MARGIN, choose_offset
 from pipeline.georeferencing.camera_pose import LoggedTrack
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import SMALL_FEATURES, Link, LinkedPhoto, link_photos, unit_vectors
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.flight_log import NS_PER_S, nearest_index
 from pipeline.readers.interpolation import find_brackets, interpolate, rotations_at
 from pipeline.readers.photos.pose_accuracy import CONSUMER
 from pipeline.readers.video_recording import VideoRecording
 
-# The camera should move this share of its height in a step, which lasts between these times.
-_STEP_SHARE, _SHORTEST_STEP_S, _LONGEST_STEP_S = 0.15, 0.4, 3.0
-# Frames in a row, and how many such rows check the subtitles, or search them.
+# The camera should move this share of its height in a step.
+_STEP_SHARE = 0.15
+_SHORTEST_STEP_S, _LONGEST_STEP_S = 0.4, 3.0
+# Frames are linked in rows of `_ROW`. Checking the subtitles needs fewer rows than searching them.
 _ROW, _ROWS_TO_CHECK, _ROWS_TO_SEARCH = 9, 4, 30
 _FEWEST_STEPS = 6
-# The course of a step is compared with those so many steps before, so that wide curves show too.
+# The course of a step is compared with those 4 and 8 steps before, so that wide curves show too.
 _BEND_STEPS = (4, 8)
-# Sigmas of the length of a step and of the camera's turn, as a share; least sigma of an angle.
-_SIGMA_SHARE, _LEAST_SIGMA_RAD = 0.2, np.radians(4.0)
+# Sigma of the length of a step and of the camera's turn, as a share.
+_SIGMA_SHARE = 0.2
+_LEAST_SIGMA_RAD = np.radians(4.0)
 # While the camera turns more, a link may confuse a turn with a move.
 _STEADY_RAD = np.radians(10.0)
-# Sigma of a step in the subtitles: a length, and a share for the unknown path between two of them.
+# A step in the subtitles has the sigma `_NOISE_M`, plus `_NOISE_SHARE` of its length for the unknown path.
 _NOISE_M, _NOISE_SHARE = 0.3, 0.05
-# Errors in sigmas: the least usual one, a wrong one, and the largest that counts.
-_USUAL, _WRONG, _LARGEST = 0.4, 2.5, 4.0
-# With a larger share of wrong steps, a timing is doubtful, or it is ruled out.
-_DOUBTFUL_SHARE, _WRONG_SHARE = 0.1, 0.25
-# The values in subtitles may be late.
-_DELAYS_S = (0.0, 0.3, 0.6, 1.0)
-# Other timings must be less likely by this margin (log-odds), which grows with the root of the number of errors.
-_MARGIN, _MARGIN_PER_ROOT = 6.0, 1.0
+# In sigmas: the mean error counts as at least `_USUAL`, and one above `_WRONG` is wrong, however large it is.
+_USUAL, _WRONG = 0.4, 2.5
+# The values in subtitles may be late by this time.
+_LATEST_S = 1.0
 _OFFSET_STEP_S = 0.05
-# Usual speeds of edited videos. They are only tried to refuse one that is both trimmed and re-timed.
-_OTHER_RATES = (0.25, 0.5, 2.0 / 3.0, 0.8, 1.25, 1.5, 2.0, 3.0, 4.0)
 # Drones end a video and its subtitles within this time and two subtitles.
 _USUAL_SPARE_S = 0.8
 
@@ -64,9 +62,7 @@ class _Steps:
 
     time_s: Floats  # (n, 2) start and end, after the first frame
     length: Floats  # (n,) over the distance of the scene
-    bend_rad: (
-        Floats  # (2, n) between the courses of an earlier step and this one; NaN if links between them are missing
-    )
+    bend_rad: Floats  # (2, n) from the course of an earlier step; NaN if links between them are missing
     turn_rad: Floats  # (n,) of the camera
 
 
@@ -78,33 +74,35 @@ class _Timing:
     rate: float = 1.0
 
 
-def align_videos(work: Work, sources: Sequence[LogSource]) -> list[LogSource]:
+def align_videos(work: Work, sources: Sequence[LogSource], options: OrientationOptions = ALL_RULES) -> list[LogSource]:
     """Puts the frames of videos at their times in the subtitles; raises an error if these are of another flight."""
     return [
-        _align(work, source, source.recording) if source.recording and source.streams.positions else source
+        _align(work, source, source.recording, options) if source.recording and source.streams.positions else source
         for source in sources
     ]
 
 
-def _align(work: Work, source: LogSource, video: VideoRecording) -> LogSource:
+def _align(work: Work, source: LogSource, video: VideoRecording, options: OrientationOptions) -> LogSource:
     track, spare_s = LoggedTrack.from_streams(source.streams), video.spare_s
-    steps = _measure_steps(work, video, track)
+    steps = _measure_steps(work, video, track, options)
     errors = partial(_errors, steps, source, video, track)
     lengths = f"the video lasts {video.duration_s:.1f} s, its subtitles {video.duration_s + spare_s:.1f} s"
     timing, notes, sigma_s, wrong = _stated_timing(video), [], 0.0, 0.0
     if timing is not None:
-        wrong = min(_wrong_share(errors(replace(timing, offset_s=delay_s))) for delay_s in _DELAYS_S)
+        delays_s = np.arange(0.0, _LATEST_S, _OFFSET_STEP_S).tolist()
+        wrong = min(_wrong_share(errors(replace(timing, offset_s=delay_s))) for delay_s in delays_s)
     moves = f"in {wrong:.0%} of the tested steps, the camera in the video moves otherwise than the subtitles say"
+    is_doubtful = wrong > options.doubtful_video_share
     if not spare_s:
-        if wrong > _WRONG_SHARE:
+        if wrong > options.wrong_video_share:
             raise _mismatch_error(source, moves)
-        if wrong > _DOUBTFUL_SHARE or video.dates_agree is False:
-            doubt = moves if wrong > _DOUBTFUL_SHARE else "the video was created at another time than its subtitles"
+        if is_doubtful or video.dates_agree is False:
+            doubt = moves if is_doubtful else "the video was created at another time than its subtitles"
             notes.append(f"{doubt}: check that they belong to this video")
-    elif found := _search(steps, video, errors):
+    elif found := _search(steps, video, errors, options):
         timing, sigma_s = found
         notes.append(f"{lengths}. By its images, {_describe(timing)}, within {sigma_s:.1f} s")
-    elif timing is not None and wrong <= _DOUBTFUL_SHARE:
+    elif timing is not None and not is_doubtful:
         sigma_s = abs(spare_s) if _ends_early(video) else 0.0
         notes.append(f"{lengths}. It is assumed that {_describe(timing)}")
     else:
@@ -172,7 +170,7 @@ def _heights_m(track: LoggedTrack) -> Floats:
     return np.fmax(getattr(track.stream, "above_home_m", np.nan), 10.0)
 
 
-def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack) -> _Steps:
+def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, options: OrientationOptions) -> _Steps:
     """Links rows of frames that are spread over the video."""
     time_ns = video.images.time_ns - video.images.time_ns[0]
     step_s = _STEP_SHARE * np.median(_heights_m(track)) / max(_speed_m_s(track), 1e-3)
@@ -181,7 +179,7 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack) -> _St
     rows = [numbers[first : first + _ROW] for first in range(0, len(numbers) - 1, _ROW - 1)]
     count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s else _ROWS_TO_CHECK)
     rows = [rows[k] for k in np.linspace(0, len(rows) - 1, count).round().astype(int)]
-    shards = work.map(partial(_link_rows, work.scratch, video), rows, shard=1, label="videos")
+    shards = work.map(partial(_link_rows, work.scratch, video, options), rows, shard=1, label="videos")
     links = [link for shard in shards for link in shard]
     cosines = [[_bend_cosine(links, k - back, k) for k in range(len(links))] for back in _BEND_STEPS]
     return _Steps(
@@ -202,7 +200,7 @@ def _bend_cosine(links: Sequence[Link], first: int, last: int) -> float:
     return float(direction @ links[last].direction)
 
 
-def _link_rows(scratch: Path, video: VideoRecording, rows: Sequence[Ints]) -> list[Link]:
+def _link_rows(scratch: Path, video: VideoRecording, options: OrientationOptions, rows: Sequence[Ints]) -> list[Link]:
     """Links each frame of one row to the frame before it."""
     (numbers,) = rows
     unknown, time_ns = CameraPose(np.full((3, 3), np.nan), np.zeros(3)), video.images.time_ns
@@ -212,7 +210,7 @@ def _link_rows(scratch: Path, video: VideoRecording, rows: Sequence[Ints]) -> li
             (file := Path(folder) / f"{number}{suffix}").write_bytes(data)
             camera = video.camera_at(int(time_ns[number]), None).camera
             photos.append(LinkedPhoto(number, ImageFile(str(file), hashlib.sha256(data).hexdigest()), camera, unknown))
-        return link_photos(Path(folder), SMALL_FEATURES, [(ref, src) for src, ref in pairwise(photos)])
+        return link_photos(Path(folder), SMALL_FEATURES, [pair[::-1] for pair in pairwise(photos)], options=options)
 
 
 def _angles_rad(rotations: Floats) -> Floats:
@@ -249,7 +247,7 @@ def _errors(steps: _Steps, source: LogSource, video: VideoRecording, track: Logg
     first, last = (rotations_at(gimbal if gimbal and np.ptp(gimbal.q_wxyz, axis=0).any() else None, t) for t in ends_ns)
     turn_rad = _angles_rad(np.swapaxes(first, -1, -2) @ last)
     turns = np.abs(turn_rad - steps.turn_rad) / np.hypot(_LEAST_SIGMA_RAD, _SIGMA_SHARE * turn_rad)
-    return np.minimum(np.column_stack([np.where(is_steady, lengths, np.nan), *bends, turns]), _LARGEST)
+    return np.minimum(np.column_stack([np.where(is_steady, lengths, np.nan), *bends, turns]), _WRONG)
 
 
 def _scale_to(logged_m: Floats, lengths: Floats) -> Floats:
@@ -262,10 +260,12 @@ def _scale_to(logged_m: Floats, lengths: Floats) -> Floats:
 
 def _wrong_share(errors: Floats) -> float:
     """The share of the known steps with a wrong length, bend or turn."""
-    return float((errors > _WRONG).any(axis=1).sum() / np.maximum(np.isfinite(errors).any(axis=1).sum(), 1))
+    return float((errors >= _WRONG).any(axis=1).sum() / np.maximum(np.isfinite(errors).any(axis=1).sum(), 1))
 
 
-def _search(steps: _Steps, video: VideoRecording, errors: partial[Floats]) -> tuple[_Timing, float] | None:
+def _search(
+    steps: _Steps, video: VideoRecording, errors: partial[Floats], options: OrientationOptions
+) -> tuple[_Timing, float] | None:
     """The one timing that fits the images, and its sigma, s; None if none or several fit."""
     if len(steps.length) < _FEWEST_STEPS:
         return None
@@ -275,23 +275,25 @@ def _search(steps: _Steps, video: VideoRecording, errors: partial[Floats]) -> tu
         low_s, high_s = sorted((0.0, logged_s - rate * video.duration_s))
         return [_Timing(at, rate) for at in np.linspace(low_s, high_s, 2 + int((high_s - low_s) / apart_s)).tolist()]
 
-    timings = [_Timing(rate=logged_s / video.duration_s), *shifts(1.0, max(_OFFSET_STEP_S, 0.05 * step_s))]
-    others = [
-        t for rate in _OTHER_RATES if rate * video.duration_s < logged_s for t in shifts(rate, 0.5 * rate * step_s)
-    ]
+    timings = [_Timing(rate=logged_s / video.duration_s), *shifts(1.0, _OFFSET_STEP_S * max(1.0, step_s))]
+    # Other speeds, three per doubling, are only tried to refuse a video that is both trimmed and re-timed.
+    thirds = np.arange(1, 3 * options.video_speed_doublings + 1)
+    rates = [rate for rate in np.exp2(np.append(-thirds, thirds) / 3).tolist() if rate * video.duration_s < logged_s]
+    others = [other for rate in rates for other in shifts(rate, 0.5 * rate * step_s)]
     found = ((np.nansum(some), np.count_nonzero(np.isfinite(some))) for some in map(errors, [*timings, *others]))
     total, count = np.array(list(found)).T
     mean = np.where(count > 0, total / np.maximum(count, 1), np.inf)
     best = int(np.argmin(mean[: len(timings)]))
-    if not count[best] or _wrong_share(errors(timings[best])) > _DOUBTFUL_SHARE:
+    if not count[best] or _wrong_share(errors(timings[best])) > options.doubtful_video_share:
         return None
     # The errors have long tails: their sum is the likelihood of a Laplace distribution.
-    cost = count[best] * (mean - mean[best]) / max(mean[best], _USUAL)
+    costs = count[best] * (mean - mean[best]) / max(mean[best], _USUAL)
     ends_s = np.array([(t.offset_s, t.offset_s + t.rate * video.duration_s) for t in [*timings, *others]])
-    apart_s = np.abs(ends_s - ends_s[best]).max(axis=1)
-    margins = np.full(len(cost), -1.0)
-    margins[: len(timings)] = max(_MARGIN, _MARGIN_PER_ROOT * np.sqrt(count[best]))
-    if np.any((apart_s > 1.5 * step_s) & (cost < margins)) or apart_s[: len(timings)].max() <= 1.5 * step_s:
+    apart_s = 1.5 * step_s
+    is_rival = np.abs(ends_s - ends_s[best]).max(axis=1) > apart_s
+    if np.any(costs[is_rival] < -1.0) or not is_rival[: len(timings)].any():
         return None
-    close_s = apart_s[: len(timings)][cost[: len(timings)] < 1.0].max()
-    return timings[best], float(np.hypot(close_s, _OFFSET_STEP_S))
+    # Chance lets the costs of a long video differ by the root of the number of its errors.
+    margin = max(OFFSET_MARGIN, np.sqrt(count[best])) if options.rival_timings else 0.0
+    chosen = choose_offset(ends_s[: len(timings)], costs[: len(timings)], apart_s, margin)
+    return (timings[best], chosen[1]) if chosen else None

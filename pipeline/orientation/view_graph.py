@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 
 import numpy as np
 from scipy.spatial import cKDTree
@@ -23,20 +23,17 @@ from pipeline.orientation.links import (
     cache_features,
     link_photos,
 )
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 
 _PHOTO_SHARD, _PAIR_SHARD = 2, 16
-# Each photo is tried with its nearest, and with the nearest in each direction, among so many.
-_NEAREST, _SECTORS, _AMONG = 4, 6, 64
-# One in so many photos checks the log between strips.
+# Each photo is tried with its `_NEAREST` neighbours, and with the nearest in each of `_SECTORS` directions.
+_NEAREST, _SECTORS = 4, 6
+# The search for neighbours ends at `_AMONG` photos. A weakly linked photo is tried with `_MORE` of them.
+_AMONG, _MORE = 64, 24
+# Every third photo checks the log between strips.
 _ACROSS_EVERY = 3
-# A photo with fewer links, or in a separate part, is tried with so many more neighbours.
-_ENOUGH_LINKS, _MORE = 3, 24
-# Pairs per separate part for that.
-_PER_PART = 120
-# Large features take twenty times as long. Their pairs: per photo of a part, per flight, and more per photo of it.
-_LARGE_PER_PHOTO, _LARGE_PER_FLIGHT, _LARGE_SHARE = 4, 10, 0.1
-# Photos further apart than this many distances of the scene do not look alike.
-_REACH = 1.5
+# Large features take twenty times as long. So a flight tries `_LARGE_PER_FLIGHT` pairs, plus `_LARGE_SHARE` per photo.
+_LARGE_PER_FLIGHT, _LARGE_SHARE = 10, 0.1
 # Below this spread, two photos do not show the direction of their baseline.
 LEAST_SPREAD = 0.02
 
@@ -77,12 +74,14 @@ class ViewGraph:
     undecoded: dict[int, str] = field(default_factory=dict)  # Why a photo cannot be read
     _tried: set[tuple[LinkFeatures, tuple[int, int]]] = field(default_factory=set)
     _extracted: set[tuple[LinkFeatures, int]] = field(default_factory=set)
+    options: OrientationOptions = ALL_RULES
 
     @classmethod
-    def of(cls, context: Work, log: Flight) -> ViewGraph:
+    def of(cls, context: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> ViewGraph:
         """The graph without links of a flight whose frames are in order of time."""
         poses = enumerate(log.logged_poses.items())
-        return cls(context, [LinkedPhoto(k, log.images[name], log.cameras[name], pose) for k, (name, pose) in poses])
+        photos = [LinkedPhoto(k, log.images[name], log.cameras[name], pose) for k, (name, pose) in poses]
+        return cls(context, photos, options=options)
 
     def link_in_sequence(self) -> None:
         """Tries each photo with the one before it."""
@@ -110,18 +109,10 @@ class ViewGraph:
             pairs += [(k, other) for other in chosen.tolist()]
         self._try(SMALL_FEATURES, pairs)
         degree = np.bincount(link_ends(self.links.values()).ravel(), minlength=len(near))
-        pairs = [
-            (k, other) for k in np.flatnonzero(degree < _ENOUGH_LINKS).tolist() for other in near[k][0][:_MORE].tolist()
-        ]
-        self._try(SMALL_FEATURES, chain(pairs, *(some[:_PER_PART] for some in self._bridges(near, 2 * _MORE))))
+        weak = np.flatnonzero(degree < self.options.enough_links).tolist()
+        self._try(SMALL_FEATURES, ((k, other) for k in weak for other in near[k][0][:_MORE].tolist()))
         left = _LARGE_PER_FLIGHT + int(_LARGE_SHARE * len(near))
-        while left > 0:
-            untried = (
-                [one for one in some if (LARGE_FEATURES, one) not in self._tried]
-                for some in self._bridges(near, _LARGE_PER_PHOTO)
-            )
-            if not (pairs := list(dict.fromkeys(some[0] for some in untried if some))[:left]):
-                break
+        while self.options.second_look and (pairs := self._find_bridges(near)[:left]):
             self._try(LARGE_FEATURES, pairs)
             left -= len(pairs)
 
@@ -132,7 +123,7 @@ class ViewGraph:
         places = centres[:, :2]
         count = range(1, min(_AMONG, len(places)) + 1)
         apart_m, others = (np.asarray(found) for found in cKDTree(places).query(places, list(count)))
-        near = (others != np.arange(len(places))[:, None]) & (apart_m <= _REACH * distance_m)
+        near = (others != np.arange(len(places))[:, None]) & (apart_m <= self.options.reach * distance_m)
         if np.isfinite(distance_m):
             axes = np.array([photo.logged.rotation[:, 2] for photo in self.photos])
             apart_m = np.hypot(
@@ -141,15 +132,17 @@ class ViewGraph:
         order = [row[near[k, row]] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
         return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
 
-    def _bridges(self, near: Sequence[tuple[Ints, Floats]], per_photo: int) -> list[list[tuple[int, int]]]:
-        """For each part, large ones first, the pairs that may join it to a larger one, the most promising first."""
+    def _find_bridges(self, near: Sequence[tuple[Ints, Floats]]) -> list[tuple[int, int]]:
+        """For each part, large ones first, the most promising new pair that may join it to a larger one."""
         part = label_parts(self.links.values(), len(near))
-        size, found = np.bincount(part)[part], dict[int, list[tuple[float, int, int]]]()
+        size, found = np.bincount(part)[part], dict[int, list[tuple[float, tuple[int, int]]]]()
         for k in np.argsort(-size, kind="stable").tolist():
             others, apart_m = near[k]
-            for row in np.flatnonzero((part[others] != part[k]) & (size[others] >= size[k]))[:per_photo]:
-                found.setdefault(part[k], []).append((apart_m[row], k, int(others[row])))
-        return [[(max(k, other), min(k, other)) for _, k, other in sorted(some)] for some in found.values()]
+            for row in np.flatnonzero((part[others] != part[k]) & (size[others] >= size[k]))[:_NEAREST]:
+                pair = max(k, int(others[row])), min(k, int(others[row]))
+                if (LARGE_FEATURES, pair) not in self._tried:
+                    found.setdefault(part[k], []).append((apart_m[row], pair))
+        return list(dict.fromkeys(min(some)[1] for some in found.values()))
 
     def _extract(self, extractor: LinkFeatures, indices: Iterable[int]) -> None:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]
@@ -163,10 +156,8 @@ class ViewGraph:
         new = [pair for pair in wanted if (extractor, pair) not in self._tried]
         self._tried.update((extractor, pair) for pair in new)
         self._extract(extractor, sorted({k for pair in new for k in pair}))
-        is_large = extractor == LARGE_FEATURES
-        work = partial(
-            link_photos, self.context.cache, extractor, rectify=is_large, kept=self.context.scratch / "links"
-        )
+        is_large, kept = extractor == LARGE_FEATURES, self.context.scratch / "links"
+        work = partial(link_photos, self.context.cache, extractor, rectify=is_large, kept=kept, options=self.options)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
         for links in self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps"):
             self.links |= {(link.ref, link.src): link for link in links}

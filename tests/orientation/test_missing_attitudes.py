@@ -14,8 +14,9 @@ import pytest
 
 from pipeline.flight import measured_poses_from_table
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
-from pipeline.orientation.alignment import Alignment, Reconstruction, align
+from pipeline.orientation.alignment import estimate_rotation
 from pipeline.simulation.flight import Trajectory, frame_id
 from pipeline.simulation.site import ORIGIN
 from tests.support.files.photo_files import exif_block, write_photo
@@ -92,40 +93,28 @@ def test_a_photo_of_another_place_gets_a_reason(survey: tuple[Path, Trajectory],
     assert "too few matches with other photos" in rows[-1]["problem"]
 
 
-def strip(yaw_deg: float, count: int = 12) -> tuple[Reconstruction, Floats, Floats]:
-    """A straight flight to the north with a camera that looks down; yaw 0 is the usual one, image top forward."""
-    rng = np.random.default_rng(1)
-    places = np.column_stack([np.zeros(count), 10.0 * np.arange(count), np.full(count, 60.0)])
-    rotations = np.tile(enu_from_cam(np.radians(yaw_deg), np.radians(-90.0), 0.0), (count, 1, 1))
-    turned = rotation_from_vector(np.array([0.4, -1.9, 0.8]))
-    part = Reconstruction(np.arange(count), 0.1 * places @ turned.T, turned @ rotations)
-    return part, places + rng.normal(0.0, 0.05, places.shape), rotations
+def estimate_for_strip(yaw_deg: float, first_off_m: float = 0.0) -> tuple[Floats, Floats] | str:
+    """A straight flight to the north that looks down, but is rolled by 20 deg; with yaw 0, the image top is forward."""
+    places = np.column_stack([np.zeros(12), 10.0 * np.arange(12), np.full(12, 60.0)])
+    rotations = np.tile(enu_from_cam(np.radians(yaw_deg), np.radians(-90.0), 0.0), (12, 1, 1))
+    logged = CameraPose(np.full_like(rotations, np.nan), np.random.default_rng(1).normal(places, 0.05))
+    logged.centre[0] += first_off_m
+    rolled = CameraPose(rotation_from_vector(np.radians([0.0, 20.0, 0.0])) @ rotations, places)
+    return estimate_rotation(rolled, logged, 0.3, np.radians(10.0))
 
 
-def test_a_level_camera_gives_the_rotation_about_a_single_strip() -> None:
-    part, positions, rotations = strip(0.0)
-    found = align(part, positions, 0.3)
-    assert isinstance(found, Alignment)
-    errors = np.degrees(vector_from_rotation(found.rotation @ part.rotations @ np.swapaxes(rotations, 1, 2)))
-    assert np.max(np.abs(errors)) < 1.0
+@pytest.mark.parametrize("first_off_m", [0.0, 40.0])
+def test_a_level_camera_gives_the_rotation_about_a_single_strip(first_off_m: float) -> None:
+    turn, covariance = estimate_for_strip(0.0, first_off_m)
+    assert np.degrees(vector_from_rotation(turn)) == pytest.approx([0.0, -20.0, 0.0], abs=0.5)
     # The assumption that the camera is level is worth a few degrees.
-    east, north, up = np.degrees(np.sqrt(np.diag(found.covariance)))
+    east, north, up = np.degrees(np.sqrt(np.diag(covariance)))
     assert 3.0 < north < 6.0
     assert max(east, up) < 1.0
 
 
 def test_a_single_strip_with_a_camera_turned_to_the_side_is_refused() -> None:
-    part, positions, _ = strip(90.0)
-    assert "on one line" in str(align(part, positions, 0.3))
-
-
-def test_one_wrong_position_does_not_turn_the_flight() -> None:
-    part, positions, rotations = strip(0.0)
-    positions[3] += (40.0, 0.0, 25.0)
-    found = align(part, positions, 0.3)
-    assert isinstance(found, Alignment)
-    errors = np.degrees(vector_from_rotation(found.rotation @ part.rotations @ np.swapaxes(rotations, 1, 2)))
-    assert np.max(np.abs(errors)) < 1.0
+    assert "on one line" in estimate_for_strip(90.0)
 
 
 @pytest.mark.real

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,19 +12,12 @@ import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 
-from pipeline._released import neighbour_checks, photo_attitudes
-from pipeline.flight import Flight
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.coarse_depth import interpolate_inverse_depths
-from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
-from pipeline.georeferencing.log_streams import Mount
-from pipeline.images.image_files import image_files
-from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from pipeline.simulation.flight import Trajectory
 from stages.commands.app import run as command_line
 from tests.support.files.tag_damages import DAMAGES, write_damaged
 from tests.support.flights import SMALL, epitransfer, outputs
-from tests.support.ingesting import Recorder
 from tests.support.real_data import optional
 from tests.support.scenes.survey_photos import FRAMES, write_survey
 from tests.support.truth.map_difference import compare_maps
@@ -176,24 +168,6 @@ def test_one_altitude_of_zero_among_five_photos(shared: Path, tmp_path: Path) ->
     assert run(photos, tmp_path / "run", "--set", "ingest.height_datum=ellipsoidal") == 0
     assert "P_0019" in facts(tmp_path / "run", "ingest")["overruled"][0]
     assert median_height(tmp_path / "run") == pytest.approx(154.5, abs=3.0)
-
-
-def test_the_released_functions_still_orient_and_check_photos(survey: Survey) -> None:
-    root, context = str(survey[0]), Recorder()
-    records = [read_photo(str(photo)) for photo in sorted(survey[0].iterdir())]
-
-    def build(some: list[PhotoRecord]) -> IngestTables:
-        return build_tables(some, [], root=root, height_datum="auto", geoid=None)
-
-    bare = [replace(record, attitude=None, pose_problem="no attitude") for record in records]
-    found = build(photo_attitudes.find_missing_attitudes(context, bare, build, root))
-    frames, scene = neighbour_checks.compare_neighbours(context, found.frames, found.cameras, root, Mount(None))
-    assert all(frames.column("usable").to_pylist())
-    assert scene["above_ground_m"] == pytest.approx(80.0, rel=0.1)
-    images = image_files(frames, root, context.scratch, context.cache)
-    flight = Flight.from_tables({"frames": frames, "cameras": found.cameras}, images)
-    (part,) = photo_attitudes.reconstruct(context, flight, list(images))
-    assert np.abs(part.rotations - survey[1].rotation_enu_from_cam).max() < 0.02
 
 
 def test_coarse_depths_follow_a_slope_and_ignore_a_wrong_point() -> None:

@@ -9,8 +9,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.poses import CameraPose
 from pipeline.orientation.links import Link
-from pipeline.orientation.pose_graph import fit_coarse_poses
-from pipeline.orientation.rotation_averaging import average_rotations
+from pipeline.orientation.pose_graph import chain_rotations, fit_coarse_poses
 from tests.support.scenes.survey_orientation import HEIGHT_M, true_poses, with_turned_pixels
 
 SIGMA_M, PHOTO = 0.5, 8
@@ -48,7 +47,7 @@ def assert_true(poses, truth=TRUTH):
 
 def test_exact_links_give_the_true_rotations_between_all_photos():
     links = links_of(TRUTH, 0.0)
-    found = average_rotations(np.array([(link.ref, link.src) for link in links]), links)
+    found = chain_rotations(np.array([(link.ref, link.src) for link in links]), links)
     assert angles_deg(found[0].T @ found, TRUTH.rotation[0].T @ TRUTH.rotation).max() < 1e-3
 
 
@@ -58,8 +57,7 @@ def test_wrong_links_turn_no_photo_even_if_they_are_the_strongest(seed):
     for row in rng.choice(len(links), len(links) // 12, replace=False):
         turn = Rotation.from_rotvec(rng.normal(0.0, 0.6, 3)).as_matrix()
         links[row] = replace(links[row], ref_from_src=turn @ links[row].ref_from_src, n_matches=500)
-    found = average_rotations(np.array([(link.ref, link.src) for link in links]), links)
-    assert angles_deg(found[0].T @ found, TRUTH.rotation[0].T @ TRUTH.rotation).max() < 0.2
+    assert_true(fit_coarse_poses(links, LOG, SIGMA_M).poses)
 
 
 @pytest.mark.parametrize(
@@ -95,11 +93,12 @@ def test_links_improve_noisy_positions():
 def test_a_misplaced_photo_is_named_and_put_back(off_m):
     centres = LOG.centre.copy()
     centres[PHOTO] += off_m
-    found = fit_coarse_poses(links_of(TRUTH), replace(LOG, centre=centres), SIGMA_M)
+    links = links_of(TRUTH)
+    found = fit_coarse_poses(links, replace(LOG, centre=centres), SIGMA_M)
     assert np.flatnonzero(found.misplaced).tolist() == [PHOTO]
     assert_true(found.poses)
     assert found.fitting.all()
-    assert found.n_contradicting == 0
+    assert 0 < found.n_contradicting <= sum(PHOTO in (link.ref, link.src) for link in links)
 
 
 def test_a_false_link_is_named_and_does_no_harm():

@@ -20,7 +20,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation
-from pipeline.orientation.scene_distance import MatchedRays, PairDistance, combine_pairs, measure_pair
+from pipeline.orientation.scene_distance import PairDistance, combine_pairs, measure_points
 from schemas import CAMERAS, FRAMES
 from stages.pair import run
 from stages.runs.settings import PairConfig
@@ -32,15 +32,10 @@ ROOM = {"distance_m": 3.0, "above_ground_m": None, "relative_error": 0.01}
 SIGMAS = PoseSigmas(np.full(3, 0.05), np.radians([0.25, 0.08, 0.08]))
 
 
-def rays_to(points: Floats, pose: MeasuredPose) -> Floats:
-    rays = (points - pose.centre) @ pose.rotation
-    return rays / np.linalg.norm(rays, axis=1, keepdims=True)
-
-
 def measured(points: Floats, *, up: float, step: float, pitch_deg: float) -> dict[str, float | None] | None:
     rotation = enu_from_cam(0.0, np.radians(pitch_deg), 0.0)
     poses = [MeasuredPose(rotation, np.array([0.0, y, up]), SIGMAS, SIGMAS) for y in (step, 0.0)]
-    pair = measure_pair(MatchedRays(rays_to(points, poses[0]), rays_to(points, poses[1]), *poses))
+    pair = measure_points(points - poses[0].centre, *poses)
     return combine_pairs([pair]) if pair else None
 
 

@@ -15,6 +15,7 @@ from pipeline.orientation.video_timing import align_videos
 from tests.support.files.flown_videos import RATE_HZ, FlownPath, write_flown_video, write_subtitles
 
 BENT = FlownPath([(0, -30, -20, 90), (9, 15, -20, 90), (12, 15, -5, 90), (22, -25, -5, 90)])
+CORNER = FlownPath([(0, -50, -30, 90), (14, 20, -30, 90), (28, 20, 40, 90)])
 STRAIGHT = FlownPath([(0, -50, 3, 90), (22, 50, 5, 90)])
 CIRCLE = FlownPath([(t, 25 * np.sin(t / 5), 25 * np.cos(t / 5), 90) for t in np.arange(0.0, 23.0, 0.1)])
 
@@ -35,6 +36,14 @@ def test_the_images_give_the_timing(tmp_path: Path, first_s: float, last_s: floa
     assert found.images is not None
     assert found.images.time_ns / 1e9 == pytest.approx(np.arange(first_s, last_s - 0.01, speed / RATE_HZ), abs=0.15)
     assert said in found.streams.log.losses[-1]
+
+
+@pytest.mark.slow
+def test_a_video_that_is_both_trimmed_and_slower_is_refused(tmp_path: Path) -> None:
+    video = write_flown_video(tmp_path / "a.MP4", CORNER.picture, 8.0, 19.0, speed=0.67)
+    write_subtitles(video, partial(CORNER.cue, gimbal=False), 0.0, 28.0)
+    with pytest.raises(InputError, match="E-VIDEO-13"):
+        align(video)
 
 
 @pytest.mark.slow

@@ -1,0 +1,181 @@
+"""Released parts of the orientation and of the refinement of a pair that no run uses."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import cv2
+import numpy as np
+from scipy import sparse
+from scipy.sparse.linalg import splu
+
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
+from pipeline.geometry.matches import MatchRays
+from pipeline.geometry.pair_fit import RelativePosePrior, fit_reweighted
+from pipeline.geometry.poses import CameraPose, MeasuredPose
+from pipeline.geometry.robust_fit import best_rotation
+from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
+from pipeline.orientation.alignment import estimate_rotation
+from pipeline.orientation.links import Link, LinkedPhoto, fit_link
+from pipeline.orientation.options import ALL_RULES
+from pipeline.orientation.pose_graph import chain_rotations
+from pipeline.orientation.scene_distance import PairDistance, measure_points
+from pipeline.refinement.pair.relative_pose import _agreement_limit, limit_leverage, poses_of_plane
+
+_FEWEST_ON_PLANE = 8
+# Poses farther from the log are ignored.
+_MOST_SIGMAS = 8.0
+_ROUNDS = 20
+# The first steps minimise the sum of the angles, which undoes a wrong link of the tree. Later ones ignore wrong links.
+_ABSOLUTE_STEPS, _ROBUST_STEPS = 20, 50
+_SMALL_RAD = np.radians(0.5)  # Smaller angles count as squares in the first steps
+_ROBUST_RAD = np.radians(5.0)  # Scale of Geman and McClure's weights
+_DONE_RAD = 1e-3
+_MOST_RAYS = 60
+
+
+@dataclass(frozen=True, slots=True)
+class MatchedRays:
+    """Matched rays of two neighbouring photos."""
+
+    in_ref: Floats  # (n, 3) of length 1, in the camera axes of ref
+    in_src: Floats  # (n, 3) of length 1, in the camera axes of src
+    ref: MeasuredPose
+    src: MeasuredPose
+
+    @property
+    def towards(self) -> Floats:
+        """(3,) unit vector from src to ref, ENU."""
+        towards = self.ref.centre - self.src.centre
+        return towards / max(float(np.linalg.norm(towards)), 1e-9)
+
+    def sample(self) -> MatchedRays:
+        """At most `_MOST_RAYS` of them."""
+        rows = np.unique(np.linspace(0, len(self.in_ref) - 1, _MOST_RAYS).astype(int))
+        return MatchedRays(self.in_ref[rows], self.in_src[rows], self.ref, self.src)
+
+
+def measure_pair(pair: MatchedRays) -> PairDistance | None:
+    """Triangulates matched rays with the logged poses; None if too few rays meet."""
+    in_ref, in_src = pair.in_ref @ pair.ref.rotation.T, pair.in_src @ pair.src.rotation.T
+    inverse_range, _ = intersect_rays(in_ref, in_src, pair.src.centre - pair.ref.centre)
+    meets = inverse_range > 0.0
+    return measure_points(in_ref[meets] / inverse_range[meets, None], pair.ref, pair.src)
+
+
+@dataclass(frozen=True, slots=True)
+class Reconstruction:
+    """Relative poses of photos that are connected by matches, in a frame of any scale and direction."""
+
+    rows: Ints  # (n,) indices of the photos
+    centres: Floats  # (n, 3) camera centres
+    rotations: Floats  # (n, 3, 3) from the camera to the reconstruction
+
+
+@dataclass(frozen=True, slots=True)
+class Alignment:
+    """The direction of a reconstruction."""
+
+    rotation: Floats  # (3, 3) ENU from the reconstruction
+    covariance: Floats  # (3, 3) of its error as a rotation vector in ENU, rad^2
+
+
+def align(part: Reconstruction, positions: Floats, sigma_m: float, logged: Floats | None = None) -> Alignment | str:
+    """Rotates a reconstruction so that its camera centres fit the logged positions, or says why this is not possible.
+
+    `positions` are (n, 3) ENU m; `sigma_m` is the least sigma of a position against the others; `logged` are
+    the logged rotations (n, 3, 3), NaN if unknown.
+    """
+    if len(positions) < 2:
+        return "too few of them overlap"
+    rotation, centres = _fit_similarity(part.centres, positions)
+    log = CameraPose(np.full_like(part.rotations, np.nan) if logged is None else logged, positions)
+    largest_rad = np.radians(ALL_RULES.largest_attitude_sigma_deg)
+    found = estimate_rotation(CameraPose(rotation @ part.rotations, centres), log, sigma_m, largest_rad)
+    return found if isinstance(found, str) else Alignment(found[0] @ rotation, found[1])
+
+
+def _fit_similarity(centres: Floats, positions: Floats) -> tuple[Floats, Floats]:
+    """The rotation from centres (n, 3) to positions (n, 3), and the moved centres; Umeyama with Cauchy's weights."""
+    weights = np.ones((len(centres), 1))
+    for _ in range(_ROUNDS):
+        ours, theirs = (points - np.sum(weights * points, axis=0) / weights.sum() for points in (centres, positions))
+        rotation = best_rotation(ours, weights * theirs)
+        turned = ours @ rotation.T
+        off = turned * np.sum(weights * turned * theirs) / max(np.sum(weights * ours**2), 1e-18) - theirs
+        distance_m = np.linalg.norm(off, axis=1, keepdims=True)
+        weights = 1.0 / (1.0 + (distance_m / max(2.0 * float(np.median(distance_m)), 1e-6)) ** 2)
+    return rotation, positions + off
+
+
+def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
+    """Fits the poses of links again, with other lenses of ref and src."""
+    return [
+        replace(
+            fit_link(ref, src, link.ref_px.astype(np.float64), link.src_px.astype(np.float64)) or link,
+            n_matches=link.n_matches,
+        )
+        for ref, src, link in jobs
+    ]
+
+
+def fit_minimal_samples(rays: MatchRays, prior: RelativePosePrior, rows: Ints, noise_factor: float) -> Floats:
+    """Errors (b, 6) from a few matches each, in `rows` (b, m), and the prior, as starting points.
+
+    `noise_factor` increases their sigmas, so that a few matches do not dominate the prior.
+    """
+
+    def weigh(found: EpipolarResiduals, _: int) -> tuple[Floats, bool]:
+        return (noise_factor * limit_leverage(found, prior)) ** -2.0, False
+
+    return fit_reweighted(rays.take(rows), prior, np.zeros((len(rows), 6)), weigh, 4, 0.0)[0]
+
+
+def compose_errors(step: Floats, error: Floats) -> Floats:
+    """Applies a rotation and shift (..., 6) after another."""
+    turn = compose_vectors(step[..., :3], error[..., :3])
+    return np.concatenate([turn, step[..., 3:] + error[..., 3:]], axis=-1)
+
+
+def find_homography(rays: MatchRays, threshold: float) -> tuple[Floats | None, Bools]:
+    """The homography src_from_ref that most matches agree with within a threshold on the image plane, and these."""
+    if len(rays.ref) < _FEWEST_ON_PLANE:
+        return None, np.zeros(len(rays.ref), np.bool_)
+    found, mask = cv2.findHomography(
+        np.ascontiguousarray(rays.ref[:, :2]), np.ascontiguousarray(rays.src[:, :2]), cv2.USAC_MAGSAC, threshold
+    )
+    agree = np.zeros(len(rays.ref), np.bool_) if mask is None else np.asarray(mask, np.bool_).reshape(-1)
+    return (None if found is None else np.asarray(found, np.float64)), agree
+
+
+def homography_errors(rays: MatchRays, prior: RelativePosePrior) -> Floats:
+    """(b, 6) errors of the logged relative pose from a homography decomposition, if the scene is a plane."""
+    limit = 2.0 * _agreement_limit(rays)
+    if np.count_nonzero(find_homography(rays, limit)[1]) < max(_FEWEST_ON_PLANE, 0.5 * len(rays.ref)):
+        return np.empty((0, 6))
+    errors = [prior.error_of(turn, way) for turn, way in poses_of_plane(rays.ref, rays.src, limit) if way.any()]
+    return np.array([error for error in errors if error @ prior.information @ error < _MOST_SIGMAS**2]).reshape(-1, 6)
+
+
+def average_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
+    """(n, 3, 3) rotations from connected cameras to the axes of the first; `ends` (m, 2) count the photos from 0.
+
+    Source: Chatterjee and Govindu, "Efficient and Robust Large-Scale Rotation Averaging", ICCV 2013.
+    """
+    ref_from_src = np.array([link.ref_from_src for link in links])
+    rotation = chain_rotations(ends, links)
+    rows = np.repeat(np.arange(len(ends)), 2)
+    incidence = sparse.csc_array((np.tile([-1.0, 1.0], len(ends)), (rows, ends.ravel())))[:, 1:]
+    for steps, is_robust in ((_ABSOLUTE_STEPS, False), (_ROBUST_STEPS, True)):
+        for _ in range(steps):
+            miss = vector_from_rotation(rotation[ends[:, 0]] @ ref_from_src @ rotation[ends[:, 1]].swapaxes(1, 2))
+            angle = np.linalg.norm(miss, axis=1)
+            weight = (1.0 + (angle / _ROBUST_RAD) ** 2) ** -2 if is_robust else 1.0 / np.maximum(angle, _SMALL_RAD)
+            weighted = incidence.T @ sparse.diags_array(weight)
+            turn = splu(sparse.csc_array(weighted @ incidence)).solve(weighted @ miss)
+            rotation[1:] = rotation_from_vector(turn) @ rotation[1:]
+            if np.abs(turn).max() < _DONE_RAD:
+                break
+    return rotation

@@ -1,0 +1,66 @@
+"""The rules of the orientation. They are no settings for users; docs/method.md shows what each earns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+from pipeline.engine.rules import rule
+
+
+@dataclass(frozen=True, slots=True)
+class OrientationOptions:
+    """The limits by which the orientation drops links and photos, overrules the log, or refuses a flight."""
+
+    # Removes a sensor's pattern, and masks a leg or a text, since they match themselves in every photo.
+    fixed_content: bool = rule(True, off=False)
+    # Finds a new pattern for each stretch of a flight, since a thermal camera calibrates itself.
+    pattern_stretches: bool = rule(True, off=False)
+    # With this many matches among the strongest features, the others are not compared. That saves time.
+    plenty_matches: float = rule(55, off=inf)
+    # A match must share this many of its six neighbours in both photos. Chance matches may fit a pose, but not this.
+    shared_neighbours: int = rule(3, off=0)
+    # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
+    plausible_pose: bool = rule(True, off=False)
+    # Photos further apart than this many distances of the scene are not matched, since they do not look alike.
+    reach: float = rule(1.5, off=inf)
+    # A photo with fewer links than this is tried with more neighbours.
+    enough_links: int = rule(3, off=0)
+    # Separate parts get larger features, and a second look with one photo warped to the other.
+    second_look: bool = rule(True, off=False)
+    # The log is the start of the later stages if its rays miss each other by less, deg. That saves time.
+    confirming_miss_deg: float = rule(0.6, off=0.0)
+    # A photo is placed by its links if more than this share of them contradict its position.
+    misplaced_share: float = rule(0.7, off=inf)
+    # A link that misses the coarse poses by more sigmas is false.
+    false_link_sigmas: float = rule(8.0, off=inf)
+    # A link is dropped if its rays miss each other by more under the first poses, in pixels of a 640 px image.
+    link_error_px: float = rule(2.0, off=inf)
+    # The log is of another flight if more than this share of the links contradict it, and photos end far from it.
+    other_flight_share: float = rule(0.15, off=inf)
+    # Photos get no attitudes if their positions leave a larger sigma, deg, as in a hover or on one line.
+    largest_attitude_sigma_deg: float = rule(10.0, off=inf)
+    # A focal length stays as given unless the photos determine it; small errors of the model would move it far.
+    hold_focal_length: bool = rule(True, off=False)
+    # A logged angle is replaced if it is off by more than this, deg, and by four sigmas.
+    wrong_angle_deg: float = rule(10.0, off=inf)
+    # A logged position is replaced if it is off by more than this share of the scene's distance, and by far more than
+    # the others.
+    wrong_position_share: float = rule(0.15, off=inf)
+    # A stated focal length is replaced if the photos determine one that differs by this factor.
+    wrong_focal_factor: float = rule(1.25, off=inf)
+    # The height above take-off replaces a doubtful focal length that differs by this factor: two of its sigmas.
+    doubtful_focal_factor: float = rule(1.5, off=inf)
+    # The lens model changes if k1 is beyond this, towards the other model. Fisheye and pinhole differ by 1 / 3.
+    other_model_k1: float = rule(0.17, off=inf)
+    # A video is refused if a larger share of its steps contradicts its subtitles.
+    wrong_video_share: float = rule(0.25, off=inf)
+    # With a larger share of such steps, a video gets a warning, and a timing from its images is not trusted.
+    doubtful_video_share: float = rule(0.1, off=inf)
+    # A trimmed video is refused if another start fits nearly as well, as along a straight line.
+    rival_timings: bool = rule(True, off=False)
+    # A trimmed video is refused if it fits better at another speed. Speeds are tried up to this many doublings.
+    video_speed_doublings: int = rule(2, off=0)
+
+
+ALL_RULES = OrientationOptions()

@@ -258,6 +258,7 @@ SUITE = Suite(
     {
         "deer": _flights("deer"),
         "lewis, chia": _flights("lewis", "chia"),
+        "parts of lewis": _flights("lewis,0-24", "lewis,16-40", "lewis,31-55"),
         "24 of seneca": _flights("seneca,8-32"),
         "time of chia": _flights("chia", keep_matches=False),
         "time of sheffield, h20t": _flights("sheffield", "h20t", keep_matches=False),
@@ -290,6 +291,9 @@ SUITE = Suite(
             _UNKNOWN, {"false links": ["rotation error deg", "error between neighbours deg"]}
         ),
         "link_error_px": Evidence(_UNKNOWN, {"false links": ["false links"]}),
+        "misled_share": Evidence(
+            _UNKNOWN, {"parts of lewis": ["rotation error deg"], "lewis, chia": ["rotation error deg"]}
+        ),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused", "photos off by 10 deg"]}),
         "largest_attitude_sigma_deg": Evidence(
             _UNKNOWN, {"positions 30 m off, no attitudes": ["photos off by 10 deg"]}

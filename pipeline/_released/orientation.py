@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import cv2
 import numpy as np
@@ -18,7 +18,7 @@ from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
 from pipeline.orientation.alignment import estimate_rotation
-from pipeline.orientation.links import Link, LinkedPhoto, fit_link
+from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES
 from pipeline.orientation.pose_graph import chain_rotations
 from pipeline.orientation.scene_distance import PairDistance, measure_points
@@ -108,17 +108,6 @@ def _fit_similarity(centres: Floats, positions: Floats) -> tuple[Floats, Floats]
         distance_m = np.linalg.norm(off, axis=1, keepdims=True)
         weights = 1.0 / (1.0 + (distance_m / max(2.0 * float(np.median(distance_m)), 1e-6)) ** 2)
     return rotation, positions + off
-
-
-def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
-    """Fits the poses of links again, with other lenses of ref and src."""
-    return [
-        replace(
-            fit_link(ref, src, link.ref_px.astype(np.float64), link.src_px.astype(np.float64)) or link,
-            n_matches=link.n_matches,
-        )
-        for ref, src, link in jobs
-    ]
 
 
 def fit_minimal_samples(rays: MatchRays, prior: RelativePosePrior, rows: Ints, noise_factor: float) -> Floats:

@@ -32,11 +32,16 @@ def estimate_rotation(
 
     Says why instead if a sigma is above `largest_rad`. `sigma_m` is the least sigma of a position against the others.
     """
+    # A wrong lens may leave the poses turned and shrunk, which says nothing against the positions.
     off_m = poses.centre - logged.centre
-    sigma_m = float(np.hypot(np.median(np.linalg.norm(off_m - np.median(off_m, axis=0), axis=1)) / np.sqrt(3), sigma_m))
-    spread, axes = np.linalg.eigh(np.cov(poses.centre.T, bias=True) * min(_INDEPENDENT_PHOTOS, len(poses.centre)))
+    off_m = np.linalg.norm(off_m - np.median(off_m, axis=0), axis=1)
+    usual = off_m <= 3.0 * max(float(np.median(off_m)), sigma_m)
+    ours, theirs = (at.centre[usual] - at.centre[usual].mean(axis=0) for at in (poses, logged))
+    ours = ours @ best_rotation(ours, theirs).T * np.linalg.norm(theirs) / np.linalg.norm(ours)
+    variance_m2 = np.median(np.mean((ours - theirs) ** 2, axis=1)) + sigma_m**2
+    spread, axes = np.linalg.eigh(np.cov(theirs.T, bias=True) * min(_INDEPENDENT_PHOTOS, len(theirs)))
     # A rotation about an axis moves the photos that are away from it.
-    information = np.maximum((spread.sum() - spread) / sigma_m**2, 1e-9)
+    information = np.maximum((spread.sum() - spread) / variance_m2, 1e-9)
     angle, sigma = _rotation_about_line(axes[:, 2], information[2], poses.rotation, logged.rotation)
     sigmas = np.array([*information[:2] ** -0.5, sigma])
     if np.max(sigmas[:2]) > largest_rad:

@@ -177,6 +177,12 @@ def link_photos(
     return [link for link in links if link is not None]
 
 
+def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
+    """Fits the poses of links again, with other lenses of ref and src."""
+    found = (fit_link(ref, src, link.ref_px.astype(float), link.src_px.astype(float)) for ref, src, link in jobs)
+    return [replace(new or link, n_matches=link.n_matches) for new, (_, _, link) in zip(found, jobs, strict=True)]
+
+
 def _on_scene(found: Features, photo: LinkedPhoto) -> Features:
     """The features that are clear of the photo's obstacles."""
     return found.take(np.flatnonzero(shows_scene(photo.file, found.pixels, (photo.camera.width, photo.camera.height))))

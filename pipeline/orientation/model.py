@@ -16,7 +16,7 @@ from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.geometry.rotations import look_straight_down
 from pipeline.orientation.alignment import estimate_rotation
-from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.pose_graph import fit_coarse_poses
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
@@ -38,7 +38,9 @@ _LEAST_SHARE = 0.01
 _FAR_SHARE = 0.2
 # Sigma of a match, in pixels of the small image.
 _SIGMA_PX = 0.7
-_TRACKS, _TRACK_SHARD = 80, 24
+# A link is misled if the cosine between its direction and that of the first poses is lower.
+_SAME_DIRECTION = 0.9
+_TRACKS, _SHARD = 80, 24
 # The robust scale of the adjustment starts at `_WIDEST` sigmas. It ends at a step or a gain per photo of `_DONE`.
 _WIDEST, _DONE = 40.0, 0.5
 # Factor by which matches overstate what they know of a lens: their errors are alike in all photos.
@@ -75,7 +77,34 @@ def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) 
         return Orientation(replace(log, tie_points=points), confirming, undecoded, is_confirmed=True)
     graph.link_neighbours()
     links = [link for _, link in sorted(graph.links.items())]
-    return replace(fit_model(context, log, links, options), undecoded=undecoded)
+    found = fit_model(context, log, links, options)
+    if sum(_is_misled(link, names, found.flight.first_poses) for link in links) > options.misled_share * len(links):
+        found = _fit_with_first_lenses(context, log, links, found, options)
+    return replace(found, undecoded=undecoded)
+
+
+def _is_misled(link: Link, names: Sequence[str], first: Mapping[str, FirstPose]) -> bool:
+    ref, src = first.get(names[link.ref]), first.get(names[link.src])
+    if not ref or not src or link.spread <= 2.0 * LEAST_SPREAD:
+        return False
+    return bool(unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION)
+
+
+def _fit_with_first_lenses(
+    context: Work, log: Flight, links: Sequence[Link], before: Orientation, options: OrientationOptions
+) -> Orientation:
+    """Fits links and model again, unless that orients fewer photos."""
+    given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
+    lenses = {given[name]: pose.camera for name, pose in before.flight.first_poses.items()}
+    better = replace(log, cameras={name: lenses.get(camera, camera) for name, camera in given.items()})
+    photos = ViewGraph.of(context, better).photos
+    jobs = [(photos[link.ref], photos[link.src], link) for link in links]
+    refitted = [link for some in context.map(refit_links, jobs, shard=_SHARD, label="overlaps") for link in some]
+    found = fit_model(context, better, refitted, options)
+    # The second fit may hold a focal length that the first has determined.
+    sigmas = {name: min(sigma, before.focal_sigmas.get(name, np.inf)) for name, sigma in found.focal_sigmas.items()}
+    found = replace(found, flight=replace(found.flight, cameras=log.cameras), focal_sigmas=sigmas)
+    return max(found, before, key=lambda fit: len(fit.flight.first_poses))
 
 
 def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> list[LinkPoints]:
@@ -94,7 +123,7 @@ def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> l
     ground_m = logged.centre[ends[:, 0], 2] - below_m
     uneven = np.abs(ground_m - np.nanmedian(ground_m)) > LEVEL_WITHIN * np.nanmedian(below_m)
     # Photos this close together cannot orient themselves, so the log is all that any scene has.
-    good = (miss_rad < 2.0 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
+    good = (miss_rad < 1.5 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
     is_confirmed = np.mean(good) >= _NEARLY_ALL and np.isin(ends, ends[good]).all()
     return [found[row] for row in np.flatnonzero(good & is_confirmed)]
 
@@ -225,18 +254,18 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
     covariances = held.covariances(state, held.solve(state, _WIDEST, _DONE, least_gain=_DONE * held.n_frames))
     # The photos may contradict the given distortion, as those of a fisheye do.
     sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))
-    free = free_focals(np.ones(len(given), np.bool_))
-    of_matches = free.linearise_matches(state, ROBUST_SCALE)
-    # A given focal length is as uncertain as stated, or as the step that the photos ask for.
-    step = focal_shares(free, free.linear_step(state, of_matches)[free.key_of_lens])
-    is_free = is_determined(focal_sigmas(free, of_matches), np.clip(step, given, GUESSED_FOCAL_SIGMA))
+    is_free = (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
     own = lenses.of_frame == np.arange(len(given))[:, None]
-    is_free &= [not is_nadir(state.placed.rotation[rows], logged[rows]) for rows in own]
-    is_free |= (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
+    if np.any(is_open := ~is_free & [not is_nadir(state.placed.rotation[rows], logged[rows]) for rows in own]):
+        free = free_focals(is_free | is_open)
+        of_matches = free.linearise_matches(state, ROBUST_SCALE)
+        # A given focal length is as uncertain as the step that the photos ask for.
+        step = focal_shares(free, free.linear_step(state, of_matches)[free.key_of_lens])
+        is_free |= is_determined(focal_sigmas(free, of_matches), np.minimum(step, GUESSED_FOCAL_SIGMA))
     if not is_free.any() and factors.max() == 1.0:
         return state, np.full(len(given), np.inf)
     free = free_focals(is_free)
-    return state, focal_sigmas(free, free.solve(state, 2.0 * ROBUST_SCALE, 0.1 * _DONE))
+    return state, focal_sigmas(free, free.solve(state, ROBUST_SCALE, _DONE))
 
 
 def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[TrackShard]:
@@ -245,9 +274,8 @@ def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[Tra
     by_ref: dict[str, list[Link]] = {name: [] for name in number}
     for link in links:
         by_ref[names[link.ref]].append(link)
-        by_ref[names[link.src]].append(
-            replace(link, ref=link.src, src=link.ref, ref_px=link.src_px, src_px=link.ref_px)
-        )
+        swapped = replace(link, ref=link.src, src=link.ref, ref_px=link.src_px, src_px=link.ref_px)
+        by_ref[names[link.src]].append(swapped)
     no_rays = MatchRays(*np.empty((3, 0, 3)))
 
     def inliers(link: Link) -> PairInliers:
@@ -257,7 +285,7 @@ def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[Tra
         return PairInliers(pair, link.n_matches, *pixels, no_rays, camera.focal_px, covariance)
 
     listed, shards = list(by_ref.values()), []
-    for start in range(0, len(listed), _TRACK_SHARD):
-        tracks = [build_tracks([*map(inliers, some)], number, _TRACKS) for some in listed[start : start + _TRACK_SHARD]]
+    for start in range(0, len(listed), _SHARD):
+        tracks = [build_tracks([*map(inliers, some)], number, _TRACKS) for some in listed[start : start + _SHARD]]
         shards.append(TrackShard.of(tracks, context.scratch / f"{start}.tracks"))
     return shards

@@ -27,7 +27,9 @@ from pipeline.refinement.sparse_cholesky import LinearSystem
 _LINK_SIGMA_RAD = np.radians(2.0)
 _TILT_SIGMA_RAD = np.radians(15.0)
 # The robust scale of the links starts at `_WIDEST` sigmas, and halves with each step, down to that of all other terms.
-_STEPS, _WIDEST, _ROBUST_SCALE = 8, 20.0, 2.5
+_WIDEST, _ROBUST_SCALE = 20.0, 2.5
+# A false link in the tree turns many photos, and they need many steps to return.
+_MOST_STEPS = 40
 # A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `_OFF_SIGMAS` of a position.
 _OFF_SHARE, _OFF_SIGMAS = 0.6, 4.0
 # A baseline counts as at most this many times as long as its link suggests.
@@ -123,7 +125,7 @@ class _PoseGraph:
         order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
         across_m = self.sigma_rad * length_m + 0.1 * sigma_m.min()
         errors = np.zeros(len(ref))
-        for scale in np.maximum(_ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_STEPS)):
+        for scale in np.maximum(_ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_MOST_STEPS)):
             system = LinearSystem(units, order)
             way = _rotate(poses.rotation[ref], self.direction)
             along = way[:, :, None] * way[:, None, :]
@@ -145,8 +147,10 @@ class _PoseGraph:
             rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
             _add_robustly(system, photos[:, None], rows, level[:, :, 2], 1.0)
             system.damp(1e-4)
-            step = system.solve()
-            poses = poses.perturb(np.array([step[k] for k in photos.tolist()]))
+            steps = np.array([*map(system.solve().get, photos.tolist())])
+            poses = poses.perturb(steps)
+            if scale == _ROBUST_SCALE and np.abs(steps[:, :3]).max() < _LINK_SIGMA_RAD:
+                break
         return poses, errors
 
 

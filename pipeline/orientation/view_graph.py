@@ -59,9 +59,8 @@ def split_parts(links: Sequence[Link], n_photos: int) -> Iterator[tuple[Ints, li
 def scene_distance(links: Iterable[Link], centres: Floats) -> float:
     """The usual distance of the scene in m, from the logged positions (n, 3); infinite if no link shows it."""
     wide = (link for link in links if link.spread > LEAST_SPREAD)
-    return float(
-        np.median([np.linalg.norm(centres[one.ref] - centres[one.src]) / one.spread for one in wide] or np.inf)
-    )
+    distances_m = [np.linalg.norm(centres[link.ref] - centres[link.src]) / link.spread for link in wide]
+    return float(np.median(distances_m or np.inf))
 
 
 @dataclass(slots=True)
@@ -126,9 +125,8 @@ class ViewGraph:
         near = (others != np.arange(len(places))[:, None]) & (apart_m <= self.options.reach * distance_m)
         if np.isfinite(distance_m):
             axes = np.array([photo.logged.rotation[:, 2] for photo in self.photos])
-            apart_m = np.hypot(
-                apart_m, distance_m * np.nan_to_num(np.linalg.norm(axes[others] - axes[:, None], axis=2))
-            )
+            turns = np.nan_to_num(np.linalg.norm(axes[others] - axes[:, None], axis=2))
+            apart_m = np.hypot(apart_m, distance_m * turns)
         order = [row[near[k, row]] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
         return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
 

@@ -11,7 +11,15 @@ from pipeline.geometry.rotations import enu_from_cam
 from pipeline.images.image_files import ImageFile
 from pipeline.matching.features import Features
 from pipeline.orientation import links
-from pipeline.orientation.links import SMALL_FEATURES, LinkedPhoto, LinkFeatures, fit_link, link_photos
+from pipeline.orientation.links import (
+    SMALL_FEATURES,
+    Link,
+    LinkedPhoto,
+    LinkFeatures,
+    fit_link,
+    link_photos,
+    refit_links,
+)
 
 CAMERA = Camera("pinhole", 640, 480, 450.0, 450.0, 319.5, 239.5)
 
@@ -56,3 +64,13 @@ def test_other_lenses_fit_the_kept_matches_and_give_the_same_link_as_new_ones(tm
     assert (again.spread, again.n_matches) == (new.spread, new.n_matches)
     assert np.array_equal(again.ref_px, new.ref_px)
     assert again.spread == pytest.approx(first.spread * 450.0 / 520.0, rel=0.05)
+
+
+def test_a_refitted_link_gets_the_pose_of_its_matches_and_keeps_their_number():
+    poses = [CameraPose(enu_from_cam(0.0, -np.pi / 2, 0.0), np.array([east, 0.0, 50.0])) for east in (0.0, 8.0)]
+    points = np.random.default_rng(0).uniform((-20, -20, 0), (25, 20, 8), (100, 3))
+    pixels = [CAMERA.project((points - pose.centre) @ pose.rotation) for pose in poses]
+    photos = [LinkedPhoto(k, ImageFile("", ""), CAMERA, pose) for k, pose in enumerate(poses)]
+    (found,) = refit_links([(*photos, Link(0, 1, *pixels, 400, np.eye(3), np.array([0.0, 1.0, 0.0]), 0.1))])
+    assert found.direction == pytest.approx([1.0, 0.0, 0.0], abs=0.01)
+    assert found.n_matches == 400

@@ -21,7 +21,6 @@ from pipeline._released.orientation import (
     fit_minimal_samples,
     homography_errors,
     measure_pair,
-    refit_links,
 )
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
@@ -31,12 +30,12 @@ from pipeline.geometry.poses import MeasuredPose
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector, vector_from_rotation
 from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.images.image_files import ImageFile, image_files
-from pipeline.orientation.links import Link, LinkedPhoto, unit_vectors
+from pipeline.images.image_files import image_files
+from pipeline.orientation.links import Link, unit_vectors
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from pipeline.simulation.flight import Trajectory
 from tests.support.ingesting import Recorder
-from tests.support.scenes.survey_orientation import COMMON, LENS, OWN, true_poses
+from tests.support.scenes.survey_orientation import COMMON, OWN, true_poses
 
 DOWN = enu_from_cam(0.0, -0.5 * np.pi, 0.0)
 REF, SRC = (MeasuredPose(DOWN, np.array([east, 0.0, 50.0]), OWN, COMMON) for east in (0.0, 8.0))
@@ -114,14 +113,6 @@ def test_wrong_links_turn_no_photo_even_if_they_are_the_strongest(seed: int) -> 
 def test_matched_rays_give_the_height_above_ground() -> None:
     found = measure_pair(MatchedRays(unit_vectors(IN_REF), unit_vectors(IN_SRC), REF, SRC))
     assert (found.below_m, found.level_share) == pytest.approx((50.0, 1.0))
-
-
-def test_a_refitted_link_gets_the_pose_of_its_matches() -> None:
-    photos = [LinkedPhoto(k, ImageFile("", ""), LENS, pose) for k, pose in enumerate((REF, SRC))]
-    link = Link(0, 1, LENS.project(IN_REF), LENS.project(IN_SRC), 400, np.eye(3), np.array([0.0, 1.0, 0.0]), 0.1)
-    (found,) = refit_links([(*photos, link)])
-    assert found.direction == pytest.approx([1.0, 0.0, 0.0], abs=0.01)
-    assert found.n_matches == 400
 
 
 def test_samples_and_the_homography_find_the_error_of_a_logged_pose() -> None:

@@ -303,18 +303,18 @@ def fit_relative_pose(matched: PairInliers, pose: RelativePose) -> RelativeFit:
     ahead = np.flatnonzero(in_front(rays, *prior.apply_error(best)))
     rays, ref_px = rays.take(ahead), matched.ref_px[ahead]
     found = run_gauss_newton(rays, prior, best[None], np.zeros(1))
-    scatter = max(split, _variance_inflation(rays, ref_px, prior, found.error[0], found.information[0]))
-    shared_rad = COMMON_SIGMA_PX / matched.focal_px
-    error, information = found.error[0], _with_shared_turn(found.information[0] / scatter, shared_rad)
-    moved = float(np.sqrt(error @ prior.information @ error))
-    scale = 1.0
+    residual, jacobian = _whiten_residuals(rays, prior, found.error[0])
+    weighted = jacobian / (1.0 + (residual[:, None] / CAUCHY_SCALE) ** 2)
+    sums = (np.arange(N_REF_CELLS)[:, None] == ref_cells(ref_px)) @ (weighted * residual[:, None])
+    scatter = max(split, variance_inflation(sums, found.information[0]))
+    pull = weighted.T @ (_residuals_by_lens(rays, prior, found.error[0]) - residual).T / scatter
+    moved, scale = float(np.sqrt(found.error[0] @ prior.information @ found.error[0])), 1.0
     if moved > FAR_SIGMAS:
         # The log's sigmas are too small: increase them until the distance is plausible.
-        scale = moved**2 / len(error)
-        wide = replace(prior, information=prior.information / scale)
-        again = run_gauss_newton(rays, wide, error[None], np.zeros(1))
-        error, information = again.error[0], _with_shared_turn(again.information[0] / scatter, shared_rad)
-    return RelativeFit(error, information, _pull_of_lens(rays, prior, error) / scatter, scale, moved)
+        scale = moved**2 / len(best)
+        found = run_gauss_newton(rays, replace(prior, information=prior.information / scale), found.error, np.zeros(1))
+    information = _with_shared_turn(found.information[0] / scatter, COMMON_SIGMA_PX / matched.focal_px)
+    return RelativeFit(found.error[0], information, pull, scale, moved)
 
 
 def _initial_errors(rays: MatchRays, prior: RelativePosePrior) -> Floats:
@@ -326,28 +326,11 @@ def _initial_errors(rays: MatchRays, prior: RelativePosePrior) -> Floats:
     return np.array([np.zeros(6), *(prior.error_of(rotation, way) for rotation, way in poses if way.any())])
 
 
-def _variance_inflation(
-    rays: MatchRays, ref_px: Floats, prior: RelativePosePrior, error: Floats, information: Floats
-) -> float:
-    """The factor by which the information of the matches is too large."""
-    found = linearise_epipolar(rays, *prior.apply_error(error))
-    residual = found.sine / found.sigma
-    weight = residual / (1.0 + (residual / CAUCHY_SCALE) ** 2)
-    gradient = weight[:, None] * found.jacobian / found.sigma[:, None]
-    members = np.arange(N_REF_CELLS)[:, None] == ref_cells(ref_px)
-    return max(1.0, variance_inflation(members @ gradient, information))
-
-
-def _pull_of_lens(rays: MatchRays, prior: RelativePosePrior, error: Floats) -> Floats:
-    if (lens := rays.lens) is None:
-        return np.zeros((6, 6))
-    residual, jacobian = _whiten_residuals(rays, prior, error)
-    # The rays (6, n, 3) after each lens error.
-    ref, src = (np.pad(change.transpose(2, 0, 1), ((0, 0), (0, 0), (0, 1))) for change in (lens.ref, lens.src))
-    moved = MatchRays(rays.ref + ref, rays.src + src, rays.noise)
-    change = _whiten_residuals(moved, prior, error)[0] - residual
-    weight = 1.0 / (1.0 + (residual / CAUCHY_SCALE) ** 2)
-    return (jacobian * weight[:, None]).T @ change.T
+def _residuals_by_lens(rays: MatchRays, prior: RelativePosePrior, error: Floats) -> Floats:
+    """(6, n) whitened residuals after each of the main lens errors."""
+    changes = (rays.lens.ref, rays.lens.src) if rays.lens else np.zeros((2, len(rays.ref), 2, 6))
+    ref, src = (np.pad(change.transpose(2, 0, 1), ((0, 0), (0, 0), (0, 1))) for change in changes)
+    return _whiten_residuals(MatchRays(rays.ref + ref, rays.src + src, rays.noise), prior, error)[0]
 
 
 def _with_shared_turn(information: Floats, sigma_rad: float) -> Floats:

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from pipeline._released.neighbour_checks import estimate_attitude_offset
+from pipeline._released.orientation import MatchedRays
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
-from pipeline.orientation.scene_distance import MatchedRays
 from pipeline.simulation.flight_truth import FlightTruth
 from tests.support.flights import epitransfer
 from tests.support.truth.careless_cases import CASES, Case, Flights, Result, depth_errors, run_case

@@ -169,8 +169,7 @@ def _measure_flight(case: str, options: OrientationOptions, folder: Path, *, kee
             found = orient_tables(work, frames, cameras, files(frames), origin, [""] * len(rows), options)
         except MissingInformationError:
             return {"refused": 1.0, "photos off by 10 deg": 0.0}
-        effort = {"CPU s": time.process_time() - start, "comparisons": len([*work.scratch.glob("links/*")])}
-        return {"refused": 0.0, **effort, **_compare(found, home / "run")}
+        return {"refused": 0.0, "CPU s": time.process_time() - start, **_compare(found, home / "run")}
 
 
 def _compare(found: OrientedTables, run: Path) -> Figures:
@@ -260,7 +259,6 @@ SUITE = Suite(
         "lewis, chia": _flights("lewis", "chia"),
         "parts of lewis": _flights("lewis,0-24", "lewis,16-40", "lewis,31-55"),
         "24 of seneca": _flights("seneca,8-32"),
-        "time of chia": _flights("chia", keep_matches=False),
         "time of sheffield, h20t": _flights("sheffield", "h20t", keep_matches=False),
         "time of single strips": _flights("sheffield,0-8", "h20t,0-8", keep_matches=False),
         "nadir flights": _flights("weedon", "brighton", "h20t"),
@@ -281,8 +279,10 @@ SUITE = Suite(
         "pattern_stretches": Evidence("deer", {"deer": ["photos linked", "links"]}),
         "plenty_matches": Evidence(_UNKNOWN, {"time of sheffield, h20t": ["CPU s"]}),
         "shared_neighbours": Evidence(_UNKNOWN, {"lewis, chia": ["error between neighbours deg"]}),
-        "plausible_pose": Evidence(_UNKNOWN, {"24 of seneca": ["parts", "error between neighbours deg"]}),
-        "reach": Evidence(_UNKNOWN, {"time of chia": ["comparisons", "CPU s"]}),
+        "plausible_pose": Evidence(
+            _UNKNOWN,
+            {"24 of seneca": ["error between neighbours deg"], "deer": ["photos off by 10 deg", "rotation error deg"]},
+        ),
         "enough_links": Evidence(_UNKNOWN, {"lewis, chia": ["links", "error between neighbours deg"]}),
         "second_look": Evidence(_UNKNOWN, {"lewis, chia": ["parts", "rotation error deg"]}),
         "confirming_miss_deg": Evidence(_UNKNOWN, {"time of single strips": ["CPU s"]}),

@@ -72,7 +72,7 @@ def correct_clock_offset(
     pairs = _link_in_order(context, photos, options) if has_attitudes else []
     if len(pairs) < _FEWEST_PAIRS:
         return match
-    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1) * _STEP_S
+    offsets = np.arange(-round(_REACH_S / _STEP_S), round(_REACH_S / _STEP_S) + 1, dtype=np.float64) * _STEP_S
     errors = np.array([_pair_errors(pairs, streams, match, offset) for offset in offsets.tolist()])
     # Unknown poses count as wrong ones.
     errors = np.nan_to_num(errors, nan=_LARGEST_ERROR_RAD)

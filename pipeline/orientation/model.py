@@ -220,8 +220,8 @@ def _adjust(
         sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
     flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
     problem = BundleProblem.from_flight(flight, _track_shards(context, log, links), run=context.map_each)
-    logged = np.array([log.logged_poses[name].rotation for name in priors])
-    (state, focal), lenses = _solve(problem, logged, options), problem.lenses
+    rotations = np.array([log.logged_poses[name].rotation for name in priors])
+    (state, focal), lenses = _solve(problem, rotations, options), problem.lenses
     adjusted = lenses.adjusted_cameras(state.lens)
     for k, (name, pose) in enumerate(log.first_poses.items()):
         camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)

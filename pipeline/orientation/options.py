@@ -22,8 +22,6 @@ class OrientationOptions:
     shared_neighbours: int = rule(3, off=0)
     # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
     plausible_pose: bool = rule(True, off=False)
-    # Photos further apart than this many distances of the scene are not matched, since they do not look alike.
-    reach: float = rule(1.5, off=inf)
     # A photo with fewer links than this is tried with more neighbours.
     enough_links: int = rule(3, off=0)
     # Separate parts get larger features, and a second look with one photo warped to the other.

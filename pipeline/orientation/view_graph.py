@@ -122,12 +122,11 @@ class ViewGraph:
         places = centres[:, :2]
         count = range(1, min(_AMONG, len(places)) + 1)
         apart_m, others = (np.asarray(found) for found in cKDTree(places).query(places, list(count)))
-        near = (others != np.arange(len(places))[:, None]) & (apart_m <= self.options.reach * distance_m)
         if np.isfinite(distance_m):
             axes = np.array([photo.logged.rotation[:, 2] for photo in self.photos])
             turns = np.nan_to_num(np.linalg.norm(axes[others] - axes[:, None], axis=2))
             apart_m = np.hypot(apart_m, distance_m * turns)
-        order = [row[near[k, row]] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
+        order = [row[others[k, row] != k] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
         return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
 
     def _find_bridges(self, near: Sequence[tuple[Ints, Floats]]) -> list[tuple[int, int]]:

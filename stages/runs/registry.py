@@ -41,7 +41,7 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        14,
+        15,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -60,7 +60,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        13,
+        14,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -71,7 +71,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        18,
+        19,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -83,7 +83,7 @@ _STAGES = (
     ),
     Stage(
         "depth",
-        10,
+        11,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),
@@ -92,7 +92,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        18,
+        19,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -105,7 +105,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        4,
+        5,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -117,7 +117,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        13,
+        14,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -143,7 +143,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        13,
+        14,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),

@@ -115,7 +115,7 @@ def _grid(camera: Camera, per_side: int) -> Floats:
 # Shorter baselines give no depth with usual poses; photos further apart see no common ground.
 _BASELINES = 0.04, 1.0
 _NEAREST, _FARTHEST = 0.15, 3.2
-# A baseline gives depth if it, and its parallax, are so many times their errors. Matches have this error.
+# A baseline gives depth if it and its parallax have `_LEAST_SIGMAS` of their errors. A match has `_MATCH_SIGMA_PX`.
 _LEAST_SIGMAS, _MATCH_SIGMA_PX = 10.0, 0.1
 
 
@@ -344,7 +344,7 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> P
     return replace(found, reason=reason)
 
 
-# Each photo keeps so many of its strongest overlaps, and so many separate sets of them connect the flight.
+# Each photo keeps its three strongest overlaps, and three separate sets of them connect the flight.
 _STRONGEST = 3
 # Number of pairs that support a lone overlap, and the least overlap of a pair that no tie points confirm.
 _BESIDE, LEAST_OVERLAP = 4, 0.15

@@ -15,10 +15,10 @@ from pipeline.geometry.poses import (
 )
 from pipeline.refinement.control.gcp_solver import PixelRays
 from pipeline.refinement.feature_tracks import load_stored
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.bundle_problem import _LEAST_DAMPING, ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import _rms
 from pipeline.refinement.flight.error_model import count_surplus, measure_common_inflation
-from pipeline.refinement.flight.noise_levels import estimate_own_factors
+from pipeline.refinement.flight.noise_levels import _own_factors
 from pipeline.refinement.flight.self_check import Difference, SelfCheck
 from pipeline.refinement.flight.systematic_errors import BAROMETER, POSITION, SystematicErrors
 from pipeline.refinement.sparse_cholesky import Covariances
@@ -215,6 +215,17 @@ def try_step(self: BundleProblem, state: AdjustmentState) -> tuple[dict[int, Flo
 def common_inflation(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
     """The factor by which the information is too large because all photos are distorted alike."""
     return measure_common_inflation(self, state, covariances)
+
+
+def estimate_own_factors(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
+    """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK."""
+    return _own_factors(problem, state, *covariances.of_rows((problem.log_keys(), problem.log_derivatives())))
+
+
+def relative_gain(self: BundleProblem, state: AdjustmentState) -> float:
+    """The share of the cost that the next step is expected to remove."""
+    _, _, gain = self._step(state, self._linearise(state, [ROBUST_SCALE], 0), _LEAST_DAMPING)
+    return gain / self._cost(state, [ROBUST_SCALE], 0, self.log_weights(state))
 
 
 def noise_factors(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:

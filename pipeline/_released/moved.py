@@ -260,6 +260,8 @@ MOVED = {
     "pipeline.refinement.cross_validation:compare_halves": "pipeline._released.adjustment",
     "pipeline.refinement.datum_shift": "pipeline.refinement.control.datum_shift",
     "pipeline.refinement.datum_shift:shift_to_control": "pipeline._released.poses",
+    "pipeline.refinement.flight.bundle_problem:BundleProblem.relative_gain": "pipeline._released.adjustment",
+    "pipeline.refinement.flight.noise_levels:estimate_own_factors": "pipeline._released.adjustment",
     "pipeline.refinement.flight.self_check:SelfCheck.facts": "pipeline._released.findings",
     "pipeline.refinement.flight.self_check:SelfCheck.lens_factor": "pipeline._released.findings",
     "pipeline.refinement.flight.self_check:describe_growth": "pipeline._released.findings",

@@ -21,13 +21,13 @@ UNCONFIRMED = "the depth jumps here, and no third photo confirms it"
 # Neighbours that are further from a plane, as a share of the depth, lie on two surfaces, or one of them moves.
 JUMP = 0.2
 _LEAST_PARALLAX_PX = 2.0
-# Two depths of a pixel contradict each other beyond so many sigmas of their matches. Errors of the poses widen this
-# limit, by up to the second factor.
+# Two depths of a pixel contradict each other beyond `_CONTRADICTION_SIGMAS` of their matches. Errors of the poses
+# widen this limit, by up to the factor `_WIDEST`.
 _CONTRADICTION_SIGMAS, _WIDEST = 6.0, 5.0
 # Fewer common pixels do not show how well two pairs usually agree.
 _FEWEST_COMMON = 10
 _NEIGHBOURS = 6
-# Neighbours that scatter by more than so many of their sigmas show a rough surface, and no longer their errors.
+# Neighbours that scatter by more than 3 of their sigmas show a rough surface, and no longer their errors.
 _ROUGH_SIGMAS = 3.0
 
 

@@ -21,9 +21,9 @@ _PLACES = 5
 _MORE_PLACES = 100
 # The share of the places that count as the worst.
 _WORST_SHARE = 0.05
-# Places with so many times the usual sigma do not count as typical.
+# Places with 4 times the usual sigma do not count as typical.
 _UNTYPICAL = 4.0
-# The typical error is that of about so many points.
+# The typical error is that of about 1,000,000 points.
 _MOST_POINTS = 1_000_000
 
 

@@ -16,7 +16,7 @@ CHI_SQUARE_LIMIT = 16.27
 # Sigma of the distance between two points that count as one, in pixel widths: neighbouring pixels are one width apart,
 # or three on ground seen at 20 degrees.
 _FOOTPRINTS = 1.5
-# After so many parts of a track, each further feature is a point of its own.
+# After 6 parts of a track, each further feature is a point of its own.
 _MOST_SPLITS = 6
 
 

@@ -381,7 +381,7 @@ def voxel_downsample(xyz: Floats, covariance: Floats, voxel_m: float) -> Ints:
     return order[starts_group(cubes[order])]
 
 
-# A point from one pair is doubtful if its sigma_local_m is above so many pixel widths.
+# A point from one pair is doubtful if its sigma_local_m is above 3 pixel widths.
 _DOUBTFUL_PX = 3.0
 # Largest distance from the surface of the neighbours for points from one, two and more pairs, as a share of the depth.
 _OFF_SURFACE = np.array([0.01, 0.05, JUMP])

@@ -8,7 +8,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 
-# Keys up to so many times their number index a table; larger ones are sorted.
+# Keys up to 8 times their number index a table; larger ones are sorted.
 _TABLE = 8
 
 

@@ -23,9 +23,9 @@ from pipeline.rasters.grid import Grid
 STEP_CELLS = 4.0
 """Smaller differences of height, in widths of a cell, are noise or slope; larger ones are walls."""
 REACH_CELLS = 48
-"""`fill_surface` looks so far."""
+"""The number of cells that `fill_surface` looks beyond a place."""
 
-# A layer of points is at least so many of their sigmas thick.
+# A layer of points is at least 4 of their sigmas thick.
 _LAYER_SIGMAS = 4.0
 _SMOOTHING_ROUNDS, _BLUR_ROUNDS = 24, 8
 # Up to this radius, in cells, a gap lies between neighbouring points and hides nothing.

@@ -45,7 +45,8 @@ _FOOT_M = 1.0
 _LEAST_SPIKE_M = 0.03
 # A car, as matching widens it. Dikes are longer.
 _WIDEST_BUMP_M, _HIGHEST_BUMP_M, _LARGEST_BUMP_M2 = 4.0, 2.5, 40.0
-# Land with this share of smooth points is open. There, nothing small lies so far below the lowest share of the points.
+# Land with `_OPEN_SHARE` of smooth points is open. There, nothing smaller than `_LARGEST_BURIED_M2` lies `_BURIED_M`
+# below the `_LOWEST_SHARE` of the points.
 _OPEN_SHARE, _LARGEST_BURIED_M2, _BURIED_M, _LOWEST_SHARE = 0.15, 100.0, 1.0, 0.05
 
 

@@ -47,7 +47,7 @@ _COARSE_CELLS, _MOST_COARSE_CELLS = 2.0, 2_000_000
 _BAY_CELLS = 8
 # Below a quarter, the outline keeps the corners of the coarse cells, and so every point.
 _LEAST_INSIDE = 0.24
-# In cells up to so many distances between the points, noise is filtered and walls are straightened.
+# In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
 # Below any point; infinity cannot be interpolated.
 _NO_FLOOR_M = -1e9

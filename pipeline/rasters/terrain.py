@@ -29,14 +29,14 @@ from pipeline.rasters.gridding import fill_gaps, find_outline, gap_distance, res
 from pipeline.rasters.ground import GROUND_M, find_ground
 from pipeline.rasters.surface import MOST_HEIGHTS, SIGMA_BAND, TILE_CELLS, cell_size, check_good_points, covered_tiles
 
-# Finer cells show grass, not terrain. A small site still gets so many cells across.
+# Cells below `_FINEST_M` show grass, not terrain. A small site still gets `_FEWEST_ACROSS` cells across.
 _FINEST_M, _FEWEST_ACROSS = 0.5, 100
 # Coarser cells cannot tell a hill from a house, so they get about one point each, not four.
 _COARSE_M = 3.0
-# A gap may be wider than any tile, so an overview of at most so many cells is filled as a whole.
+# A gap may be wider than any tile, so an overview of at most 2,000,000 cells is filled as a whole.
 _OVERVIEW_CELLS = 2_000_000
 _GROUND_TILE_CELLS = 640
-# A tile is filled with so many cells of the overview around it.
+# A tile is filled with 8 cells of the overview around it.
 _MARGIN_CELLS = 8
 # Bays of the map with up to this radius belong to it, in cells.
 _BAY_CELLS = 8

@@ -13,7 +13,7 @@ from scipy.ndimage import map_coordinates
 from pipeline.geometry.arrays import AnyArray, Singles
 from pipeline.rasters.gridding import STEP_CELLS, disc
 
-# Distances are in cells. A wall is followed so far to each side, and moves by less than so much.
+# A wall is followed for `_ALONG_CELLS` to each side, and moves by less than `_ACROSS_CELLS`.
 _ALONG_CELLS, _ACROSS_CELLS = 20, 4
 # The directions of one wall, and of the house around it, are averaged with these sigmas.
 _WALL_CELLS, _HOUSE_CELLS = 4.0, 16.0

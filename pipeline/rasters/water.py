@@ -13,11 +13,11 @@ from pipeline.rasters.gridding import gap_distance
 
 # Water is a gap of at least this radius, in metres and in cells. A trench with a shadow in it is narrower.
 _WATER_M, _WATER_CELLS = 4.0, 2.0
-# Reflections lie so near to the open water, and the shore is looked for so far from them.
+# Reflections lie within `_REFLECTION_M` of the open water, and the shore is looked for within `_SHORE_M` of them.
 _REFLECTION_M, _SHORE_M = 20.0, 40.0
 # A shore has points in all of 3 by 3 cells, and at most this slope.
 _SHORE_SLOPE = 0.25
-# Waves and noise reach so far below the shore.
+# Waves and noise reach 1 m below the shore.
 _BELOW_M = 1.0
 # If a larger share of the land lies below it, the "shore" is a roof or a terrace.
 _MOST_BELOW = 0.3

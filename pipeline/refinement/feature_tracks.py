@@ -99,9 +99,9 @@ def grid_cells(pixels: Floats, cells: tuple[int, int]) -> Ints:
 
 # Per ref frame. 200 well distributed tracks determine a pose to 0.01 px; more only cost time.
 MAX_TRACKS = 200
-# Of long tracks fewer are enough: so many observations per track of that number, and at least half of the tracks.
+# Fewer long tracks are enough: those with 3.5 x MAX_TRACKS observations together, but at least half of MAX_TRACKS.
 _OBSERVATIONS = 3.5
-# Each pair has at least one in so many of them.
+# Each pair has at least an eighth of MAX_TRACKS.
 _PAIR_SHARE = 8
 _CELLS = (12, 9)
 _GOLDEN = 0.618034

@@ -15,7 +15,7 @@ from scipy.sparse.csgraph import breadth_first_order, connected_components, dijk
 
 from pipeline.geometry.arrays import Bools, Ints
 
-# Parts of a flight with at most so many unknown vectors are not cut again.
+# Parts of a flight with at most 24 unknown vectors are not cut again.
 _UNCUT = 24
 # The share of a part at each end that is kept apart from the other end.
 _END_SHARE = 0.3

@@ -27,7 +27,7 @@ from pipeline.readers.photos.radiometry import Radiometry
 _RGB = ("red", "green", "blue")
 # Larger differences between overlapping photos get a warning.
 _VISIBLE_STEP = 0.1
-# Tags do not describe the values if they make these differences so many times larger, and larger than a share.
+# Tags do not describe the values if they make these differences `_WORSE` times larger, and larger than `_NOISE_STEP`.
 _WORSE, _NOISE_STEP = 3.0, 0.03
 # The black level and the factor of a band that stays as it is stored.
 _UNCHANGED = ((0.0,), (1.0,))

@@ -16,7 +16,7 @@ from pipeline.rasters.ortho.drape import Drape, crop, enclose, interpolate
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 
 _NO_PHOTO = -1
-# Distances are in cells of the surface. A seam reaches so far to each side.
+# Distances are in cells of the surface. A seam reaches two cells to each side.
 _SEAM_CELLS = 2
 # Wider seams would show edges twice.
 _SEAM_PX = 12.0

@@ -41,9 +41,9 @@ from pipeline.rasters.ortho.views import (
 _POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 1_500_000
 # Edge of a tile by the pixels along a cell of the surface: whole cells, whole blocks of the file, and limited memory.
 _TILE_PX = {1: 1024, 2: 1536, 3: 1536} | dict.fromkeys((4, 6, 8, 12, 16, 24, 32, 48, 64), 3072)
-# With more bands than three, tiles are halved until they have at most so many values.
+# With more bands than three, tiles are halved until they have no more values than this.
 _TILE_VALUES = 3 * 3072**2
-# A cell of the sigma raster has at least so many pixels along its edge.
+# A cell of the sigma raster has at least 24 pixels along its edge.
 _SIGMA_PX = 24
 # Below this share of the site, the holes are mentioned.
 _COMPLETE_SHARE = 0.99

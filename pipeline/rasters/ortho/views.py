@@ -33,7 +33,7 @@ _MOST_CELLS = 4_000_000
 # Bays as wide as a photo belong to the site: woods and water have hardly any points.
 _BAY_CELLS = _CELLS_PER_PHOTO // 2
 _MARGIN_CELLS = 8
-# Views that are flatter, or so many times coarser than usual, only smear the ground.
+# Views that are flatter than `_FLATTEST_RAD`, or `_COARSEST` times coarser than usual, only smear the ground.
 _FLATTEST_RAD, _COARSEST = np.radians(70.0), 5.0
 # The rim is seen at less than this angle below the horizon, and at less than this share of that of the best places.
 _RIM_RAD, _RIM_SHARE = np.radians(30.0), 0.5
@@ -41,7 +41,7 @@ _RIM_CELLS = 6  # radius of the bays that it may not cut
 _LEAST_SHARE = 0.1  # of the points, that the other views must show
 # Within this share of its size from its border, a photo loses its rank.
 _BORDER_SHARE = 0.08
-# On a roof of this height, one photo is taken unless another is so many times as good.
+# On a roof above `_LOWEST_ROOF_M`, one photo is taken unless another is `_ROOF_MERIT` times as good.
 _LOWEST_ROOF_M, _ROOF_MERIT = 2.0, 1.5
 
 

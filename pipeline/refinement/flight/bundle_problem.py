@@ -281,11 +281,6 @@ class BundleProblem:
         costs = [[self._cost(one, scales, level, weights) for one in (state, trial)] for level in levels]
         return max((before - after, before) for before, after in costs)
 
-    def relative_gain(self, state: AdjustmentState) -> float:
-        """The share of the cost that the next step is expected to remove."""
-        _, _, gain = self._step(state, self._linearise(state, [ROBUST_SCALE], 0), _LEAST_DAMPING)
-        return gain / self._cost(state, [ROBUST_SCALE], 0, self.log_weights(state))
-
     def linearise_matches(self, state: AdjustmentState, scale: float) -> LinearSystem:
         """The cost of the matches alone, at a robust scale; also improves the depths."""
         return self._linearise_matches(state, self._eliminator(state, scale))

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Floats
 from pipeline.refinement.flight.bundle_problem import RTK_M, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.systematic_errors import DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances
@@ -25,7 +25,8 @@ def estimate_noise(
     """The problem with the noise that its residuals show, and the largest change of a sigma, as a logarithm."""
     priors = [*problem.drift_priors(state), *([problem.turn_prior(state)] if problem.turning else [])]
     # All at once: they need the same parts of the inverse.
-    of_log, *variances = covariances.of_rows(_log_rows(problem), *((keys, rows) for keys, rows, _ in priors))
+    log_rows = problem.log_keys(), problem.log_derivatives()
+    of_log, *variances = covariances.of_rows(log_rows, *((keys, rows) for keys, rows, _ in priors))
     own, residuals = _own_factors(problem, state, of_log), [values for _, _, values in priors]
     drift = _drift_factors(problem, np.vstack(residuals[:2]), np.vstack(variances[:2]))
     turn = _turn_factor(problem, residuals[2], variances[2]) if problem.turning else 1.0
@@ -34,17 +35,11 @@ def estimate_noise(
     return replace(problem, own_sigma=sigmas[0], turn_sigma_rad=sigmas[1], drift_factors=drift), change
 
 
-def estimate_own_factors(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
-    """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK."""
-    return _own_factors(problem, state, *covariances.of_rows(_log_rows(problem)))
-
-
-def _log_rows(problem: BundleProblem) -> tuple[Ints, Floats]:
-    return problem.log_keys(), problem.log_derivatives()
-
-
 def _own_factors(problem: BundleProblem, state: AdjustmentState, variances: Floats) -> Floats:
-    """The same from the variances (n, 6) that the independent errors still have, in squared sigmas."""
+    """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK.
+
+    `variances` (n, 6) are those that the independent errors still have, in squared sigmas.
+    """
     # A single wrong position must not count as noise of all.
     weight = np.repeat(problem.log_weights(state), 3, axis=1) ** 2 * problem.measured
     kind = np.where(np.median(problem.own_sigma[:, 3:], axis=1) < RTK_M, 5, 3)

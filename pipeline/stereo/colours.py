@@ -1,4 +1,4 @@
-"""Balances the colours of dense points: a smooth gain brings a photo to the mean of all photos of a place."""
+"""Balances colours: a smooth gain brings a photo to the mean of all photos of a place."""
 
 from __future__ import annotations
 
@@ -7,16 +7,25 @@ from collections.abc import Iterable
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Bytes, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from pipeline.stereo.consistency import STRIDE
 from pipeline.stereo.views import PinholeView
 
-# Cells along the longer side of a view, and the sigma of the smoothing in cells.
-_CELLS, _SMOOTH_CELLS = 40, 3.0
+# Cells along the longer side of a view.
+_CELLS = 40
+# Sigma of the smoothing of a gain, in cells.
+_SMOOTH_CELLS = 2.0
 # Added to all values, so that the ratios of dark ones stay tame.
-_DARK = 8.0
-# Larger local differences of the logarithm are hidden places or things that moved.
+DARK = 8.0
+# Larger local differences of the logarithm are parallax, hidden places or things that moved.
 _LARGEST_RESIDUAL = 0.3
+
+
+def fit_gain(own: Singles, mean: Singles, offset: AnyArray, shown: Bools) -> Singles:
+    """Smooth factors (rows, columns, 3) from logarithms of colours to their mean; `offset` (3,) is the usual step."""
+    residual = np.clip(mean - own - offset, -_LARGEST_RESIDUAL, _LARGEST_RESIDUAL) * shown[..., None]
+    sums = cv2.GaussianBlur(np.dstack([residual, shown]), (0, 0), _SMOOTH_CELLS)
+    return np.exp(offset + sums[..., :3] / (sums[..., 3:] + 1e-3))
 
 
 def sample_tones(colour: Bytes, grey: Bytes) -> Singles:
@@ -24,38 +33,28 @@ def sample_tones(colour: Bytes, grey: Bytes) -> Singles:
     size = [max(round(side * _CELLS / max(grey.shape)), 1) for side in grey.shape[::-1]]
     inside = cv2.resize(np.minimum(grey, 1), size, interpolation=cv2.INTER_AREA) > 0
     inset = cv2.distanceTransform(np.pad(inside, 1).astype(np.uint8), cv2.DIST_L1, 3)[1:-1, 1:-1]
-    return np.dstack([np.log(cv2.resize(colour, size, interpolation=cv2.INTER_AREA) + np.float32(_DARK)), inset])
+    return np.dstack([np.log(cv2.resize(colour, size, interpolation=cv2.INTER_AREA) + np.float32(DARK)), inset])
 
 
 def balance_colours(
     view: PinholeView, colour: Bytes, inverse: Singles, tones: Singles, others: Iterable[tuple[PinholeView, Singles]]
 ) -> Bytes:
     """The colours of a view's samples, from their inverse depths and the `sample_tones` of all views."""
-    shape = tones.shape[:2]
-    rows, columns = ((np.indices(shape).reshape(2, -1).T + 0.5) * inverse.shape / shape).astype(np.intp).T
-    known = inverse[rows, columns] > 0.0
-    if not known.any():
+    cells = cv2.resize(inverse, tones.shape[1::-1], interpolation=cv2.INTER_NEAREST_EXACT)
+    if not (known := (cells > 0.0) & (tones[..., 3] > 0.0)).any():
         return colour
-    rows, columns, own = rows[known], columns[known], tones.reshape(-1, 4)[known]
-    points = view.points(STRIDE * np.column_stack([columns, rows]), 1.0 / inverse[rows, columns])
-    weight, change = own[:, 3:] + 1e-3, np.zeros_like(own[:, :3])
-    for other, theirs in others:
-        seen = _look_up(other, theirs, points)
-        if (both := seen[:, 3] > 0.0).any():
-            apart = seen[:, :3] - own[:, :3]
-            usual = np.median(apart[both], axis=0)
-            weight += seen[:, 3:]
-            change += seen[:, 3:] * np.clip(apart, usual - _LARGEST_RESIDUAL, usual + _LARGEST_RESIDUAL)
-    field = np.zeros_like(tones)
-    field.reshape(-1, 4)[known] = np.column_stack([change / weight, np.ones(len(own))])
-    sums = cv2.GaussianBlur(field, (0, 0), _SMOOTH_CELLS)
-    gain = cv2.resize(np.exp(sums[..., :3] / (sums[..., 3:] + 1e-6)), colour.shape[1::-1])
-    return np.clip((colour + np.float32(_DARK)) * gain + np.float32(0.5 - _DARK), 0, 255).astype(np.uint8)
+    pixels = (np.argwhere(known) + 0.5) * STRIDE * inverse.shape / cells.shape
+    points, mean = view.points(pixels[:, ::-1], 1.0 / cells[known]), tones[..., :3].copy()
+    seen = np.array([tones[known], *(_look_up(other, theirs, points) for other, theirs in others)])
+    mean[known] = np.sum(seen[..., :3] * seen[..., 3:], axis=0) / seen[..., 3:].sum(axis=0)
+    gain = fit_gain(tones[..., :3], mean, np.median((mean - tones[..., :3])[known], axis=0), known)
+    balanced = (colour + np.float32(DARK)) * cv2.resize(gain, colour.shape[1::-1]) + np.float32(0.5 - DARK)
+    return np.clip(balanced, 0, 255).astype(np.uint8)
 
 
 def _look_up(view: PinholeView, tones: Singles, p_in_enu_m: AnyArray) -> AnyArray:
     """The tones (n, 4) of points; their weight is 0 outside the view."""
-    pixels = np.nan_to_num(view.project(p_in_enu_m)[0], nan=-1e6)
+    pixels = np.nan_to_num(view.project(p_in_enu_m)[0], nan=-1.0)
     cells = (pixels + 0.5) * tones.shape[1::-1] / (view.pinhole.width, view.pinhole.height) - 0.5
     u, v = cells.T[:, None].astype(np.float32)
     found = cv2.remap(tones, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)[0]

@@ -16,31 +16,31 @@ import numpy as np
 from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 from pipeline.rasters.ortho.drape import halve_values, interpolate
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
+from pipeline.stereo.colours import DARK, fit_gain
 
 # Each round carries brightness one photo further. An exact solution would add up the glare of all photos to a ramp.
 _ROUNDS = 6
 _SAMPLE_PX = 40
-# Added to all values, so that the ratios of dark ones stay tame.
-_DARK = 8.0
 # Of the median of a band: lower values count as this.
 _DARK_SHARE = 0.05
-# Larger local differences of the logarithm are parallax or things that moved.
-_LARGEST_RESIDUAL = 0.3
-_SMOOTH_CELLS = 2.0
-# Sharp photos differ by so much in the logarithm of their detail. Beyond it, the merit falls to a limit.
-_USUAL_DETAIL, _BLUR_POWER, _LEAST_FACTOR = 0.1, 3.0, 0.3
+# Sharp photos differ by up to this in the logarithm of their detail.
+_USUAL_DETAIL = 0.1
+# Beyond that, the merit of a photo falls with this power of its detail.
+_BLUR_POWER = 3.0
+# The merit of a blurred photo keeps at least this share.
+_LEAST_FACTOR = 0.3
 
 
 def sample_colours(view: GroundView, picture: Bytes) -> Singles:
     """Logarithms (rows, columns, 3) of the colours in the cells of a view, from its photo at any size."""
-    return np.log(sample_values(view, picture) + _DARK)
+    return np.log(sample_values(view, picture) + DARK)
 
 
 def sample_detail(view: GroundView, picture: Bytes) -> Singles:
     """Logarithms (rows, columns, 1) of the contrast of the finest detail, likewise."""
     grey = cv2.cvtColor(picture, cv2.COLOR_RGB2GRAY)
     detail = np.abs(cv2.Laplacian(grey, cv2.CV_32F))
-    return np.log((sample_values(view, detail) + 0.5) / (sample_values(view, grey) + _DARK))[..., None]
+    return np.log((sample_values(view, detail) + 0.5) / (sample_values(view, grey) + DARK))[..., None]
 
 
 def sample_values(view: GroundView, picture: AnyArray) -> Singles:
@@ -55,12 +55,10 @@ def sample_values(view: GroundView, picture: AnyArray) -> Singles:
 def balance_exposure(site: CoarseSite, colours: Sequence[Singles]) -> CoarseSite:
     """The site with the gains of its views, from their `sample_colours`."""
     mean, offsets = _compare(site, colours, _ROUNDS)
-    views = []
-    for view, colour, offset in zip(site.views, colours, offsets, strict=True):
-        shown, at = (view.inset > 0.0).astype(np.float32), site.grid.slices(view.window)
-        residual = np.clip(mean[at] - colour - offset, -_LARGEST_RESIDUAL, _LARGEST_RESIDUAL) * shown[..., None]
-        sums = cv2.GaussianBlur(np.dstack([residual, shown]), (0, 0), _SMOOTH_CELLS)
-        views.append(replace(view, gain=np.exp(offset + sums[..., :3] / (sums[..., 3:] + 1e-3))))
+    views = (
+        replace(view, gain=fit_gain(colour, mean[site.grid.slices(view.window)], offset, view.inset > 0.0))
+        for view, colour, offset in zip(site.views, colours, offsets, strict=True)
+    )
     return replace(site, views=tuple(views))
 
 

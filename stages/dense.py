@@ -28,6 +28,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.points.reprojection import run_transform
 from pipeline.stereo.dense_photos import DenseJob, PhotoYield
 from pipeline.stereo.dense_tiles import TileShare, write_tile
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.view_selection import ViewPlan, plan_views
 from pipeline.stereo.views import PinholeView, count_levels, resize_for_map
 from stages.runs.loading import load_flight, load_map_facts, resolve_farthest
@@ -35,9 +36,11 @@ from stages.runs.settings import DenseConfig
 
 Result = TypeVar("Result")
 _SHARD = 4
-# Sparse points that a pair must have, and that are taken from it.
-_FEWEST_SEEDS, _MOST_SEEDS = 10, 150
-# Points within so many spacings share the errors of their matches.
+# Sparse points that a pair must have.
+_FEWEST_SEEDS = 10
+# Sparse points that are taken from a pair.
+_MOST_SEEDS = 150
+# Points within this number of spacings share the errors of their matches.
 _CORRELATED_SPACINGS = 5.0
 # With fewer pixels filled, unrefined poses are the likely cause.
 _POOR_FILL = 0.5
@@ -45,13 +48,13 @@ _POOR_FILL = 0.5
 _SMALLEST_PX, _AFFORDABLE_PX = 128, 1600
 
 
-def run(config: DenseConfig, context: Context) -> str:
+def run(config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPTIONS) -> str:
     """Writes `dense/depth` and `dense/points`."""
     job, plans = plan_photos(config, context)
     side_px = max(max(one.camera.width, one.camera.height) for one in job.views.values())
     smaller_px = min(max(side_px // 2, _SMALLEST_PX), _AFFORDABLE_PX)
     with memory_hint(f"smaller depth maps need less memory: --set dense.max_image_px={smaller_px}"):
-        return _compute(context, job, plans)
+        return _compute(context, replace(job, options=options), plans)
 
 
 def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:

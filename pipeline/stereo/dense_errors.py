@@ -14,12 +14,14 @@ from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import LENS, PairPoses, PoseCovariances, relative_jacobian, relative_pose_with_covariance
 from pipeline.geometry.rotations import skew
 from pipeline.geometry.transfer import VirtualView, parallax, transfer_depths_with_sigma
+from pipeline.stereo.sweep_kernels import MATCH_SIGMA_PX
 from pipeline.stereo.view_selection import ViewPlan
 from pipeline.stereo.views import PinholeView
 
-# A cell has this share of the longer side, and of the depth.
-_CELL_SIDE, _CELL_DEPTH = 0.06, 0.12
-_MATCH_SIGMA_PX = 0.2
+# The width of a cell, as a share of the longer side.
+_CELL_SIDE = 0.06
+# Its length, as a share of the depth.
+_CELL_DEPTH = 0.12
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,7 @@ def _transfer(
     pose = relative_pose_with_covariance(ref, src, relative @ errors[:12, :12] @ relative.T)
     in_cameras = [(p_in_enu_m - one.centre) @ one.rotation for one in (ref, src)]
     ref_xy, src_xy = (one.T[:2] / one.T[2] for one in in_cameras)
-    noise = np.outer([1.0, 0.0, 1.0], np.full(len(p_in_enu_m), (_MATCH_SIGMA_PX / src_view.pinhole.fx) ** 2))
+    noise = np.outer([1.0, 0.0, 1.0], np.full(len(p_in_enu_m), (MATCH_SIGMA_PX / src_view.pinhole.fx) ** 2))
     found = transfer_depths_with_sigma(ref_xy, src_xy, pose, VirtualView.ADAPTIVE, noise)
     both = lenses[names[0]], lenses[names[1]]
     ref_px, src_px = (_nearest_pixels(lens, points) for lens, points in zip(both, in_cameras, strict=True))

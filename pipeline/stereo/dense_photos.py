@@ -28,11 +28,12 @@ from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_
 from pipeline.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
 from pipeline.stereo.dense_tiles import DENSE_POINT, TileShare, list_shares, sort_by_tile
 from pipeline.stereo.depth_files import DEPTH_BITS, SIGMA_BITS, depth_map_path, round_bits, write_depth_map
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.view_selection import ViewPlan
 from pipeline.stereo.views import PinholeView
 
-# A point lies so far beside the place whose depth its window measures, in pixels of the map.
+# Sigma of the distance from a point to the place whose depth its window measures, in pixels of the map.
 _ACROSS_PX = 0.3
 # A point with a larger sigma from the matches, as a share of its depth, gets the worst quality.
 _DOUBTFUL = 0.02
@@ -62,6 +63,7 @@ class DenseJob:
     scratch: Path
     maps: Path  # The folder for the depth maps
     map_range_m: float = np.inf  # As `max_range_m`, which is for the points
+    options: DenseOptions = DENSE_OPTIONS
 
     def subset(self, plans: list[ViewPlan]) -> DenseJob:
         """Only what some photos need."""
@@ -89,9 +91,8 @@ class DenseJob:
         """Step 2: stores the unchecked depths."""
         if self._file(plan.frame_id, "inverse").exists():
             return
-        names = plan.frame_id, *plan.sources
-        ref, *sources = map(self.load_view, names)
-        raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels))
+        ref, *sources = map(self.load_view, (plan.frame_id, *plan.sources))
+        raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels, self.options), self.options)
         self._save(plan.frame_id, samples=raw.samples, inverse=raw.inverse)
 
     def finish(self, plan: ViewPlan) -> PhotoYield:
@@ -107,14 +108,11 @@ class DenseJob:
     def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
         name, view, raw = plan.frame_id, self.views[plan.frame_id], self._raw(plan.frame_id)
         neighbours = ((self.views[other], self._raw(other)) for other in plan.neighbours)
-        checked = check_depths(view, raw, neighbours, self.max_range_m)
+        checked = check_depths(view, raw, neighbours, self.max_range_m, self.options)
         if not checked.inverse.any():
             return 0.0, np.zeros(0, DENSE_POINT)
-        ref, sources = (
-            self.load_view(name),
-            [(self.views[one], self._raw(one)) for one in plan.sources],
-        )
-        whole = complete_depths(ref, raw, checked, sources, _UP).within(view, self.map_range_m)
+        ref, sources = self.load_view(name), [(self.views[other], self._raw(other)) for other in plan.sources]
+        whole = complete_depths(ref, raw, checked, sources, _UP, self.options).within(view, self.map_range_m)
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
         pixels, depth_m = np.stack(np.nonzero(kept)[::-1]).T * STRIDE, 1.0 / inverse[kept]

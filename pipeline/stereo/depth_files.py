@@ -23,7 +23,7 @@ def depth_map_path(folder: Path, frame_id: str) -> Path:
 
 
 def round_bits(values: AnyArray, bits: int) -> Singles:
-    """Rounds to so many bits of the mantissa, so that the values compress well."""
+    """Rounds the mantissa to `bits`, so that the values compress well."""
     dropped = 23 - bits
     words = np.ascontiguousarray(values, np.float32).view(np.uint32) + (1 << dropped - 1)
     words &= 0xFFFFFFFF >> dropped << dropped

@@ -9,35 +9,31 @@ from pipeline.geometry.poses import CameraPose
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import RawDepths, check_depths
 from pipeline.stereo.sweep import GreyView, search_depths
-from pipeline.stereo.views import PinholeView
+from pipeline.stereo.views import PinholeView, grid_pixels
 
-_SIDE_PX, _LEVELS, _DEPTH_M = 64, 1, 16.0
+_SIDE_PX = 64
 
 
 def _make_views() -> list[GreyView]:
-    """Three photos of a textured plane."""
-    camera, views = Camera("pinhole", _SIDE_PX, _SIDE_PX, 64.0, 64.0, 31.5, 31.5), []
-    texture = np.random.default_rng(0).integers(1, 256, (_SIDE_PX, _SIDE_PX), np.uint8)
-    for east_m in (0, 1, -1):
-        view = PinholeView.from_camera(camera, CameraPose(np.eye(3), east_m * np.eye(3)[0]), np.zeros(3), _LEVELS)
-        grey = np.roll(texture, -round(east_m * camera.fx / _DEPTH_M), axis=1)
-        views.append(GreyView(view, view.undistort(grey, grey)[0]))
-    return views
+    """Three photos of noise, 1 m apart."""
+    camera = Camera("pinhole", _SIDE_PX, _SIDE_PX, _SIDE_PX, _SIDE_PX, _SIDE_PX / 2, _SIDE_PX / 2)
+    views = [
+        PinholeView.from_camera(camera, CameraPose(np.eye(3), at), np.zeros(3), 1) for at in np.diag([1.0, 1.0, 0.0])
+    ]
+    grey = np.frombuffer(np.random.default_rng(0).bytes(_SIDE_PX**2), np.uint8).reshape(_SIDE_PX, -1)
+    return [GreyView(view, view.undistort(grey, grey)[0]) for view in views]
 
 
 def compile_search() -> None:
     """The loops of `search_depths`."""
     ref, *sources = _make_views()
-    # So deep a scene is searched at half the size first, as large maps are.
-    seeds = [(x * z, y * z, z) for x in (-0.25, 0.25) for y in (-0.25, 0.25) for z in (0.02 * _DEPTH_M, _DEPTH_M)]
-    search_depths(ref, sources, np.array(seeds), _LEVELS)
+    # Points from 0.5 m to far away: such a scene is searched at half the size first, as large maps are.
+    pixels = grid_pixels(ref.view.pinhole, 3)
+    search_depths(ref, sources, ref.view.points(pixels, np.resize([0.5, _SIDE_PX], len(pixels))), 1)
 
 
 def compile_checks() -> None:
     """The loops that check and complete a map."""
-    ref, *sources = _make_views()
-    found = np.array([1.0 / _DEPTH_M, 1e-4, 2.0], np.float32)[:, None, None] * np.ones(ref.grey.shape, np.float32)
-    raw = RawDepths.from_search(found)
-    others = [(one.view, raw) for one in sources]
-    checked = check_depths(ref.view, raw, others, np.inf)
-    complete_depths(ref, raw, checked, others, np.eye(3)[2]).resample(ref.view, checked.sigma)
+    ref, src, _ = _make_views()
+    raw = RawDepths.from_search(np.ones((3, *ref.grey.shape), np.float32))
+    complete_depths(ref, raw, check_depths(ref.view, raw, [(src.view, raw)], np.inf), [(src.view, raw)], np.eye(3)[2])

@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from numpy.typing import ArrayLike
 
-from pipeline.depth.pair_depth import orient_pair
+from pipeline.depth.pair_depth import OrientedPair, orient_pair
 from pipeline.engine.errors import UsageError
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.geometry.cameras import Camera
@@ -17,6 +17,7 @@ from pipeline.geometry.transfer import VirtualView, transfer_depths_with_sigma
 from pipeline.images.reading import resize_image
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import STRIDE, RawDepths, check_depths
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.views import PinholeView, count_levels, resize_for_map
 
@@ -52,20 +53,24 @@ def depth_map_from_pair(
     if max_image_px is not None and not 64 <= max_image_px < np.inf:
         raise UsageError("E-API-01", "invalid max_image_px", found=repr(max_image_px), expected="None, or at least 64")
     pair = orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg)
-    small = resize_for_map(pair.camera, max_image_px and int(max_image_px))
+    return compute_pair_map(pair, max_image_px and int(max_image_px), DENSE_OPTIONS)
+
+
+def compute_pair_map(pair: OrientedPair, max_image_px: int | None, options: DenseOptions) -> PairDepthMap:
+    """The map of a pair with its sparse depths."""
+    small = resize_for_map(pair.camera, max_image_px)
     levels, photos = count_levels(max(small.width, small.height)), []
     for image, pose in zip(pair.images, pair.poses, strict=True):
-        view, grey = (
-            PinholeView.from_camera(small, pose, np.zeros(3), levels),
-            resize_image(image, (small.width, small.height)),
-        )
+        view = PinholeView.from_camera(small, pose, np.zeros(3), levels)
+        grey = resize_image(image, (small.width, small.height))
         photos.append(GreyView(view, view.undistort(grey, grey)[0]))
     (ref, src), pose = photos, pair.poses[0]
     seeds = (pair.camera.rays(pair.depths.pixels) * pair.depths.depth_m[:, None]) @ pose.rotation.T + pose.centre
     seeds = seeds[src.view.project(seeds)[1] > 0.0]
-    raw, other = (RawDepths.from_search(search_depths(a, [b], seeds, levels)) for a, b in ((ref, src), (src, ref)))
-    checked = check_depths(ref.view, raw, [(src.view, other)], np.inf)
-    whole = complete_depths(ref, raw, checked, [(src.view, other)], _guess_up(pose))
+    searches = (search_depths(a, [b], seeds, levels, options) for a, b in ((ref, src), (src, ref)))
+    raw, other = (RawDepths.from_search(found, options) for found in searches)
+    checked = check_depths(ref.view, raw, [(src.view, other)], np.inf, options)
+    whole = complete_depths(ref, raw, checked, [(src.view, other)], _guess_up(pose), options)
     bands = whole.resample(ref.view, _pose_errors(ref.view, src.view, pair.relative, whole.sample()))
     size = pair.camera.width, pair.camera.height
     return PairDepthMap(

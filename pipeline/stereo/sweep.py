@@ -15,38 +15,29 @@ import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.stereo import sweep_kernels as kernels
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.views import PinholeView
 from pipeline.stereo.walls import add_walls
 
-# The first search goes beyond the sparse points by these factors of the inverse depth: trees often have none.
-_FARTHER, _NEARER = 0.1, 0.4
-# It goes further by this parallax, as a share of the width: with a short baseline, all depths are few.
-_BEYOND = 0.015
-# It goes to infinity if that adds less than this share.
-_TO_INFINITY = 0.4
+# The first search goes beyond the farthest sparse points by this share of their inverse depth.
+_FARTHER = 0.1
+# It goes further beyond the nearest ones, as trees often have none.
+_NEARER = 0.4
 _MOST_SURFACES = 320
-# With several sources, the surfaces of the first search lie so many pixels of parallax apart.
+# With several sources, the surfaces of the first search are this parallax apart, px.
 _APART_PX = 1.3
-# The first level has at most so many pixels times surfaces, of three bytes each.
+# Limit of pixels times surfaces in the first search. Each takes three bytes.
 _MOST_CELLS = 140e6
-# With several sources, it compares at most so many windows per pixel of the map. A single one needs all detail.
+# With several sources, limit of its comparisons per pixel of the map. A single source needs all detail.
 _EFFORT = 200.0
-# A main plane leaves at most this share of the scatter of the seeds. Without one, the surfaces face the camera.
-_MAIN_PLANE = 0.7
 # Cost of a change by one pixel of parallax, in units of the support by one view, per logarithm of its steepness.
 _SLOPE_COST = 0.22
-# An edge costs so many times that, at least and at most. It costs half where the grey values change by _EDGE_GREY.
-_LEAST_JUMP, _JUMP, _EDGE_GREY = 1.5, 8.0, 6.0
-# A pixel has half the weight in a window if its grey differs from the centre's by this: in the search, and after it.
-_LIKENESS, _FINE_LIKENESS = 6.0, 12.0
-# Sigma of a surface that no pair measures, in pixels of parallax.
+# An edge in a plain area costs this multiple of a change by one pixel.
+_JUMP = 8.0
+# This difference of grey halves the cost of an edge, and the weight of a pixel in a window of the search.
+_LIKENESS = 6.0
+# Sigma of a surface that no pair measures, in pixels of parallax. Smoothing evens out smaller bends.
 _UNMEASURED_PX = 0.7
-# A depth with this sigma takes half of its value from its surroundings, in pixels of parallax per source.
-_SMOOTH_PX = 0.06
-# Radius, and tolerance in pixels of parallax, of the smoothing before and after the subpixel step.
-_RIPPLES, _NOISE = (3, 0.7), (7, 0.6)
-# A plain surface may show texture only at half the size. This share of its support there counts.
-_INHERITED = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,39 +54,41 @@ class GreyView:
         return GreyView(self.view.halve(1), grey * (darkest > 0))
 
 
-def search_depths(ref: GreyView, sources: Sequence[GreyView], seeds: Floats, levels: int) -> Singles:
+def search_depths(
+    ref: GreyView, sources: Sequence[GreyView], seeds: Floats, levels: int, options: DenseOptions = DENSE_OPTIONS
+) -> Singles:
     """(3, height, width): inverse depth (1/m), its sigma, and the support by the sources, of which each gives up to 1.
 
     `seeds` (n, 3) are sparse points that ref sees, ENU. The views can be halved `levels` times. The inverse depth is 0
     where it is unknown.
     """
-    plane, lowest, highest = _fit_plane(ref.view, seeds)
+    plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane)
     step = _parallax_step(ref.view, [one.view for one in sources], seeds)
-    beyond = _BEYOND * max(plane.shape) * step
+    beyond = options.range_margin * max(plane.shape) * step
     lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane))
-    if lowest - infinity < _TO_INFINITY * (highest - lowest):
+    if lowest - infinity < options.infinity_range * (highest - lowest):
         lowest = max(min(lowest, infinity), -float(plane.max()))
     count = (highest - lowest) / step
     # Each level has an eighth of the cells of the one before.
     excess = max(count * plane.size / _MOST_CELLS, count * len(sources) / _EFFORT if sources[1:] else 0.0, 1.0)
     first = min(int(np.ceil(np.log2(excess) / 3.0)), levels)
     tones = np.array([_match_tones(ref, src, seeds) for src in sources], np.float32)
-    pyramid = [_Level(ref, sources, tones, plane, step)]
+    pyramid = [_Level(ref, sources, tones, plane, step, options)]
     for _ in range(max(first, 1)):
         pyramid.append(pyramid[-1].halve())
     found = pyramid[first].refine(pyramid[first].sweep(lowest, highest))
     coarse = found if first else pyramid[1].refine(np.ascontiguousarray((found[0] - plane)[::2, ::2]))
     for level in pyramid[:first][::-1]:
         coarse, found = found, level.refine(level.choose(_enlarge(found[0], level.step) - level.plane))
-    np.maximum(found[2], _INHERITED * cv2.resize(coarse[2], None, fx=2, fy=2), out=found[2])
+    np.maximum(found[2], options.inherited_support * cv2.resize(coarse[2], None, fx=2, fy=2), out=found[2])
     # A single source cannot tell a wall from a chance match.
-    if sources[1:]:
-        add_walls(found, ref.view, ref.grey, pyramid[0].warps, step)
+    if options.walls and sources[1:]:
+        add_walls(found, ref.view, ref.grey, pyramid[0].warps, step, options)
     found[0] *= (ref.grey > 0) & (found[0] > 0.0)
     return found
 
 
-def _fit_plane(view: PinholeView, seeds: Floats) -> tuple[AnyArray, float, float]:
+def _fit_plane(view: PinholeView, seeds: Floats, main_plane: float) -> tuple[AnyArray, float, float]:
     """The inverse depths (height, width) of the main plane, and the range to search around them."""
     pixels, depth_m = view.project(seeds)
     camera, middle, inverse = view.pinhole, pixels.mean(axis=0), 1.0 / depth_m
@@ -107,7 +100,7 @@ def _fit_plane(view: PinholeView, seeds: Floats) -> tuple[AnyArray, float, float
         factors = np.linalg.solve(weighted @ terms + np.diag([1e-4, 1e-4, 0.0]), weighted @ inverse)
         rest = inverse - terms @ factors
         weights = 1.0 / np.maximum(np.abs(rest), 0.01 * usual)
-    if np.median(np.abs(rest)) > _MAIN_PLANE * np.median(np.abs(inverse - usual)):
+    if np.median(np.abs(rest)) >= main_plane * np.median(np.abs(inverse - usual)):
         factors = np.array([0.0, 0.0, usual])
     rows, columns = np.ogrid[: camera.height, : camera.width]
     plane = ((columns - middle[0]) * factors[0] + (rows - middle[1]) * factors[1]) / camera.width + factors[2]
@@ -126,19 +119,17 @@ def _parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seeds: Floa
 
 def _match_tones(ref: GreyView, src: GreyView, seeds: Floats) -> tuple[float, float]:
     """Gain and offset that take the grey values of src to those of ref, from the surroundings of the seeds."""
-    pixels = np.array([one.view.project(seeds[:: 1 + len(seeds) // 1000])[0] for one in (ref, src)], np.float32)
-    around = np.nan_to_num(pixels, nan=-9.0)[:, :, None] + np.array([(-3, -3), (-3, 3), (3, -3), (3, 3)], np.float32)
-    greys = np.array(
-        [
-            cv2.remap(one.grey, at[..., 0], at[..., 1], cv2.INTER_NEAREST)
-            for one, at in zip((ref, src), around, strict=True)
-        ]
-    )
-    if not (both := greys.all(axis=0)).any():
+    # OpenCV remaps fewer than 2^15 rows at once.
+    seeds, greys = seeds[:: 1 + len(seeds) // 1000], []
+    for photo in (ref, src):
+        u, v = np.nan_to_num(photo.view.project(seeds)[0], nan=-1.0).T[..., None].astype(np.float32)
+        around = np.array([-1, 0, 1], np.float32) * kernels.WINDOW
+        greys.append(cv2.remap(photo.grey, u + around, v + around, cv2.INTER_NEAREST))
+    if not (both := np.all(greys, axis=0)).any():
         return 1.0, 0.0
-    (low, their_low), (high, their_high) = np.quantile(greys[:, both], (0.15, 0.85), axis=1)
-    gain = (high - low + 5.0) / (their_high - their_low + 5.0)
-    return gain, low - gain * their_low
+    ours, theirs = (values[both] for values in greys)
+    gain = (ours.std() + 1.0) / (theirs.std() + 1.0)
+    return gain, ours.mean() - gain * theirs.mean()
 
 
 def _enlarge(inverse: AnyArray, step: float) -> AnyArray:
@@ -153,8 +144,15 @@ class _Level:
     """The views at one size. A relief is a surface of inverse depths minus the main plane."""
 
     def __init__(
-        self, ref: GreyView, sources: Sequence[GreyView], tones: Singles, plane: AnyArray, step: float
+        self,
+        ref: GreyView,
+        sources: Sequence[GreyView],
+        tones: Singles,
+        plane: AnyArray,
+        step: float,
+        options: DenseOptions,
     ) -> None:
+        self._options = options
         self.plane, self.step, self._ref, self._sources, self._tones = plane, step, ref, sources, tones
         corners = np.zeros((len(sources), *np.max([src.grey.shape for src in sources], axis=0)), np.uint32)
         mappings = np.array([ref.view.mapping_to(src.view) for src in sources])
@@ -172,26 +170,36 @@ class _Level:
     def halve(self) -> _Level:
         """The next coarser level."""
         plane = cv2.resize(self.plane, None, fx=0.5, fy=0.5)
-        return _Level(self._ref.halve(), [src.halve() for src in self._sources], self._tones, plane, 2.0 * self.step)
+        return _Level(
+            self._ref.halve(),
+            [src.halve() for src in self._sources],
+            self._tones,
+            plane,
+            2.0 * self.step,
+            self._options,
+        )
 
     def sweep(self, lowest: float, highest: float) -> AnyArray:
         """The best relief between two limits."""
         apart_px = _APART_PX if self._sources[1:] else 1.0
         count = int(min((highest - lowest) / (apart_px * self.step) + 3, _MOST_SURFACES))
         offsets, apart = np.linspace(lowest, highest, count, dtype=np.float32, retstep=True)
-        jumps = np.maximum(self._jump * _EDGE_GREY / (_EDGE_GREY + np.arange(256)), _LEAST_JUMP * self._slope)
+        jumps = np.maximum(self._jump * _LIKENESS / (_LIKENESS + np.arange(256)), apart_px * self._slope)
         costs = round(apart_px * self._slope * self._unit), (jumps * self._unit).astype(np.int16)
-        best = kernels.pick_along_paths(self._score(self.plane[None], offsets), self._ref.grey, *costs)
+        support = self.score(self.plane[None], offsets)
+        if self._options.plain_variance and not self._sources[1:]:
+            self._add_coarse_support(support, offsets)
+        best = kernels.pick_along_paths(support, self._ref.grey, *costs)
         return cv2.medianBlur(lowest + float(apart) * best, 3)
 
     def choose(self, relief: AnyArray) -> AnyArray:
         """The best of a relief and of those with its edges moved in and out."""
         window = np.ones((7, 7), np.uint8)
         reliefs = np.stack([relief, cv2.erode(relief, window), cv2.dilate(relief, window)])
-        scores = self._score(reliefs + self.plane, np.zeros(len(reliefs), np.float32))
+        scores = self.score(reliefs + self.plane, np.zeros(len(reliefs), np.float32))
         support = np.array(cv2.split(scores), np.float32)
         contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8)).astype(np.float32)
-        jump = self._unit * self._jump * _EDGE_GREY / (_EDGE_GREY + contrast)
+        jump = self._unit * self._jump * _LIKENESS / (_LIKENESS + contrast)
         slope, turned = self._unit * self._slope / self.step, _transpose(support)
         total = np.zeros_like(turned)
         kernels.add_vertical_paths(turned, _transpose(reliefs), _transpose(jump[None])[0], slope, len(reliefs), total)
@@ -202,27 +210,37 @@ class _Level:
     def refine(self, relief: AnyArray) -> Singles:
         """As `search_depths`: the weighted mean of the pairs that find their best match next to this relief."""
         # A window measures only its mean offset, so it would keep the ripples of the relief.
-        inverse = self._smooth(relief, *_RIPPLES) + self.plane
-        sums = kernels.measure_peaks(self._ref.grey, _FINE_LIKENESS, *self.warps, inverse)
+        inverse = self._smooth(relief, 3) + self.plane
+        # The subpixel position needs more pixels than the search, so they may differ twice as much.
+        sums = kernels.measure_peaks(self._ref.grey, 2 * _LIKENESS, *self.warps, inverse)
         weight = _average(sums[0], 3) + (_UNMEASURED_PX * self.step) ** -2
         sums[0] = inverse + _average(sums[1], 3) / weight
         sums[1] = 1.0 / np.sqrt(weight)
         # The less a pixel measures, the more it follows its surroundings.
-        pull = 1.0 / (1.0 + weight * (_SMOOTH_PX * self.step * len(self._sources)) ** 2)
-        sums[0] += pull * (self._smooth(sums[0], *_NOISE) - sums[0])
+        pull = 1.0 / (1.0 + weight * (self._options.smooth_px * self.step * len(self._sources)) ** 2)
+        sums[0] += pull * (self._smooth(sums[0], 7) - sums[0])
         # The wide mean evens out chance matches; the narrow one keeps an outline from supporting the sky beside it.
         sums[2] = np.minimum(_average(sums[2], 7), 3.0 * _average(sums[2], 3))
         return sums
 
-    def _score(self, surfaces: Singles, offsets: Singles) -> AnyArray:
+    def _add_coarse_support(self, support: AnyArray, offsets: Singles) -> None:
+        """Mixes in the support at half the size, the more the plainer a place is: there, small windows match noise."""
+        coarse, grey, side = self.halve(), self._ref.grey.astype(np.float32), 2 * kernels.WINDOW + 1
+        wide = coarse.score(coarse.plane[None], offsets)
+        variance = np.maximum(_average(grey**2, side) - _average(grey, side) ** 2, 0.0)
+        for y, share in enumerate(1.0 / (1.0 + variance[..., None] / self._options.plain_variance)):
+            support[y] = (1.0 - share) * support[y] + share * wide[y // 2].repeat(2, axis=0) + 0.5
+
+    def score(self, surfaces: Singles, offsets: Singles) -> AnyArray:
+        """The support (height, width, k) for some surfaces, or for one at several offsets."""
         alike = self.step if len(surfaces) > 1 else 0.0
         return kernels.score_surfaces(
             self._ref.grey, _LIKENESS, *self.warps, self._tones, surfaces, offsets, alike, self._unit
         )
 
-    def _smooth(self, values: AnyArray, radius: int, tolerance_px: float) -> AnyArray:
+    def _smooth(self, values: AnyArray, radius: int) -> AnyArray:
         for _ in range(2):
-            values = cv2.transpose(kernels.smooth_columns(values, radius, tolerance_px * self.step))
+            values = cv2.transpose(kernels.smooth_columns(values, radius, _UNMEASURED_PX * self.step))
         return values
 
 

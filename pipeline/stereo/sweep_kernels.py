@@ -22,22 +22,32 @@ MID_GREY = 128
 NOISE_VARIANCE = 0.5
 # Distance between the three places whose correlations give the subpixel position.
 PROBE_PX = 0.6
-# A pair measures a depth if its correlation has a peak of this height within so many probes.
-_LOWEST_PEAK, _FARTHEST_PEAK = 0.5, 1.5
-# Independent pixels in a window, and the sigma of the best matches.
-_SAMPLES, _BEST_PX = 8.0, 0.05
+# Sigma of a usual match, px.
+MATCH_SIGMA_PX = 0.2
+# A pair measures a depth if its correlation has a peak of this height.
+_LOWEST_PEAK = 0.5
+# The peak must lie within this number of probes.
+_FARTHEST_PEAK = 1.5
+# Independent pixels in a window.
+_SAMPLES = 8.0
+# Sigma of the best matches, px.
+_BEST_PX = 0.05
 # Two plain windows fit each other: this is added to their covariance, and twice as much to their variances.
 _PLAIN = 0.15
-# This share of the support comes from the central pixels alone; it ends where they differ by so many grey levels.
-_CENTRE_SHARE, _CENTRE_GREY = 0.25, 25.0
+# This share of the support comes from the central pixels alone.
+_CENTRE_SHARE = 0.25
+# It ends where they differ by this number of grey levels.
+_CENTRE_GREY = 25.0
 # The support that a source gives a place outside it: about that of a wrong match.
 _CHANCE = 0.25
-# A tile has so many columns and rows, with a margin of half a window. Its windows begin at its first _WINDOWS cells.
+# The size of a tile includes a margin of half a window. Its windows begin at its first _WINDOWS cells.
 _HALF, _COLUMNS, _ROWS = WINDOW // 2, 64, 28
 _CELLS, _WINDOWS, _CENTRE = _COLUMNS * _ROWS, _COLUMNS * (_ROWS - 2 * _HALF), _HALF * _COLUMNS + _HALF
 # Not a power of two, which would put all planes of weights into the same lines of the cache.
 _PLANE = _WINDOWS + 16
 _GREY, _MEAN, _VARIANCE = range(3)
+# A cost that no path reaches.
+_BARRED = 10_000
 
 
 @compiled
@@ -353,7 +363,7 @@ def pick_along_paths(support: Bytes, grey: Bytes, slope: int, jumps: AnyArray) -
     for way in (1, -1):
         # By the parity of the row, the path and the column. Columns and surfaces have a margin.
         costs, lowest = np.zeros((2, 4, width + 2, count + 2), i16), np.zeros((2, 4, width + 2), i16)
-        costs[..., 0] = costs[..., -1] = 10_000
+        costs[..., 0] = costs[..., -1] = _BARRED
         for y in range(height) if way > 0 else range(height - 1, -1, -1):
             for x in range(width) if way > 0 else range(width - 1, -1, -1):
                 gain, sums = support[y, x], total[y, x]
@@ -361,7 +371,7 @@ def pick_along_paths(support: Bytes, grey: Bytes, slope: int, jumps: AnyArray) -
                     row, column = (y - way, x + path - 2) if path else (y, x - way)
                     other = grey[min(max(row, 0), height - 1), min(max(column, 0), width - 1)]
                     old, new = costs[row & 1, path, column + 1], costs[y & 1, path, x + 1]
-                    base, least = lowest[row & 1, path, column + 1], i16(10_000)
+                    base, least = lowest[row & 1, path, column + 1], i16(_BARRED)
                     limit = i16(base + jumps[abs(np.int32(grey[y, x]) - np.int32(other))])
                     for k in range(count):
                         best = _least(_least(old[k + 1], limit), i16(_least(old[k], old[k + 2]) + i16(slope)))

@@ -14,7 +14,7 @@ from pipeline.stereo.views import PinholeView, grid_pixels
 
 _CANDIDATES, _NODES = 32, 14
 _MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
-# The sources together cover the view at most about so many times; the time of the search grows with it.
+# The sources together cover the view up to about this number of times; the time of the search grows with it.
 _MOST_COVER = 3.3
 # More parallax is more accurate, but trees and walls then look different in both views.
 _BEST_PARALLAX_RAD = np.radians(6.5)
@@ -58,7 +58,7 @@ def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
     """Some points of other views in front of all its own: the pairs of a view may have missed a whole tower."""
     (pixels, depth_m), nearest_m = view.project(others), np.quantile(view.project(own)[1], 0.01)
     found = others[view.pinhole.contains(pixels) & (depth_m < 0.8 * nearest_m) & (depth_m > 0.3 * nearest_m)]
-    # So few that they widen the search, but do not tilt its plane.
+    # A thirtieth of its own points widens the search, but does not tilt its plane.
     return found[:: max(30 * len(found) // len(own), 3)]
 
 

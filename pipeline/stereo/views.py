@@ -24,8 +24,10 @@ PixelMapping = tuple[tuple[np.float32, ...], ...]
 _USUAL_PX = (1600, 4000, 5472), (1200, 1344, 1440)
 # The search may begin at a size that is at most this.
 _COARSEST_PX = 280
-# A fisheye is cut off at 65 degrees from its axis, and its view has at most twice the pixels of the photo.
-_WIDEST_TAN, _MOST_AREA = 2.15, 2.0
+# A fisheye is cut off at this tangent: 65 degrees from its axis.
+_WIDEST_TAN = 2.15
+# A view has at most this multiple of the pixels of its photo.
+_MOST_AREA = 2.0
 _NODE_PX = 16
 _OUTSIDE_PX = -1e4
 

@@ -9,6 +9,7 @@ has only an east and a north part.
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 import cv2
@@ -17,39 +18,46 @@ from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
 from pipeline.geometry.compiled import compiled
-from pipeline.stereo.sweep_kernels import MID_GREY, NOISE_VARIANCE, as_mapping, interpolate, map_pixel
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.sweep_kernels import MATCH_SIGMA_PX, MID_GREY, NOISE_VARIANCE, as_mapping, interpolate, map_pixel
 from pipeline.stereo.views import PinholeView
 
-# A window has two more pixels on each side of its block, but no corners. They count from the block's first pixel.
-_ROWS, _COLUMNS = np.delete(np.mgrid[-2:4, -2:4].reshape(2, -1), [0, 5, 30, 35], axis=1).copy()
+# A window is a disc of this radius around the middle of its block, px.
+_RADIUS = 3
+_ROWS, _COLUMNS = np.array(
+    [(j, i) for j, i in product(range(-_RADIUS, _RADIUS + 1), repeat=2) if np.hypot(j - 0.5, i - 0.5) < _RADIUS]
+).T.copy()
 _TAPS, _DOWN, _ACROSS = len(_ROWS), (_ROWS - 0.5).astype(f32), (_COLUMNS - 0.5).astype(f32)
-# Seeds lie so many blocks apart, where the map is steep or has less than this share of the support around it.
-_SPACING, _WEAK = 3, 0.7
-# With less support around it, a place is foliage or water.
-_LEAST_SUPPORT = 0.25
-# Tangent of the flattest ray. Along flatter ones, the search itself measures walls more precisely.
-_FLATTEST = 0.5
-# A seed tries so many depths. The search may have missed a whole pole: its foot is within so many pixels of parallax.
-_DEPTHS, _FOOT_PX = 7, 8.0
-# Scores that start a wall, that continue it, that are worth a second try, and that are not worth improving.
-_SEED, _GROW, _DOUBTFUL, _SETTLED = 0.7, 0.5, 0.8, 0.9
-# Moving a plane rarely adds more than this to its score.
-_GAIN = 0.2
-# Sizes of the moves of a seed, and of a neighbour's plane: in pixels of parallax, and times this turn.
-_MOVES, _TURN_RAD = np.array([1.0, 0.5, 0.25, 0.4], f32), 0.3
-# A block is offered so many planes of its neighbours.
+# A seed starts where the map is steep, or has less than this share of the support around it.
+_WEAK = 0.7
+# The search may have missed a whole pole. A seed tries each pixel of parallax up to this one.
+_FOOT_PX = 8
+# Least score that starts a wall. A block with this score takes no plane from a neighbour.
+_SEED = 0.7
+# Least score that continues a wall. Moving a plane rarely adds more than the difference to _SEED.
+_GROW = 0.5
+# A plane with this score is not worth improving.
+_SETTLED = 0.9
+# A plane is turned by this angle for each pixel of parallax by which it is moved.
+_TURN_RAD = 0.3
+# Planes that a block is offered by its neighbours.
 _OFFERS = 2
-# Chance matches give walls of up to so many blocks.
-_SMALLEST_WALL = 8
 # A source is used if a window has at least this share of the area in both views.
 _NARROWEST = 0.06
 # The second source counts at least this share of the best one: a third photo often does not see the wall.
 _SECOND = 0.8
-# Sigma of a match, and of the place in the window that it belongs to, px.
-_MATCH_PX, _BESIDE_PX = 0.2, 0.6
+# Sigma of the place in the window that a match belongs to, in blocks.
+_BESIDE = 0.3
 
 
-def add_walls(found: Singles, view: PinholeView, grey: Bytes, warps: tuple[AnyArray, Singles], step: float) -> None:
+def add_walls(
+    found: Singles,
+    view: PinholeView,
+    grey: Bytes,
+    warps: tuple[AnyArray, Singles],
+    step: float,
+    options: DenseOptions = DENSE_OPTIONS,
+) -> None:
     """Changes a result of `search_depths` where a wall fits better than a level plane.
 
     `warps` are the sources and mappings of `score_surfaces`. `step` is the inverse depth of one pixel of parallax.
@@ -58,10 +66,12 @@ def add_walls(found: Singles, view: PinholeView, grey: Bytes, warps: tuple[AnyAr
     rays = view.pose.rotation @ np.linalg.inv(view.pinhole.calibration_matrix) @ [[2, 0, 0.5], [0, 2, 0.5], [0, 0, 1]]
     inverse, support = (np.ascontiguousarray(found[k, ::2, ::2]) for k in (0, 2))
     seeds = _choose_seeds(inverse, support, rays, step)
-    walls = _grow(grey, *warps, tuple(map(tuple, rays.astype(f32))), f32(step), inverse, seeds)
-    rows, columns = np.nonzero(cv2.filterSpeckles((walls[..., 2] > 0.0).astype(np.uint8), 0, _SMALLEST_WALL, 0)[0])
+    walls = _grow(grey, *warps, tuple(map(tuple, rays.astype(f32))), f32(step), inverse, seeds, f32(options.wall_slope))
+    rows, columns = np.nonzero(
+        cv2.filterSpeckles((walls[..., 2] > 0.0).astype(np.uint8), 0, options.smallest_wall, 0)[0]
+    )
     (across, down, offset), score = (walls[rows, columns, :2] @ rays[:2]).T, walls[rows, columns, 2]
-    sigma = np.hypot(_MATCH_PX * step, _BESIDE_PX * np.hypot(across, down) / 2)
+    sigma = np.hypot(MATCH_SIGMA_PX * step, _BESIDE * np.hypot(across, down))
     for j, i in np.ndindex(2, 2):
         value = across * (columns + i / 2 - 0.25) + down * (rows + j / 2 - 0.25) + offset
         found[:, 2 * rows + j, 2 * columns + i] = np.maximum(value, 0.0), sigma, 2.0 * score**2
@@ -69,12 +79,12 @@ def add_walls(found: Singles, view: PinholeView, grey: Bytes, warps: tuple[AnyAr
 
 def _choose_seeds(inverse: AnyArray, support: AnyArray, rays: Floats, step: float) -> Singles:
     """(n, 6) column and row of a block, east and north of a wall's normal, and two limits of its inverse depth."""
-    at, window = np.s_[::_SPACING, ::_SPACING], np.ones((5, 5), np.uint8)
+    at, window = np.s_[::_RADIUS, ::_RADIUS], np.ones((5, 5), np.uint8)
     low, high = cv2.erode(inverse, window)[at], cv2.dilate(inverse, window)[at]
     # More than 45 degrees across the window.
     steep, usual = high - low > np.maximum(4.0 * np.linalg.norm(rays[:, 0]) * low, step), cv2.blur(support, (15, 15))
-    chosen = (steep | (support[at] < _WEAK * usual[at])) & (low > 0.0) & (usual[at] > _LEAST_SUPPORT)
-    blocks = np.vstack([np.array(np.nonzero(chosen)[::-1]) * _SPACING, np.ones(chosen.sum())])
+    chosen = (steep | (support[at] < _WEAK * usual[at])) & (low > 0.0)
+    blocks = np.vstack([np.array(np.nonzero(chosen)[::-1]) * _RADIUS, np.ones(chosen.sum())])
     steep, low, high, smooth = steep[chosen], low[chosen], high[chosen], cv2.blur(inverse, (5, 5))
     slopes = np.array([cv2.Sobel(smooth, -1, k, 1 - k, scale=1 / 8)[at][chosen] for k in (1, 0)])
     planes = np.linalg.solve(rays.T, np.vstack([slopes, smooth[at][chosen] - np.sum(slopes * blocks[:2], axis=0)]))
@@ -85,7 +95,14 @@ def _choose_seeds(inverse: AnyArray, support: AnyArray, rays: Floats, step: floa
 
 @compiled
 def _grow(
-    grey: Bytes, sources: AnyArray, mappings: Singles, rays: Any, step: Any, inverse: Singles, seeds: Singles
+    grey: Bytes,
+    sources: AnyArray,
+    mappings: Singles,
+    rays: Any,
+    step: Any,
+    inverse: Singles,
+    seeds: Singles,
+    flattest: Any,
 ) -> Singles:
     """(rows, columns, 3) the wall of each block and its score; 0 where the level plane at `inverse` fits better."""
     walls, level = np.zeros((*inverse.shape, 3), f32), np.zeros(inverse.shape, f32)
@@ -97,9 +114,9 @@ def _grow(
         while head < tail:
             x, y, plane = queue[head, 0], queue[head, 1], (queue[head, 2], queue[head, 3], f32(0))
             column, row, is_seed, head = int(x), int(y), head == 0, head + 1
-            done = walls[row, column, 2] > (0.0 if is_seed else _DOUBTFUL) or offers[row, column] >= _OFFERS
+            done = walls[row, column, 2] > (0.0 if is_seed else _SEED) or offers[row, column] >= _OFFERS
             east, north, up = _ray(rays, x, y)
-            if done or up**2 < _FLATTEST**2 * (east**2 + north**2) or not _cut_window(grey, column, row, window):
+            if done or up**2 < flattest**2 * (east**2 + north**2) or not _cut_window(grey, column, row, window):
                 continue
             offers[row, column] += not is_seed
             if not level[row, column]:
@@ -118,21 +135,21 @@ def _grow(
 @compiled
 def _fit(scene: Any, x: Any, y: Any, plane: Any, limits: Any, is_seed: bool, least: Any, step: Any) -> Any:
     """Moves and turns a wall while its score rises; returns both. A seed first tries the depths between its limits."""
-    (east, north, _), score, first = _ray(scene[0], x, y), f32(-1), _DEPTHS if is_seed else 1
+    (east, north, _), score, first = _ray(scene[0], x, y), f32(-1), _FOOT_PX if is_seed else 1
     for k in range(first + (12 if is_seed else 4)):
-        if (k == first and score < least - _GAIN) or (k == first + 2 and not is_seed and score > _SETTLED):
+        if (k == first and score < least - (_SEED - _GROW)) or (k == first + 2 and not is_seed and score > _SETTLED):
             break
         own = other = plane[0] * east + plane[1] * north
         turn, move = f32(0), k - first
         if move >= 0:
-            size = _MOVES[move // 4 if is_seed else -1] * f32(1 - 2 * (move % 2))
+            size = f32(1 - 2 * (move % 2)) / f32(1 << (move // 4 if is_seed else 1))
             # Neighbours begin with different moves, as most blocks make only two.
             if (move // 2 + int(x + y)) % 2:
                 other += size * step
             else:
                 turn = size * f32(_TURN_RAD) * np.sqrt((plane[0] ** 2 + plane[1] ** 2) / (east**2 + north**2))
         elif is_seed:
-            other = limits[0] + (limits[1] - limits[0]) * f32(k / (_DEPTHS - 1))
+            other = limits[0] + (limits[1] - limits[0]) * f32(k / (_FOOT_PX - 1))
         moved = plane[0] * other / own + turn * north, plane[1] * other / own - turn * east, f32(0)
         value = _score(scene, x, y, moved)
         if value > score:
@@ -183,7 +200,7 @@ def _score(scene: Any, x: Any, y: Any, plane: Any) -> Any:
         uy, vy, _ = map_pixel(mapping, below[0], below[1], below[2], middle)
         ux, vx, uy, vy = ux - u, vx - v, uy - u, vy - v
         # The back of a plane has a negative area.
-        reach, area = f32(3) * max(abs(ux) + abs(uy), abs(vx) + abs(vy)) + f32(1), ux * vy - uy * vx
+        reach, area = f32(_RADIUS) * max(abs(ux) + abs(uy), abs(vx) + abs(vy)) + f32(1), ux * vy - uy * vx
         if not (_NARROWEST < area < 1 / _NARROWEST and reach < min(u, v, width - u, height - v)):
             continue
         top, stride = np.int32(n * height), np.int32(width)

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from functools import partial
 
 import cv2
 import numpy as np
@@ -10,10 +11,14 @@ import pytest
 import rasterio
 from scipy.spatial import cKDTree
 
+from pipeline.engine.errors import InputError
 from pipeline.flight import numpy_columns
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.readers.files import find_images
 from pipeline.stereo import dense_photos, dense_tiles
+from pipeline.stereo.options import DenseOptions
+from stages import dense as dense_stage
+from stages.commands.api import open_run
 from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs
 
 pytestmark = pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
@@ -39,11 +44,31 @@ def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
         truth = cv2.resize(np.load(small_flight / "truth" / "depth" / f"{photo.stem}.npz")["depth_m"], (320, 240))
         known = np.isfinite(depth)
         assert np.array_equal(known, sigma > 0.0)
-        assert not known[~np.isfinite(truth)].any()
+        # Neither the sky has a depth, nor the line of pixels below it.
+        assert not known[cv2.dilate((~np.isfinite(truth)).astype(np.uint8), None) > 0].any()
         assert known[truth < 80.0].mean() > 0.6
-        ratio = (depth / truth)[known & (truth < 80.0)]
-        assert np.median(np.abs(ratio / np.median(ratio) - 1.0)) < 0.005
+        # The error of a depth grows with its square, and the maps reach 1 km. Beyond 80 m, so does the limit.
+        ratio = (depth / truth)[known]
+        assert np.median(np.abs(ratio / np.median(ratio) - 1.0) / np.maximum(truth[known] / 80.0, 1.0)) < 0.005
         assert np.mean((np.abs(depth - truth) < 3.0 * sigma)[known]) > 0.9
+
+
+def test_a_run_gives_the_map_of_a_photo(dense_run):
+    run = open_run(dense_run)
+    with rasterio.open(dense_run / "dense" / "depth" / "DJI_0002.tif") as file:
+        np.testing.assert_array_equal(run.depth_map("DJI_0002"), file.read())
+    with pytest.raises(InputError, match="DJI_0099 has no depth map"):
+        run.depth_map("DJI_0099")
+
+
+def test_the_stage_follows_its_options(dense_run, small_run, tmp_path, monkeypatch):
+    options = DenseOptions(infinity_px=0.0, least_support=0.7)
+    monkeypatch.setattr(dense_stage, "run", partial(dense_stage.run, options=options))
+    runs = dense_run, run_dense(copied(small_run, tmp_path / "run"))
+    usual_m, farther_m = (np.nanmax(open_run(run).depth_map("DJI_0005")[0]) for run in runs)
+    assert farther_m > 1.5 * usual_m
+    usual, fewer = (pq.read_table(run / "dense" / "points").num_rows for run in runs)
+    assert fewer < 0.95 * usual
 
 
 def test_dense_points_have_the_places_colours_and_shared_errors_of_sparse_ones(dense_run):
@@ -138,13 +163,20 @@ def test_an_interrupted_stage_repeats_no_search(dense_run, small_run, tmp_path, 
 
 @pytest.mark.slow
 def test_a_tile_in_many_pieces_has_the_same_points_in_the_same_order(dense_run, small_run, tmp_path, monkeypatch):
+    parts, find_duplicates = [], dense_tiles.find_duplicates
     monkeypatch.setattr(dense_tiles, "_PIECE_ROWS", 2000)
+    monkeypatch.setattr(dense_tiles, "find_duplicates", lambda piece: parts.append(piece) or find_duplicates(piece))
     runs = dense_run, run_dense(copied(small_run, tmp_path / "run"))
     whole, pieces = (coordinates(pq.read_table(run / "dense" / "points")) for run in runs)
-    distance, row = cKDTree(pieces).query(whole)
-    # On the border of two pieces, another duplicate may survive, or both.
-    assert np.mean(distance > 0.0) < 0.001
-    assert np.all(np.diff(row[distance == 0.0]) > 0)
+    # Duplicates are sought within a piece. So a point may differ only if its cube reaches into another piece.
+    on_border = set()
+    for part in parts:
+        others = cKDTree(np.vstack([other["xyz"] for other in parts if other is not part]))
+        edge_m = 2.0 ** np.round(np.log2(part["spacing_m"]))
+        on_border.update(map(tuple, part["xyz"][others.query(part["xyz"], p=np.inf)[0] < edge_m]))
+    assert 0 < len(on_border) < 0.2 * len(whole)
+    inner = [[point for point in map(tuple, points) if point not in on_border] for points in (whole, pieces)]
+    assert inner[0] == inner[1]
     assert len(pieces) < 1.005 * len(whole)
 
 

@@ -11,7 +11,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, relative_pose_with_covariance
 from pipeline.geometry.transfer import VirtualView, transfer_depths
 from pipeline.stereo.completion import complete_depths
-from pipeline.stereo.consistency import RawDepths, check_depths
+from pipeline.stereo.consistency import STRIDE, RawDepths, check_depths
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.view_selection import plan_views
@@ -49,7 +49,7 @@ def cast(camera, pose, velocity):
 
 
 def first_map(camera, centres, pond=None):
-    """Depth, sigma, true depth and true points of the first photo. No seed lies on the roof."""
+    """Depth, sigma, true depth, true points and dense points of the first photo. No seed lies on the roof."""
     rng, photos, truths = np.random.default_rng(0), {}, []
     for k, centre in enumerate(centres):
         pose = CameraPose(Rotation.from_rotvec(rng.normal(0.0, 0.04, 3)).as_matrix(), np.array(centre, float))
@@ -71,7 +71,9 @@ def first_map(camera, centres, pond=None):
     others = [(views[name], raw[name]) for name in plans[0].neighbours]
     checked = check_depths(views["0"], raw["0"], others, 200.0)
     whole = complete_depths(photos["0"], raw["0"], checked, others, np.array([0.0, 0.0, -1.0]))
-    return *whole.resample(views["0"], np.zeros_like(checked.sigma)), *truths[0]
+    kept = checked.inverse > 0.0
+    dense = views["0"].points(STRIDE * np.argwhere(kept)[:, ::-1], 1.0 / checked.inverse[kept])
+    return *whole.resample(views["0"], np.zeros_like(checked.sigma)), *truths[0], dense
 
 
 @pytest.mark.parametrize(
@@ -85,7 +87,7 @@ def first_map(camera, centres, pond=None):
     ],
 )
 def test_depths_and_sigmas_fit_the_truth(camera, centres, filled, median):
-    depth, sigma, truth, points = first_map(camera, centres)
+    depth, sigma, truth, points, _ = first_map(camera, centres)
     known, error = np.isfinite(depth), np.abs(depth - truth)
     assert known.mean() > filled
     assert np.median((error / truth)[known]) < median
@@ -98,10 +100,15 @@ def test_depths_and_sigmas_fit_the_truth(camera, centres, filled, median):
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 5])
 @pytest.mark.parametrize("pond", [lambda k, points: texture(k + 2, points), lambda *_: 90.0], ids=["waves", "plain"])
-def test_water_stays_empty(pond, count):
-    depth, _, _, points = first_map(BROWN, SIDEWAYS[:count], pond)
-    assert np.isfinite(depth[in_pond(points, 1.0)]).mean() < 0.02
-    assert np.isfinite(depth[~in_pond(points)]).mean() > 0.7
+def test_water_gives_no_points_and_only_guesses_with_large_sigmas(pond, count):
+    depth, sigma, truth, points, dense = first_map(BROWN, SIDEWAYS[:count], pond)
+    water, land = in_pond(points, 1.0), ~in_pond(points)
+    assert np.mean(in_pond(dense, 1.0)) < 0.02 * water.mean()
+    assert np.isfinite(depth[land]).mean() > 0.7
+    assert np.mean((np.abs(depth - truth) > 2.0 * sigma)[water]) < 0.03
+    # The filter that the manual suggests.
+    assert np.mean((sigma < 0.02 * depth)[water]) < 0.1
+    assert np.mean((sigma < 0.02 * depth)[land]) > 0.7
 
 
 def test_a_hovering_camera_gets_no_depths():

@@ -44,6 +44,35 @@ def test_plain_places_are_filled_edges_are_sharp_and_the_sky_is_empty(wall_px, b
     assert np.nanmedian(sigma[PLAIN]) > 3.0 * np.nanmedian(sigma[80:140, 60:120])
 
 
+def test_a_plain_bright_wall_in_a_room_gets_its_depth_with_a_large_sigma():
+    # The photos of the sky, with a fifth of the baseline.
+    poses = [CameraPose(pose.rotation, pose.centre / 5.0) for pose in POSES]
+    depth, sigma = depth_map_from_pair(*photos(20, 32), CAMERA, *poses, sigma_m=0, sigma_deg=0)
+    assert np.mean(np.abs(depth[:50, 40:] / 3.0 - 1.0) < 0.05) > 0.9
+    assert np.nanmin((sigma / depth)[:50]) > 0.3
+
+
+@pytest.mark.slow
+def test_a_plain_floor_is_no_water():
+    rows = np.arange(240)[:, None]
+    truth_px = np.maximum(rows // 8, 15) + np.zeros(320, int)
+    # The floor begins below the middle, and has a patterned border.
+    scene = np.hstack([pattern(0), pattern(1)])
+    scene[135:228, 70:290] = 90.0
+    images = (scene[rows, np.arange(320) + shift] + pattern(k + 2) / 30.0 for k, shift in enumerate((0, truth_px)))
+    depth, _ = depth_map_from_pair(*(image.clip(0, 255).astype(np.uint8) for image in images), CAMERA, *POSES)
+    assert np.mean((np.abs(300.0 / depth - truth_px) < 1.0)[140:225, 100:280]) > 0.9
+
+
+@pytest.mark.slow
+def test_what_only_one_photo_shows_gets_a_large_sigma():
+    left, right = photos(20, 32)
+    left[70:150, 50:170] = pattern(5)[70:150, 50:170].clip(0, 255)
+    depth, sigma = depth_map_from_pair(left, right, CAMERA, *POSES, sigma_m=0, sigma_deg=0)
+    assert np.mean((sigma > 0.3 * depth)[75:145, 55:165]) > 0.8
+    assert np.mean((sigma < 0.05 * depth)[195:, 140:]) > 0.9
+
+
 @pytest.mark.slow
 def test_a_smaller_search_gives_all_pixels_and_the_sigma_of_the_baseline():
     depth, sigma = depth_map_from_pair(*photos(20, 32), CAMERA, *POSES, sigma_m=0.02, max_image_px=200)

@@ -1,0 +1,71 @@
+"""The rules of the depth maps, with their limits. They are no settings for users."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+from pipeline.engine.rules import rule
+
+
+@dataclass(frozen=True, slots=True)
+class DenseOptions:
+    """The rules in the order of their steps: search, walls, checks and completion."""
+
+    # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
+    main_plane: float = rule(0.3, off=0.0)
+    # The search goes beyond the sparse points by this parallax, as a share of the width. Short baselines need that.
+    range_margin: float = rule(0.015, off=0.0)
+    # The search goes to infinity if that adds less than this share to its range. Else clouds match at its far end.
+    infinity_range: float = rule(0.4, off=0.0)
+    # With one source, a window with this variance of grey takes half of its score from half the size, with less noise.
+    plain_variance: float = rule(3.0, off=0.0)
+    # A depth with this sigma, in pixels of parallax per source, takes half of its value from its surroundings.
+    smooth_px: float = rule(0.06, off=inf)
+    # A plain surface may show texture only at half the size. This share of its support there counts.
+    inherited_support: float = rule(0.5, off=0.0)
+    # With several sources, vertical planes replace the depths where they fit better.
+    walls: bool = rule(True, off=False)
+    # Walls are sought along rays that fall by at least this tangent. Along flatter ones, the search is more precise.
+    wall_slope: float = rule(0.5, off=0.0)
+    # Walls of up to this number of blocks of 2 x 2 pixels are chance matches.
+    smallest_wall: int = rule(8, off=0)
+    # A point needs this product of its support and the maps that confirm it. Few maps may share a wrong match.
+    least_support: float = rule(0.4, off=0.0)
+    # A depth with a larger sigma, as a share of it, has too little parallax to be checked, and gives no point.
+    checked_sigma: float = rule(0.03, off=inf)
+    # Maps agree by chance on patches of up to this number of samples.
+    smallest_patch: int = rule(24, off=0)
+    # Where only two maps agree, repeated patterns give wrong patches of up to this number of samples.
+    smallest_pair_patch: int = rule(150, off=0)
+    # Up to this number of points among those of a finer map are dropped: they are left because they differ from it.
+    stray_points: int = rule(3, off=0)
+    # Below this sine of the angle to a wall, samples lie far apart on it, so every map gives its points.
+    grazing_sine: float = rule(0.2, off=0.0)
+    # A nearer camera does not take over a wall that it sees smaller than this share.
+    foreshortening: float = rule(0.8, off=-inf)
+    # An unconfirmed match with a larger sigma, in pixels of parallax, is a guess. More sources lower the limit.
+    match_sigma_px: float = rule(0.6, off=inf)
+    # The sigma of a guess grows by this parallax with each pixel from the nearest measured depth.
+    guess_growth: float = rule(0.03, off=0.0)
+    # An area gets a large sigma if this share of it has texture and yet no clear match.
+    unmatched_share: float = rule(0.85, off=inf)
+    # A place with less parallax, px, is at infinity. It stays empty, with all windows that overlap its own.
+    infinity_px: float = rule(0.5, off=0.0)
+    # A bright gap at the rim and above the horizon may be sky, if its radius exceeds this share of the longer side.
+    sky_radius: float = rule(0.02, off=inf)
+    # Such a gap stays empty beyond this depth, m. A nearer one may be the wall of a room, and gets a large sigma.
+    room_m: float = rule(10.0, off=0.0)
+    # With one source, edges move to those of the photo, by a weighted median with this radius, px.
+    snap_radius_px: int = rule(3, off=0)
+    # With several sources, an unconfirmed depth with less parallax, px, stays empty: it may move with the camera.
+    far_px: float = rule(3.0, off=0.0)
+    # With several sources, both pixels at a step by this share of the depth stay empty: each may show both surfaces.
+    edge_step: float = rule(0.08, off=inf)
+    # With several sources, a textured gap between different depths stays empty up to this radius, px: it is hidden.
+    hidden_gap_px: float = rule(8.0, off=0.0)
+    # With several sources, a depth with a larger sigma, as a share of it, stays empty: other photos show it better.
+    largest_sigma: float = rule(0.4, off=inf)
+
+
+DENSE_OPTIONS = DenseOptions()

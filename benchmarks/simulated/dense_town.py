@@ -3,18 +3,21 @@
 usage: python -m benchmarks.simulated.dense_town FOLDER [KEY=VALUE ...]
 
 Nine photos look down on the example's site. They are rendered once, into FOLDER. The settings go to `dense`. A gross
-error is one of more than 1 %. The roof's side of an edge is three pixels wide. Needs Linux.
+error is one of more than 1 %. The roof's side of an edge is three pixels wide. A wall or pole has a point if one
+lies within 25 cm. Needs Linux.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+from functools import cache
 from itertools import product
 from pathlib import Path
 
 import cv2
 import numpy as np
+import pyarrow as pa
 from scipy.spatial import cKDTree
 from scipy.spatial.transform import Rotation
 
@@ -52,6 +55,7 @@ def render(folder: Path) -> None:
     (folder / "camera.yaml").write_text(json.dumps(lens))
 
 
+@cache
 def true_map(name: str, shape: tuple[int, ...]) -> dict[str, Floats]:
     """The depths of a photo, and which of its pixels show what."""
     pose = POSES[name]
@@ -63,6 +67,7 @@ def true_map(name: str, shape: tuple[int, ...]) -> dict[str, Floats]:
     return {"depth": depth, **kinds, "walls": building & (face != TOP)}
 
 
+@cache
 def samples_seen_twice() -> dict[str, Floats]:
     """Points (n, 3) on walls and poles that two photos see, evenly spread over their area."""
     rng, found = np.random.default_rng(0), {"walls": [], "poles": []}
@@ -80,24 +85,37 @@ def samples_seen_twice() -> dict[str, Floats]:
     return {kind: np.concatenate(points) for kind, points in found.items()}
 
 
-def print_scores(run: Path) -> None:
-    """Errors of three maps, and the completeness of the points."""
+def score_maps(run: Path) -> dict[str, tuple[float, float, float, float]]:
+    """By kind of pixel in three maps: the shares filled and grossly wrong, the median error, the share in two sigma."""
     maps = {name: read_depth_map(depth_map_path(run / "dense" / "depth", name)) for name in ("1", "4", "8")}
     truths = [true_map(name, depth.shape) for name, (depth, _) in maps.items()]
-    truth = {kind: np.stack([one[kind] for one in truths]) for kind in truths[0]}
+    truth = {kind: np.stack([kinds[kind] for kinds in truths]) for kind in truths[0]}
     depth, sigma = np.stack(list(maps.values()), axis=1)
-    error = np.abs(depth - truth.pop("depth"))
-    print(f"{'':14}{'filled':>8}{'gross':>8}{'median':>8}{'2 sigma':>8}")
+    error, rows = np.abs(depth - truth.pop("depth")), {}
     for kind, pixels in truth.items():
         known = pixels & np.isfinite(depth)
-        share = (error / depth)[known]
-        print(
-            f"{kind:14}{known.sum() / pixels.sum():8.1%}{np.mean(share > GROSS):8.2%}{np.median(share):8.3%}"
-            f"{np.mean((error <= 2.0 * sigma)[known]):8.1%}"
-        )
-    tree = cKDTree(np.vstack([*map(coordinates, PointDataset(run / "dense" / "points").tables())]))
-    for kind, points in samples_seen_twice().items():
-        print(f"{kind} with a point within {NEAR_M} m: {np.mean(tree.query(points)[0] < NEAR_M):.1%}")
+        share, honest = (error / depth)[known], (error <= 2.0 * sigma)[known]
+        rows[kind] = known.sum() / pixels.sum(), np.mean(share > GROSS), np.median(share), honest.mean()
+    return rows
+
+
+def score_points(run: Path) -> dict[str, float]:
+    """The shares of walls and of poles that have a point nearby, and that of the points with a gross error."""
+    table = pa.concat_tables(PointDataset(run / "dense" / "points").tables())
+    points, frames = coordinates(table), np.array(table["frame_id"].to_pylist())
+    tree = cKDTree(points, balanced_tree=False)
+    shares = {f"{kind} with a point": np.mean(tree.query(on)[0] < NEAR_M) for kind, on in samples_seen_twice().items()}
+    hits = [SITE.cast(pose.centre, points[frames == name] - pose.centre).distance for name, pose in POSES.items()]
+    return shares | {"gross points": np.mean(np.abs(np.concatenate(hits) - 1.0) > GROSS)}
+
+
+def print_scores(run: Path) -> None:
+    """Errors of three maps, and the completeness of the points."""
+    print(f"{'':14}{'filled':>8}{'gross':>8}{'median':>8}{'2 sigma':>8}")
+    for kind, (filled, gross, median, honest) in score_maps(run).items():
+        print(f"{kind:14}{filled:8.1%}{gross:8.2%}{median:8.3%}{honest:8.1%}")
+    for kind, share in score_points(run).items():
+        print(f"{kind}: {share:.2%}")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,199 @@
+"""What each rule of the depth maps earns: on pairs and a drive with measured depths, and on rendered scenes.
+
+The pairs are those that set the limits. The scenes Jadeplant, Pipes, Playroom, Teddy, electro and playground are kept
+apart, for `benchmarks.flights.two_views`.
+"""
+
+from __future__ import annotations
+
+import pickle
+import shutil
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pyarrow as pa
+
+from benchmarks.flights.flight_data import CACHE
+from benchmarks.flights.kitti_scans import UNITS_PER_M
+from benchmarks.flights.two_views import RectifiedPair
+from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
+from benchmarks.simulated import dense_town
+from benchmarks.simulated.dense_truth import measured_rows
+from pipeline.depth.pair_depth import orient_pair
+from pipeline.flight import numpy_columns
+from pipeline.geometry.arrays import Bytes
+from pipeline.points.geoparquet import PointDataset
+from pipeline.stereo.depth_files import read_depth_map
+from pipeline.stereo.options import DenseOptions
+from pipeline.stereo.pair_map import PairDepthMap, compute_pair_map
+from tests.support.flights import write_small_flight
+
+_KITTI_PHOTOS = slice(20, 32)
+_SKY_ROWS = 60
+_THING = np.s_[120:200, 100:220]
+
+
+def _map_pair(pair: RectifiedPair, options: DenseOptions, folder: Path) -> PairDepthMap:
+    file = folder / "oriented.pickle"
+    if not file.exists():
+        file.write_bytes(pickle.dumps(orient_pair(*pair.list_arguments(), 0.0, 0.0)))
+    return compute_pair_map(pickle.loads(file.read_bytes()), None, options)  # noqa: S301 - our own file
+
+
+def _score_pair(pair: RectifiedPair, options: DenseOptions, folder: Path) -> Figures:
+    shares = pair.compare(_map_pair(pair, options, folder))
+    return {name: 100.0 * share for name, share in zip(("bad %", "filled %", "in two sigma %"), shares, strict=True)}
+
+
+def _measure_pair(name: str, options: DenseOptions, folder: Path) -> Figures:
+    return _score_pair(RectifiedPair.read(CACHE / "pairs" / name), options, folder)
+
+
+def _flatten(image: Bytes, seed: int) -> Bytes:
+    """The image in grey with its edges, a tenth of its texture, and noise of one grey level."""
+    grey = cv2.cvtColor(np.ascontiguousarray(image), cv2.COLOR_RGB2GRAY).astype(np.float32)
+    smooth = cv2.bilateralFilter(cv2.bilateralFilter(grey, 0, 14.0, 4.0), 0, 14.0, 4.0)
+    plain = smooth + 0.1 * (grey - smooth) + np.random.default_rng(seed).normal(size=grey.shape)
+    return np.dstack([plain.round().clip(0, 255).astype(np.uint8)] * 3)
+
+
+def _measure_plain_pair(name: str, options: DenseOptions, folder: Path) -> Figures:
+    pair = RectifiedPair.read(CACHE / "pairs" / name)
+    return _score_pair(replace(pair, left=_flatten(pair.left, 0), right=_flatten(pair.right, 1)), options, folder)
+
+
+def _measure_generated(name: str, options: DenseOptions, folder: Path) -> Figures:
+    """A wall at 37.5 m, below a clear sky or clouds. A thing at 25 m may have moved into the left photo."""
+    rng, in_sky = np.random.default_rng(0), np.arange(240)[:, None] < _SKY_ROWS
+    noises = (cv2.GaussianBlur(rng.normal(size=(240, 328)), (0, 0), size) for size in (1.5, 1.5, 8.0))
+    wall, thing, clouds = (30.0 * noise / noise.std() for noise in noises)
+    sky = 200.0 + (name == "clouds") * clouds[:, :320] / 2
+    greys = [np.where(in_sky, sky, 110.0 + wall[:, shift:][:, :320]) for shift in (0, 8)]
+    if name == "moving":
+        greys[0][_THING] = 110.0 + thing[_THING]
+    left, right = (np.dstack([rng.normal(grey).clip(0, 255).astype(np.uint8)] * 3) for grey in greys)
+    pair = RectifiedPair(left, right, np.full((240, 320), 8.0), 300.0, (159.5, 119.5), 1.0)
+    depth, sigma = _map_pair(pair, options, folder)
+    return {
+        "sky with a depth %": 100.0 * np.isfinite(depth[:_SKY_ROWS]).mean(),
+        "beyond two sigma %": 100.0 * np.mean((np.abs(depth - 25.0) > 2.0 * sigma)[_THING]),
+    }
+
+
+def _run_dense(inputs: Sequence[str | Path], side_px: int, options: DenseOptions, folder: Path) -> Path:
+    """Runs the stages before `dense` once, and `dense` each time."""
+    run = folder / "run"
+    shutil.rmtree(run / "dense", ignore_errors=True)
+    commands = [] if (run / "points").exists() else [("run", *inputs, "--out", run, "--to", "fuse")]
+    for words in (*commands, ("dense", run, "--set", f"dense.max_image_px={side_px}")):
+        if run_command(words, folder / "log", dense=options):
+            raise SystemExit(f"{words[0]} failed; see {folder / 'log'}")
+    return run
+
+
+def _name_inputs(photos: Path, others: Path) -> tuple[str | Path, ...]:
+    return "--photos", photos, "--logs", others / "poses.csv", "--camera", others / "camera.yaml"
+
+
+def _measure_kitti(name: str, options: DenseOptions, folder: Path) -> Figures:
+    for source, copy in (("photos", "photos"), ("reference/depth", "laser")):
+        (folder / copy).mkdir(exist_ok=True)
+        for file in sorted((CACHE / name / source).glob("*.png"))[_KITTI_PHOTOS]:
+            shutil.copy2(file, folder / copy)
+    run = _run_dense(_name_inputs(folder / "photos", CACHE / name), 1200, options, folder)
+    truth, depth, _ = np.hstack([values for _, values in measured_rows(run, folder / "laser", UNITS_PER_M)])
+    table, ratios = pa.concat_tables(PointDataset(run / "dense" / "points").tables()), []
+    frames, points = np.array(table["frame_id"].to_pylist()), numpy_columns(table, ("u", "v", "depth_m"))
+    for file in (folder / "laser").iterdir():
+        laser_m, (u, v, depth_m) = (
+            cv2.imread(str(file), cv2.IMREAD_UNCHANGED) / UNITS_PER_M,
+            points[frames == file.stem].T,
+        )
+        ratios.append(laser_m[v.round().astype(int).clip(0, len(laser_m) - 1), u.round().astype(int)] / depth_m)
+    ratio = np.concatenate(ratios)
+    return {
+        "filled %": 100.0 * np.isfinite(depth).mean(),
+        "AbsRel": np.nanmean(np.abs(depth / truth - 1.0)),
+        "thousand points": table.num_rows / 1000.0,
+        "points over 10 % off %": 100.0 * np.mean(np.abs(ratio[ratio > 0.0] - 1.0) > 0.1),
+    }
+
+
+def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
+    if not (folder / "camera.yaml").exists():
+        dense_town.render(folder)
+    exact = [word for setting in dense_town.EXACT for word in ("--set", setting)]
+    run = _run_dense((*_name_inputs(folder / "photos", folder), *exact), 800, options, folder)
+    shares = {f"gross, {kind}": row[1] for kind, row in dense_town.score_maps(run).items()}
+    return {f"{name} %": 100.0 * share for name, share in (shares | dense_town.score_points(run)).items()}
+
+
+def _measure_horizon(_: str, options: DenseOptions, folder: Path) -> Figures:
+    """Six photos of the example, which look ahead."""
+    flight = folder / "flight"
+    if not flight.exists():
+        write_small_flight(flight)
+    files = sorted((_run_dense([flight / "workflow.toml"], 320, options, folder) / "dense" / "depth").iterdir())
+    depth = np.array([read_depth_map(file)[0] for file in files])
+    truths = (np.load(flight / "truth" / "depth" / f"{file.stem}.npz")["depth_m"] for file in files)
+    truth = np.array([cv2.resize(values, depth.shape[:0:-1]) for values in truths])
+    ratio = (depth / truth)[truth < 80.0]
+    return {
+        "pixels of sky with a depth": np.sum(np.isfinite(depth) & ~np.isfinite(truth)),
+        "empty or over 1 % off %": 100.0 * np.mean(~(np.abs(ratio / np.nanmedian(ratio) - 1.0) < 0.01)),
+    }
+
+
+_MIDDLEBURY, _ETH3D, _PLAIN = "4 pairs of Middlebury", "8 pairs of ETH3D", "3 pairs with a tenth of their texture"
+_KITTI, _TOWN, _HORIZON = "12 photos of `kitti`", "rendered town", "rendered horizon"
+_CLEAR, _CLOUDS, _MOVING = "generated clear sky", "generated clouds", "generated moving thing"
+_AREAS = [f"delivery_area_{number}{side}" for number in (1, 2, 3) for side in "ls"]
+_BAD, _OFF = ["bad %"], ["points over 10 % off %"]
+_HALF = "the 12 pairs of this table"
+
+SUITE = Suite(
+    DenseOptions(),
+    {
+        _MIDDLEBURY: Trial(["Adirondack", "ArtL", "Motorcycle", "MotorcycleE"], _measure_pair),
+        _ETH3D: Trial([*_AREAS, "forest_1s", "forest_2s"], _measure_pair),
+        _PLAIN: Trial(["Adirondack", "Motorcycle", "delivery_area_2l"], _measure_plain_pair),
+        _KITTI: Trial(["kitti"], _measure_kitti),
+        _TOWN: Trial(["town"], _measure_town),
+        _HORIZON: Trial(["example"], _measure_horizon),
+        _CLEAR: Trial(["clear"], _measure_generated),
+        _CLOUDS: Trial(["clouds"], _measure_generated),
+        _MOVING: Trial(["moving"], _measure_generated),
+    },
+    {
+        "main_plane": Evidence(_HALF, {_HORIZON: ["empty or over 1 % off %"]}),
+        "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
+        "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),
+        "plain_variance": Evidence(_HALF, {_PLAIN: _BAD, _ETH3D: _BAD, _MIDDLEBURY: _BAD}),
+        "smooth_px": Evidence("not recorded", {_ETH3D: _BAD}),
+        "inherited_support": Evidence("not recorded", {_KITTI: ["thousand points"]}),
+        "walls": Evidence("the town, `chia`", {_TOWN: ["walls with a point %", "poles with a point %"]}),
+        "wall_slope": Evidence("not recorded", {_KITTI: ["AbsRel", "filled %", *_OFF]}),
+        "smallest_wall": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross, ground's side %"]}),
+        "least_support": Evidence("not recorded", {_KITTI: _OFF}),
+        "checked_sigma": Evidence("not recorded", {_KITTI: _OFF}),
+        "smallest_patch": Evidence("not recorded", {_KITTI: _OFF}),
+        "smallest_pair_patch": Evidence("not recorded", {_KITTI: _OFF}),
+        "stray_points": Evidence("not recorded", {_TOWN: ["gross points %"]}),
+        "grazing_sine": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross points %"]}),
+        "foreshortening": Evidence("the town, `chia`", {_TOWN: ["walls with a point %"]}),
+        "match_sigma_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
+        "guess_growth": Evidence("not recorded", {_PLAIN: ["in two sigma %"]}),
+        "unmatched_share": Evidence("not tuned", {_MOVING: ["beyond two sigma %"]}),
+        "infinity_px": Evidence("the horizon", {_HORIZON: ["pixels of sky with a depth"]}),
+        "sky_radius": Evidence("not recorded", {_CLEAR: ["sky with a depth %"]}),
+        "room_m": Evidence("not tuned", {_ETH3D: [*_BAD, "filled %"]}),
+        "snap_radius_px": Evidence(_HALF, {_MIDDLEBURY: _BAD}),
+        "far_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
+        "edge_step": Evidence("the town, `kitti`", {_TOWN: ["gross, roof's side %"]}),
+        "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["gross, walls %"]}),
+        "largest_sigma": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
+    },
+)

@@ -93,21 +93,24 @@ def complete_depths(
     step, parallax_px = 1.0 / np.maximum(rate, 1e-6), inverse * rate
     covered, agreed = (rate > 0.0) & (ref.grey > 0), _in_patches(parallax_px, agree > 0.0, options.smallest_patch)
 
+    # Confirmed: `check_depths` has kept a sample on the same surface.
     mean = _interpolate_samples(checked.inverse, inverse, _SAME_PX * step)
     confirmed = agreed & (mean > 0.0)
     inverse, sigma = np.where(confirmed, (mean, mean * _enlarge(checked.sigma)), (inverse, sigma))
-    at_infinity = covered & (parallax_px < options.infinity_px) & (support > options.least_support)
-    clear = confirmed | _in_patches(parallax_px, agreed | at_infinity, STRIDE**2 * options.smallest_pair_patch)
-    textured = cv2.morphologyEx(ref.grey, cv2.MORPH_GRADIENT, None) > _LIKE_GREY
-    unmatched = _find_unmatched(textured & ~clear, options) & ~clear
 
-    # Sharp matches that other maps share count as measured too, and so do good matches at infinity.
+    # Clear: confirmed, or well supported on a surface that is too large for chance.
+    supported = covered & (support > options.least_support)
+    at_infinity, large = supported & (parallax_px < options.infinity_px), STRIDE**2 * options.smallest_pair_patch
+    clear = confirmed | _in_patches(parallax_px, at_infinity | (supported & agreed), large)
+    textured = cv2.morphologyEx(ref.grey, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > _LIKE_GREY
+    unmatched = _find_unmatched(textured & ~clear, options)
+
+    # Measured: confirmed, at infinity, or a sharp match that other maps share. All other pixels are guessed.
     sharp = cv2.blur(np.minimum(sigma * rate, 1.0), _WINDOW.shape) < options.match_sigma_px / len(others) ** 0.5
-    shared = (sharp & (agree >= min(len(others), 2))) | at_infinity
-    measured = confirmed | _in_patches(parallax_px, shared & ~unmatched, options.smallest_patch)
-
-    gap_px = cv2.distanceTransform((~measured).astype(np.uint8), cv2.DIST_L2, 3).clip(max=sum(inverse.shape))
+    shared = at_infinity | (sharp & (agree >= min(len(others), 2)))
+    measured = confirmed | _in_patches(parallax_px, shared & (clear | ~unmatched), options.smallest_patch)
     spread = _fill(inverse, step, measured, agreed, textured & ~unmatched, ref.grey)
+    gap_px = cv2.distanceTransform((~measured | at_infinity).astype(np.uint8), cv2.DIST_L2, 3).clip(max=sum(rate.shape))
     like_sky, sky = _find_sky(ref, inverse, gap_px, up, options)
     doubt = np.hypot((_GUESS_PX + options.guess_growth * gap_px) * step, spread)
     # Where the photos cannot tell, infinity lies within three sigma.
@@ -124,7 +127,7 @@ def complete_depths(
         edges = cv2.morphologyEx(inverse, cv2.MORPH_GRADIENT, _WINDOW) > _SAME_PX * step
         inverse = _snap_edges(inverse, edges, agreed, ref.grey, options.snap_radius_px)
     share = np.where(empty, 0.0, sigma) / np.maximum(inverse, 1e-9)
-    return CompleteDepths(inverse * ~empty, share, options.largest_sigma if others[1:] else np.inf)
+    return CompleteDepths(inverse * ~empty, share.astype(f32), options.largest_sigma if others[1:] else np.inf)
 
 
 def _enlarge(samples: AnyArray) -> AnyArray:

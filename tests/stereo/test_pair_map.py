@@ -69,7 +69,7 @@ def test_what_only_one_photo_shows_gets_a_large_sigma():
     left, right = photos(20, 32)
     left[70:150, 50:170] = pattern(5)[70:150, 50:170].clip(0, 255)
     depth, sigma = depth_map_from_pair(left, right, CAMERA, *POSES, sigma_m=0, sigma_deg=0)
-    assert np.mean((sigma > 0.3 * depth)[75:145, 55:165]) > 0.8
+    assert np.mean((sigma > 0.3 * depth)[75:145, 55:165]) > 0.9
     assert np.mean((sigma < 0.05 * depth)[195:, 140:]) > 0.9
 
 

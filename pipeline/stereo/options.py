@@ -13,6 +13,7 @@ class DenseOptions:
     """The rules in the order of their steps: search, walls, checks and completion."""
 
     # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
+    # More sources outweigh a wrong slope, so the limit grows with the root of their number.
     main_plane: float = rule(0.3, off=0.0)
     # The search goes beyond the sparse points by this parallax, as a share of the width. Short baselines need that.
     range_margin: float = rule(0.015, off=0.0)
@@ -38,6 +39,8 @@ class DenseOptions:
     smallest_patch: int = rule(24, off=0)
     # Where only two maps agree, repeated patterns give wrong patches of up to this number of samples.
     smallest_pair_patch: int = rule(150, off=0)
+    # A small thing, such as a pole, stays with this support, if two more maps confirm it than look through it.
+    sure_support: float = rule(1.0, off=inf)
     # Up to this number of points among those of a finer map are dropped: they are left because they differ from it.
     stray_points: int = rule(3, off=0)
     # Below this sine of the angle to a wall, samples lie far apart on it, so every map gives its points.

@@ -34,6 +34,8 @@ _EFFORT = 200.0
 _SLOPE_COST = 0.22
 # An edge in a plain area costs this multiple of a change by one pixel.
 _JUMP = 8.0
+# At the highest contrast, it still costs this multiple.
+_LEAST_JUMP = 1.5
 # This difference of grey halves the cost of an edge, and the weight of a pixel in a window of the search.
 _LIKENESS = 6.0
 # Sigma of a surface that no pair measures, in pixels of parallax. Smoothing evens out smaller bends.
@@ -62,7 +64,7 @@ def search_depths(
     `seeds` (n, 3) are sparse points that ref sees, ENU. The views can be halved `levels` times. The inverse depth is 0
     where it is unknown.
     """
-    plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane)
+    plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane * len(sources) ** 0.5)
     step = _parallax_step(ref.view, [one.view for one in sources], seeds)
     beyond = options.range_margin * max(plane.shape) * step
     lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane))
@@ -184,7 +186,7 @@ class _Level:
         apart_px = _APART_PX if self._sources[1:] else 1.0
         count = int(min((highest - lowest) / (apart_px * self.step) + 3, _MOST_SURFACES))
         offsets, apart = np.linspace(lowest, highest, count, dtype=np.float32, retstep=True)
-        jumps = np.maximum(self._jump * _LIKENESS / (_LIKENESS + np.arange(256)), apart_px * self._slope)
+        jumps = np.maximum(self._jump * _LIKENESS / (_LIKENESS + np.arange(256)), _LEAST_JUMP * self._slope)
         costs = round(apart_px * self._slope * self._unit), (jumps * self._unit).astype(np.int16)
         support = self.score(self.plane[None], offsets)
         if self._options.plain_variance and not self._sources[1:]:

@@ -13,8 +13,8 @@ class DenseOptions:
     """The rules in the order of their steps: search, walls, checks and completion."""
 
     # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
-    # More sources outweigh a wrong slope, so the limit grows with the root of their number.
-    main_plane: float = rule(0.3, off=0.0)
+    # With one source, the limit is half of that: there, a wrong slope spoils plain surfaces.
+    main_plane: float = rule(0.7, off=0.0)
     # The search goes beyond the sparse points by this parallax, as a share of the width. Short baselines need that.
     range_margin: float = rule(0.015, off=0.0)
     # The search goes to infinity if that adds less than this share to its range. Else clouds match at its far end.

@@ -64,7 +64,7 @@ def search_depths(
     `seeds` (n, 3) are sparse points that ref sees, ENU. The views can be halved `levels` times. The inverse depth is 0
     where it is unknown.
     """
-    plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane * len(sources) ** 0.5)
+    plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane if sources[1:] else options.main_plane / 2)
     step = _parallax_step(ref.view, [one.view for one in sources], seeds)
     beyond = options.range_margin * max(plane.shape) * step
     lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane))
@@ -121,17 +121,16 @@ def _parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seeds: Floa
 
 def _match_tones(ref: GreyView, src: GreyView, seeds: Floats) -> tuple[float, float]:
     """Gain and offset that take the grey values of src to those of ref, from the surroundings of the seeds."""
-    # OpenCV remaps fewer than 2^15 rows at once.
-    seeds, greys = seeds[:: 1 + len(seeds) // 1000], []
+    greys, corners = [], np.array([(-3, -3), (-3, 3), (3, -3), (3, 3)], np.float32)
     for photo in (ref, src):
-        u, v = np.nan_to_num(photo.view.project(seeds)[0], nan=-1.0).T[..., None].astype(np.float32)
-        around = np.array([-1, 0, 1], np.float32) * kernels.WINDOW
-        greys.append(cv2.remap(photo.grey, u + around, v + around, cv2.INTER_NEAREST))
+        pixels = photo.view.project(seeds[:: 1 + len(seeds) // 1000])[0].astype(np.float32)
+        around = np.nan_to_num(pixels[:, None] + corners, nan=-1.0)
+        greys.append(cv2.remap(photo.grey, around[..., 0], around[..., 1], cv2.INTER_NEAREST))
     if not (both := np.all(greys, axis=0)).any():
         return 1.0, 0.0
-    ours, theirs = (values[both] for values in greys)
-    gain = (ours.std() + 1.0) / (theirs.std() + 1.0)
-    return gain, ours.mean() - gain * theirs.mean()
+    (low, their_low), (high, their_high) = np.quantile(np.array(greys)[:, both], (0.15, 0.85), axis=1)
+    gain = (high - low + 1.0) / (their_high - their_low + 1.0)
+    return gain, low - gain * their_low
 
 
 def _enlarge(inverse: AnyArray, step: float) -> AnyArray:

@@ -62,13 +62,13 @@ def test_a_run_gives_the_map_of_a_photo(dense_run):
 
 
 def test_the_stage_follows_its_options(dense_run, small_run, tmp_path, monkeypatch):
-    options = DenseOptions(infinity_px=0.0, least_support=0.7)
+    options = DenseOptions(infinity_px=0.0, stray_points=3000)
     monkeypatch.setattr(dense_stage, "run", partial(dense_stage.run, options=options))
     runs = dense_run, run_dense(copied(small_run, tmp_path / "run"))
     usual_m, farther_m = (np.nanmax(open_run(run).depth_map("DJI_0005")[0]) for run in runs)
     assert farther_m > 1.5 * usual_m
     usual, fewer = (pq.read_table(run / "dense" / "points").num_rows for run in runs)
-    assert fewer < 0.95 * usual
+    assert fewer < 0.9 * usual
 
 
 def test_dense_points_have_the_places_colours_and_shared_errors_of_sparse_ones(dense_run):

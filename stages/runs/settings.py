@@ -35,7 +35,9 @@ from pipeline.readers.text.positions_crs import parse_crs_line
 _Paths = str | tuple[str, ...] | None
 
 
-_PATH: dict[str, Any] = {"path": True}
+def _path_field(description: str) -> Any:
+    """An optional setting that names files outside the run folder."""
+    return Field(None, description=description, json_schema_extra={"path": True})
 
 
 _Angle = Annotated[float, Field(ge=-360.0, le=360.0)]
@@ -61,23 +63,15 @@ class MountConfig(BaseModel):
 class IngestConfig(StageConfig):
     """The input files, and facts that the files do not contain."""
 
-    photos: _Paths = Field(
-        None, description="Photos: a folder, a glob, a URL, or a list of these", json_schema_extra=_PATH
+    photos: _Paths = _path_field("Photos: a folder, a glob, a URL, or a list of these")
+    videos: _Paths = _path_field("DJI videos, with their subtitles beside (.SRT) or inside them")
+    logs: _Paths = _path_field(
+        "Logs and trajectories with the poses of the photos: ArduPilot .BIN/.log, MAVLink .tlog, "
+        "PX4 .ulg, ROS and MCAP bags, DJI .SRT/.csv/.txt, TUM or CSV trajectories, COLMAP models"
     )
-    videos: _Paths = Field(
-        None, description="DJI videos, with their subtitles beside (.SRT) or inside them", json_schema_extra=_PATH
-    )
-    logs: _Paths = Field(
-        None,
-        description="Logs and trajectories with the poses of the photos: ArduPilot .BIN/.log, MAVLink .tlog, "
-        "PX4 .ulg, ROS and MCAP bags, DJI .SRT/.csv/.txt, TUM or CSV trajectories, COLMAP models",
-        json_schema_extra=_PATH,
-    )
-    bags: _Paths = Field(None, description="ROS or MCAP bags with images and poses", json_schema_extra=_PATH)
-    camera: str | None = Field(
-        None,
-        description="Calibration file for all photos (ROS camera_info or OpenCV YAML); replaces the tags of the photos",
-        json_schema_extra=_PATH,
+    bags: _Paths = _path_field("ROS or MCAP bags with images and poses")
+    camera: str | None = _path_field(
+        "Calibration file for all photos (ROS camera_info or OpenCV YAML); replaces the tags of the photos"
     )
     mount: MountConfig = Field(
         MountConfig(), description="Camera mount on the vehicle: yaw_deg, pitch_deg, roll_deg, lever_arm_m"
@@ -120,11 +114,9 @@ class IngestConfig(StageConfig):
     position_epoch: float | None = Field(
         None, ge=1980.0, le=2100.0, description="Epoch of the positions in position_datum, such as 2024.5 (year)"
     )
-    geoid: float | str | None = Field(
-        None,
-        description="Geoid height above the ellipsoid at the site (m), or a PROJ grid file; default: the "
-        "installed grid of the height datum (EGM96 is built in)",
-        json_schema_extra=_PATH,
+    geoid: float | str | None = _path_field(
+        "Geoid height above the ellipsoid at the site (m), or a PROJ grid file; default: the "
+        "installed grid of the height datum (EGM96 is built in)"
     )
     crs: str = Field(
         "auto",
@@ -253,11 +245,7 @@ class MatchConfig(StageConfig):
         True,
         description="Refine each match in larger images, estimate its covariance, and reject matches that do not fit",
     )
-    weights: str | tuple[str, ...] | None = Field(
-        None,
-        description="Neural network weights: a folder, a file, or FILE#sha256=HEX for your own",
-        json_schema_extra={"path": True},
-    )
+    weights: _Paths = _path_field("Neural network weights: a folder, a file, or FILE#sha256=HEX for your own")
     device: Literal["auto", "cpu", "cuda", "mps"] = Field("auto", description="Device for neural networks")
     band_sigmas: float = Field(
         4.0,
@@ -279,13 +267,12 @@ class MatchConfig(StageConfig):
         return [found.path for found in find_matcher_weights(self.matcher, self.weights)]
 
 
-_ControlDatum = Annotated[
-    str | None,
-    Field(
-        description="Height datum of the control points if their CRS has none: ellipsoidal, egm96, egm2008, navd88 "
-        "(in m), or a vertical CRS with its own unit (EPSG:6360)"
-    ),
-]
+def _datum_field(of_what: str) -> Any:
+    """An optional height datum of surveyed data."""
+    choices = "ellipsoidal, egm96, egm2008, navd88 (in m), or a vertical CRS with its own unit (EPSG:6360)"
+    return Field(None, description=f"Height datum of {of_what}: {choices}")
+
+
 _ControlSigma = Annotated[float, Field(gt=0.0, description="One sigma of the control point coordinates per axis (m)")]
 
 
@@ -317,26 +304,18 @@ class RefineConfig(StageConfig):
         description="One sigma of the scale of poses in a local frame, which photos cannot check: about 0.01 for "
         "odometry and SLAM, 0.001 for motion capture (1)",
     )
-    control_points: str | None = Field(
-        None,
-        description="Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight) and "
-        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy",
-        json_schema_extra={"path": True},
+    control_points: str | None = _path_field(
+        "Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight) and "
+        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy"
     )
-    control_height_datum: _ControlDatum = None
+    control_height_datum: str | None = _datum_field("the control points if their CRS has none")
     control_sigma_m: _ControlSigma = 0.02
-    reference: str | tuple[str, ...] | None = Field(
-        None,
-        description="LiDAR tiles or GeoTIFFs of heights that the map is tied to (mode flight), and whose CRS and "
-        "heights it takes: a file, a folder, a glob, or a list of these",
-        json_schema_extra=_PATH,
+    reference: _Paths = _path_field(
+        "LiDAR tiles or GeoTIFFs of heights that the map is tied to (mode flight), and whose CRS and "
+        "heights it takes: a file, a folder, a glob, or a list of these"
     )
     reference_crs: _TileCrs = None
-    reference_height_datum: str | None = Field(
-        None,
-        description="Height datum of the reference if its CRS has none: ellipsoidal, egm96, egm2008, navd88 (in m), "
-        "or a vertical CRS with its own unit (EPSG:6360)",
-    )
+    reference_height_datum: str | None = _datum_field("the reference if its CRS has none")
     reference_sigma_m: float = Field(
         0.05, ge=0.001, le=10.0, description="One sigma of the heights of the reference, as its data sheet says (m)"
     )
@@ -410,18 +389,11 @@ class DenseConfig(StageConfig):
 class ScoreConfig(StageConfig):
     """The reference and the methods to compare."""
 
-    lidar: str | tuple[str, ...] | None = Field(
-        None,
-        description="LAS, LAZ or COPC tiles: a file, a folder, a glob, or a list of these; default: the LiDAR scans "
-        "of the bags",
-        json_schema_extra={"path": True},
+    lidar: _Paths = _path_field(
+        "LAS, LAZ or COPC tiles: a file, a folder, a glob, or a list of these; default: the LiDAR scans of the bags"
     )
     lidar_crs: _TileCrs = None
-    lidar_height_datum: str | None = Field(
-        None,
-        description="Height datum of the tiles if their CRS has none: ellipsoidal, egm96, egm2008, navd88 (in m), "
-        "or a vertical CRS with its own unit (EPSG:6360)",
-    )
+    lidar_height_datum: str | None = _datum_field("the tiles if their CRS has none")
     lidar_sigma_m: float | None = Field(
         None,
         gt=0.0,
@@ -429,10 +401,8 @@ class ScoreConfig(StageConfig):
         "of the reference and the level of detection; default: the sigmas "
         "stored in the tiles (m)",
     )
-    depth_images: str | None = Field(
-        None,
-        description="Depth images instead of LiDAR (16 bits, depth along the optical axis): a folder or glob",
-        json_schema_extra={"path": True},
+    depth_images: str | None = _path_field(
+        "Depth images instead of LiDAR (16 bits, depth along the optical axis): a folder or glob"
     )
     depth_units_per_m: float = Field(
         1000.0,
@@ -445,13 +415,11 @@ class ScoreConfig(StageConfig):
         description="One sigma per axis of the offset between reference and photo; default: from overlapping depth "
         "images, or from the poses for LiDAR (px)",
     )
-    control_points: str | None = Field(
-        None,
-        description="Ground control points (gcp_list.txt of OpenDroneMap) used to shift the LiDAR tiles to the poses; "
-        "scores without the shift are reported too",
-        json_schema_extra={"path": True},
+    control_points: str | None = _path_field(
+        "Ground control points (gcp_list.txt of OpenDroneMap) used to shift the LiDAR tiles to the poses; "
+        "scores without the shift are reported too"
     )
-    control_height_datum: _ControlDatum = None
+    control_height_datum: str | None = _datum_field("the control points if their CRS has none")
     control_sigma_m: _ControlSigma = 0.05
     find_shift: bool = Field(
         False,
@@ -468,11 +436,7 @@ class ScoreConfig(StageConfig):
     baselines: tuple[Literal["zoedepth", "depth-anything-v2"], ...] = Field(
         (), description="Neural networks that estimate depth from one image, compared on the same pixels"
     )
-    models: str | None = Field(
-        None,
-        description="Folder with one or several models for the baselines",
-        json_schema_extra={"path": True},
-    )
+    models: str | None = _path_field("Folder with one or several models for the baselines")
 
     @model_validator(mode="after")
     def _check_reference(self) -> ScoreConfig:
@@ -533,10 +497,8 @@ class ReportConfig(StageConfig):
 
     title: str | None = Field(None, min_length=1, description="Heading of the page; default: the date of the flight")
     team: str | None = Field(None, min_length=1, description="Your name, at the top of the page and of the PDF")
-    logo: str | None = Field(None, description="Your logo beside it: a PNG or JPEG file", json_schema_extra=_PATH)
-    outlines: str | None = Field(
-        None, description="Polygons to draw on the map of the PDF; default: those of --area", json_schema_extra=_PATH
-    )
+    logo: str | None = _path_field("Your logo beside it: a PNG or JPEG file")
+    outlines: str | None = _path_field("Polygons to draw on the map of the PDF; default: those of --area")
     volumes: bool = Field(default=True, description="Whether the PDF lists the volume in each of these polygons")
 
     def source_files(self) -> list[Path]:

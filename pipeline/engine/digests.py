@@ -14,7 +14,6 @@ from typing import Any
 
 from pipeline.engine.storage import call_storage, find_filesystem, open_file
 
-_BLOCK = 1 << 20
 _READERS = 4
 _CLOCK_TICK_NS = 20_000_000
 
@@ -31,11 +30,8 @@ def digest_json(value: Any) -> str:
 
 def digest_file(path: Path | str) -> str:
     """SHA-256 of a file or URL."""
-    state = hashlib.sha256()
     with open_file(str(path)) as stream:
-        while block := stream.read(_BLOCK):
-            state.update(block)
-    return state.hexdigest()
+        return hashlib.file_digest(stream, "sha256").hexdigest()  # type: ignore[arg-type]  # it has `readinto`
 
 
 # Fields of fsspec's `info` that change with the content, the best first.

@@ -28,6 +28,7 @@ class EpiTransferError(Exception):
     def __init__(
         self, code: str, message: str, *, where: str = "", found: str = "", expected: str = "", hint: str = ""
     ) -> None:
+        # Pickle calls the class with these two arguments, then restores the attributes.
         super().__init__(code, message)
         self.code = code
         self.message = message
@@ -36,11 +37,6 @@ class EpiTransferError(Exception):
         self.expected = expected
         self.hint = hint
         self.others: tuple[EpiTransferError, ...] = ()  # further problems that `run_checks` found
-
-    def __reduce__(self) -> tuple[object, ...]:
-        """Pickles the keyword arguments too."""
-        arguments = (type(self), self.code, self.message, self.where, self.found, self.expected, self.hint)
-        return (_rebuild, arguments, {"others": self.others})
 
     def __str__(self) -> str:
         texts = [error.describe() for error in (self, *self.others)]
@@ -53,12 +49,6 @@ class EpiTransferError(Exception):
         labels = ("where", "found", "expected", "hint")
         details = [f"  {label:<9}{value}" for label in labels if (value := getattr(self, label))]
         return "\n".join([f"error[{self.code}]: {self.message}", *details])
-
-
-def _rebuild(
-    kind: type[EpiTransferError], code: str, message: str, where: str, found: str, expected: str, hint: str
-) -> EpiTransferError:
-    return kind(code, message, where=where, found=found, expected=expected, hint=hint)
 
 
 class UsageError(EpiTransferError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -112,7 +112,8 @@ def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
         value = _toml_value(part or name, text.strip(), models)
         keys = sections.setdefault(section, {})
         # ingest.mount.pitch_deg=-90 sets one key of the table ingest.mount.
-        keys[name] = {**_as_mapping(keys.get(name)), part: value} if inner else value
+        table = keys[name] if isinstance(keys.get(name), Mapping) else {}
+        keys[name] = {**table, part: value} if inner else value
     return absolute_paths(sections, models, Path.cwd())
 
 
@@ -220,19 +221,18 @@ def _check_section(name: str, models: ConfigModels, where: str) -> None:
 def _check_keys(name: str, section: Mapping[str, Any], model: type[BaseModel], origins: Mapping[str, str]) -> None:
     for key in section:
         if key not in model.model_fields:
-            raise UsageError(
-                "E-CONFIG-06",
-                f"unknown key {name}.{key}",
-                where=origins[f"{name}.{key}"],
-                expected=", ".join(model.model_fields),
-                hint=_suggest_spelling(key, model.model_fields) or "remove it",
-            )
+            raise _unknown_key_error(name, key, model.model_fields, origins[f"{name}.{key}"])
         # Validation would read true as the number 1.
         if _has_flag(section[key]) and bool not in _types(model.model_fields[key].annotation):
             raise UsageError(
                 "E-CONFIG-07", f"invalid value for {name}.{key}", where=origins[f"{name}.{key}"],
                 found="true or false", expected=model.model_fields[key].description or "",
             )  # fmt: skip
+
+
+def _unknown_key_error(table: str, key: str, known: Collection[str], where: str) -> UsageError:
+    hint = _suggest_spelling(key, known) or "remove it"
+    return UsageError("E-CONFIG-06", f"unknown key {table}.{key}", where=where, expected=", ".join(known), hint=hint)
 
 
 def _has_flag(value: Any) -> bool:
@@ -258,14 +258,7 @@ def _validation_error(
     key = ".".join(str(part) for part in (name, *first["loc"][:1]))
     if first["type"] == "extra_forbidden" and len(first["loc"]) > 1:
         known = _nested_keys(model.model_fields[str(first["loc"][0])])
-        wrong = str(first["loc"][-1])
-        return UsageError(
-            "E-CONFIG-06",
-            f"unknown key {key}.{wrong}",
-            where=origins.get(key, "workflow"),
-            expected=", ".join(known),
-            hint=_suggest_spelling(wrong, known) or "remove it",
-        )
+        return _unknown_key_error(key, str(first["loc"][-1]), known, origins.get(key, "workflow"))
     if first["type"] == "missing" and len(first["loc"]) == 1:
         return UsageError(
             "E-CONFIG-08",
@@ -296,10 +289,6 @@ def _shorten(value: Any) -> str:
     except (ValueError, RecursionError):
         return "a number with too many digits"
     return text if len(text) <= _MAX_SHOWN_CHARACTERS else f"{text[:_MAX_SHOWN_CHARACTERS]}... ({len(text)} characters)"
-
-
-def _as_mapping(value: Any) -> Mapping[str, Any]:
-    return value if isinstance(value, Mapping) else {}
 
 
 def _nested_keys(field: FieldInfo) -> list[str]:

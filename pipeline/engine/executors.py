@@ -314,13 +314,7 @@ class DaskExecutor:
                     hint="choose an --out folder on a shared disk that has the same path on all machines",
                 )
             if answer is not True:
-                raise ResourceError(
-                    "E-EXEC-08",
-                    "a machine of the Dask cluster cannot run EpiTransfer",
-                    where=machine,
-                    found=answer.found if isinstance(answer, ResourceError) else str(answer),
-                    hint="install the same version of EpiTransfer on that machine",
-                )
+                raise _other_code_error(machine, answer.found if isinstance(answer, ResourceError) else str(answer))
 
     @contextmanager
     def _cluster_errors(self) -> Iterator[None]:
@@ -350,12 +344,15 @@ def _import(module: str) -> None:
 
 def _run_same_code(expected: str, function: Callable[[Item], Result], item: Item) -> Result:
     if source_digest() != expected:
-        raise ResourceError(
-            "E-EXEC-08", "a machine of the Dask cluster cannot run EpiTransfer", where=platform.node(),
-            found=f"another version: source {source_digest()} instead of {expected}",
-            hint="install the same version of EpiTransfer on that machine",
-        )  # fmt: skip
+        raise _other_code_error(platform.node(), f"another version: source {source_digest()} instead of {expected}")
     return function(item)
+
+
+def _other_code_error(machine: str, found: str) -> ResourceError:
+    return ResourceError(
+        "E-EXEC-08", "a machine of the Dask cluster cannot run EpiTransfer", where=machine, found=found,
+        hint="install the same version of EpiTransfer on that machine",
+    )  # fmt: skip
 
 
 def _exists(path: Path) -> bool:

@@ -168,7 +168,8 @@ class RunFolder:
     def commit(self, stage: str, work: Path, record: dict[str, Any]) -> list[Path]:
         """Publishes and records the outputs of a stage; returns the new paths of user files that were in the way."""
         write_json(work / RECORD_FILE, with_checksum(json.loads(json_text(record))))
-        _sync_tree(work)
+        for path in [*work.rglob("*"), work]:
+            sync(path)
         pending = self.root / STATE_FOLDER / "pending" / stage
         pending.parent.mkdir(exist_ok=True)
         move(work, pending)
@@ -304,11 +305,6 @@ def finished_file(path: Path, unfinished: Path) -> Iterator[Path]:
     move(temporary, path)
 
 
-def _sync_tree(folder: Path) -> None:
-    for path in [*folder.rglob("*"), folder]:
-        sync(path)
-
-
 def write_json(path: Path, value: Any, temporary: Path | None = None) -> None:
     """Writes JSON atomically; see `write_text`."""
     write_text(path, json_text(value), temporary)
@@ -323,10 +319,8 @@ def write_text(path: Path, text: str, temporary: Path | None = None) -> None:
     """Writes a text file atomically: if writing fails, the old file stays."""
     temporary = temporary or path.with_name(f".{path.name}.tmp")
     try:
-        with temporary.open("w", encoding="utf-8") as stream:
-            stream.write(text)
-            stream.flush()
-            os.fsync(stream.fileno())
+        temporary.write_text(text, encoding="utf-8")
+        sync(temporary)
         move(temporary, path)
     except BaseException:
         with suppress(OSError):

@@ -94,12 +94,7 @@ def check_table_files(path: Path, name: str) -> None:
     """Checks the schemas of all files of a table or dataset, without reading rows."""
     files = parquet_files(path)
     if not files:
-        raise InputError(
-            "E-TABLE-04",
-            f"the table {name} has no data files",
-            where=str(path),
-            hint="write it again: epitransfer run --out RUN",
-        )
+        raise _damaged_error("E-TABLE-04", f"the table {name} has no data files", path)
     for file in files:
         # Extension types (the geometry) are compared by their storage type.
         with table_errors(file, name), pq.ParquetFile(file, arrow_extensions_enabled=False) as stored:
@@ -129,18 +124,11 @@ def table_errors(path: Path, name: str) -> Iterator[None]:
     except MemoryError:
         raise
     except SchemaError as error:
-        raise InputError(
-            "E-TABLE-02",
-            f"the table {name} does not fit this version of EpiTransfer",
-            where=str(path),
-            found=str(error),
-            hint="write it again: epitransfer run --out RUN",
-        ) from error
+        message = f"the table {name} does not fit this version of EpiTransfer"
+        raise _damaged_error("E-TABLE-02", message, path, str(error)) from error
     except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
-        raise InputError(
-            "E-TABLE-03",
-            f"the table {name} cannot be read",
-            where=str(path),
-            found=str(error),
-            hint="write it again: epitransfer run --out RUN",
-        ) from error
+        raise _damaged_error("E-TABLE-03", f"the table {name} cannot be read", path, str(error)) from error
+
+
+def _damaged_error(code: str, message: str, path: Path, found: str = "") -> InputError:
+    return InputError(code, message, where=str(path), found=found, hint="write it again: epitransfer run --out RUN")

@@ -224,7 +224,7 @@ class PointDataset:
                         table = upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
                         yield table if names is None else table.select(names)
         except (pa.ArrowException, OSError) as error:
-            raise _unreadable(path, str(error)) from error
+            raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error
 
 
 def _touches(metadata: pq.FileMetaData, group: int, box: Sequence[float]) -> bool:
@@ -293,7 +293,7 @@ def _metadata(path: Path) -> tuple[pq.FileMetaData, dict[str, Any]]:
         upgrade_table(schema.empty_table(), POINTS.name)
         geo: dict[str, Any] = json.loads(metadata.metadata[b"geo"])["columns"][GEOMETRY]
     except (pa.ArrowException, OSError) as error:
-        raise _unreadable(path, str(error)) from error
+        raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error
     except (KeyError, ValueError, SchemaError) as error:
         raise InputError(
             "E-POINTS-03",
@@ -319,16 +319,8 @@ def _crs(path: Path, geo: Mapping[str, Any]) -> CRS:
     try:
         return CRS.from_json_dict(geo["crs"])
     except (KeyError, TypeError, CRSError) as error:
-        raise InputError(
-            "E-POINTS-04",
-            "the points file has no CRS",
-            where=str(path),
-            found=str(error),
-            hint="run again: epitransfer fuse RUN",
-        ) from error
+        raise _damaged_error("E-POINTS-04", "the points file has no CRS", path, error) from error
 
 
-def _unreadable(path: Path, found: str) -> InputError:
-    return InputError(
-        "E-POINTS-02", "cannot read a points file", where=str(path), found=found, hint="run again: epitransfer fuse RUN"
-    )
+def _damaged_error(code: str, message: str, path: Path, cause: Exception) -> InputError:
+    return InputError(code, message, where=str(path), found=str(cause), hint="run again: epitransfer fuse RUN")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -22,12 +21,12 @@ from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns
 from pipeline.flight import numpy_column
 from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.geometry.groups import starts_group
 from pipeline.geometry.planes import fit_normals
 from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, covariances
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.refinement.control.reference_surface import is_held_out
-from schemas.points import GEOMETRY
 
 NEIGHBOURS = 16
 """Returns that a plane is fitted to: enough to see that it is no plane, and on which side of an edge they lie."""
@@ -119,8 +118,7 @@ class RandomSample:
     def draw(cls, key: AnyArray, tie: AnyArray, values: AnyArray, most: int = MOST_KEPT) -> Self:
         """The values (n, c) with the smallest keys from `hash_rows`; of equal keys, the one with the smallest `tie`."""
         order = np.lexsort((*np.transpose(values), tie, key))
-        first = np.concatenate([[True], key[order][1:] != key[order][:-1]])[: len(order)]
-        kept = order[first][:most]
+        kept = order[starts_group(key[order, None])][:most]
         return cls(key[kept], tie[kept], np.asarray(values[kept], np.float32))
 
     @classmethod
@@ -248,8 +246,7 @@ def core_points(points_in_enu_m: Floats) -> Ints:
     cube = voxel_indices(points_in_enu_m, CORE_SPACING_M)
     off = np.sum((points_in_enu_m - (cube + 0.5) * CORE_SPACING_M) ** 2, axis=1)
     order = np.lexsort((*points_in_enu_m.T, off, *cube.T))
-    new = np.any(cube[order][1:] != cube[order][:-1], axis=1)
-    return np.sort(order[np.concatenate([[True], new])[: len(order)]])
+    return np.sort(order[starts_group(cube[order])])
 
 
 @dataclass(frozen=True, slots=True)
@@ -435,9 +432,7 @@ class FusedPointIndex:
     def from_folder(folder: Path, survey: LidarSurvey) -> FusedPointIndex:
         """The points of a run."""
         points = PointDataset(folder)
-        headers = (json.loads(pq.read_metadata(path).metadata[b"geo"]) for path in points.files)
-        bounds = np.array([header["columns"][GEOMETRY]["bbox"] for header in headers], np.float64)
-        return FusedPointIndex(tuple(points.files), bounds, points.crs.to_wkt(), replace(survey, tiles=()))
+        return FusedPointIndex(tuple(points.files), points.boxes, points.crs.to_wkt(), replace(survey, tiles=()))
 
     def thin(self, most_per_tile: int) -> FusedPointIndex:
         """Only so many of the points, evenly spread, that no tile has more than this."""

@@ -144,10 +144,9 @@ class ReturnStore:
     def near_cameras(self, centres_in_enu_m: Floats, max_range_m: float, most: int = MOST_RETURNS) -> Floats:
         """The returns (m, 3) within a horizontal distance of any camera (n, 3), ENU m, or every k-th of them."""
         index = np.load(self.folder / "index.npy")
-        near = _cells_near(index, centres_in_enu_m[:, :2], max_range_m)
-        index = index[near]
+        index = index[_cells_near(index, centres_in_enu_m[:, :2], max_range_m)]
         index = index[np.lexsort((index["start"], index["piece"], index["row"], index["column"]))]
-        stride = max(1, -(-int(index["count"].sum()) // most)) if len(index) else 1
+        stride = max(1, -(-int(index["count"].sum()) // most))
         parts = []
         new_cell = (np.diff(index["column"]) != 0) | (np.diff(index["row"]) != 0)
         for rows in np.split(np.arange(len(index)), np.flatnonzero(new_cell) + 1) if len(index) else []:

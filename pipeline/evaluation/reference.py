@@ -204,8 +204,7 @@ class FrameDepthImage:
     @property
     def pixels(self) -> Floats:
         """(k, 2) measured pixels, in the photo."""
-        rows, columns = self._measured
-        return self._in_photo(np.column_stack([columns, rows]).astype(np.float64))
+        return self._in_photo(*self._measured)
 
     @property
     def depth_m(self) -> Floats:
@@ -233,7 +232,7 @@ class FrameDepthImage:
         gap_px = _gap_px(measured)
         # The nearest returns of a scanner with few lines are all on one line, which gives no plane. So thin the lines.
         rows, columns = _one_per_cell(measured, max(int(gap_px / 2.0), 1))
-        pixels = self._in_photo(np.column_stack([columns, rows]).astype(np.float64))
+        pixels = self._in_photo(rows, columns)
         spacing = np.full(len(rows), gap_px / self._scale().min())
         return SurfaceSamples(self.camera, pixels, self.image_m[rows, columns], spacing, CLOSE_RANGE_SPREAD)
 
@@ -242,8 +241,8 @@ class FrameDepthImage:
         height, width = self.image_m.shape
         return np.array([width / self.camera.width, height / self.camera.height])
 
-    def _in_photo(self, pixels: Floats) -> Floats:
-        return (pixels + 0.5) / self._scale() - 0.5
+    def _in_photo(self, rows: Ints, columns: Ints) -> Floats:
+        return (np.column_stack([columns, rows]) + 0.5) / self._scale() - 0.5
 
 
 def _one_per_cell(measured: Bools, cell_px: int) -> tuple[Ints, Ints]:

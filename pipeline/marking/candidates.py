@@ -44,15 +44,6 @@ class SearchedSquare:
     area_m2: float = 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class _Sighting:
-    photo: PosedPhoto
-    place_m: Floats  # (3,) where its ray meets the plane of the square
-    kind: TargetKind
-    size_m: float
-    score: float
-
-
 def look_into_photos(
     look: Callable[[PosedPhoto, Bytes, Request], Answer],
     requests: Sequence[Sequence[tuple[PosedPhoto, Request]]],
@@ -89,8 +80,9 @@ def search_squares(
         requests.append(list(zip(some, squares, strict=True)))
     searched = []
     for asked, answers in zip(requests, look_into_photos(_search, requests, work, "photos searched"), strict=True):
+        # Each photo's own candidates lie where their rays meet the plane of its square.
         sightings = [
-            _Sighting(photo, square.places(target.centre_px), target.kind, target.size_px * square.cell_m, target.score)
+            Candidate(square.places(target.centre_px), target.kind, target.size_px * square.cell_m, target.score, photo)
             for (photo, square), (targets, _) in zip(asked, answers, strict=True)
             for target in targets
         ]
@@ -105,7 +97,7 @@ def _search(photo: PosedPhoto, colours: Bytes, square: GroundSquare) -> tuple[li
     return find_targets(picture, valid, _TARGETS), np.count_nonzero(valid) * square.cell_m**2
 
 
-def _join(sightings: list[_Sighting], photos: Sequence[PosedPhoto], ground: MappedGround) -> Iterator[Candidate]:
+def _join(sightings: list[Candidate], photos: Sequence[PosedPhoto], ground: MappedGround) -> Iterator[Candidate]:
     """Slides along the ray of the best sighting to the height at which most others meet it, and so on with the rest."""
     centres = np.array([one.photo.pose.centre for one in sightings])
     rays = np.array([one.place_m for one in sightings]) - centres

@@ -110,20 +110,16 @@ class _PointIndex:
         self._points = points
         self._tile = lru_cache(_TILES_IN_MEMORY)(self._read)
 
-    def tiles(self, low: Floats, high: Floats) -> list[int]:
-        boxes = self._points.boxes
-        return np.flatnonzero(np.all((boxes[:, :2] <= high) & (boxes[:, 3:5] >= low), axis=1)).tolist()
-
     def within(self, low: Floats, high: Floats) -> Floats:
         """(n, 3) points in their stored order."""
         parts = [np.empty((0, 3))]
-        for xyz, tree in map(self._tile, self.tiles(low, high)):
+        for xyz, tree in map(self._tile, self._points.files_within((*low, *high))):
             near = xyz[tree.query_ball_point((low + high) / 2.0, np.max(high - low) / 2.0, np.inf, return_sorted=True)]
             parts.append(near[np.all((near[:, :2] >= low) & (near[:, :2] <= high), axis=1)])
         return np.concatenate(parts)
 
-    def _read(self, number: int) -> tuple[Floats, KDTree]:
-        tables = self._points.file_tables(self._points.files[number], ())
+    def _read(self, path: Path) -> tuple[Floats, KDTree]:
+        tables = self._points.file_tables(path, ())
         xyz = np.concatenate([coordinates(one)[one.column("quality").to_numpy() < WORST_QUALITY] for one in tables])
         return xyz, KDTree(xyz[:, :2])
 
@@ -209,11 +205,10 @@ def measure_each(
     """The volume of each area, and the areas without one. A raster as `base` must have the CRS of the points."""
     index, ground = _PointIndex(points), GroundScale(points.crs)
     others = shapely.STRtree([area.polygon for area in areas])
-    boxes = shapely.bounds(others.geometries).reshape(-1, 2, 2)
     narrowest = _NARROWEST_M / ground.at(points.middle)[0]
     found: dict[int, Volume | SkippedOutline] = {}
-    for number in sorted(range(len(areas)), key=lambda number: index.tiles(*boxes[number])):
-        area, (low, high) = areas[number], boxes[number]
+    for number in sorted(range(len(areas)), key=lambda number: points.files_within(areas[number].polygon.bounds)):
+        area, (low, high) = areas[number], np.reshape(areas[number].polygon.bounds, (2, 2))
         width = max(_RING_SHARE * float(np.sqrt(np.prod(high - low))), narrowest)
         dense = _DenseCells.around(points, area, width) if points.is_dense else None
         xyz = dense.xyz if dense else index.within(low - width, high + width)

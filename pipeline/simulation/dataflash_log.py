@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -89,10 +88,10 @@ def encode_dataflash(recording: SimulatedLog) -> bytes:
         with_photo["TimeUS"] = written_us - _FEEDBACK_US
         blocks += [(attitude_us, gimbal), (written_us, with_photo)]
     began_us = int(min(times[0] for times, rows in blocks if len(rows)))
-    return b"".join([*_formats(), *_header_messages(began_us), *_sort_by_write_time(blocks)])
+    return b"".join([*_header_messages(began_us), *_sort_by_write_time(blocks)])
 
 
-def encode_messages(name: str, **columns: AnyArray | float | bytes) -> AnyArray:
+def encode_messages(name: str, **columns: AnyArray | float | bytes | str) -> AnyArray:
     """Encodes messages as (n,) records; columns are (n,) or one value for all, in the unit of the field name."""
     kind, letters, fields = MESSAGES[name]
     layout = [(field, *_FIELD_TYPES[letter]) for field, letter in zip(fields.split(","), letters, strict=True)]
@@ -107,18 +106,13 @@ def encode_messages(name: str, **columns: AnyArray | float | bytes) -> AnyArray:
     return rows
 
 
-def _formats() -> list[bytes]:
-    out = []
+def _header_messages(time_us: int) -> list[bytes]:
+    rows = []
     for name, (kind, letters, fields) in MESSAGES.items():
         length = 3 + sum(np.dtype(_FIELD_TYPES[letter][0]).itemsize for letter in letters)
-        texts = (text.encode() for text in (name, letters, fields))
-        out.append(struct.pack("<2sBBB4s16s64s", _MAGIC, MESSAGES["FMT"][0], kind, length, *texts))
-    return out
-
-
-def _header_messages(time_us: int) -> list[bytes]:
-    rows = [encode_messages("MSG", TimeUS=time_us, Message=FIRMWARE.encode())]
-    rows += [encode_messages("PARM", TimeUS=time_us, Name=n.encode(), Value=v, Default=0.0) for n, v in _PARAMETERS]
+        rows.append(encode_messages("FMT", Type=kind, Length=length, Name=name, Format=letters, Columns=fields))
+    rows.append(encode_messages("MSG", TimeUS=time_us, Message=FIRMWARE))
+    rows += [encode_messages("PARM", TimeUS=time_us, Name=n, Value=v, Default=0.0) for n, v in _PARAMETERS]
     return [row.tobytes() for row in rows]
 
 

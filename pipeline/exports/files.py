@@ -77,7 +77,8 @@ def new_file(
     export_format = export_format or next((one for one in FORMATS if one.fits(target)), None)
     place = Destination(target, export_format, overwrite, provenance)
     with place.writing(target.parent) as folder:
-        path = folder / f"export{_safe_suffix(target, export_format)}"
+        safe_suffix = export_format.suffixes[0] if export_format else re.sub(r"[^.a-z0-9]", "_", target.suffix.lower())
+        path = folder / f"export{safe_suffix}"
         if export_format and CRS_FILE in export_format.companions and crs is not None:
             CRS_FILE.beside(path).write_bytes(prj_text(crs).encode())
             place.check_companion(CRS_FILE, CRS_FILE.beside(path))
@@ -408,10 +409,6 @@ def _cannot_write(target: Path, found: str) -> ResourceError:
         "E-EXPORT-02", "cannot write the file", where=str(target), found=found,
         hint="check that the folder exists and is writable, and that the disk is not full",
     )  # fmt: skip
-
-
-def _safe_suffix(target: Path, export_format: ExportFormat | None) -> str:
-    return export_format.suffixes[0] if export_format else re.sub(r"[^.a-z0-9]", "_", target.suffix.lower())
 
 
 def _is_remnant_of(present: Path, new: Path) -> bool:

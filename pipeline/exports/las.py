@@ -173,8 +173,7 @@ def write_copc(
             for key, some in octree.split(records, depth):
                 _append(Path(scratch, f"{key}.branch"), some)
         _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
-    _complete_header(path, points.rows, times)
-    _append_records(path, _verdict_records(verdict))
+    _complete_file(path, points.rows, times, _verdict_records(verdict))
 
 
 def _run_apart(job: Callable[[], None]) -> None:
@@ -267,26 +266,22 @@ class _Octree:
         return np.ravel_multi_index([(share * count).astype(np.int64) for share in shares], (count,) * 3, mode="clip")
 
 
-def _append_records(path: Path, records: VLRList) -> None:
-    """Adds extended records to those that end a COPC file; copclib writes only its own."""
-    count_of_records = 243
+def _complete_file(path: Path, count: int, times: list[float], records: VLRList) -> None:
+    """Writes what copclib leaves wrong, and adds extended records to its own, which end the file.
+
+    The offsets are those of LAS 1.4 R15 and of COPC's info record.
+    """
+    legacy_counts, count_of_records, first_returns, time_range = 107, 243, 255, 375 + 54 + 56
     with path.open("r+b") as file:
         file.seek(count_of_records)
-        (count,) = struct.unpack("<I", file.read(4))
-        file.seek(count_of_records)
-        file.write(struct.pack("<I", count + len(records)))
-        file.seek(0, os.SEEK_END)
-        records.write_to(file, as_extended=True)
-
-
-def _complete_header(path: Path, count: int, times: list[float]) -> None:
-    """Writes what copclib leaves wrong, at the offsets of LAS 1.4 R15 and of COPC's info record."""
-    legacy_counts, first_returns, time_range = 107, 255, 375 + 54 + 56
-    with path.open("r+b") as file:
+        (own_records,) = struct.unpack("<I", file.read(4))
         for offset, data in (
             (legacy_counts, bytes(24)),
+            (count_of_records, struct.pack("<I", own_records + len(records))),
             (first_returns, struct.pack("<Q", count)),
             (time_range, struct.pack("<2d", min(times), max(times))),
         ):
             file.seek(offset)
             file.write(data)
+        file.seek(0, os.SEEK_END)
+        records.write_to(file, as_extended=True)

@@ -37,12 +37,12 @@ def write_csv(points: PointDataset, path: Path, verdict: Judgement | None = None
     """
     if verdict:
         VERDICT_FILE.beside(path).write_text(json.dumps(verdict_fields(verdict), indent=1) + "\n", encoding="utf-8")
-    names = [name for name in POINTS.arrow_schema().names if name not in (GEOMETRY, "bbox")]
-    schema = pa.schema([pa.field(name, _csv_type(POINTS.arrow_schema().field(name).type)) for name in names])
+    stored = [field for field in POINTS.arrow_schema() if field.name not in (GEOMETRY, "bbox")]
+    schema = pa.schema({one.name: pa.string() if pa.types.is_timestamp(one.type) else one.type for one in stored})
     decimals = _COORDINATE_DECIMALS + extra_decimals(points.crs)
     with csv.CSVWriter(path, schema, write_options=csv.WriteOptions(quoting_style="needed")) as writer:
         for table in points.tables():
-            columns = [_csv_column(name, table.column(name), decimals) for name in names]
+            columns = [_csv_column(name, table.column(name), decimals) for name in schema.names]
             writer.write_table(pa.Table.from_arrays(columns, schema=schema))
 
 
@@ -89,10 +89,6 @@ def write_ply(points: PointDataset, path: Path, verdict: Judgement | None = None
             for name, _ in fields:
                 vertices[name] = table.column(name).to_numpy()
             stream.write(vertices.tobytes())
-
-
-def _csv_type(kind: pa.DataType) -> pa.DataType:
-    return pa.string() if pa.types.is_timestamp(kind) else kind
 
 
 def _csv_column(name: str, column: pa.ChunkedArray, decimals: int) -> pa.ChunkedArray:

@@ -67,10 +67,9 @@ def plane_affines(
 
 def _bisector_normals(rays: Floats, depth_m: Floats, pose: RelativePose) -> Floats:
     """(n, 3) bisectors of the directions to both cameras: the orientation that both see best."""
-    to_ref = -rays
     with np.errstate(invalid="ignore"):
         to_src = pose.centre - rays * depth_m[:, None]
-        units = [v / np.linalg.norm(v, axis=1, keepdims=True) for v in (to_ref, to_src)]
+        units = [v / np.linalg.norm(v, axis=1, keepdims=True) for v in (-rays, to_src)]
     return units[0] + units[1]
 
 

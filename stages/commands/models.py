@@ -58,8 +58,7 @@ def list_weights(as_json: AsJson = False) -> None:
         typer.echo(f"  for     match.matcher = {', '.join(matchers_using(known.network))} ({known.network})")
         typer.echo(f"  from    {known.source}, {known.licence}{f'; {known.note}' if known.note else ''}")
         typer.echo(f"  sha256  {known.sha256}")
-    for name, entry in zip(BASELINES, models, strict=True):
-        model = BASELINES[name]
+    for (name, model), entry in zip(BASELINES.items(), models, strict=True):
         typer.echo(f"{name}  {entry['found'] or 'missing'}")
         typer.echo(f"  for     score.baselines, {model.scenes}")
         typer.echo(f"  from    huggingface.co/{model.repository}, {model.licence}, {model.size_mb} MB")

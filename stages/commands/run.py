@@ -279,32 +279,25 @@ def match(
     as_json: AsJson = False,
 ) -> None:
     """Runs match with the configuration stored in the run folder."""
-    _run_stored("match", run, _command_line(set_, device), jobs, scheduler, as_json=as_json)
+    layers = _stored_layers("match", run, _command_line(set_, device))
+    _run_stage("match", RunFolder(run), layers, jobs, scheduler, as_json=as_json)
 
 
 def _stage_command(name: str) -> Callable[..., None]:
     def command(
         run: Run, set_: Overrides = None, jobs: Jobs = None, scheduler: Scheduler = None, as_json: AsJson = False
     ) -> None:
-        _run_stored(name, run, _command_line(set_), jobs, scheduler, as_json=as_json)
+        _run_stage(
+            name, RunFolder(run), _stored_layers(name, run, _command_line(set_)), jobs, scheduler, as_json=as_json
+        )
 
     command.__doc__ = f"Runs {name} with the configuration stored in the run folder."
     return command
 
 
-def _run_stored(
-    name: str,
-    run: Path,
-    command_line: list[tuple[str, Sections]],
-    jobs: int | None,
-    scheduler: str | None,
-    *,
-    as_json: bool,
-) -> None:
-    folder = RunFolder(run)
-    # A stage without a section in the stored workflow runs with its defaults.
-    layers: list[tuple[str, Sections]] = [("default", {name: {}}), ("run folder", stored_sections(folder))]
-    _run_stage(name, folder, [*layers, *command_line], jobs, scheduler, as_json=as_json)
+def _stored_layers(name: str, run: Path, command_line: list[tuple[str, Sections]]) -> list[tuple[str, Sections]]:
+    """A stage without a section in the stored workflow runs with its defaults."""
+    return [("default", {name: {}}), ("run folder", stored_sections(RunFolder(run))), *command_line]
 
 
 def _run_stage(

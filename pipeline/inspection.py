@@ -42,7 +42,7 @@ from pipeline.readers.files import (
     find_subtitles,
     is_log_folder,
     is_url,
-    open_source,
+    read_source,
 )
 from pipeline.readers.lidar.tiles import read_header, tile_crs
 from pipeline.readers.log_formats import is_known_format, read_log
@@ -349,8 +349,7 @@ def _count_messages(items: Iterable[tuple[str, PhotoRecord]]) -> list[dict[str, 
 
 
 def _describe_marks(location: str) -> dict[str, Any]:
-    with open_source(location) as stream:
-        marks = read_marks(stream.read(), location)
+    marks = read_marks(read_source(location), location)
     names = ("latitude_deg", "longitude_deg", "height_m", "sigma_up_m")
     return {
         "kind": "rtk exposure marks",

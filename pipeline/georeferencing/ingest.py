@@ -15,7 +15,7 @@ from pipeline.engine.work import Work
 from pipeline.georeferencing.exposure_marks import MarkFile
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.images.cache import store_copies
-from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, open_source, printable_location
+from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, printable_location, read_source
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.image_decoding import decode_image
 from pipeline.readers.photos.mrk import read_marks
@@ -34,8 +34,7 @@ def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str
     """
     files, empty = [], []
     for location in find_sibling_files(photos, MARK_SUFFIXES):
-        with open_source(location) as stream:
-            data = stream.read(limits.MRK_BYTES.most + 1)
+        data = read_source(location, limits.MRK_BYTES.most + 1)
         if data.strip(b"\x00 \t\r\n"):
             files.append(MarkFile(location, tuple(read_marks(data, location))))
         else:
@@ -76,8 +75,7 @@ def mark_copies(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
 def _show_the_same(one: PhotoRecord, other: PhotoRecord) -> bool:
     small = []
     for record in (one, other):
-        with open_source(record.location) as stream:
-            pixels = decode_image(stream.read(), colour=False)
+        pixels = decode_image(read_source(record.location), colour=False)
         small.append(cv2.resize(pixels, (64, 64), interpolation=cv2.INTER_AREA).astype(np.float64))
     # Nothing is known of pictures without any contrast.
     return bool(

@@ -46,6 +46,12 @@ def open_source(location: str) -> Iterator[BinaryIO]:
         raise source_error(location, error) from error
 
 
+def read_source(location: str, most: int = -1) -> bytes:
+    """The bytes of a local file or an fsspec URL: all of them, or the first `most`."""
+    with open_source(location) as stream:
+        return stream.read(most)
+
+
 def source_error(location: str, error: OSError) -> InputError | ResourceError:
     """The error for a source that cannot be opened or listed."""
     found = error.strerror or str(error) or type(error).__name__

@@ -8,7 +8,7 @@ from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, open_source
+from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, read_source
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import trajectory
 from pipeline.readers.text.positions_crs import PositionSettings
@@ -23,7 +23,7 @@ _FORMATS = (
 
 def is_known_format(location: str) -> bool:
     """Whether a reader recognises a file."""
-    return _find_reader(_read_head(location), location) is not None
+    return _find_reader(read_source(location, _HEAD_BYTES), location) is not None
 
 
 def read_log(
@@ -38,7 +38,7 @@ def read_log(
     The keywords are the settings of `ingest` with the same names; they apply to tables of positions in a CRS.
     """
     is_folder = not is_url(location) and Path(location).is_dir()
-    head = b"" if is_folder else _read_head(location)
+    head = b"" if is_folder else read_source(location, _HEAD_BYTES)
     if reader := _find_reader(head, location):
         if reader is trajectory:
             return trajectory.read(location, PositionSettings(positions_crs, position_datum, position_epoch))
@@ -59,11 +59,6 @@ def read_log(
         or "check that it is a flight log; a table needs a header such as image,latitude,longitude,altitude (see "
         "docs/inputs/trajectories.md)",
     )  # fmt: skip
-
-
-def _read_head(location: str) -> bytes:
-    with open_source(location) as stream:
-        return stream.read(_HEAD_BYTES)
 
 
 def _find_reader(head: bytes, location: str) -> Any | None:

@@ -10,7 +10,7 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.geometry.arrays import Floats
-from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files, open_source, without_suffix
+from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files, read_source, without_suffix
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
 from pipeline.readers.photos.image_decoding import decode_stored_values
 
@@ -60,8 +60,7 @@ def find_depth_images(location: str, times_s: Mapping[str, float | None]) -> tup
 
 def read_depth_image(location: str, units_per_metre: float) -> Floats:
     """Reads a depth image, (h, w) m, NaN where unknown; 7-Scenes has 1000 units per metre, TUM RGB-D 5000."""
-    with open_source(location) as stream:
-        data = stream.read()
+    data = read_source(location)
     try:
         picture = decode_stored_values(data, cv2.IMREAD_UNCHANGED)
         found = f"pixel type {picture.dtype}, size {picture.shape}"

@@ -16,7 +16,7 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.readers.files import open_source
+from pipeline.readers.files import open_source, read_source
 from pipeline.readers.flight_log import (
     FEEDBACK_SIGMA_S,
     FIX_3D,
@@ -615,8 +615,7 @@ def read(location: str) -> FlightLog:
     Source: ArduPilot, LogStructure.h of AP_Logger, AP_GPS, AP_AHRS, AP_Camera, AP_Mount, AP_Baro.
     """
     found = DataFlashMessages()
-    with open_source(location) as stream:
-        binary = _is_binary(stream.read(_WITHIN_BYTES))
+    binary = _is_binary(read_source(location, _WITHIN_BYTES))
     # Opened again, because not all network streams can seek.
     with open_source(location) as stream:
         if binary:

@@ -20,7 +20,7 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.limits import DJI_BYTES, DJI_MESSAGES, check_limit
 from pipeline.engine.text_encodings import wide_encoding
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.flight_log import NS_PER_S, ExposureStream, FlightLog, MessageTable, TimeBase, warn_left_out
 from pipeline.readers.logs.dji_csv import read_attitudes, read_photos, read_positions
 
@@ -113,8 +113,7 @@ def read(location: str) -> FlightLog:
 
 def _load(location: str) -> tuple[bytes, int]:
     """The bytes and the version of a record of the app."""
-    with open_source(location) as stream:
-        data = stream.read(DJI_BYTES.most + 1)
+    data = read_source(location, DJI_BYTES.most + 1)
     if _is_aircraft_record(data[:256], location):
         raise InputError(
             "E-DJI-05", "DJI's .DAT flight records cannot be read; newer drones encrypt them", where=location,

@@ -11,7 +11,7 @@ import numpy as np
 
 from pipeline.engine import limits
 from pipeline.geometry.cameras import Camera, LensSigmas
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.photos import makers
 from pipeline.readers.photos.calibration_files import parse_calibration, parse_lens_accuracy
 from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
@@ -495,8 +495,7 @@ def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> 
 
 def read_calibration(location: str) -> CameraCalibration:
     """Reads the calibration file of a camera."""
-    with open_source(location) as stream:
-        data = stream.read(limits.CALIBRATION_BYTES.most + 1)
+    data = read_source(location, limits.CALIBRATION_BYTES.most + 1)
     camera, stated = parse_calibration(data, location), parse_lens_accuracy(data, location)
     found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")
     least = found.sigmas

@@ -13,7 +13,7 @@ from typing import TypeVar
 import numpy as np
 from PIL import Image
 
-from pipeline.readers.files import open_source, printable_location, stem, time_in_name
+from pipeline.readers.files import printable_location, read_source, stem, time_in_name
 from pipeline.readers.flight_log import UNIX_EPOCH
 from pipeline.readers.photos import dji_tags, makers
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration, camera_from_tags
@@ -118,8 +118,7 @@ def read_photo(
     """
     if (text := printable_location(location)) != location:
         return PhotoRecord(text, stem(text), image_problem="the file or folder name is not valid UTF-8: rename it")
-    with open_source(location) as stream:
-        data = stream.read(_MAX_BYTES + 1)
+    data = read_source(location, _MAX_BYTES + 1)
     name = stem(location)
     if not data:
         return PhotoRecord(location, name, image_problem="the file is empty (0 bytes): copy it again from the card")

@@ -13,7 +13,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, TABLE_COLUMNS, check_limit
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.text.column_names import (
     CONTROL_COLUMNS,
     NamedColumn,
@@ -96,8 +96,7 @@ class _Mark:
 
 def load_control_points(location: str) -> GcpList:
     """Reads control points from a path or URL."""
-    with open_source(location) as stream:
-        return parse_control_points(stream.read(CONTROL_BYTES.most + 1), location)
+    return parse_control_points(read_source(location, CONTROL_BYTES.most + 1), location)
 
 
 def parse_control_points(data: bytes, where: str = "") -> GcpList:

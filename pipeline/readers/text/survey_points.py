@@ -14,7 +14,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, check_limit
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.text.column_names import (
     CONTROL_COLUMNS,
     POSE_COLUMNS,
@@ -62,8 +62,7 @@ class Survey:
 
 def load_survey(location: str, crs: CRS | None = None) -> Survey:
     """Reads surveyed points from a path or URL. `crs` replaces the one that the file names."""
-    with open_source(location) as stream:
-        data = stream.read(CONTROL_BYTES.most + 1)
+    data = read_source(location, CONTROL_BYTES.most + 1)
     check_limit(CONTROL_BYTES, len(data), location)
     text = decode_text(data)
     check_limit(CONTROL_MARKS, text.count("\n") - 2, location)

@@ -8,13 +8,19 @@ from typing import Self
 
 import numpy as np
 from pyproj import CRS
-from pyproj.crs import CompoundCRS
 from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geodesy.operations import AREA_MARGIN_DEG, Operation, find_operation, has_modern_ellipsoid, is_in_area
-from pipeline.geodesy.units import axis_directions, has_map_axes, horizontal_part, metres_per_unit, with_unit
+from pipeline.geodesy.units import (
+    axis_directions,
+    compound_crs,
+    has_map_axes,
+    horizontal_part,
+    metres_per_unit,
+    with_unit,
+)
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     ELLIPSOIDAL,
@@ -333,8 +339,7 @@ def add_vertical_datum(horizontal: CRS, datum: str, unit: tuple[str, float] | No
     unit = unit or (("metre", 1.0) if horizontal.is_geographic else (x.unit_name, x.unit_conversion_factor))
     if datum == ELLIPSOIDAL and has_modern_ellipsoid(horizontal):
         return with_unit(horizontal.to_3d(), [2], *unit)
-    vertical = vertical_in_unit(vertical_crs(datum), *unit)
-    return CompoundCRS(f"{horizontal.name} + {vertical.name}", [horizontal, vertical])
+    return compound_crs(horizontal, vertical_in_unit(vertical_crs(datum), *unit))
 
 
 def _check_projected(crs: CRS) -> None:

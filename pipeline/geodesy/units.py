@@ -7,6 +7,7 @@ from collections.abc import Collection
 
 import numpy as np
 from pyproj import CRS, Transformer
+from pyproj.crs import CompoundCRS
 
 from pipeline.geodesy.enu import ecef_from_geodetic
 from pipeline.geometry.arrays import Floats
@@ -17,6 +18,11 @@ _SYMBOLS = {"m": 1.0, "ft": 0.3048, "ftUS": 1200.0 / 3937.0}
 def horizontal_part(crs: CRS) -> CRS:
     """A CRS without its heights."""
     return (crs.sub_crs_list[0] if crs.is_compound else crs).to_2d()
+
+
+def compound_crs(horizontal: CRS, vertical: CRS) -> CRS:
+    """A CRS of two parts, named after both."""
+    return CompoundCRS(f"{horizontal.name} + {vertical.name}", [horizontal, vertical])
 
 
 def axis_directions(crs: CRS) -> list[str]:

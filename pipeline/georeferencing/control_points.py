@@ -21,7 +21,7 @@ from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.site_grid import is_site_grid, place_site_grid
-from pipeline.geodesy.units import metres_per_unit
+from pipeline.geodesy.units import compound_crs, metres_per_unit
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     DATUMS,
@@ -258,7 +258,7 @@ def _compound(crs: CRS, vertical: str, key: str) -> CRS:
         up = CRS.from_user_input(vertical)
         if not up.is_vertical or up.is_compound:
             raise _unknown_datum_error(vertical, key)
-        return CompoundCRS(f"{crs.name} + {up.name}", [crs, up])
+        return compound_crs(crs, up)
     except CRSError as error:
         raise _unknown_datum_error(vertical, key) from error
 

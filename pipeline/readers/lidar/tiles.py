@@ -18,14 +18,13 @@ import lazrs
 import numpy as np
 import pyproj
 from laspy.vlrs.known import GeoKeyDirectoryVlr, WktCoordinateSystemVlr
-from pyproj.crs import CompoundCRS
 from pyproj.database import get_units_map
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError
 from pipeline.geodesy.crs import add_vertical_datum
 from pipeline.geodesy.enu import IdentityTransform, is_engineering
-from pipeline.geodesy.units import horizontal_part, with_unit
+from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
 from pipeline.geodesy.vertical_datums import CONTROL, ELLIPSOIDAL, VERTICAL_EPSG, parse_height_datum, vertical_in_unit
 from pipeline.geometry.arrays import Floats, Ints, covariances_from_columns
 from pipeline.readers.text.positions_crs import parse_crs_line, stated_height_datum
@@ -161,7 +160,7 @@ def _crs_from_geokeys(keys: dict[int, int]) -> pyproj.CRS | None:
     if not _FIRST_CODE <= code <= _LAST_CODE:
         return horizontal
     vertical = pyproj.CRS.from_epsg(code)
-    return _compound_crs(horizontal, vertical_in_unit(vertical, *unit) if unit else vertical)
+    return compound_crs(horizontal, vertical_in_unit(vertical, *unit) if unit else vertical)
 
 
 def _geokeys(header: laspy.LasHeader) -> dict[int, int]:
@@ -175,10 +174,6 @@ def _linear_unit(keys: dict[int, int], key: int) -> tuple[str, float] | None:
     """Name and length in metres of the unit that a key names."""
     units = get_units_map("EPSG", "linear").values()
     return next(((unit.name, unit.conv_factor) for unit in units if unit.code == str(keys.get(key))), None)
-
-
-def _compound_crs(horizontal: pyproj.CRS, vertical: pyproj.CRS) -> pyproj.CRS:
-    return CompoundCRS(f"{horizontal.name} + {vertical.name}", [horizontal, vertical])
 
 
 def _with_stated_heights(crs: pyproj.CRS, stated: str, path: Path, unit: tuple[str, float] | None) -> pyproj.CRS:
@@ -199,7 +194,7 @@ def _with_stated_heights(crs: pyproj.CRS, stated: str, path: Path, unit: tuple[s
     if datum in (ELLIPSOIDAL, CONTROL, *VERTICAL_EPSG):
         return add_vertical_datum(crs, datum, unit)
     try:
-        return _compound_crs(crs, pyproj.CRS.from_user_input(datum))
+        return compound_crs(crs, pyproj.CRS.from_user_input(datum))
     except CRSError as error:
         raise UsageError(
             "E-LIDAR-07", "invalid score.lidar_height_datum", found=datum,

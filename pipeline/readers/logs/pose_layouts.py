@@ -23,7 +23,7 @@ from pipeline.readers.text.column_names import (
     describe_unused,
     match_columns,
 )
-from pipeline.readers.text.positions_crs import CRS_FORMS, is_crs_line, parse_crs_line
+from pipeline.readers.text.positions_crs import CRS_FORMS, is_crs_line, parse_crs_line, read_crs_line
 from pipeline.readers.text.text_table import (
     SPACES,
     TextTable,
@@ -159,15 +159,11 @@ def _crs_of_title(table: TextTable, location: str) -> CRS | None:
     for number, line in sorted(table.title, key=lambda each: is_comment(each[1])):
         if is_crs_line(line):
             try:
-                return parse_crs_line(line)
-            except ValueError as error:
+                return read_crs_line(line, "E-TRAJ-04", "unknown CRS in the file of positions", f"{location}:{number}")
+            except InputError:
                 # A comment may only mention a CRS.
-                if is_comment(line) and "[" not in line:
-                    continue
-                raise InputError(
-                    "E-TRAJ-04", "unknown CRS in the file of positions", where=f"{location}:{number}",
-                    found=f"{line[:120]} ({error})", expected=CRS_FORMS,
-                ) from error  # fmt: skip
+                if not is_comment(line) or "[" in line:
+                    raise
     return None
 
 

@@ -22,7 +22,12 @@ from pipeline.readers.text.column_names import (
     match_columns,
     unit_factor,
 )
-from pipeline.readers.text.positions_crs import CRS_FORMS, coordinate_units_m, is_crs_line, parse_crs_line
+from pipeline.readers.text.positions_crs import (
+    CRS_FORMS,
+    coordinate_units_m,
+    is_crs_line,
+    read_crs_line,
+)
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     SPACES,
@@ -171,13 +176,8 @@ def _find_crs(title: Sequence[Line], first: Line, where: str) -> CRS:
     # A header with unknown names may have another order.
     if below := [line for line in plain if line[0] > number]:
         raise _invalid_gcp_error(f"{where}:{below[0][0]}", below[0][1][:120], f"a header or a row of {_ROW}")
-    try:
-        return parse_crs_line(text)
-    except ValueError as error:
-        raise InputError(
-            "E-CONTROL-05", "unknown CRS in the first line of the control points", where=f"{where}:{number}",
-            found=f"{text[:120]} ({error})", expected=CRS_FORMS,
-        ) from error  # fmt: skip
+    message = "unknown CRS in the first line of the control points"
+    return read_crs_line(text, "E-CONTROL-05", message, f"{where}:{number}")
 
 
 def _split_row(line: str, columns: Mapping[str, NamedColumn], width: int, where: str) -> list[str]:

@@ -63,6 +63,14 @@ def parse_crs_line(line: str) -> CRS:
     return crs
 
 
+def read_crs_line(line: str, code: str, message: str, where: str) -> CRS:
+    """As `parse_crs_line`, but raises an InputError with this code and message."""
+    try:
+        return parse_crs_line(line)
+    except ValueError as error:
+        raise InputError(code, message, where=where, found=f"{line[:120]} ({error})", expected=CRS_FORMS) from error
+
+
 def coordinate_units_m(crs: CRS | None) -> tuple[float, float]:
     """The units of x and y (1 for degrees), and of z. Without a vertical axis, z has the unit of x and y."""
     if crs is None:

@@ -25,7 +25,11 @@ from pipeline.readers.text.column_names import (
     unit_factor,
 )
 from pipeline.readers.text.control_points import ControlPoint, GcpImagePoint, parse_control_points
-from pipeline.readers.text.positions_crs import CRS_FORMS, coordinate_units_m, is_crs_line, parse_crs_line
+from pipeline.readers.text.positions_crs import (
+    coordinate_units_m,
+    is_crs_line,
+    read_crs_line,
+)
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     TextColumn,
@@ -124,13 +128,7 @@ def _usual_header(table: TextTable) -> list[str]:
 def _stated_crs(table: TextTable, where: str) -> CRS | None:
     for number, line in table.title:
         if is_crs_line(line):
-            try:
-                return parse_crs_line(line)
-            except ValueError as error:
-                raise InputError(
-                    "E-MARKS-02", "unknown CRS", where=f"{where}:{number}", found=f"{line[:120]} ({error})",
-                    expected=CRS_FORMS,
-                ) from error  # fmt: skip
+            return read_crs_line(line, "E-MARKS-02", "unknown CRS", f"{where}:{number}")
     return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from enum import IntEnum
 from functools import reduce
 from itertools import pairwise
@@ -23,7 +23,7 @@ from pipeline.georeferencing.exposure_alignment import (
     align_photos_to_events,
 )
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.readers.flight_log import UNIX_EPOCH, ExposureStream, Nanoseconds, nearest_index
+from pipeline.readers.flight_log import ExposureStream, Nanoseconds, nearest_index, unix_us
 from pipeline.readers.interpolation import find_brackets, interpolate
 from pipeline.readers.photos.photo_records import UNIX_NAME, PhotoRecord
 
@@ -114,14 +114,12 @@ class ClockMatch:
 
 def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
     """The photos of one camera, sorted by time and then name: cameras number the photos of one second in order."""
+    time_ns = {k: unix_us(record.time) * 1000 for k, record in enumerate(records) if record.time is not None}
     # Folders count too: 100MEDIA/DJI_0999 comes before 101MEDIA/DJI_0001.
-    timed = sorted(
-        ((r.time - UNIX_EPOCH, _natural_sort_key(r.location), r) for r in records if r.time is not None),
-        key=lambda item: item[:2],
-    )
-    times = np.array([since // timedelta(microseconds=1) * 1000 for since, _, _ in timed], np.int64)
+    order = sorted(time_ns, key=lambda k: (time_ns[k], _natural_sort_key(records[k].location)))
+    times = np.array([time_ns[k] for k in order], np.int64)
     tick_s = next((tick_ns / 1e9 for tick_ns in _TICKS_NS if np.all(times % tick_ns == 0)), _FINEST_TICK_S)
-    photos = tuple(record for _, _, record in timed)
+    photos = tuple(records[k] for k in order)
     return PhotoTimes(photos, times, tick_s, all(r.time_source in UTC_TIME_SOURCES for r in photos))
 
 

@@ -264,6 +264,12 @@ def time_order(time_ns: Nanoseconds, *, unique: bool = False) -> Ints:
     return index[np.diff(time_ns[index], prepend=-1) > 0] if unique else index
 
 
+def order_unique(time_ns: Nanoseconds, good: Bools) -> Ints:
+    """Indices of the good samples in order of time, (m,), without damaged and repeated times."""
+    index = np.flatnonzero(good)
+    return index[time_order(time_ns[index], unique=True)]
+
+
 def longest_ordered(time_ns: Nanoseconds) -> Ints:
     """Indices of the longest subsequence in which time never decreases, (k,).
 

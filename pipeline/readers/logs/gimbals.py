@@ -15,7 +15,7 @@ from pipeline.readers.flight_log import (
     Nanoseconds,
     is_unit_quaternion,
     normalize_quaternions,
-    time_order,
+    order_unique,
 )
 from pipeline.readers.interpolation import find_brackets, rotations_at, slerp
 from pipeline.readers.logs.autopilots import Autopilot
@@ -53,8 +53,7 @@ def gimbal_from_captures(
     """
     if any(stream.subject == "gimbal" for stream in attitudes):
         return []
-    index = np.flatnonzero(is_unit_quaternion(q_wxyz))
-    index = index[time_order(time_ns[index], unique=True)]
+    index = order_unique(time_ns, is_unit_quaternion(q_wxyz))
     time_ns, q_wxyz = time_ns[index], normalize_quaternions(q_wxyz[index])
     # Senders without an attitude fill in the null rotation.
     if not q_wxyz[:, 1:].any():

@@ -30,9 +30,9 @@ from pipeline.readers.flight_log import (
     is_unit_quaternion,
     is_valid_position,
     normalize_quaternions,
+    order_unique,
     quaternions_from_euler,
     segment_numbers,
-    time_order,
     warn_left_out,
 )
 from pipeline.readers.logs.autopilots import (
@@ -174,7 +174,9 @@ def _read_receivers(vehicle: Vehicle, losses: list[str]) -> list[tuple[int, Posi
         arrival_ns = vehicle.clock.estimate_boot_time(rows)
         logged_ns = _logged_times(rows, vehicle.base)
         own = (logged_ns >= 0) & (np.abs(logged_ns - arrival_ns) <= _OTHER_CLOCK_NS)
-        rows, time_ns, outages = _in_order(fixed, np.where(own, logged_ns, arrival_ns), rows, np.cumsum(~fixed))
+        time_ns = np.where(own, logged_ns, arrival_ns)
+        index = order_unique(time_ns, fixed)
+        rows, time_ns, outages = rows[index], time_ns[index], np.cumsum(~fixed)[index]
         if len(rows):
             stream = PositionStream(
                 stream=name,
@@ -198,10 +200,10 @@ def _read_filter(vehicle: Vehicle, losses: list[str]) -> list[PositionStream]:
         return []
     good = _has_position(rows)
     warn_left_out(losses, ~good, len(rows), "GLOBAL_POSITION_INT", "have no position")
-    rows, time_ns, _ = _in_order(good, boot_ns(rows), rows, rows["at"])
+    rows = rows[order_unique(boot_ns(rows), good)]
     if not len(rows):
         return []
-    amsl_m = rows["alt"] / MM_PER_M
+    time_ns, amsl_m = boot_ns(rows), rows["alt"] / MM_PER_M
     most_m = _LEAP_M + _LEAP_M_S * np.diff(time_ns, prepend=time_ns[0]) / NS_PER_S
     fused = PositionStream(
         stream="GLOBAL_POSITION_INT",
@@ -214,15 +216,6 @@ def _read_filter(vehicle: Vehicle, losses: list[str]) -> list[PositionStream]:
         fused=True,
     )
     return [fused]
-
-
-def _in_order(
-    good: Bools, time_ns: Nanoseconds, rows: MessageRows, other: AnyArray
-) -> tuple[MessageRows, Nanoseconds, AnyArray]:
-    """The good ones of these messages, their times and another column, in time order and without duplicates."""
-    index = np.flatnonzero(good)
-    index = index[time_order(time_ns[index], unique=True)]
-    return rows[index], time_ns[index], other[index]
 
 
 def _has_position(rows: MessageRows) -> Bools:
@@ -289,8 +282,7 @@ def _make_attitudes(
     """A stream of the attitudes in one reference frame, with a new segment after each change of the frame; or none."""
     here = np.ones(len(time_ns), np.bool_) if here is None else here
     # Gimbals send NaN when the attitude is unknown.
-    good = np.flatnonzero(is_unit_quaternion(q_wxyz) & here)
-    good = good[time_order(time_ns[good], unique=True)]
+    good = order_unique(time_ns, is_unit_quaternion(q_wxyz) & here)
     if not len(good):
         return []
     segment = segment_numbers(np.cumsum(np.diff(here, prepend=False))[good])

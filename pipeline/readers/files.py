@@ -11,10 +11,9 @@ import shutil
 import tempfile
 import unicodedata
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from itertools import takewhile
 from pathlib import Path, PurePosixPath
 from typing import Any, BinaryIO
 
@@ -145,8 +144,7 @@ def common_root(locations: Sequence[str]) -> str:
     folders = [parent(location) for location in locations]
     if not is_url(folders[0]):
         return "" if any(map(is_url, folders)) else common_folder(folders)
-    levels = zip(*(folder.split("/") for folder in folders), strict=False)
-    root = [level[0] for level in takewhile(lambda level: len(set(level)) == 1, levels)]
+    root = os.path.commonprefix([folder.split("/") for folder in folders])
     # Scheme, an empty part and the host.
     return "/".join(root) if len(root) >= 3 else ""
 
@@ -318,20 +316,12 @@ class NoAliasLoader(yaml.SafeLoader):
             raise yaml.composer.ComposerError(None, None, problem, self.peek_event().start_mark)  # type: ignore[no-untyped-call]
         return super().compose_node(parent, index)
 
-
-def _limit_length(construct: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
-    def constructed(loader: NoAliasLoader, node: yaml.ScalarNode) -> Any:
-        if len(node.value) > _LONGEST_NUMBER:
-            raise yaml.constructor.ConstructorError(
-                None, None, f"a number that is too long ({len(node.value)} characters)", node.start_mark
-            )
-        return construct(loader, node)
-
-    return constructed
-
-
-NoAliasLoader.add_constructor("tag:yaml.org,2002:int", _limit_length(yaml.SafeLoader.construct_yaml_int))
-NoAliasLoader.add_constructor("tag:yaml.org,2002:float", _limit_length(yaml.SafeLoader.construct_yaml_float))
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        """Rejects very long numbers."""
+        if node.tag in {"tag:yaml.org,2002:int", "tag:yaml.org,2002:float"} and len(node.value) > _LONGEST_NUMBER:
+            problem = f"a number that is too long ({len(node.value)} characters)"
+            raise yaml.constructor.ConstructorError(None, None, problem, node.start_mark)
+        return super().construct_object(node, deep)
 
 
 def load_yaml(text: str | bytes, loader: type[NoAliasLoader] = NoAliasLoader) -> Any:

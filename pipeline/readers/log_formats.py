@@ -19,6 +19,15 @@ _FORMATS = (
     "logs.dataflash", "logs.ulog", "bags.bag_log", "logs.tlog", "logs.dji_record", "logs.dji_srt", "logs.dji_csv",
     "logs.rtklib", "logs.colmap", "logs.trajectory",
 )  # fmt: skip
+# What to do with a file that is not a log, by the end of its name.
+_HINTS = {
+    MARK_SUFFIXES: "put .MRK files into the folder of their photos; they are read from there",
+    (".xls", ".xlsx", ".ods"): "save the sheet as CSV",
+    (".pos",): "write the solution again with its header, which names its clock and heights",
+    (".dat",): "if it is a DJI flight record, use the app's .txt record of this flight",
+    ("metadata.yaml",): "give the folder of the bag",
+    IMAGE_SUFFIXES: "give images with --photos",
+}
 
 
 def is_known_format(location: str) -> bool:
@@ -55,7 +64,7 @@ def read_log(
         found=f"begins with {start!r}" if head else "a folder without a bag or COLMAP model",
         expected="ArduPilot .BIN/.log, MAVLink .tlog, PX4 .ulg, ROS .bag/.db3/.mcap, DJI .SRT or flight record, "
         "AirData .csv, TUM or CSV trajectory, geo.txt, Pix4D or Metashape positions, RTKLIB .pos, COLMAP model",
-        hint=_misplaced_file_hint(location)
+        hint=next((hint for ends, hint in _HINTS.items() if location.lower().endswith(ends)), "")
         or "check that it is a flight log; a table needs a header such as image,latitude,longitude,altitude (see "
         "docs/inputs/trajectories.md)",
     )  # fmt: skip
@@ -64,19 +73,3 @@ def read_log(
 def _find_reader(head: bytes, location: str) -> Any | None:
     readers = (importlib.import_module(f"pipeline.readers.{name}") for name in _FORMATS)
     return next((reader for reader in readers if reader.is_format(head, location)), None)
-
-
-def _misplaced_file_hint(location: str) -> str:
-    """What to do with a file that is not a log; empty when unknown."""
-    name = location.lower()
-    if name.endswith(MARK_SUFFIXES):
-        return "put .MRK files into the folder of their photos; they are read from there"
-    if name.endswith((".xls", ".xlsx", ".ods")):
-        return "save the sheet as CSV"
-    if name.endswith(".pos"):
-        return "write the solution again with its header, which names its clock and heights"
-    if name.endswith(".dat"):
-        return "if it is a DJI flight record, use the app's .txt record of this flight"
-    if name.endswith("metadata.yaml"):
-        return "give the folder of the bag"
-    return "give images with --photos" if name.endswith(IMAGE_SUFFIXES) else ""

@@ -18,7 +18,7 @@ from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 from tempfile import TemporaryDirectory
@@ -186,7 +186,6 @@ class _RecordFile(Bag):
 class _Rosbag1(_RecordFile):
     """A ROS 1 bag. Source: wiki.ros.org/Bags/Format/2.0."""
 
-    MAGIC = ROSBAG1_MAGIC
     _VERSION = b"#ROSBAG V2.0\n"
     _MESSAGE, _BAG_HEADER, _CHUNK, _CHUNK_INFO, _CONNECTION = 2, 3, 5, 6, 7
     _USED = frozenset({_MESSAGE, _CONNECTION})
@@ -219,15 +218,13 @@ class _Rosbag1(_RecordFile):
     def _read_index(self, at: int) -> None:
         """Reads topics and chunk positions. `_all_messages` reads the same records again and reports the damage."""
         self._stream.seek(at)
-        try:
+        with suppress(_DamagedError):
             while self._stream.tell() < self._size:
                 kind, fields, length = self._read_header(self._stream)
                 data = self._stream.read(min(length, self._size))
                 if kind == self._CHUNK_INFO:
                     self._chunks.append(int.from_bytes(fields.get(b"chunk_pos", b""), "little"))
                 list(self._read_record(kind, fields, data))
-        except _DamagedError:
-            pass
         self._chunks = [chunk for chunk in self._chunks if chunk < self._size]
 
     def _read_header(self, stream: BinaryIO) -> tuple[int, _Fields, int]:
@@ -282,7 +279,6 @@ def _u32(data: bytes, limit: int = 1 << 32) -> int:
 class _McapFile(_RecordFile):
     """An MCAP file. Source: mcap.dev/spec."""
 
-    MAGIC = MCAP_MAGIC
     _CHUNK = Opcode.CHUNK
     _USED = frozenset({Opcode.MESSAGE, Opcode.SCHEMA, Opcode.CHANNEL})
     _RECORD_HEADER, _MESSAGE, _CHUNK_HEADER = struct.Struct("<BQ"), struct.Struct("<HIQQ"), struct.Struct("<QQQII")
@@ -290,17 +286,17 @@ class _McapFile(_RecordFile):
     _ERRORS = (McapError, struct.error, ValueError, OSError, EOFError, MemoryError, OverflowError)
 
     def __init__(self, stream: BinaryIO) -> None:
-        super().__init__("MCAP", stream, len(self.MAGIC))
+        super().__init__("MCAP", stream, len(MCAP_MAGIC))
         self._schemas: dict[int, Schema] = {}
         if problem := self._read_index():
             self.losses.append(f"no usable index ({problem}): every message was read")
 
     def _read_index(self) -> str:
         """Reads topics and chunk positions from the end of the file; returns why there are none."""
-        self._stream.seek(max(self._size - len(self.MAGIC), 0))
-        if self._stream.read() != self.MAGIC:
+        self._stream.seek(max(self._size - len(MCAP_MAGIC), 0))
+        if self._stream.read() != MCAP_MAGIC:
             return "the recording was cut off"
-        self._size -= len(self.MAGIC)
+        self._size -= len(MCAP_MAGIC)
         self._stream.seek(0)
         try:
             summary = SeekingReader(self._stream, record_size_limit=_MAX_RECORD_BYTES).get_summary()
@@ -378,8 +374,6 @@ def _decompress(data: bytes, compression: str, size: int) -> bytes:
 
 class _SqliteBag(Bag):
     """A SQLite file of a ROS 2 bag. Source: rosbag2_storage_sqlite3 (ros2/rosbag2), schema versions 1 to 4."""
-
-    MAGIC = SQLITE_MAGIC
 
     def __init__(self, path: Path, where: str) -> None:
         super().__init__("ROS 2 bag (SQLite)")
@@ -552,11 +546,11 @@ def open_bag(location: str, more: Sequence[str] = ()) -> Iterator[Bag]:
 
 def _open_file(path: Path, stream: BinaryIO, where: str) -> Bag:
     head = stream.read(16)
-    if head.startswith(_McapFile.MAGIC):
+    if head.startswith(MCAP_MAGIC):
         return _McapFile(stream)
-    if head.startswith(_Rosbag1.MAGIC):
+    if head.startswith(ROSBAG1_MAGIC):
         return _Rosbag1(stream, where)
-    if head == _SqliteBag.MAGIC:
+    if head == SQLITE_MAGIC:
         return _SqliteBag(path, where)
     raise unreadable_bag_error(where, f"begins with {head!r}", "a .bag, .db3 or .mcap file")
 

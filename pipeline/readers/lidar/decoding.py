@@ -86,16 +86,11 @@ def read_piece(
 
     `holds` tells which places x, y (n,) are useful; `seen` receives the counts; `chunk_returns` are decoded at once.
     """
-    chunks = _decode_piece(piece, chunk_returns)
-    while True:
-        # Errors in the caller must not be reported as damage of the tile.
-        with convert_tile_errors(piece.tile.path):
-            chunk = next(chunks, None)
-            if chunk is None:
-                return
+    with convert_tile_errors(piece.tile.path):
+        for chunk in _decode_piece(piece, chunk_returns):
             points = _filter_returns(chunk, holds, seen)
-        if points.shape[1]:
-            yield points
+            if points.shape[1]:
+                yield points
 
 
 def sample_covariances(tile: LidarTile, count: int) -> Floats | None:

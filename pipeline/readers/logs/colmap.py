@@ -257,15 +257,11 @@ def _unpack(stream: BinaryIO, layout: struct.Struct, location: str) -> tuple[Any
 
 def _read_name(stream: BinaryIO) -> str:
     """Reads a name that ends with a zero byte."""
-    name = bytearray()
-    while len(name) < _LONGEST_NAME:
-        byte = stream.read(1)
-        if byte == b"\0":
-            return name.decode()
-        if not byte:
-            break
-        name += byte
-    raise ValueError("no end of the name")
+    name, end, rest = stream.read(_LONGEST_NAME).partition(b"\0")
+    if not end:
+        raise ValueError("no end of the name")
+    stream.seek(-len(rest), io.SEEK_CUR)
+    return name.decode()
 
 
 def _invalid_model_error(where: str, found: str, expected: str) -> InputError:

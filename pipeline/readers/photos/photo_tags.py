@@ -204,10 +204,8 @@ def _capture_time(tags: Tags) -> datetime | None:
     if not fraction and _parse_exif_time(_text(tags, "Image DateTime")) in {None, moment}:
         fraction = _text(tags, "EXIF SubSecTime")
     digits = "".join(c for c in fraction if c.isdecimal())[:6]
-    if digits:
-        moment = moment.replace(microsecond=int(digits.ljust(6, "0")))
     zone = utc_offset(_text(tags, "EXIF OffsetTimeOriginal") or _text(tags, "EXIF OffsetTime"))
-    return moment.replace(tzinfo=zone) if zone is not None else moment
+    return moment.replace(microsecond=int(digits.ljust(6, "0")), tzinfo=zone)
 
 
 def _parse_exif_time(text: str) -> datetime | None:

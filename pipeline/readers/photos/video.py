@@ -125,7 +125,8 @@ class _FrameDecoder:
         keys = np.flatnonzero(self._index.is_keyframe[: at + 1])
         key = int(keys[-1]) if len(keys) else 0
         target = int(self._index.pts[at])
-        try:
+        # Other frames may be intact.
+        with suppress(av.FFmpegError):
             if not key <= self._at < at:
                 self._container.seek(int(self._index.pts[key]), stream=self._stream, backward=True)
                 self._frames = self._container.decode(self._stream)
@@ -136,9 +137,6 @@ class _FrameDecoder:
                         return None
                     self._at = at
                     return frame
-        except av.FFmpegError:
-            # Other frames may be intact.
-            pass
         return None
 
 
@@ -147,14 +145,12 @@ def _read_frame_index(location: str, container: InputContainer, stream: VideoStr
     import av  # noqa: PLC0415 - heavy
 
     pts, key = [], []
-    try:
+    # Frames before the damage are still usable.
+    with suppress(av.FFmpegError):
         for packet in container.demux(stream):
             if packet.pts is not None and packet.size and not packet.is_discard:
                 pts.append(packet.pts)
                 key.append(packet.is_keyframe)
-    except av.FFmpegError:
-        # Frames before the damage are still usable.
-        pass
     shown, first = np.unique(np.array(pts, np.int64), return_index=True)
     if not len(shown) or stream.time_base is None:
         raise _invalid_video_error(location, "no video frame")

@@ -253,18 +253,12 @@ def _tracks_table(records: Sequence[PhotoRecord], marks: Sequence[MarkFile], roo
     """Positions and attitudes from photos and marks, as logged."""
     rows: list[dict[str, object]] = []
     for record in records:
-        parts = [asdict(part) for part in (record.position, record.attitude) if part is not None]
-        if parts:
-            datum, of_photo = best_height_datum(record), {"stream": "photo", "what": "camera", "time": record.time}
-            rows.append(
-                {
-                    **dict(chain(*(part.items() for part in parts))),
-                    **of_photo,
-                    "source": relative_to(record.location, root),
-                    "height_m": record.relative_m if datum == TAKEOFF else record.absolute_m,
-                    "height_datum": datum,
-                }
-            )
+        pose = [item for part in (record.position, record.attitude) if part for item in asdict(part).items()]
+        if pose:
+            of_photo = {"source": relative_to(record.location, root), "stream": "photo", "what": "camera"}
+            datum = best_height_datum(record)
+            height_m = record.relative_m if datum == TAKEOFF else record.absolute_m
+            rows.append({**dict(pose), **of_photo, "time": record.time, "height_m": height_m, "height_datum": datum})
     for file in marks:
         of_file = {"source": relative_to(file.location, root), "stream": "mrk", "what": "camera"}
         rows += [{**asdict(mark), **of_file, "height_datum": ELLIPSOIDAL} for mark in file.marks]

@@ -174,17 +174,14 @@ def _height(record: PhotoRecord, datum: str, *, automatic: bool) -> float | None
 
 def _undulations(records: Sequence[PhotoRecord], values: Sequence[float | None], geoid: Geoid) -> list[float | None]:
     """What makes each orthometric height ellipsoidal; None for those of RTK receivers and logs that already are."""
-    out: list[float | None] = [None] * len(values)
     places = {
         row: (record.position.latitude_deg, record.position.longitude_deg)
         for row, record in enumerate(records)
         if values[row] is not None and record.position is not None and not _is_ellipsoidal(record)
     }
-    if places:
-        undulations_m = geoid.undulation(*np.array(list(places.values())).T)
-        for row, undulation_m in zip(places, undulations_m.tolist(), strict=True):
-            out[row] = undulation_m
-    return out
+    undulations_m = geoid.undulation(*np.array(list(places.values())).T).tolist() if places else []
+    by_row = dict(zip(places, undulations_m, strict=True))
+    return [by_row.get(row) for row in range(len(values))]
 
 
 def _join_takeoffs(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[list[float | None], tuple[str, ...]]:

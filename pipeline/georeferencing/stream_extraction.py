@@ -48,12 +48,12 @@ def extract_stream_images(
     """Writes images from bags and videos at a spacing into a folder, in order of source and time."""
     jobs = []
     # The images are named after their source, with its folder if names repeat.
-    filmed = [(number, source) for number, source in enumerate(sources) if source.images is not None]
-    prefixes = frame_ids([source.video or source.streams.log.location for _, source in filmed])
-    for (number, source), prefix in zip(filmed, prefixes, strict=True):
-        chosen = _select_images(source, [other.streams for other in sources], spacing_m, clock_offset_s)
-        if source.recording and source.images:
-            zooming = source.recording.is_zooming(source.images.time_ns[chosen])
+    filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
+    prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
+    for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
+        chosen = _select_images(source.streams, stream, [other.streams for other in sources], spacing_m, clock_offset_s)
+        if source.recording:
+            zooming = source.recording.is_zooming(stream.time_ns[chosen])
             if zooming.any() and not zooming.all():
                 work.warn(f"{source.video}: {zooming.sum()} of {len(chosen)} frames are left out: the camera zooms")
                 chosen = chosen[~zooming]
@@ -63,11 +63,10 @@ def extract_stream_images(
     return [image for part in work.map(take, jobs, shard=1, label="bags") for image in part]
 
 
-def _select_images(source: LogSource, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float) -> Ints:
+def _select_images(
+    own: LogStreams, stream: ImageStream, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float
+) -> Ints:
     """Selects images at the spacing, along the path of the first log that has positions."""
-    own, stream = source.streams, source.images
-    if stream is None:
-        return np.empty(0, np.int64)
     others = [streams for streams in logs if streams is not own and streams.clock is not None and own.clock is not None]
     # The user's offset applies to other logs than the images' own.
     stated_ns = round(clock_offset_s * 1e9)

@@ -374,7 +374,6 @@ class _FlightLogBuilder:
 
     def __init__(self, streams: _Streams, losses: list[str]) -> None:
         self._streams, self._losses = streams, losses
-        self._attitude_frames: dict[str, str] = {}
         self._epoch = _detect_epoch(
             stream.times_ns
             for kind, named in streams.items()
@@ -389,7 +388,7 @@ class _FlightLogBuilder:
         poses = [self._poses(key, stream, key[0]) for key, stream in self._streams["pose"].items()]
         poses += [self._poses(key, found, "{} {}>{}".format(*key)) for key, found in self._streams["edge"].items()]
         transforms = self._transforms()
-        attitudes = self._attitudes(transforms)
+        attitudes = _without_empty(self._attitudes(transforms))
         placed = {frame for kind in ("pose", "edge", "static") for key in self._streams[kind] for frame in key[1:]}
         images, cameras, views = calibrate_images(
             _without_empty(self._images()), self._calibrations(), placed - {""}, self._losses
@@ -397,7 +396,7 @@ class _FlightLogBuilder:
         first_ns, last_ns = bag.span_ns or (0, 0)
         metadata = {"duration_s": (last_ns - first_ns) / NS_PER_S, "topics": dict(sorted(bag.topic_types.items()))}
         facts = {
-            "attitude_frames": self._attitude_frames,
+            "attitude_frames": {stream.stream: stream.child for stream in attitudes},
             "stated_sigmas": {key[0]: _median_sigmas(stream) for key, stream in self._streams["variance"].items()},
             # By the definition of the message. Some drivers write heights above sea level, so the user may overrule it.
             "height_datum": ELLIPSOIDAL if positions else "",
@@ -409,7 +408,7 @@ class _FlightLogBuilder:
             counts=dict(sorted(bag.message_counts.items())),
             time_base=TimeBase(self._epoch, source="header stamps (clock of the recording computer)", problem=problem),
             positions=_without_empty(positions),
-            attitudes=_without_empty(attitudes),
+            attitudes=attitudes,
             exposures=_without_empty(self._exposures()),
             poses=_without_empty(poses),
             transforms=(*transforms, *views),
@@ -483,8 +482,6 @@ class _FlightLogBuilder:
             ned = _multiply_quaternions(_multiply_quaternions(_NED_FROM_ENU, enu), _FLU_FROM_FRD)
             child = frame if mount is None else BODY_FRAME
             out.append(AttitudeStream(topic, time_ns, ned, "vehicle", "ned", child=child))
-            if len(time_ns):
-                self._attitude_frames[topic] = child
         return out
 
     def _poses(self, key: _Key, stream: _Stream, name: str) -> LocalPoseStream:

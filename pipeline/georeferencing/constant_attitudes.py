@@ -58,18 +58,14 @@ def check_attitudes_known(records: Sequence[PhotoRecord]) -> None:
     """Raises an error if no photo is usable because the attitudes were not measured."""
     dropped = [record for record in records if record.constant_attitude]
     if dropped and all(record.problem for record in records):
-        raise _unknown_attitudes_error(dropped[0])
-
-
-def _unknown_attitudes_error(record: PhotoRecord) -> MissingInformationError:
-    return MissingInformationError(
-        "E-ATTITUDE-01",
-        "the attitudes of the photos are unknown",
-        where=record.location,
-        found=record.constant_attitude,
-        expected="gimbal angles in the photos, a flight log, or overlapping photos of several flight lines",
-        hint=_HINT,
-    )
+        raise MissingInformationError(
+            "E-ATTITUDE-01",
+            "the attitudes of the photos are unknown",
+            where=dropped[0].location,
+            found=dropped[0].constant_attitude,
+            expected="gimbal angles in the photos, a flight log, or overlapping photos of several flight lines",
+            hint=_HINT,
+        )
 
 
 def _courses_deg(records: Sequence[PhotoRecord]) -> Floats:

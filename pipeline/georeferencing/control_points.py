@@ -137,9 +137,18 @@ def _places_in_enu(
     with np.errstate(invalid="ignore"):
         places = transform.enu_from_crs(np.array([point.xyz for point in listed.points], np.float64))
         away = np.linalg.norm(places[:, :2], axis=1)
-    lost = np.flatnonzero(~(away < _FARTHEST_M))
-    if len(lost):
-        raise _far_away(listed, int(lost[0]), float(away[lost[0]]), crs)
+    for point, away_m in enumerate(away.tolist()):
+        if not away_m < _FARTHEST_M:
+            line = next(sighting.line for sighting in listed.image_points if sighting.point_index == point)
+            x, y, _ = listed.points[point].xyz
+            raise InputError(
+                "E-CONTROL-11", "a control point is far from the flight", where=f"{listed.where}:{line}",
+                found=f"x = {x:g}, y = {y:g} in {crs.name}, "
+                + (f"{away_m / 1000.0:.0f} km from the flight" if np.isfinite(away_m) else "not a position on earth"),
+                expected="x east (or longitude) and y north (or latitude), in the CRS that the file names in its "
+                "first line",
+                hint="check the CRS, its zone, and the order of x and y",
+            )  # fmt: skip
     return places, transform
 
 
@@ -268,18 +277,6 @@ def _unknown_datum_error(found: str, key: str) -> UsageError:
     return UsageError(
         "E-CONTROL-08", "unknown height datum", where=key, found=found,
         expected=f"{known}, or the code of a vertical CRS, such as EPSG:6360",
-    )  # fmt: skip
-
-
-def _far_away(listed: GcpList, point: int, away_m: float, crs: CRS) -> InputError:
-    line = next(sighting.line for sighting in listed.image_points if sighting.point_index == point)
-    x, y, _ = listed.points[point].xyz
-    return InputError(
-        "E-CONTROL-11", "a control point is far from the flight", where=f"{listed.where}:{line}",
-        found=f"x = {x:g}, y = {y:g} in {crs.name}, "
-        + (f"{away_m / 1000.0:.0f} km from the flight" if np.isfinite(away_m) else "not a position on earth"),
-        expected="x east (or longitude) and y north (or latitude), in the CRS that the file names in its first line",
-        hint="check the CRS, its zone, and the order of x and y",
     )  # fmt: skip
 
 

@@ -43,6 +43,10 @@ _OTHER_PLACE_M = 1000.0
 # A camera's clock drifts less between the flights of a card. It may be set anew, but only many photos can show that.
 _SAME_CLOCK_S, _FEWEST_FOR_NEW_CLOCK = 10.0, 8
 _UNPLACED = "not placed by the log"
+_NO_ATTITUDE = (
+    "has its position, but neither it nor the photo has the attitude of the camera: add the columns yaw_deg, "
+    "pitch_deg, roll_deg (conventions: docs/conventions.md), or use original photos with their tags"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +105,7 @@ class GeoreferencedPhotos:
             elif streams.positions is not None:
                 record = self._with_geodetic(record, streams, source, streams.positions, row)
             time_source = f"log name, {record.time_source}" if record.time else "log name"
-            problem = "" if record.attitude else _missing_attitude(streams.log.location)
+            problem = "" if record.attitude else f"{streams.log.location} {_NO_ATTITUDE}"
             self.by_location[location] = replace(
                 record, time_source=time_source, pose_problem=problem, placed_by_log=True, constant_attitude=""
             )
@@ -434,13 +438,6 @@ def _clock_mismatch_error(
         found="; ".join(found),
         expected="camera events in the log, positions in the photos, or the offset to UTC in ingest.clock_offset_s",
         hint="; ".join(refused),
-    )
-
-
-def _missing_attitude(location: str) -> str:
-    return (
-        f"{location} has its position, but neither it nor the photo has the attitude of the camera: add the columns "
-        "yaw_deg, pitch_deg, roll_deg (conventions: docs/conventions.md), or use original photos with their tags"
     )
 
 

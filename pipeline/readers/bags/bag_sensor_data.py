@@ -28,7 +28,7 @@ from pipeline.readers.flight_log import NS_PER_S, Sweep
 from pipeline.readers.photos.image_decoding import encode_png, image_format
 
 if TYPE_CHECKING:
-    from pipeline.readers.bags.bag_files import Bag, BagTopic
+    from pipeline.readers.bags.bag_files import BagTopic
 
 _SUFFIXES = {"JPEG": ".jpg", "PNG": ".png"}
 # Bytes per channel, channels, and OpenCV's conversion to BGR. ROS names a Bayer pattern by its first two rows, OpenCV
@@ -270,13 +270,9 @@ def _decoded_messages(
                 if (message := decoders[topic](data)) is not None:
                     yield log_ns, message
         if not decoders:
-            raise _missing_topic_error(bag, location, stream, kinds)
-
-
-def _missing_topic_error(bag: Bag, location: str, stream: str, kinds: Collection[str]) -> InputError:
-    topics = sorted(name for name, kind in bag.topic_types.items() if normalize_type_name(kind) in kinds)
-    return InputError(
-        "E-BAG-03", "topic not found in the bag", where=location, found=f"no readable topic {stream}",
-        expected=", ".join(topics) or "a topic of one of the types " + ", ".join(kinds),
-        hint="`epitransfer inspect` lists the topics of a bag",
-    )  # fmt: skip
+            topics = sorted(name for name, kind in bag.topic_types.items() if normalize_type_name(kind) in kinds)
+            raise InputError(
+                "E-BAG-03", "topic not found in the bag", where=location, found=f"no readable topic {stream}",
+                expected=", ".join(topics) or "a topic of one of the types " + ", ".join(kinds),
+                hint="`epitransfer inspect` lists the topics of a bag",
+            )  # fmt: skip

@@ -11,7 +11,6 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 import numpy as np
-from PIL import Image
 
 from pipeline.readers.files import printable_location, read_source, stem, time_in_name
 from pipeline.readers.flight_log import UNIX_EPOCH
@@ -234,29 +233,24 @@ def _result_or_none(read: Callable[[], Found], problems: list[str]) -> Found | N
 
 
 def _read_header(data: bytes) -> tuple[int, int, bytes]:
-    """Size and XMP packet; raises UnusablePhotoError."""
+    """Size, and the tag that usually holds XMP; raises UnusablePhotoError."""
     if image_format(data) == "TIFF":
         # Many types of TIFF exist. Decode it in the same way as matching does.
         height, width = decode_image(data, colour=False).shape
-        packet = read_tiff_xmp(data)
-        return width, height, find_xmp_packet(packet) or packet or find_xmp_packet(data)
+        return width, height, read_tiff_xmp(data)
     with convert_image_errors(), open_image(data) as image:
         (width, height), kind = image.size, image.format
-        packet = _xmp_packet(image, data)
+        packet = image.info.get("xmp") or image.info.get("XML:com.adobe.xmp") or b""
+        packet = packet.encode("utf-8", "replace") if isinstance(packet, str) else bytes(packet)
     # After an interrupted copy. Decoders show the missing part as grey.
     if kind in {"JPEG", "MPO"} and data.endswith(bytes(64)) and not data.rstrip(b"\0").endswith(b"\xff\xd9"):
         raise UnusablePhotoError("damaged or truncated (the end of the photo is missing): copy it again from the card")
     return width, height, packet
 
 
-def _xmp_packet(image: Image.Image, data: bytes) -> bytes:
-    """The XMP packet in its usual place, else anywhere in the file: some programs write it into another tag."""
-    packet = image.info.get("xmp") or image.info.get("XML:com.adobe.xmp") or b""
-    packet = packet.encode("utf-8", "replace") if isinstance(packet, str) else bytes(packet)
-    return find_xmp_packet(packet) or packet or find_xmp_packet(data)
-
-
 def _read_tags(data: bytes, packet: bytes, notes: list[str]) -> tuple[Exif, Xmp]:
+    # Some programs write the XMP packet into another tag.
+    packet = find_xmp_packet(packet) or packet or find_xmp_packet(data)
     try:
         xmp = read_xmp(packet) if packet else Xmp()
     except ValueError as error:

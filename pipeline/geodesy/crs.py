@@ -131,16 +131,8 @@ class CrsTransform:
 
     def _height_change(self, latitude: Floats, longitude: Floats) -> Floats | float:
         """Height in the datum of the CRS minus that in the datum of the frame, m."""
-        if self.frame_datum == self.crs_datum:
-            return 0.0
-        of_frame = self._undulation(self.frame_datum, latitude, longitude)
-        return of_frame - self._undulation(self.crs_datum, latitude, longitude)
-
-    def _undulation(self, datum: str, latitude: Floats, longitude: Floats) -> Floats | float:
-        """Height to add to get ellipsoidal heights, m."""
-        if not is_orthometric(datum):
-            return 0.0
-        return Geoid.from_setting(self.geoid, datum).undulation(latitude, longitude, self.frame)
+        undulation = {geoid.datum: geoid.undulation(latitude, longitude, self.frame) for geoid in self.geoids}
+        return undulation.get(self.frame_datum, 0.0) - undulation.get(self.crs_datum, 0.0)
 
     def _check_round_trip(self) -> None:
         with np.errstate(invalid="ignore"):

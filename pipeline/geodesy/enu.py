@@ -45,7 +45,6 @@ def geodetic_from_ecef(p_in_ecef_m: Floats) -> tuple[Floats, Floats, Floats]:
     x, y, z = p[..., 0], p[..., 1], p[..., 2]
     across = np.hypot(x, y)
     sine_b, cosine_b = _sine_cosine(z, (1.0 - FLATTENING) * across)
-    sine, cosine = sine_b, cosine_b
     for _ in range(_BOWRING_STEPS):
         sine, cosine = _sine_cosine(
             z + _SECOND_ECCENTRICITY_SQUARED * SEMI_MINOR_M * sine_b**3,

@@ -11,7 +11,7 @@ import os
 import sqlite3
 import warnings
 from collections.abc import Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
@@ -109,7 +109,7 @@ def is_in_area(area: Any, site: EnuFrame, margin_deg: float = 0.0) -> bool:
 def parse_position_datum(text: str) -> CRS:
     """The geographic CRS of a datum's name, or of the code of any CRS on this datum."""
     hint = "ask the operator of the RTK base or network"
-    try:
+    with suppress(ProjError):
         named = CRS.from_user_input(text)
         # PROJ also takes a part of a name.
         coded = text.isdigit() or ":" in text or "[" in text
@@ -117,8 +117,6 @@ def parse_position_datum(text: str) -> CRS:
             return _geographic(named)
         if has_modern_ellipsoid(named):
             hint = f"did you mean {_geographic(named).name}?"
-    except ProjError:
-        pass
     raise UsageError(
         "E-CRS-08", "unknown datum of satellite positions", where="ingest.position_datum", found=text[:120],
         expected="auto, a datum such as ITRF2020, ETRS89, NAD83(2011) or GDA2020, or the EPSG code of its CRS",

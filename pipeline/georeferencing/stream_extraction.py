@@ -35,6 +35,7 @@ _IMAGES = 200
 _NOISE_SHARE = 0.1
 # Least straight-line distance between two frames, as a share of the spacing; noise at hover stays below it.
 _STRAIGHT_SHARE = 0.5
+_Job = tuple[int, LogSource, ImageStream, str, Ints]  # With the number of the source, a prefix, and the chosen images
 
 
 def extract_stream_images(
@@ -58,7 +59,7 @@ def extract_stream_images(
                 work.warn(f"{source.video}: {zooming.sum()} of {len(chosen)} frames are left out: the camera zooms")
                 chosen = chosen[~zooming]
         parts = [chosen[begin : begin + _IMAGES] for begin in range(0, len(chosen), _IMAGES)]
-        jobs += [(number, source, prefix.replace("/", "_"), part) for part in parts]
+        jobs += [(number, source, stream, prefix.replace("/", "_"), part) for part in parts]
     take = partial(_extract_shard, folder, work.cache, calibration)
     return [image for part in work.map(take, jobs, shard=1, label="bags") for image in part]
 
@@ -123,19 +124,16 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
 
 
 def _extract_shard(
-    folder: Path, cache: Path, calibration: CameraCalibration | None, jobs: Sequence[tuple[int, LogSource, str, Ints]]
+    folder: Path, cache: Path, calibration: CameraCalibration | None, jobs: Sequence[_Job]
 ) -> list[tuple[PhotoRecord, LogStamp]]:
     out = []
-    for number, source, prefix, chosen in jobs:
-        stream, log = source.images, source.streams.log
-        if stream is None:
-            continue
+    for number, source, stream, prefix, chosen in jobs:
         times_ns, what = stream.time_ns[chosen], "video" if source.video else "bag"
         files = {
             time_ns: folder / f"{prefix}_{index:06d}.png"
             for time_ns, index in zip(times_ns.tolist(), chosen.tolist(), strict=True)
         }
-        given, records = calibration or find_calibration(log, stream.frame), {}
+        given, records = calibration or find_calibration(source.streams.log, stream.frame), {}
         for time_ns, data, suffix in _read_images(source, stream, chosen):
             file = files[time_ns].with_suffix(suffix)
             file.write_bytes(data)

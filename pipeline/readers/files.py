@@ -144,7 +144,7 @@ def common_root(locations: Sequence[str]) -> str:
     folders = [parent(location) for location in locations]
     if not is_url(folders[0]):
         return "" if any(map(is_url, folders)) else common_folder(folders)
-    root = os.path.commonprefix([folder.split("/") for folder in folders])
+    root = os.path.commonprefix([folder.split("/") for folder in folders])  # noqa: RUF071 - lists of names
     # Scheme, an empty part and the host.
     return "/".join(root) if len(root) >= 3 else ""
 

@@ -374,12 +374,8 @@ class _FlightLogBuilder:
 
     def __init__(self, streams: _Streams, losses: list[str]) -> None:
         self._streams, self._losses = streams, losses
-        self._epoch = _detect_epoch(
-            stream.times_ns
-            for kind, named in streams.items()
-            if kind not in {"static", "variance"}
-            for stream in named.values()
-        )
+        timed = (named for kind, named in streams.items() if kind not in {"static", "variance"})
+        self._epoch = _detect_epoch([stream.times_ns for named in timed for stream in named.values()])
 
     def build(self, location: str, bag: Bag) -> FlightLog:
         """The flight log."""
@@ -559,18 +555,12 @@ def _without_empty(streams: Iterable[Any]) -> tuple[Any, ...]:
     return tuple(stream for stream in streams if len(stream.time_ns))
 
 
-def _detect_epoch(streams: Iterable[Nanoseconds]) -> Literal["utc", "boot"]:
+def _detect_epoch(streams: Sequence[Nanoseconds]) -> Literal["utc", "boot"]:
     """Whether the times of a bag are UTC, by the header stamps of most streams, or by log times without any stamps."""
-    utc = boot = logged = 0
-    for stamps, log in streams:
-        if np.any(stamps > 0):
-            dated = int(np.median(stamps[stamps > 0])) >= EARLIEST_UTC_NS
-            utc, boot = utc + dated, boot + (not dated)
-        else:
-            logged += int(np.median(log)) >= EARLIEST_UTC_NS
-    if utc or boot:
-        return "utc" if utc >= boot else "boot"
-    return "utc" if logged else "boot"
+    dated = [int(np.median(stamps[stamps > 0])) >= EARLIEST_UTC_NS for stamps, _ in streams if np.any(stamps > 0)]
+    if dated:
+        return "utc" if 2 * sum(dated) >= len(dated) else "boot"
+    return "utc" if any(int(np.median(log)) >= EARLIEST_UTC_NS for _, log in streams) else "boot"
 
 
 def matches_epoch(time_ns: Nanoseconds | int, epoch: Literal["utc", "boot"]) -> Bools:

@@ -422,8 +422,7 @@ def parse_fields(text: str) -> dict[str, float]:
             out.setdefault(column, number / unit if number >= least and value.isdigit() else number)
     for name, inside in _TUPLE.findall(text):
         _add_tuple(out, name, inside.split(","))
-    height = _BARE_HEIGHT.search(text)
-    if height:
+    if height := _BARE_HEIGHT.search(text):
         out["h"] = float(height[1])
     if zoom := _BARE_ZOOM.search(text):
         out["zoom"] = float(zoom[1])

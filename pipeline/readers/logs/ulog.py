@@ -348,13 +348,11 @@ class _UlogParser:
 
     def _read_other_message(self, at: int) -> int:
         """Reads a message that is not a record of a known topic; returns its end, or -1 if it is damaged."""
-        head = self.data[at : at + 3]
-        if len(head) < 3:
-            return -1
-        size, kind = int.from_bytes(head[:2], "little"), head[2]
+        size = int.from_bytes(self.data[at : at + 2], "little")
         after = at + 3 + size
         if size == 0 or after > self.end:
             return -1
+        kind = self.data[at + 2]
         if kind == ord("F"):
             return after if self._format(self.data[at:after]) else -1
         if kind == ord("A"):

@@ -383,7 +383,7 @@ def _is_central(point: Sequence[float], width: int, height: int) -> bool:
 
 def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
     """The camera by the best of the EXIF tags, or a guess."""
-    by_sensor, by_tag, by_plane = _exif_focals(exif, width, height)
+    by_sensor, by_tag, by_plane = focals = _exif_focals(exif, width, height)
     zoom, note = exif.digital_zoom, ""
     # Makers differ in whether the 35 mm equivalent and the focal plane resolution include the digital zoom.
     if by_sensor and by_tag and not 1.0 / _CONTRADICTION < by_tag / by_sensor < _CONTRADICTION * zoom:
@@ -401,7 +401,7 @@ def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
         focal, source = _GUESSED_FOCAL * width, "a guess from the image size"
         note = "the tags give no plausible focal length"
     shares = _GUESSED if note else _NOMINAL
-    if not note and (note := _find_doubt(exif, width, height, focal)):
+    if not note and (note := _find_doubt(exif, width, height, focal, focals)):
         shares = (DOUBTFUL_FOCAL_SIGMA, *shares[1:])
     if zoom > 1.0 and _is_possible_focal(focal * zoom, width):
         focal, source = focal * zoom, f"{source}, digital zoom {zoom:g}"
@@ -411,16 +411,13 @@ def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
     return CameraCalibration(camera, source, _lens_sigmas(camera, shares), note, bool(by_sensor or by_tag or by_plane))
 
 
-def _find_doubt(exif: Exif, width: int, height: int, focal: float) -> str:
+def _find_doubt(exif: Exif, width: int, height: int, focal: float, focals: Sequence[float | None]) -> str:
     """Why a focal length in px that only one tag gives is doubtful; empty if it is not."""
-    by_sensor, by_tag, by_plane = _exif_focals(exif, width, height)
-    if (
-        sum(1.0 / _CONTRADICTION < other / focal < _CONTRADICTION for other in (by_sensor, by_tag, by_plane) if other)
-        > 1
-    ):
+    if sum(1.0 / _CONTRADICTION < other / focal < _CONTRADICTION for other in focals if other) > 1:
         return ""
     if focal < _SHORTEST_USUAL_FOCAL * width:
         return "the focal length in the tags is unusually short"
+    by_sensor, by_tag, _ = focals
     # Photo modes are square, or at least 4:3. A thermal sensor behind the same model name is not.
     is_mode = not 1.0 + _SAME_ASPECT < width / height < 4 / 3 - _SAME_ASPECT
     is_whole = abs(width / height / makers.find_sensor(exif, width, height).aspect - 1.0) <= _SAME_ASPECT

@@ -8,13 +8,19 @@ from typing import Self
 
 import numpy as np
 from pyproj import CRS
-from pyproj.crs import CompoundCRS
 from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
 from pipeline.geodesy.operations import AREA_MARGIN_DEG, Operation, find_operation, has_modern_ellipsoid, is_in_area
-from pipeline.geodesy.units import axis_directions, has_map_axes, horizontal_part, metres_per_unit, with_unit
+from pipeline.geodesy.units import (
+    axis_directions,
+    compound_crs,
+    has_map_axes,
+    horizontal_part,
+    metres_per_unit,
+    with_unit,
+)
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     ELLIPSOIDAL,
@@ -125,16 +131,8 @@ class CrsTransform:
 
     def _height_change(self, latitude: Floats, longitude: Floats) -> Floats | float:
         """Height in the datum of the CRS minus that in the datum of the frame, m."""
-        if self.frame_datum == self.crs_datum:
-            return 0.0
-        of_frame = self._undulation(self.frame_datum, latitude, longitude)
-        return of_frame - self._undulation(self.crs_datum, latitude, longitude)
-
-    def _undulation(self, datum: str, latitude: Floats, longitude: Floats) -> Floats | float:
-        """Height to add to get ellipsoidal heights, m."""
-        if not is_orthometric(datum):
-            return 0.0
-        return Geoid.from_setting(self.geoid, datum).undulation(latitude, longitude, self.frame)
+        undulation = {geoid.datum: geoid.undulation(latitude, longitude, self.frame) for geoid in self.geoids}
+        return undulation.get(self.frame_datum, 0.0) - undulation.get(self.crs_datum, 0.0)
 
     def _check_round_trip(self) -> None:
         with np.errstate(invalid="ignore"):
@@ -333,8 +331,7 @@ def add_vertical_datum(horizontal: CRS, datum: str, unit: tuple[str, float] | No
     unit = unit or (("metre", 1.0) if horizontal.is_geographic else (x.unit_name, x.unit_conversion_factor))
     if datum == ELLIPSOIDAL and has_modern_ellipsoid(horizontal):
         return with_unit(horizontal.to_3d(), [2], *unit)
-    vertical = vertical_in_unit(vertical_crs(datum), *unit)
-    return CompoundCRS(f"{horizontal.name} + {vertical.name}", [horizontal, vertical])
+    return compound_crs(horizontal, vertical_in_unit(vertical_crs(datum), *unit))
 
 
 def _check_projected(crs: CRS) -> None:

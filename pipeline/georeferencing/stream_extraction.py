@@ -35,6 +35,7 @@ _IMAGES = 200
 _NOISE_SHARE = 0.1
 # Least straight-line distance between two frames, as a share of the spacing; noise at hover stays below it.
 _STRAIGHT_SHARE = 0.5
+_Job = tuple[int, LogSource, ImageStream, str, Ints]  # With the number of the source, a prefix, and the chosen images
 
 
 def extract_stream_images(
@@ -48,26 +49,25 @@ def extract_stream_images(
     """Writes images from bags and videos at a spacing into a folder, in order of source and time."""
     jobs = []
     # The images are named after their source, with its folder if names repeat.
-    filmed = [(number, source) for number, source in enumerate(sources) if source.images is not None]
-    prefixes = frame_ids([source.video or source.streams.log.location for _, source in filmed])
-    for (number, source), prefix in zip(filmed, prefixes, strict=True):
-        chosen = _select_images(source, [other.streams for other in sources], spacing_m, clock_offset_s)
-        if source.recording and source.images:
-            zooming = source.recording.is_zooming(source.images.time_ns[chosen])
+    filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
+    prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
+    for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
+        chosen = _select_images(source.streams, stream, [other.streams for other in sources], spacing_m, clock_offset_s)
+        if source.recording:
+            zooming = source.recording.is_zooming(stream.time_ns[chosen])
             if zooming.any() and not zooming.all():
                 work.warn(f"{source.video}: {zooming.sum()} of {len(chosen)} frames are left out: the camera zooms")
                 chosen = chosen[~zooming]
         parts = [chosen[begin : begin + _IMAGES] for begin in range(0, len(chosen), _IMAGES)]
-        jobs += [(number, source, prefix.replace("/", "_"), part) for part in parts]
+        jobs += [(number, source, stream, prefix.replace("/", "_"), part) for part in parts]
     take = partial(_extract_shard, folder, work.cache, calibration)
     return [image for part in work.map(take, jobs, shard=1, label="bags") for image in part]
 
 
-def _select_images(source: LogSource, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float) -> Ints:
+def _select_images(
+    own: LogStreams, stream: ImageStream, logs: Sequence[LogStreams], spacing_m: float, clock_offset_s: float
+) -> Ints:
     """Selects images at the spacing, along the path of the first log that has positions."""
-    own, stream = source.streams, source.images
-    if stream is None:
-        return np.empty(0, np.int64)
     others = [streams for streams in logs if streams is not own and streams.clock is not None and own.clock is not None]
     # The user's offset applies to other logs than the images' own.
     stated_ns = round(clock_offset_s * 1e9)
@@ -124,19 +124,16 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
 
 
 def _extract_shard(
-    folder: Path, cache: Path, calibration: CameraCalibration | None, jobs: Sequence[tuple[int, LogSource, str, Ints]]
+    folder: Path, cache: Path, calibration: CameraCalibration | None, jobs: Sequence[_Job]
 ) -> list[tuple[PhotoRecord, LogStamp]]:
     out = []
-    for number, source, prefix, chosen in jobs:
-        stream, log = source.images, source.streams.log
-        if stream is None:
-            continue
+    for number, source, stream, prefix, chosen in jobs:
         times_ns, what = stream.time_ns[chosen], "video" if source.video else "bag"
         files = {
             time_ns: folder / f"{prefix}_{index:06d}.png"
             for time_ns, index in zip(times_ns.tolist(), chosen.tolist(), strict=True)
         }
-        given, records = calibration or find_calibration(log, stream.frame), {}
+        given, records = calibration or find_calibration(source.streams.log, stream.frame), {}
         for time_ns, data, suffix in _read_images(source, stream, chosen):
             file = files[time_ns].with_suffix(suffix)
             file.write_bytes(data)

@@ -8,7 +8,7 @@ from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, open_source
+from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, read_source
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import trajectory
 from pipeline.readers.text.positions_crs import PositionSettings
@@ -19,11 +19,20 @@ _FORMATS = (
     "logs.dataflash", "logs.ulog", "bags.bag_log", "logs.tlog", "logs.dji_record", "logs.dji_srt", "logs.dji_csv",
     "logs.rtklib", "logs.colmap", "logs.trajectory",
 )  # fmt: skip
+# What to do with a file that is not a log, by the end of its name.
+_HINTS = {
+    MARK_SUFFIXES: "put .MRK files into the folder of their photos; they are read from there",
+    (".xls", ".xlsx", ".ods"): "save the sheet as CSV",
+    (".pos",): "write the solution again with its header, which names its clock and heights",
+    (".dat",): "if it is a DJI flight record, use the app's .txt record of this flight",
+    ("metadata.yaml",): "give the folder of the bag",
+    IMAGE_SUFFIXES: "give images with --photos",
+}
 
 
 def is_known_format(location: str) -> bool:
     """Whether a reader recognises a file."""
-    return _find_reader(_read_head(location), location) is not None
+    return _find_reader(read_source(location, _HEAD_BYTES), location) is not None
 
 
 def read_log(
@@ -38,7 +47,7 @@ def read_log(
     The keywords are the settings of `ingest` with the same names; they apply to tables of positions in a CRS.
     """
     is_folder = not is_url(location) and Path(location).is_dir()
-    head = b"" if is_folder else _read_head(location)
+    head = b"" if is_folder else read_source(location, _HEAD_BYTES)
     if reader := _find_reader(head, location):
         if reader is trajectory:
             return trajectory.read(location, PositionSettings(positions_crs, position_datum, position_epoch))
@@ -55,33 +64,12 @@ def read_log(
         found=f"begins with {start!r}" if head else "a folder without a bag or COLMAP model",
         expected="ArduPilot .BIN/.log, MAVLink .tlog, PX4 .ulg, ROS .bag/.db3/.mcap, DJI .SRT or flight record, "
         "AirData .csv, TUM or CSV trajectory, geo.txt, Pix4D or Metashape positions, RTKLIB .pos, COLMAP model",
-        hint=_misplaced_file_hint(location)
+        hint=next((hint for ends, hint in _HINTS.items() if location.lower().endswith(ends)), "")
         or "check that it is a flight log; a table needs a header such as image,latitude,longitude,altitude (see "
         "docs/inputs/trajectories.md)",
     )  # fmt: skip
 
 
-def _read_head(location: str) -> bytes:
-    with open_source(location) as stream:
-        return stream.read(_HEAD_BYTES)
-
-
 def _find_reader(head: bytes, location: str) -> Any | None:
     readers = (importlib.import_module(f"pipeline.readers.{name}") for name in _FORMATS)
     return next((reader for reader in readers if reader.is_format(head, location)), None)
-
-
-def _misplaced_file_hint(location: str) -> str:
-    """What to do with a file that is not a log; empty when unknown."""
-    name = location.lower()
-    if name.endswith(MARK_SUFFIXES):
-        return "put .MRK files into the folder of their photos; they are read from there"
-    if name.endswith((".xls", ".xlsx", ".ods")):
-        return "save the sheet as CSV"
-    if name.endswith(".pos"):
-        return "write the solution again with its header, which names its clock and heights"
-    if name.endswith(".dat"):
-        return "if it is a DJI flight record, use the app's .txt record of this flight"
-    if name.endswith("metadata.yaml"):
-        return "give the folder of the bag"
-    return "give images with --photos" if name.endswith(IMAGE_SUFFIXES) else ""

@@ -13,7 +13,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, TABLE_COLUMNS, check_limit
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.text.column_names import (
     CONTROL_COLUMNS,
     NamedColumn,
@@ -22,7 +22,12 @@ from pipeline.readers.text.column_names import (
     match_columns,
     unit_factor,
 )
-from pipeline.readers.text.positions_crs import CRS_FORMS, coordinate_units_m, is_crs_line, parse_crs_line
+from pipeline.readers.text.positions_crs import (
+    CRS_FORMS,
+    coordinate_units_m,
+    is_crs_line,
+    read_crs_line,
+)
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     SPACES,
@@ -96,8 +101,7 @@ class _Mark:
 
 def load_control_points(location: str) -> GcpList:
     """Reads control points from a path or URL."""
-    with open_source(location) as stream:
-        return parse_control_points(stream.read(CONTROL_BYTES.most + 1), location)
+    return parse_control_points(read_source(location, CONTROL_BYTES.most + 1), location)
 
 
 def parse_control_points(data: bytes, where: str = "") -> GcpList:
@@ -172,13 +176,8 @@ def _find_crs(title: Sequence[Line], first: Line, where: str) -> CRS:
     # A header with unknown names may have another order.
     if below := [line for line in plain if line[0] > number]:
         raise _invalid_gcp_error(f"{where}:{below[0][0]}", below[0][1][:120], f"a header or a row of {_ROW}")
-    try:
-        return parse_crs_line(text)
-    except ValueError as error:
-        raise InputError(
-            "E-CONTROL-05", "unknown CRS in the first line of the control points", where=f"{where}:{number}",
-            found=f"{text[:120]} ({error})", expected=CRS_FORMS,
-        ) from error  # fmt: skip
+    message = "unknown CRS in the first line of the control points"
+    return read_crs_line(text, "E-CONTROL-05", message, f"{where}:{number}")
 
 
 def _split_row(line: str, columns: Mapping[str, NamedColumn], width: int, where: str) -> list[str]:

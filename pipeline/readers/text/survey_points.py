@@ -14,7 +14,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, check_limit
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.files import open_source
+from pipeline.readers.files import read_source
 from pipeline.readers.text.column_names import (
     CONTROL_COLUMNS,
     POSE_COLUMNS,
@@ -25,7 +25,11 @@ from pipeline.readers.text.column_names import (
     unit_factor,
 )
 from pipeline.readers.text.control_points import ControlPoint, GcpImagePoint, parse_control_points
-from pipeline.readers.text.positions_crs import CRS_FORMS, coordinate_units_m, is_crs_line, parse_crs_line
+from pipeline.readers.text.positions_crs import (
+    coordinate_units_m,
+    is_crs_line,
+    read_crs_line,
+)
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     TextColumn,
@@ -62,8 +66,7 @@ class Survey:
 
 def load_survey(location: str, crs: CRS | None = None) -> Survey:
     """Reads surveyed points from a path or URL. `crs` replaces the one that the file names."""
-    with open_source(location) as stream:
-        data = stream.read(CONTROL_BYTES.most + 1)
+    data = read_source(location, CONTROL_BYTES.most + 1)
     check_limit(CONTROL_BYTES, len(data), location)
     text = decode_text(data)
     check_limit(CONTROL_MARKS, text.count("\n") - 2, location)
@@ -125,13 +128,7 @@ def _usual_header(table: TextTable) -> list[str]:
 def _stated_crs(table: TextTable, where: str) -> CRS | None:
     for number, line in table.title:
         if is_crs_line(line):
-            try:
-                return parse_crs_line(line)
-            except ValueError as error:
-                raise InputError(
-                    "E-MARKS-02", "unknown CRS", where=f"{where}:{number}", found=f"{line[:120]} ({error})",
-                    expected=CRS_FORMS,
-                ) from error  # fmt: skip
+            return read_crs_line(line, "E-MARKS-02", "unknown CRS", f"{where}:{number}")
     return None
 
 

@@ -26,7 +26,7 @@ _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
 # Megabytes per photo, and more per megapixel, while the run folder is largest.
 _SPARSE_MB, _DENSE_MB = (1.7, 0.15), (4.5, 0.6)
-# The estimate of the remaining time trusts the table as much as so many seconds of the run.
+# The estimate of the remaining time trusts the table as much as 3 seconds of the run.
 _PRIOR_S = 3.0
 
 

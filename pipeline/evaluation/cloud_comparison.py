@@ -40,7 +40,7 @@ _OFF_CENTRE = 0.5
 _LEAST_ROUNDNESS = 0.02
 # Largest residual of a plane: this share of the smaller extent, but at least the noise of LiDAR.
 _LARGEST_SPREAD, _NOISE_M = 0.15, 0.05
-# A point away from the plane may have its nearest return further along the plane, by so many sigmas of noise.
+# A point away from the plane may have its nearest return further along the plane, by 4 sigmas of noise.
 _FAR_NOISES = 4.0
 # Number of points per block; 20 MB.
 _SURFACE_BLOCK = 50_000
@@ -426,7 +426,7 @@ class FusedPointIndex:
     bounds: Floats  # (f, 6) xmin, ymin, zmin, xmax, ymax, zmax of each file, in the dataset's CRS
     crs_wkt: str
     survey: LidarSurvey  # without tiles; tells the local frame
-    step: int = 1  # every so many points are used
+    step: int = 1  # one point in `step` is used
 
     @staticmethod
     def from_folder(folder: Path, survey: LidarSurvey) -> FusedPointIndex:

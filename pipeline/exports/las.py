@@ -151,7 +151,7 @@ def _las_points(table: pa.Table, header: laspy.LasHeader, is_ground: GroundTest 
 
 # Cells along an edge of a node of the octree; each holds one point, and the others go to the next level.
 _NODE_CELLS, _DEEPEST = 64, 14
-# The octree is built in branches of about so many points. None is smaller than a cell of the root.
+# The octree is built in branches of about `_BRANCH_POINTS`. None is smaller than a cell of the root.
 _BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
 
 

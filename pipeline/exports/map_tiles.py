@@ -27,11 +27,11 @@ from pipeline.geometry.arrays import Floats
 # Web Mercator ends at 85.05 degrees.
 _MOST_LATITUDE_DEG = 85.0
 _WEB_TILE_PX, _KML_TILE_PX, _BOUNDS_PX = 256, 512, 16
-# Pixels of the last zoom level may be so much larger than the cells: the next level has four times as many.
+# Pixels of the last zoom level may be 1.2 times as large as the cells: the next level has four times as many.
 _COARSER = 1.2
 # GDAL, and so QGIS, opens no file with more zoom levels.
 _MOST_ZOOM = 22
-# At the first zoom level, the site is at most so many pixels wide.
+# At the first zoom level, the site is at most 64 pixels wide.
 _SMALLEST_SITE_PX = 64
 # A shard is a square of tiles with this edge, so that a block of the GeoTIFF is seldom decoded twice.
 _SHARD_TILES = 6

@@ -26,11 +26,11 @@ from pipeline.readers.interpolation import find_brackets, interpolate
 
 # The photos are asked about rivals that are less far behind, log-odds.
 _CLOSE = 20.0
-# Regular triggers may fit more offsets than the search returns. Among so many, the right one may be missing.
+# Regular triggers may fit more offsets than the search returns. Among 10, the right one may be missing.
 _MOST_OFFSETS = 10
 # Errors that a right log has too: of positions in tags, and of rays.
 _USUAL_M, _USUAL_RAD = 2.0, np.radians(0.5)
-# One log may be so many times as exact as another of the same quality.
+# One log may be twice as exact as another of the same quality.
 _USUAL_RATIO = 2.0
 # Offsets agree within the delay of a shutter, or the drift of a camera's clock between two flights.
 _SAME_OFFSET_S = 1.0

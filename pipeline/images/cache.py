@@ -20,11 +20,11 @@ from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import prepare_grey, read_reduced
 from pipeline.readers.photos.image_decoding import decode_reduced, halve_to
 
-# A photo is halved as often as its longer side keeps so many pixels.
+# A photo is halved as often as its longer side keeps WORKING_PX.
 WORKING_PX, PREVIEW_PX = 1600, 450
 _PREVIEW_OPTIONS = (cv2.IMWRITE_JPEG_QUALITY, 92)
 _END_OF_JPEG = b"\xff\xd9"
-# Working copies leave so many bytes of the disk to the results.
+# Working copies leave 4 GiB of the disk to the results.
 _SPARE_BYTES = 4 << 30
 
 

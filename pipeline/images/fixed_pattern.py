@@ -18,7 +18,7 @@ from pipeline.images.image_files import ImageFile
 DETAIL_PX = 8.0
 # Where a sensor's pattern is as strong as the ground, so is its noise. A blur of this sigma weakens it, px.
 _NOISE_PX = 1.0
-# Offsets are stored in so many steps per grey level.
+# Offsets are stored in 16 steps per grey level.
 _STEPS = 16
 # Points keep this share of the longer side away from an obstacle: half a patch of the matchers.
 _CLEARANCE = 0.007

@@ -11,7 +11,7 @@ import numpy as np
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.fixed_pattern import extract_detail, fit_gain
 
-# Photos are compared in so many cells per side, so that neither a text nor a road decides.
+# Photos are compared in 6 cells per side, so that neither a text nor a road decides.
 _CELLS = 6
 # A sensor's pattern makes the fine detail of two photos correlate by more.
 # Measured: from 0.36 with one, up to 0.08 without.
@@ -25,7 +25,7 @@ _PLAIN_MARGIN = 0.03
 # The scene itself stays partly in place if its coarse detail correlates by more: in a hover, or along a road, with the
 # car ahead. Measured: 0.18 to 0.4 from a car, up to 0.03 from the air.
 _STILL_CORRELATION = 0.08
-# Coarse detail is the fine detail of an image that is so many times smaller.
+# Coarse detail is the fine detail of an image that is 4 times smaller.
 _COARSE = 4
 # Side of the window in which the strength of the ground's texture is measured, px.
 _TEXTURE_PX = 15
@@ -35,16 +35,16 @@ _LEAST_GAIN = 0.05
 _AGREEMENT = 0.8
 # The number of photos times the square of that length exceeds this by chance in one of 10,000 pixels.
 _BEYOND_CHANCE = 9.0
-# A fixed edge is so many times as steep as the mean image usually is, and so steep in grey levels per px.
+# A fixed edge is `_STEEPER` times as steep as the mean image usually is, and has `_LEAST_SLOPE` grey levels per px.
 _STEEPER, _LEAST_SLOPE = 4.0, 1.0
 # No ground shows where the slopes change by less than this share of the usual change.
 _BLIND = 0.25
 # The slope of a pixel depends on others within this distance.
 _BLUR_PX = 2
-# An obstacle has edges across its main direction, in so many pixels per pixel of the image's longer side.
+# An obstacle has edges across its main direction, in 0.03 pixels per pixel of the image's longer side.
 # A horizon, a road or a row of plants stays in place too, but has only one direction.
 _LEAST_ACROSS = 0.03
-# Gaps between letters are closed up to this share of the longer side, and the mask is so much wider than its edges.
+# Gaps between letters are closed up to `_GAP` of the longer side, and the mask is `_MARGIN` wider than its edges.
 _GAP, _MARGIN = 0.015, 0.004
 # A larger part of the image that stays in place is a distant scene.
 _LARGEST_SHARE = 0.35

@@ -35,9 +35,9 @@ from pipeline.matching.warps import inverse_2x2
 _SMALL_PX = 400
 # Of a corner at half size, in the units of cv2.cornerMinEigenVal: weaker ones have no position.
 _LEAST_STRENGTH = 8e-5
-# Corners that are tried as seeds: at least so many, and one in so many.
+# Corners that are tried as seeds: at least `_SEEDS`, and one in `_SEED_EVERY`.
 _SEEDS, _SEED_EVERY = 250, 7
-# Fewer matches do not determine a relative pose; so many seeds need no second way to find them.
+# A relative pose needs `_FEWEST_MATCHES`. With `_ENOUGH_SEEDS`, no second way to find seeds is tried.
 _FEWEST_MATCHES, _ENOUGH_SEEDS = 12, 20
 # Pairs with fewer matches, or a lower share of matched corners, are lost.
 _LOST_MATCHES, _LOST_SHARE = 30, 0.01
@@ -49,15 +49,15 @@ _LEAST_HEIGHT = 0.1
 _FEW = 0.1
 # Largest share of corners with twins, and of matches if they are few. Real photos of fields have up to 0.5.
 _MANY_TWINS, _SOME_TWINS = 0.75, 0.5
-# A search is repeated, at most so often, if a tenth of its matches lie so many px off its lines.
+# A search is repeated, at most `_REPEATS` times, if a tenth of its matches lie `_OFF_LINE_PX` off its lines.
 _REPEATS, _OFF_LINE_PX = 2, 0.6
 # Largest ratio of 1 - correlation between the best place on a line and the next, after adding that of noise to both.
 _UNIQUE, _NOISE = 0.7, 0.02
 # Patches at half size that correlate less are other places.
 _LEAST_COARSE_CORRELATION = 0.6
 _LEAST_CORRELATION = 0.7
-# Sigma in the worst direction (px at matching size) and change of the predicted warp may reach so many medians of their
-# pair, within these limits. In a wood all patches fit loosely; among better ones, a loose patch lies on an outline.
+# The sigma in the worst direction and the change of the predicted warp may reach `_MEDIANS` of their pair, within the
+# ranges `_SIGMA_PX` and `_BEND`. In a wood all patches fit loosely; among better ones, a loose one lies on an outline.
 _MEDIANS, _SIGMA_PX, _BEND = 2.0, (0.18, 0.4), (0.2, 0.35)
 # Predicted warps that change a patch's area by more are not tried.
 _AREA_CHANGES = (0.15, 7.0)

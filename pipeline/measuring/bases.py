@@ -20,11 +20,11 @@ UNEVEN_M = 0.1
 _SECTORS, _PLANE_ROUNDS = 8, 10
 # The main plane is the one through three points that comes closest to this share of the ground.
 _MAIN_SHARE, _TRIALS, _TRIAL_POINTS = 0.4, 200, 500
-# What is so many times as far from it is something else: about four sigmas of noise. Less than 5 cm never is.
+# What is `_FAR` times as far from it is something else: about four sigmas of noise. Less than `_NEAR_M` never is.
 _FAR, _NEAR_M = 8.0, 0.05
 # It is beyond a step if this share of it, the nearest, rises more steeply than that.
 _EDGE_SHARE, _STEP_SLOPE = 0.15, 0.7
-# The ground is uneven by as much as this share of it is, in so many patches. A car or a bush covers less.
+# The ground is uneven by as much as `_UNEVEN_SHARE` of it is, in `_PATCHES` patches. A car or a bush covers less.
 _UNEVEN_SHARE, _PATCHES = 0.15, 16
 # Points that give the height at a place of the outline, and the places that are tried for the lowest.
 _NEIGHBOURS, _PLACES = 10, 48

@@ -50,7 +50,7 @@ _PARTS = np.array([0.0, 1.0, 1.0])
 _STEEPEST_PILE = 1.2
 # A step that is lower than this may be noise.
 _LOWEST_WALL_M = 0.3
-# A triangle so many times as long as the usual one spans a place that no photo saw.
+# A triangle 4 times as long as the usual one spans a place that no photo saw.
 _GAP_EDGES = 4.0
 
 

@@ -63,7 +63,7 @@ from stages.runs.workflow import stored_configuration
 _LITTLE_GROUND = 0.15
 # Metres of the map around an area that a product needs: for what hides it, and for the gaps at its edge.
 _MARGINS_M = {Product.SURFACE: 15.0, Product.ORTHOPHOTO: 50.0, Product.MESH: 15.0}
-# The ground filter looks so far to tell a roof from a hill.
+# The ground filter looks 50 m far to tell a roof from a hill.
 _GROUND_MARGIN_M = 50.0
 
 

@@ -93,13 +93,18 @@ def _default_column(found: dict[str, Any]) -> dict[str, str]:
 
 
 def paper_tables(figures: dict[str, Any]) -> Iterator[str]:
-    """One table per real set and matcher."""
+    """One table per real set and matcher. What was not run is named on stderr."""
+    done = set(figures)
     for name, one in figures.items():
         photos = one["paper_photos"]
         yield f"`{name}`: {len(photos)} photos, {photos[0]}, {photos[1]}, … {photos[-1]}."
         for matcher, label in MATCHERS.items():
             if found := one["paper"].get(matcher):
+                done |= {matcher, *found["methods"]}
                 yield _paper_table(f"{label} (`{found['weights']}`)", found["methods"])
+    labels = {**{name: name for name in SETS}, **MATCHERS, **COLUMNS}
+    if missing := [label for name, label in labels.items() if name not in done]:
+        print(f"left out of the tables, because their files are missing: {', '.join(missing)}", file=sys.stderr)
 
 
 def table(name: str, run: Path) -> str:

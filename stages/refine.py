@@ -62,7 +62,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
         log = log.with_barometric_heights(ingested.origin.height_m)
     near = covisible_pairs(log)
     shards = match_shards(log, parquet_files(context.input_path("matches")))
-    joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each, options)
+    joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each)
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     named = config.control_points
     adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options)

@@ -38,7 +38,7 @@ def test_the_nearest_measurement_counts_if_it_is_close_and_on_no_edge() -> None:
     np.testing.assert_equal(nearest_depths(image, np.array([[9, 6.4], [9, 6.6], [19, 5]])), [10.0, np.nan, np.nan])
 
 
-def test_the_paper_s_table_has_common_and_own_pixels_and_names_what_is_missing(tmp_path: Path) -> None:
+def test_the_paper_s_table_has_common_and_own_pixels_and_names_what_is_missing(tmp_path: Path, capsys) -> None:
     (tmp_path / "scores").mkdir()
     rows = [("epitransfer", 11.0, True), ("dlt", 12.0, True), ("epitransfer", 15.0, True), ("dlt", 99.0, False)]
     same = {"frame_id": "a", "u": 0.0, "v": 0.0, "reference_m": 10.0}
@@ -46,8 +46,9 @@ def test_the_paper_s_table_has_common_and_own_pixels_and_names_what_is_missing(t
     pq.write_table(table, tmp_path / "scores" / "pixels.parquet")
     paper = {"xfeat": {"weights": "w", "methods": paper_figures(tmp_path, [], NetworkDepths((), tmp_path))}}
     script = runpy.run_path(str(Path(__file__).parents[2] / "docs" / "results.py"))
-    _, text, missing = script["paper_tables"]({"kitti": {"paper": paper, "paper_photos": ["a", "b"]}})
+    _, text = script["paper_tables"]({"kitti": {"paper": paper, "paper_photos": ["a", "b"]}})
     assert "| AbsRel ↓ | 0.1000 | 0.2000 |" in text
     assert "| pixels kept | 100.0 % | 50.0 % |\n| AbsRel on all of these ↓ | 0.3000 | 0.2000 |" in text
+    missing = capsys.readouterr().err
     assert all(name in missing for name in ("hololens", "RAFT", "Depth Anything V2"))
     assert "XFeat" not in missing

@@ -18,9 +18,11 @@ from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.support.map_scores import stage_facts
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from tests.support.scenes import refinement_scenes as scenes
 
 _COLUMNS = ["error m", "worst m", "shift m", "shift / sigma", "turn deg", "focal %", "ratio", "converged", "CPU s"]
 _DAMAGED_PHOTOS = 24
+_WRONG_PAIR = 9  # in the middle of the flight
 _WRONG_FOCAL = 1.08
 
 
@@ -123,6 +125,17 @@ def _measure_flight(flight: str, options: AdjustmentOptions, folder: Path) -> Fi
     return {"residual px": refine["median_epipolar_residual_after_px"], "stated m": fuse["accuracy"]["within_m"]}
 
 
+def _measure_wrong_pair(seed: str, options: AdjustmentOptions, _: Path) -> Figures:
+    """The matches of one pair are those of a camera 0.4 m higher. Unless it is set aside, it gives wrong depths."""
+    rng, truth = np.random.default_rng(int(seed)), scenes.straight(8, "sideways")
+    pairs = scenes.chained(list(truth), 3)
+    log = scenes.log_of(scenes.logged(truth, scenes.Errors.drawn(rng, len(truth))), pairs)
+    matches, wrong = scenes.matches_by_pair(truth, pairs, rng, 200), pairs[_WRONG_PAIR]
+    moved = truth | {wrong.src: truth[wrong.src].perturb(0.4 * np.eye(6)[5])}
+    matches[_WRONG_PAIR] = scenes.matches_of(moved, wrong, rng, scenes.seen_points(truth[wrong.ref], rng, 200))
+    return {"share set aside": wrong.pair_id in scenes.refined_flight(log, matches, options).wrong_pairs}
+
+
 def _summarize(figures: Sequence[Figures]) -> Figures:
     """Errors differ a hundredfold between the cases, so their mean is the geometric one."""
     rows = pd.DataFrame([row for row in figures if row], columns=_COLUMNS)
@@ -162,7 +175,7 @@ _TRIALS = {
     "`h20t`": _choose("h20t"),
     "`chia`": _choose("chia"),
     "`weedon`": _choose("weedon"),
-    "`lewis`": Trial(["lewis-2", "lewis-8"], _measure, _summarize),
+    "a generated pair that only fits itself": Trial(["0", "1", "2", "3"], _measure_wrong_pair),
     "a gimbal's pitch off with the heading": _choose(damage="heading"),
     "two drones": _choose(damage="drones"),
     "a drifting barometer": _choose(damage="barometer"),
@@ -196,8 +209,7 @@ SUITE = Suite(
         "lens_model_error_px": Evidence("not recorded", {_HALF: _ERROR}),
         "first_inflation": Evidence("not recorded", {"`h20t`": ["error m", "not converged", "CPU s"]}),
         "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m"]}),
-        "fewest_matches": Evidence("not recorded", {"`h20t`": _ERROR}),
-        "wrong_pair_sigmas": Evidence("not recorded", {"`lewis`": ["error m", "worst places m"]}),
+        "wrong_pair_sigmas": Evidence("not recorded", {"a generated pair that only fits itself": ["share set aside"]}),
         "most_lens_photos": Evidence("not recorded", {"all of `sheffield`": ["residual px", "stated m"]}),
         "other_gimbal_drift_deg": Evidence(_ALL, {_HALF: _STATED}),
         "other_height_drift_m": Evidence(_ALL, {"a drifting barometer": _STATED}),

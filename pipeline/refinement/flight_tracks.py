@@ -25,7 +25,6 @@ from pipeline.refinement.feature_tracks import (
     tracks_by_ref,
     with_tracks,
 )
-from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.match_shards import MatchShard
 from pipeline.refinement.pair.refined_pair import NO_INLIER
 from schemas import FEATURES
@@ -57,20 +56,13 @@ class FlightTracks:
     parts_of: Mapping[str, Sequence[_StoredShard]]  # By frame, those with one of its pairs
     partners: Mapping[str, Sequence[str]]  # By ref frame, the src frames of its pairs
     file: Path  # With the track of every feature
-    rejected: Mapping[str, str]  # Reason by pair whose matches are too few for the adjustment
+    rejected: Mapping[str, str]  # Reason by pair that has no inliers
 
     @classmethod
-    def build(
-        cls,
-        frames: Sequence[str],
-        parts: Sequence[MatchShard],
-        folder: Path,
-        run: Map,
-        options: AdjustmentOptions = DEFAULT_OPTIONS,
-    ) -> FlightTracks:
+    def build(cls, frames: Sequence[str], parts: Sequence[MatchShard], folder: Path, run: Map) -> FlightTracks:
         """Connects the features photo by photo; only one number per feature of the flight is in memory at once."""
         files = [folder / f"{shard.file.stem}.inliers" for shard in parts]
-        stored = list(run(partial(_store_inliers, options.fewest_matches), zip(parts, files, strict=True)))
+        stored = list(run(_store_inliers, zip(parts, files, strict=True)))
         starts = [0, *accumulate(count for count, _ in stored)]
         parts_of: dict[str, list[_StoredShard]] = {}
         partners: dict[str, list[str]] = {}
@@ -110,11 +102,11 @@ class FlightTracks:
         names = pa.array([*self.number]).take(frames[rows, 0])
         write_table(folder / f"{name}.parquet", FEATURES.from_columns({"frame_id": names, **columns}))
         # The matcher has fitted each pair. What is still wrong loses its weight in the adjustment.
-        used = [one for one in pairs if for_adjustment and one.pair.pair_id not in self.rejected]
+        used = pairs if for_adjustment else []
         return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
 
 
-def _store_inliers(fewest: int, job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
+def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
     """Writes a `_StoredShard`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
     shard, file = job
     pairs = [
@@ -123,8 +115,7 @@ def _store_inliers(fewest: int, job: tuple[MatchShard, Path]) -> tuple[int, dict
     frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(shard.log.logged_poses)})
     feature = number_features(frames[:, 0], pixels)
     file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))
-    few = f"too few matches: fewer than {fewest}"
-    reasons = {one.pair.pair_id: few if len(one) else NO_INLIER for one in pairs if len(one) < max(fewest, 1)}
+    reasons = {some.pair.pair_id: NO_INLIER for some in pairs if not len(some)}
     return int(feature.max(initial=-1)) + 1, reasons
 
 

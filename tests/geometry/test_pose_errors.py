@@ -149,7 +149,8 @@ def block(seed: int) -> Floats:
 
 
 def test_a_covariance_stands_for_its_transpose_too() -> None:
-    own = {name: block(i) @ block(i).T for i, name in enumerate("abc")}
+    # A sum is exactly symmetric; a product is not with every BLAS.
+    own = {name: block(i) + block(i).T + 20.0 * np.eye(6) for i, name in enumerate("abc")}
     known = [*((name, name, one) for name, one in own.items()), ("b", "a", block(7))]
     errors = PoseCovariances.from_blocks("abc", known)
     np.testing.assert_array_equal(errors.between("b", "a"), block(7))

@@ -163,9 +163,13 @@ def test_a_wide_bay_without_points_is_shown(tmp_path: Path) -> None:
 
 def test_tiles_leave_no_seams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     town = town_of(tmp_path, lambda k: (photo()[..., 1] + 10.0 * k).astype(np.float32))
-    _, whole = read(town.write(0.1))
+    xy, whole = read(town.write(0.1))
     monkeypatch.setattr(orthophoto, "_TILE_PX", {2: 160})
-    np.testing.assert_allclose(read(town.write(0.1, name="tiled"))[1], whole, atol=0.5)
+    differs = ~np.isclose(read(town.write(0.1, name="tiled"))[1], whole, rtol=0.0, atol=0.5, equal_nan=True)[:, 0]
+    # OpenCV's last digits depend on the place in a row. At the corner of a roof, they can decide which photo sees a
+    # few cells. A seam would instead follow the edge of a tile, for 160 pixels.
+    assert differs.mean() < 0.003
+    assert all(np.unique(places, return_counts=True)[1].max(initial=0) < 20 for places in xy[differs].T)
 
 
 def test_sigma_is_that_of_the_points_and_pixels_and_grows_at_walls(tmp_path: Path) -> None:

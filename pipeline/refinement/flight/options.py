@@ -20,7 +20,7 @@ class AdjustmentOptions:
     tilt_drift_deg: float = rule(0.4, off=0.0)
     # Sigma of a gimbal's lean towards one side of the site, whatever its heading, deg.
     horizon_deg: float = rule(0.5, off=0.0)
-    # A camera without a gimbal drifts more: tilt and horizon have at least this share of the noise of its attitude.
+    # A camera whose noise exceeds `horizon_deg` has no gimbal. Its tilt and horizon drift by this share of that noise.
     tilt_per_noise: float = rule(0.5, off=0.0)
     # The compass drifts by as much as the logged yaw scatters about the first poses.
     yaw_drift: bool = rule(True, off=False)
@@ -59,8 +59,6 @@ class AdjustmentOptions:
     first_inflation: float = rule(20.0, off=1.0)
     # A logged position or attitude that is off by more sigmas loses its weight.
     wrong_pose_sigmas: float = rule(5.0, off=np.inf)
-    # A pair with fewer matches is left out.
-    fewest_matches: int = rule(20, off=0)
     # A pair whose median residual has more sigmas is set aside.
     wrong_pair_sigmas: float = rule(6.0, off=np.inf)
 

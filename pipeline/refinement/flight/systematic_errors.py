@@ -116,7 +116,7 @@ def model_systematic_errors(
     most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
     tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
     noise_rad = np.median([pose.own.gimbal_rad[1:] for pose in poses])
-    if common_m.any():
+    if common_m.any() and noise_rad > np.radians(options.horizon_deg):
         tilt_rad, horizon_rad = np.maximum([tilt_rad, horizon_rad], options.tilt_per_noise * noise_rad)
     of_takeoff = _ONE_CAUSE if takeoff.any() else 0.0
 

@@ -135,9 +135,10 @@ def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentSta
     """The problem with the noise that it shows, its minimum, the cost of the matches there, and the covariances."""
     terms = np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
     problem, state = problem.with_residual_terms(problem.start(), terms)
-    problem = replace(problem, inflation=problem.options.first_inflation)
-    held = find_open_focal_lengths(problem, state, problem.linearise_matches(state, _WIDEST))
-    return _solve_rounds(replace(problem, held=held), state, _WIDEST)
+    usual = replace(problem, inflation=problem.options.first_inflation)
+    held = find_open_focal_lengths(usual, state, usual.linearise_matches(state, _WIDEST))
+    # From logged poses, the matches need their whole weight to pull a wrong position back.
+    return _solve_rounds(replace(usual if problem.first else problem, held=held), state, _WIDEST)
 
 
 def _solve_rounds(

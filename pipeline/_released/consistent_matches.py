@@ -11,13 +11,13 @@ from pipeline._released.poses import at_start
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.epipolar import in_front, linearise_epipolar
+from pipeline.geometry.pair_fit import RelativePosePrior
 from pipeline.geometry.poses import RelativePose, relative_pose
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.pair.refined_pair import NO_INLIER
 from pipeline.refinement.pair.relative_pose import (
     _FOLLOWED_ON,
     LEAST_MATCHES,
-    RelativePosePrior,
     UndeterminedPose,
     fit_relative_pose,
     pose_inliers,

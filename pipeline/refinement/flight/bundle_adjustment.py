@@ -11,7 +11,7 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import ReferenceFit
 from pipeline.engine.work import Map
 from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covariance
@@ -115,9 +115,7 @@ def refine_flight(
         frames,
         errors,
         cameras,
-        _estimates(
-            replace(problem, held=noise.held[: len(problem.lenses.unknown)]), state, covariances, lens_covariance
-        ),
+        _estimates(problem, state, covariances, lens_covariance, np.atleast_1d(noise.held)),
         noise.inflation,
         _count_components(tracks, len(names), noise.set_aside),
         state.converged,
@@ -210,7 +208,7 @@ def _count_components(tracks: Sequence[TrackShard], frames: int, set_aside: froz
 
 
 def _estimates(
-    problem: BundleProblem, state: AdjustmentState, covariances: Covariances, lens_covariance: Floats
+    problem: BundleProblem, state: AdjustmentState, covariances: Covariances, lens_covariance: Floats, held: Bools
 ) -> tuple[EstimatedParameter, ...]:
     """The constant systematic errors, then the usual lens parameters."""
     shared, lenses = problem.shared, problem.lenses
@@ -218,7 +216,7 @@ def _estimates(
     values = np.concatenate([state.constant, state.lens[lenses.unknown]])
     priors = np.concatenate([shared.sigma, lenses.sigma[lenses.unknown]])
     variances = np.diag(covariances.block(problem.key_of_constant)), np.diag(lens_covariance)[: len(lenses.unknown)]
-    free = [True] * len(shared.names) + np.broadcast_to(np.logical_not(problem.held), len(lenses.unknown)).tolist()
+    free = [True] * len(shared.names) + (~held[: len(lenses.unknown)]).tolist()
     rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), free, strict=True)
     return tuple(EstimatedParameter(*row) for row in rows)
 

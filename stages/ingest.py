@@ -25,7 +25,12 @@ from pipeline.orientation.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.log_checks import suggest_mount
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.oriented_tables import admit_without_attitude, orient_tables
+from pipeline.orientation.oriented_tables import (
+    PositionSource,
+    admit_without_attitude,
+    admit_without_position,
+    orient_tables,
+)
 from pipeline.orientation.video_timing import align_videos
 from pipeline.readers.files import as_list, find_logs, find_videos
 from pipeline.readers.log_formats import read_log
@@ -93,10 +98,14 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         if CONVERSION in line.log.metadata:
             facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
     context.check_later_stages(facts)
-    problems = [record.pose_problem for record in placed.records]
+    problems = [
+        own.pose_problem or record.pose_problem for own, record in zip(found.records, placed.records, strict=True)
+    ]
     files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
-    frames, fixed = find_fixed_content(context, found.frames, files(found.frames), extracted, options)
-    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options)
+    frames = admit_without_position(found.frames, found.records, has_log=any(line.track for line in lines))
+    frames, fixed = find_fixed_content(context, frames, files(frames), extracted, options)
+    source = PositionSource.of(found.records)
+    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options, source)
     for text in (*fixed, *oriented.warnings):
         context.warn(text)
     if not oriented.verdicts:

@@ -108,6 +108,25 @@ class OrientationCounts(Facts):
     overlaps: int | None = None
 
 
+class PlacedBy(StrEnum):
+    """What gives a model its place or its size, if its photos have no positions that are good enough to hold them."""
+
+    POSITIONS = "positions"
+    CONTROL_POINTS = "control points"
+    DISTANCES = "distances"
+    NOTHING = "nothing"
+
+
+class ModelPlacement(Facts):
+    """How a model was placed whose shape the photos alone give. All poses in `frames` are then those of the model."""
+
+    by: PlacedBy
+    noise_m: Sequence[float] = ()  # of the positions: horizontal and vertical
+    scale_sigma: float = 0.0  # as a share
+    tilt_sigma_deg: float = 0.0
+    is_tilt_logged: bool = False  # if not, and without control points, cameras and ground give the vertical
+
+
 class IngestFacts(StageFacts):
     """Where the flight is, and where its data come from."""
 
@@ -130,6 +149,12 @@ class IngestFacts(StageFacts):
     overruled: Sequence[str] = ()
     orientation: OrientationCounts | None = None
     photos_with_notes: int = 0
+    placement: ModelPlacement | None = None  # None if the log holds the photos
+
+    @property
+    def has_unit(self) -> bool:
+        """Whether lengths are metres. If not, 100 is about the distance of the scene."""
+        return self.placement is None or self.placement.by is not PlacedBy.NOTHING
 
 
 class Distances(Facts):

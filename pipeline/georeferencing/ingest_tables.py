@@ -110,7 +110,9 @@ def build_tables(
             **_known(_GEODETIC, places[i]),
             **_known(_POSE, (*centres_m[i], *angles_deg[i])),
             **_known(_QUATERNION, quaternions[i]),
-            **_sigma_columns(record, heights.datum, local_sigmas if record.local_m else None),
+            **(
+                {} if record.problem else sigma_columns(record, heights.datum, local_sigmas if record.local_m else None)
+            ),
         }
         for i, record in enumerate(judged)
     ]
@@ -214,9 +216,8 @@ def _identity_columns(record: PhotoRecord, root: str, clock_offset_s: float) -> 
     }
 
 
-def _sigma_columns(record: PhotoRecord, datum: str, stated: LoggedSigmas | None) -> dict[str, float]:
-    if record.problem:
-        return {}
+def sigma_columns(record: PhotoRecord, datum: str, stated: LoggedSigmas | None = None) -> dict[str, float]:
+    """The sigmas of a photo's pose as columns of `frames`; `stated` are those of the user for a local frame."""
     own = stated or record.sigmas(datum)
     if stated and record.local_sigma_m:
         x, y, z = np.where(np.isnan(record.local_sigma_m), stated.position_m, record.local_sigma_m).tolist()

@@ -71,9 +71,12 @@ def find_fixed_content(
     names, cameras = (np.array(usable.column(name).to_pylist()) for name in ("frame_id", "camera_id"))
     centres_m = numpy_columns(usable, ("east_m", "north_m", "up_m"))
     sigmas_m = np.nan_to_num(numpy_columns(usable, ("own_sigma_east_m", "own_sigma_north_m")))
+    if np.isnan(centres_m).any():
+        # Each photo then counts as another place.
+        centres_m, sigmas_m = np.outer(np.arange(len(names), dtype=np.float64), (1.0, 0.0, 0.0)), 0.0 * sigmas_m
     patterns, warnings = dict[str, str](), []
     for camera_id in sorted(set(cameras.tolist())):
-        own = (cameras == camera_id) & np.isfinite(centres_m).all(axis=1)
+        own = cameras == camera_id
         if not options.fixed_content or np.count_nonzero(own) < _FEWEST_PLACES:
             continue
         apart_m = _APART_SIGMAS * float(np.median(sigmas_m[own]))

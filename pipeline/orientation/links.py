@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.robust_fit import fit_most, geman_mcclure
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.images.cache import read_working_copy, write_cache_file
 from pipeline.images.fixed_pattern import shows_scene
@@ -44,6 +45,8 @@ _USUAL_ERROR = 0.2
 _BY_LENS, _BY_CHANCE = 0.05, 0.8
 # A second look needs `_FEWEST_SEEDS` matches that fit an affine map, which shrinks areas to at least `_LEAST_AREA`.
 _FEWEST_SEEDS, _LEAST_AREA = 5, 0.08
+# A scene is flat if half of its points are this near to a plane, as a share of their distance.
+_FLAT_SHARE = 0.03
 _Described = tuple[Floats, Singles]
 """Pixels (n, 2) and RootSIFT descriptors of features."""
 
@@ -85,7 +88,7 @@ class LinkedPhoto:
     index: int  # Place in the flight, in order of time
     file: ImageFile
     camera: Camera
-    logged: CameraPose  # The rotation is NaN if none was logged
+    logged: CameraPose  # NaN where the log has no rotation or no position
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +103,13 @@ class Link:
     ref_from_src: Floats  # (3, 3)
     direction: Floats  # (3,) unit vector from ref to src, on the axes of ref
     spread: float  # Baseline over the median distance of the scene
+    nearness: Singles = field(default_factory=lambda: np.zeros((0, 2), np.float32))  # (n, 2) the same, from ref and src
+    # (3,) unit normal of the scene on the axes of ref, towards the camera; zero unless the scene is about flat
+    normal: Floats = field(default_factory=lambda: np.zeros(3))
+
+    def seen_from(self, *, is_ref: bool) -> tuple[Singles, Singles]:
+        """The pixels (n, 2) and the `nearness` (n,) of the matches in one of the photos."""
+        return (self.ref_px if is_ref else self.src_px)[: len(self.nearness)], self.nearness[:, int(not is_ref)]
 
     def rays(self, ref: Camera, src: Camera) -> tuple[Floats, Floats]:
         """The rays (n, 3) of the matches, of length 1, on the axes of each camera."""
@@ -253,8 +263,17 @@ def fit_link(
     (inverse_range, error), pose = fits[best], poses[best]
     kept, total = some[error < limit], round(counts[best] * len(rows) / len(some))
     pixels = ref_px[kept].astype(np.float32), src_px[kept].astype(np.float32)
-    spread = float(np.median(inverse_range[error < limit]))
-    return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, spread)
+    rays, of_ref = unit_vectors(one[error < limit]), inverse_range[error < limit]
+    of_src = of_ref / np.maximum(np.linalg.norm(rays - of_ref[:, None] * pose.centre, axis=1), 1e-9)
+    scene = float(np.median(of_ref)), np.column_stack([of_ref, of_src]).astype(np.float32), _fit_normal(rays, of_ref)
+    return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
+
+
+def _fit_normal(rays: Floats, nearness: Floats) -> Floats:
+    """`Link.normal` from unit rays (n, 3). On a plane, their nearness (n,) is a linear function of them."""
+    plane = fit_most(rays, nearness, geman_mcclure, 3)
+    is_flat = np.median(np.abs(rays @ plane - nearness)) < _FLAT_SHARE * np.median(nearness)
+    return -unit_vectors(plane) * is_flat
 
 
 def _move_like_neighbours(ref_px: Floats, src_px: Floats, fewest: int) -> Bools:
@@ -286,7 +305,7 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
             *poses_of_plane(one[good], other[good], limit),
         )
         for rotation, centre in starts:
-            if np.isfinite(rotation).all() and centre.any():
+            if np.isfinite(rotation + centre).all() and centre.any():
                 start = poselib.CameraPose()
                 start.R, start.t = rotation, unit_vectors(centre)
                 found.append(poselib.refine_relative_pose(other[good, :2], one[good, :2], start, *cameras, polish)[0])

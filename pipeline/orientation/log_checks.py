@@ -23,9 +23,9 @@ from pipeline.geometry.rotations import (
     vector_from_rotation,
 )
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.orientation.alignment import tilt_errors
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from pipeline.orientation.vertical import tilt_errors
 
 SOURCE = "matches between photos"
 # A wrong value is off by more than `_WRONG_SIGMAS` sigmas; a position also by `_TIMES_USUAL` median errors of all.
@@ -36,6 +36,9 @@ _WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 OWN_SIGMA_RAD = np.radians(0.5)
 # One sigma of a position from the photos, as a share of the scene's distance.
 _POSITION_SHARE = 0.03
+# The same of all positions together, if all come from the photos. They then hold the model in place, but not its shape.
+_MODEL_SHARE = 0.003
+_POSITION = ("east_m", "north_m", "up_m")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +49,7 @@ class LogVerdict:
     tilt: bool
     position: bool
     logged_from_true: Floats  # (3, 3) between the camera's axes; NaN without a logged attitude
-    off_m: float  # Distance between the logged position and the first one
+    off_m: float  # Distance between the logged position and the first one; NaN without a logged one
 
     @property
     def off_deg(self) -> float:
@@ -64,7 +67,9 @@ def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> di
     """The verdict for each frame with a first pose."""
     first, logged = found.flight.first_poses, found.flight.logged_poses
     off_m = {name: float(np.linalg.norm(pose.centre - logged[name].centre)) for name, pose in first.items()}
-    usual_m, verdicts = np.median([*off_m.values()] or 0.0), {}
+    if found.loose and np.isinf(found.loose.scale_sigma):
+        off_m = dict.fromkeys(first, np.nan)
+    usual_m, verdicts = np.median([one for one in off_m.values() if np.isfinite(one)] or 0.0), {}
     for name, pose in first.items():
         given, offset = logged[name], logged[name].rotation.T @ pose.rotation
         sigma_rad = np.hypot(np.hypot(given.own.gimbal_rad, given.common.gimbal_rad), attitude_sigmas(found, name))
@@ -72,7 +77,7 @@ def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> di
         tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
         yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
         least_m = max(options.wrong_position_share * pose.distance_m, _WRONG_SIGMAS * given.common.position_m.max())
-        position = off_m[name] > max(_TIMES_USUAL * usual_m, least_m)
+        position = found.loose or not off_m[name] <= max(_TIMES_USUAL * usual_m, least_m)
         verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
     return verdicts
 
@@ -95,7 +100,7 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
     """Replaces the missing and wrong values in a row of `frames`."""
     name = row["frame_id"]
     first, logged = found.flight.first_poses[name], found.flight.logged_poses[name]
-    centre = np.array([row["east_m"], row["north_m"], row["up_m"]])
+    centre = np.array([row["east_m"], row["north_m"], row["up_m"]], np.float64)
     rotation, sources, notes = logged.rotation, [row["pose_source"]], [row["problem"]]
 
     def widen(column: str, own: float, common: float) -> None:
@@ -106,10 +111,15 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
         centre = first.centre
         place = (None, None, centre[2]) if origin is None else map(float, origin.geodetic_from_enu(centre))
         row.update(zip(("latitude_deg", "longitude_deg", "height_m"), place, strict=True), above_takeoff_m=None)
-        for column, common_m in zip(("east_m", "north_m", "up_m"), logged.common.position_m, strict=True):
-            widen(column, _POSITION_SHARE * first.distance_m, common_m)
+        own_m, shared_m = _POSITION_SHARE * first.distance_m, logged.common.position_m
+        if found.loose:
+            own_m = _MODEL_SHARE * first.distance_m * np.sqrt(len(found.flight.first_poses))
+            shared_m = np.hypot(shared_m, found.loose.noise_m) * np.isfinite(found.loose.scale_sigma)
+            row.update({f"own_sigma_{column}": 0.0 for column in _POSITION})
+        for column, common_m in zip(_POSITION, shared_m, strict=True):
+            widen(column, own_m, common_m)
         sources.append(f"position from {SOURCE}")
-        notes.append(f"the logged position is off by {verdict.off_m:.0f} m")
+        notes.append(f"the logged position is off by {verdict.off_m:.0f} m" if np.isfinite(verdict.off_m) else "")
     if verdict.yaw:
         what, columns, rotation = "attitude", ["yaw_deg", "pitch_deg", "roll_deg"], first.rotation
         if not verdict.tilt:
@@ -141,7 +151,7 @@ def _describe_attitude(verdict: LogVerdict, what: str) -> str:
 def list_overruled(verdicts: Mapping[str, LogVerdict]) -> list[str]:
     """Short phrases for the logged values that were wrong."""
     attitudes = {name: one.off_deg for name, one in verdicts.items() if one.yaw and np.isfinite(one.off_deg)}
-    positions = {name: one.off_m for name, one in verdicts.items() if one.position}
+    positions = {name: one.off_m for name, one in verdicts.items() if one.position and np.isfinite(one.off_m)}
     return [
         f"the logged {what} of {next(iter(off)) if len(off) == 1 else pluralize(len(off), 'photo')} "
         f"(off by about {np.median([*off.values()]):.0f} {unit})"

@@ -1,27 +1,28 @@
-"""Orients the photos of a flight: first poses and lenses from their links, with the logged positions as prior."""
+"""Orients the photos of a flight: first poses and lenses from their links, placed by what the log has."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import compress
 
 import numpy as np
 
-from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight, FramePair
-from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.geometry.rotations import look_straight_down
-from pipeline.orientation.alignment import estimate_rotation
 from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.pose_graph import fit_coarse_poses
+from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
+from pipeline.orientation.pose_graph import FREE_DISTANCE, LEAST_SHARE, fit_coarse_poses
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
-from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, scene_distance, split_parts
+from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, split_parts
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
@@ -32,10 +33,6 @@ from pipeline.refinement.sparse_cholesky import LinearSystem
 _NEARLY_ALL = 0.8
 # Share of the positions' common error that changes during a flight.
 _DRIFT_SHARE = 0.2
-# Least sigma of a position, as a share of the distance of the scene.
-_LEAST_SHARE = 0.01
-# With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.
-_FAR_SHARE = 0.2
 # Sigma of a match, in pixels of the small image.
 _SIGMA_PX = 0.7
 # A link is misled if the cosine between its direction and that of the first poses is lower.
@@ -61,10 +58,13 @@ class Orientation:
     covariances: Mapping[str, Floats] = field(default_factory=dict)
     undetermined: Mapping[str, str] = field(default_factory=dict)  # Why the positions do not orient a linked frame
     focal_sigmas: Mapping[str, float] = field(default_factory=dict)  # Of each oriented frame's first lens, as a share
+    # How the largest part was placed, if no position holds its photos. With an infinite `scale_sigma` it has no unit.
+    loose: PlacementFit | None = None
+    contradicting: float = 0.0  # Share of the links that contradict the logged positions
 
 
 def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> Orientation:
-    """Orients a flight whose frames are in order of time; rotations that were not logged are NaN."""
+    """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN."""
     names = list(log.logged_poses)
     graph = ViewGraph.of(context, log, options)
     graph.link_in_sequence()
@@ -111,7 +111,7 @@ def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> l
     """The links that confirm the logged poses above level ground; none if too many do not."""
     logged, ends = _stack(log.logged_poses), link_ends(links)
     guessed = any(sigmas.focal >= GUESSED_FOCAL_SIGMA for sigmas in log.lens_sigmas.values())
-    if guessed or np.isnan(logged.rotation).any() or len(np.unique(ends)) < _NEARLY_ALL * len(logged.centre):
+    if guessed or not _has_pose(logged).all() or len(np.unique(ends)) < _NEARLY_ALL * len(logged.centre):
         return []
     found = intersect_links(links, log)
     miss_rad, across = np.array([points.error_rad for points in found]), ends[:, 0] - ends[:, 1] > 1
@@ -131,45 +131,90 @@ def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> l
 def fit_model(
     context: Work, log: Flight, links: Sequence[Link], options: OrientationOptions = ALL_RULES
 ) -> Orientation:
-    """First poses, lenses and tie points from links; raises an error if the positions are those of other photos."""
-    names, logged = list(log.logged_poses), _stack(log.logged_poses)
-    sigmas_m = [np.hypot(at.own.position_m, _DRIFT_SHARE * at.common.position_m) for at in log.logged_poses.values()]
-    sigma_m, focal_sigmas = float(np.median(sigmas_m)), dict[str, float]()
-    first, fitting, undetermined, contradicting = _coarse_poses(log, links, sigma_m, options)
+    """First poses, lenses and tie points from links."""
+    names, focal_sigmas = list(log.logged_poses), dict[str, float]()
+    first, noise_m, fitting, undetermined, contradicting = _coarse_poses(log, links, options)
     try:
         if first:
-            first, focal_sigmas = _adjust(context, replace(log, first_poses=first), fitting, sigma_m, options)
+            first, focal_sigmas = _adjust(context, replace(log, first_poses=first), fitting, noise_m, options)
     except np.linalg.LinAlgError:
         undetermined |= dict.fromkeys(first, "their matches do not determine it")
         first = {}
-    off = [np.linalg.norm(at.centre - log.logged_poses[name].centre) / at.distance_m for name, at in first.items()]
-    # Single wrong positions say nothing against the log as a whole, and a wrong lens also makes links contradict it.
-    is_far = not off or np.quantile(off, 0.9, method="lower") > _FAR_SHARE
-    if is_far and contradicting > options.other_flight_share * (total := len(links)):
-        raise MissingInformationError(
-            "E-ORIENT-01",
-            "the logged positions do not belong to these photos",
-            found=f"in {contradicting} of {total} overlapping pairs, the photos show another movement than the log",
-            expected="the positions at which the photos were taken",
-            hint="use the log of this flight; if it is the right one, set the camera's clock: ingest.clock_offset_s",
-        )
+    contradicting /= max(len(links), 1)
     links = [link for link in links if names[link.ref] in first and names[link.src] in first]
     limits_rad = [options.link_error_px * pixel_size(log.cameras[name]) / log.cameras[name].focal_px for name in names]
     found = intersect_links(links, replace(log, first_poses=first))
-    found = [points for points in found if points.error_rad < limits_rad[points.link.ref]]
-    covariances, largest_rad = dict[str, Floats](), np.radians(options.largest_attitude_sigma_deg)
-    for rows, _ in split_parts([points.link for points in found], len(names)):
-        part, of_log = {names[k]: first[names[k]] for k in rows}, CameraPose(logged.rotation[rows], logged.centre[rows])
-        if isinstance(fit := estimate_rotation(_stack(part), of_log, sigma_m, largest_rad), str):
-            undetermined |= dict.fromkeys(part, fit)
-        else:
-            covariances |= dict.fromkeys(part, fit[1])
-    found = [points for points in found if names[points.link.ref] in covariances]
+    links = [points.link for points in found if points.error_rad < limits_rad[points.link.ref]]
+    placed = _place_parts(replace(log, first_poses=first), links, contradicting > options.other_flight_share, options)
+    first = placed.flight.first_poses
+    found = intersect_links([link for link in links if names[link.ref] in first], placed.flight)
     points = {names[k]: some for k, some in spread_points(found).items()}
-    first = {name: first[name] for name in names if name in covariances}
-    first |= {name: replace(first[name], distance_m=float(np.median(some[:, 2]))) for name, some in points.items()}
-    flight = replace(log, first_poses=first, tie_points=points)
-    return Orientation(flight, found, {}, False, covariances, undetermined, focal_sigmas)
+    depths = {name: replace(first[name], distance_m=float(np.median(some[:, 2]))) for name, some in points.items()}
+    flight, undetermined = (
+        replace(log, first_poses={**first, **depths}, tie_points=points),
+        undetermined | {**placed.undetermined},
+    )
+    return Orientation(
+        flight, found, {}, False, placed.covariances, undetermined, focal_sigmas, placed.loose, contradicting
+    )
+
+
+def _place_parts(model: Flight, links: Sequence[Link], is_log_wrong: bool, options: OrientationOptions) -> Orientation:
+    """Places each connected part of the first poses by its positions; or the largest by nothing, if that keeps more."""
+    names, logged, sigma_m = list(model.logged_poses), _stack(model.logged_poses), _position_sigma(model)
+    parts, has_pose = [], _has_pose(logged) & (not is_log_wrong)
+    for rows, local in sorted(_number_parts(links, len(names)), key=lambda part: -len(part[0])):
+        first = {names[k]: model.first_poses[names[k]] for k in rows}
+        place = partial(place_poses, _stack(first), CameraPose(logged.rotation[rows], logged.centre[rows]), local)
+        parts.append((first, fit := place(sigma_m), place, rows))
+        has_pose[rows] |= fit.scale_sigma < options.largest_scale_sigma
+    kept = [(first, fit) for first, fit, *_ in parts if fit.scale_sigma < options.largest_scale_sigma]
+    why = "the photos that it overlaps have no positions, or these are too close together"
+    for first, _, place, rows in parts:
+        if np.count_nonzero(~has_pose[rows]) > np.count_nonzero(has_pose):
+            kept, why = [(first, _place_freely(first, place()))], "it is not linked to the largest part of the photos"
+            break
+    poses, covariances = dict[str, FirstPose](), dict[str, Floats]()
+    for first, fit in kept:
+        poses |= {name: move_pose(pose, fit.enu_from_model) for name, pose in first.items()}
+        covariances |= dict.fromkeys(first, fit.covariance)
+    is_loose = bool(kept) and (
+        np.isinf(kept[0][1].scale_sigma) or all(pose.replaced[2] for pose in kept[0][0].values())
+    )
+    undetermined = {name: why for first, *_ in parts for name in first if name not in poses}
+    flight = replace(model, first_poses={name: poses[name] for name in names if name in poses})
+    return Orientation(flight, [], {}, False, covariances, undetermined, loose=kept[0][1] if is_loose else None)
+
+
+def _place_freely(first: Mapping[str, FirstPose], levelled: PlacementFit) -> PlacementFit:
+    """The placement without a unit: the middle of the cameras is one distance of the scene above the origin."""
+    scale = FREE_DISTANCE / float(np.median([pose.distance_m for pose in first.values()]))
+    turned = replace(levelled.enu_from_model, scale=scale)
+    shift = np.array([0.0, 0.0, FREE_DISTANCE]) - turned.points(_stack(first).centre).mean(axis=0)
+    return replace(levelled, enu_from_model=replace(turned, shift=shift))
+
+
+def move_pose(pose: FirstPose, moved: Similarity) -> FirstPose:
+    """A first pose in another frame."""
+    new = moved.poses(pose)
+    return replace(pose, rotation=new.rotation, centre=new.centre, distance_m=moved.scale * pose.distance_m)
+
+
+def _has_pose(logged: CameraPose) -> Bools:
+    return np.asarray(np.isfinite(logged.rotation[:, 0] + logged.centre).all(axis=1))
+
+
+def _position_sigma(log: Flight) -> float:
+    """The usual sigma of a logged position against its neighbours, m."""
+    sigmas_m = [np.hypot(at.own.position_m, _DRIFT_SHARE * at.common.position_m) for at in log.logged_poses.values()]
+    return float(np.median(sigmas_m))
+
+
+def _number_parts(links: Sequence[Link], n_photos: int) -> Iterator[tuple[Ints, list[Link]]]:
+    """As `split_parts`, with links that count the photos of their part from 0."""
+    for rows, some in split_parts(links, n_photos):
+        ends = np.searchsorted(rows, link_ends(some)).tolist()
+        yield rows, [replace(link, ref=ref, src=src) for link, (ref, src) in zip(some, ends, strict=True)]
 
 
 def is_nadir(first: Floats, logged: Floats) -> bool:
@@ -183,37 +228,35 @@ def _stack(poses: Mapping[str, CameraPose]) -> CameraPose:
 
 
 def _coarse_poses(
-    log: Flight, links: Sequence[Link], sigma_m: float, options: OrientationOptions
-) -> tuple[dict[str, FirstPose], list[Link], dict[str, str], int]:
-    """Coarse poses by frame, their links, why other linked frames have none, and how many links contradict the log."""
-    names, logged = list(log.logged_poses), _stack(log.logged_poses)
-    first, kept, undetermined, contradicting = {}, [], dict[str, str](), 0
-    for rows, of_part in split_parts(links, len(names)):
-        distance_m = scene_distance(of_part, logged.centre)
-        if not 0.0 < distance_m < np.inf:
+    log: Flight, links: Sequence[Link], options: OrientationOptions
+) -> tuple[dict[str, FirstPose], dict[str, float], list[Link], dict[str, str], float]:
+    """Coarse poses and the noise of the positions by frame; the links that fit; why other linked frames have no pose;
+    and how many links contradict the log."""
+    names, logged, sigma_m = list(log.logged_poses), _stack(log.logged_poses), _position_sigma(log)
+    first, noise_m, kept, undetermined, contradicting = {}, dict[str, float](), [], dict[str, str](), 0
+    for rows, local in _number_parts(links, len(names)):
+        if not any(link.spread > LEAST_SPREAD for link in local):
             undetermined |= dict.fromkeys((names[k] for k in rows), "the camera did not move between the photos")
             continue
-        ends = np.searchsorted(rows, link_ends(of_part)).tolist()
-        local = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(of_part, ends, strict=True)]
-        part = CameraPose(logged.rotation[rows], logged.centre[rows])
-        found = fit_coarse_poses(local, part, max(sigma_m, _LEAST_SHARE * distance_m), options)
+        found = fit_coarse_poses(local, CameraPose(logged.rotation[rows], logged.centre[rows]), sigma_m, options)
         contradicting += found.n_contradicting
-        kept += [of_part[row] for row in np.flatnonzero(found.fitting)]
+        kept += [
+            replace(link, ref=int(rows[link.ref]), src=int(rows[link.src])) for link in compress(local, found.fitting)
+        ]
         for i, name in enumerate(names[k] for k in rows):
             pose, replaced = (found.poses.rotation[i], found.poses.centre[i]), (True, True, bool(found.misplaced[i]))
-            first[name] = FirstPose(*pose, log.cameras[name], distance_m, replaced)
-    return {names[k]: first[names[k]] for k in np.unique(link_ends(kept))}, kept, undetermined, contradicting
+            first[name], noise_m[name] = FirstPose(*pose, log.cameras[name], found.distance_m, replaced), found.noise_m
+    return {names[k]: first[names[k]] for k in np.unique(link_ends(kept))}, noise_m, kept, undetermined, contradicting
 
 
 def _adjust(
-    context: Work, log: Flight, links: Sequence[Link], sigma_m: float, options: OrientationOptions
+    context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
 ) -> tuple[dict[str, FirstPose], dict[str, float]]:
     """The first poses and lenses after a bundle adjustment of the links, and the sigmas of the focal lengths."""
     priors, cameras, sigmas, first = {}, {}, {}, {}
     for name, pose in log.first_poses.items():
         logged, misplaced = log.logged_poses[name], pose.replaced[2]
-        own_m = pose.distance_m if misplaced else max(sigma_m, _LEAST_SHARE * pose.distance_m)
-        own = PoseSigmas(np.full(3, own_m), np.zeros(3))
+        own = PoseSigmas(np.full(3, pose.distance_m if misplaced else noise_m[name]), np.zeros(3))
         priors[name] = replace(logged, rotation=pose.rotation, centre=(pose if misplaced else logged).centre, own=own)
         # Small features do not show a rolling shutter.
         cameras[name] = replace(pose.camera, readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
@@ -225,7 +268,7 @@ def _adjust(
     adjusted = lenses.adjusted_cameras(state.lens)
     for k, (name, pose) in enumerate(log.first_poses.items()):
         camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)
-        first[name] = FirstPose(state.placed.rotation[k], state.placed.centre[k], camera, pose.distance_m)
+        first[name] = replace(pose, rotation=state.placed.rotation[k], centre=state.placed.centre[k], camera=camera)
     return first, dict(zip(first, focal[lenses.of_frame].tolist(), strict=True))
 
 
@@ -236,6 +279,8 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
     """
     lenses, focals = problem.lenses, slice(None, None, len(LENS_PARAMETERS))
     given, sigma, state = lenses.focal_sigmas, lenses.sigma.copy(), problem.start()
+    # Steps are measured in sigmas of the positions, which says little if these are missing.
+    done = _DONE * (1.0 if np.mean(problem.measured) > 0.25 else LEAST_SHARE)
 
     def free_focals(is_free: Bools) -> BundleProblem:
         sigma[focals] = GUESSED_FOCAL_SIGMA * is_free
@@ -251,7 +296,7 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
         return focal_shares(some, np.sqrt(np.diag(some.covariances(state, of_matches).block(some.key_of_lens))))
 
     held = free_focals(np.zeros(len(given), np.bool_))
-    covariances = held.covariances(state, held.solve(state, _WIDEST, _DONE, least_gain=_DONE * held.n_frames))
+    covariances = held.covariances(state, held.solve(state, _WIDEST, done, least_gain=_DONE * held.n_frames))
     # The photos may contradict the given distortion, as those of a fisheye do.
     sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))
     is_free = (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
@@ -265,7 +310,9 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
     if not is_free.any() and factors.max() == 1.0:
         return state, np.full(len(given), np.inf)
     free = free_focals(is_free)
-    return state, focal_sigmas(free, free.solve(state, ROBUST_SCALE, _DONE))
+    return state, focal_sigmas(
+        free, free.solve(state, ROBUST_SCALE, done, least_gain=0.1 * _DONE * max(10, free.n_frames))
+    )
 
 
 def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[TrackShard]:

@@ -28,8 +28,10 @@ class OrientationOptions:
     second_look: bool = rule(True, off=False)
     # The log is the start of the later stages if its rays miss each other by less, deg. That saves time.
     confirming_miss_deg: float = rule(0.6, off=0.0)
-    # A photo is placed by its links if more than this share of them contradict its position.
-    misplaced_share: float = rule(0.7, off=inf)
+    # Photos are tried with those that look alike, in up to this many rounds, unless all have positions that fit.
+    similar_rounds: int = rule(4, off=0)
+    # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
+    loose_share: float = rule(0.06, off=inf)
     # A link that misses the coarse poses by more sigmas is false.
     false_link_sigmas: float = rule(8.0, off=inf)
     # A link is dropped if its rays miss each other by more under the first poses, in pixels of a 640 px image.
@@ -39,8 +41,8 @@ class OrientationOptions:
     misled_share: float = rule(0.04, off=inf)
     # The log is of another flight if more than this share of the links contradict it, and photos end far from it.
     other_flight_share: float = rule(0.15, off=inf)
-    # Photos get no attitudes if their positions leave a larger sigma, deg, as in a hover or on one line.
-    largest_attitude_sigma_deg: float = rule(10.0, off=inf)
+    # Positions do not place a model if they leave a larger sigma of its scale, as a share.
+    largest_scale_sigma: float = rule(0.33, off=inf)
     # A focal length stays as given unless the photos determine it; small errors of the model would move it far.
     hold_focal_length: bool = rule(True, off=False)
     # A logged angle is replaced if it is off by more than this, deg, and by four sigmas.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from enum import Enum, auto
 from typing import Any
 
 import numpy as np
@@ -11,17 +12,42 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import ModelPlacement, PlacedBy
 from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, Flight, camera_pose_row, remove_geoid_slope
-from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
+from pipeline.geodesy.vertical_datums import LOCAL
+from pipeline.georeferencing.ingest_tables import sigma_columns
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
 from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.scene_distance import combine_pairs
+from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
+
+
+# A list of positions is of other photos if its errors exceed this share of its spread.
+_MOST_MISFIT = 0.5
+# With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.
+_FAR_SHARE = 0.2
+_PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
+
+
+class PositionSource(Enum):
+    """How the photos got their positions. It says how sure it is that these belong to them."""
+
+    TAGS = auto()
+    LIST = auto()  # By the names of the photos
+    TIMED_LOG = auto()
+
+    @classmethod
+    def of(cls, records: Sequence[PhotoRecord]) -> PositionSource:
+        """The least sure source of any photo."""
+        logged = [record for record in records if record.trust is PositionTrust.NAMED_FILE]
+        return cls.TIMED_LOG if any(record.timing for record in logged) else cls.LIST if logged else cls.TAGS
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +70,20 @@ def admit_without_attitude(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
     ]
 
 
+def admit_without_position(frames: pa.Table, records: Sequence[PhotoRecord], *, has_log: bool) -> pa.Table:
+    """Makes frames usable that only lack their position, so that they can be oriented.
+
+    If a log gives no photo a position, it is the wrong one, and all stay as they are.
+    """
+    rows = frames.to_pylist()
+    if has_log and not any(row["usable"] for row in rows):
+        return frames
+    for row, record in zip(rows, records, strict=True):
+        if row["east_m"] is None and not record.image_problem:
+            row.update(sigma_columns(record, row["height_datum"]), usable=True, problem="; ".join(record.notes))
+    return FRAMES.from_rows(rows)
+
+
 def orient_tables(
     work: Work,
     frames: pa.Table,
@@ -52,10 +92,11 @@ def orient_tables(
     origin: EnuFrame | None,
     problems: Sequence[str],
     options: OrientationOptions = ALL_RULES,
+    source: PositionSource = PositionSource.TIMED_LOG,
 ) -> OrientedTables:
-    """Orients the usable frames; `problems` says for each frame why it has no attitude, if so.
+    """Orients the usable frames; `problems` says for each frame why it has no attitude or no position, if so.
 
-    Raises an error if the photos match, but neither the log nor their positions give any of them an attitude.
+    Raises an error if the positions are those of other photos, or if the photos match but none gets a pose.
     """
     rows, lenses = frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()}
     order = pc.sort_indices(frames, sort_keys=[("time", "ascending"), ("frame_id", "ascending")])
@@ -67,7 +108,8 @@ def orient_tables(
     def orient_rows() -> Orientation:
         now = tables()
         now["frames"] = remove_geoid_slope(now["frames"]).take(order)
-        return orient(work, Flight.from_tables(now, images), options)
+        _check_log(found := orient(work, Flight.from_tables(now, images), options), source, options)
+        return found
 
     found, overruled = orient_rows(), []
     if separate_turned_photos(rows, lenses, judge_log(found, options)):
@@ -77,12 +119,16 @@ def orient_tables(
         if changed := revise_lenses(rows, lenses, found, options):
             overruled += changed
             found = orient_rows()
-    verdicts = judge_log(found, options)
+    verdicts, placement = judge_log(found, options), _describe_placement(found)
+    if placement and placement.by is PlacedBy.NOTHING:
+        origin = None
+        for row in rows:
+            row.update(dict.fromkeys(_PLACE), height_datum=LOCAL)
     for row in rows:
         if verdict := verdicts.get(row["frame_id"]):
             correct_frame(row, verdict, found, origin)
     _leave_out_unoriented(rows, problems, found)
-    facts = {
+    facts: dict[str, Any] = {
         "scene": combine_pairs([one.distance for one in found.links if one.distance]),
         "overruled": [*list_overruled(verdicts), *overruled],
         "orientation": {
@@ -92,19 +138,59 @@ def orient_tables(
             "overlaps": len(found.links),
         },
     }
+    if placement:
+        facts["placement"] = placement.to_json()
+    if placement and placement.by is PlacedBy.NOTHING:
+        facts |= {"world": LOCAL_WORLD, "origin": None, "map_datum": None, "height_datum": LOCAL}
+        facts |= {"height_datum_why": "nothing places the model", "position_sources": {}, "conversion": None}
     warnings = warn_of_heights(rows, lenses, found)
     return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
 
 
+def _check_log(found: Orientation, source: PositionSource, options: OrientationOptions) -> None:
+    """Raises an error if the positions are those of other photos."""
+    first, logged, loose = found.flight.first_poses, found.flight.logged_poses, found.loose
+    if source is PositionSource.TAGS or found.contradicting <= options.other_flight_share:
+        return
+    off = np.array([np.linalg.norm(at.centre - logged[name].centre) / at.distance_m for name, at in first.items()])
+    # Single wrong positions say nothing against the log as a whole, and a wrong lens also makes links contradict it.
+    is_near = len(off) and np.nanquantile(off, 0.9, method="lower") <= _FAR_SHARE
+    is_noisy = (
+        source is PositionSource.LIST and loose and np.isfinite(loose.scale_sigma) and loose.misfit < _MOST_MISFIT
+    )
+    if not (is_near or is_noisy):
+        raise MissingInformationError(
+            "E-ORIENT-01",
+            "the logged positions do not belong to these photos",
+            found=f"in {found.contradicting:.0%} of the overlapping pairs, the photos show another movement than the log",
+            expected="the positions at which the photos were taken",
+            hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
+            "ingest.clock_offset_s",
+        )
+
+
+def _describe_placement(found: Orientation) -> ModelPlacement | None:
+    if not (fit := found.loose):
+        return None
+    has_tilt = any(np.isfinite(found.flight.logged_poses[name].rotation).all() for name in found.flight.first_poses)
+    tilt_deg = round(float(np.degrees(np.sqrt(np.linalg.eigvalsh(fit.covariance[:2, :2])[-1]))), 2)
+    known = ModelPlacement(by=PlacedBy.NOTHING, tilt_sigma_deg=tilt_deg, is_tilt_logged=has_tilt)
+    if np.isinf(fit.scale_sigma):
+        return known
+    noise_m, scale_sigma = np.round(fit.noise_m[1:], 2).tolist(), round(fit.scale_sigma, 4)
+    return known | ModelPlacement(by=PlacedBy.POSITIONS, noise_m=noise_m, scale_sigma=scale_sigma)
+
+
 def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: Orientation) -> None:
-    """Marks the frames that cannot be decoded or still have no attitude."""
+    """Marks the frames that cannot be decoded or still have no pose."""
     for row, problem in zip(rows, problems, strict=True):
         name = row["frame_id"]
         if name in found.undecoded:
             row.update(usable=False, problem=found.undecoded[name])
-        elif row["usable"] and row["qw"] is None:
+        elif row["usable"] and None in (row["qw"], row["east_m"]):
             why = found.undetermined.get(name, "too few matches with other photos")
-            row.update(usable=False, problem=f"the photos do not show its attitude ({why}); {problem}")
+            what = "position" if row["east_m"] is None else "attitude"
+            row.update(usable=False, problem=f"the photos do not show its {what} ({why}); {problem}".rstrip("; "))
         elif problem not in row["problem"] and not row["usable"]:
             row["problem"] = f"{problem}; {row['problem']}"
     if found.undetermined and not any(row["usable"] for row in rows):

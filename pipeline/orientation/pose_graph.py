@@ -1,39 +1,44 @@
-"""Coarse poses of linked photos, from their relative poses and the logged positions.
+"""Coarse poses of linked photos: their shape, placed by the log, and straightened by its positions if these are good.
 
-To find positions from the photos alone, COLMAP's global mapper needs points that three photos see. The logged
-positions also hold strips together that only pairs of photos connect.
+Small errors of the links add up along a strip, and only pairs of photos may connect two strips. Positions hold both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy.sparse import csr_matrix
-from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
 
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross, skew, vector_from_rotation
-from pipeline.orientation.alignment import align_baselines, level_directions
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
+from pipeline.orientation.placement import place_poses
+from pipeline.orientation.shape import LINK_SIGMA_RAD, ROBUST_SCALE, Shape, fit_shape
+from pipeline.orientation.vertical import level_directions
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import LinearSystem
 
-# Of a link's rotation and direction, with a lens that is not calibrated.
-_LINK_SIGMA_RAD = np.radians(2.0)
+# The distance of the scene in a model without a unit. Lengths then read as percent of it.
+FREE_DISTANCE = 100.0
+# Least sigma of a position, as a share of the distance of the scene.
+LEAST_SHARE = 0.01
 _TILT_SIGMA_RAD = np.radians(15.0)
-# The robust scale of the links starts at `_WIDEST` sigmas, and halves with each step, down to that of all other terms.
-_WIDEST, _ROBUST_SCALE = 20.0, 2.5
-# A false link in the tree turns many photos, and they need many steps to return.
+# Sigma of the length of a baseline in the shape, as a share.
+_LENGTH_SIGMA = 0.2
+# The robust scale starts at `_WIDEST` sigmas, and halves with each step.
+_WIDEST = 20.0
+# A false link in the shape turns many photos, and they need many steps to return.
 _MOST_STEPS = 40
 # A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `_OFF_SIGMAS` of a position.
 _OFF_SHARE, _OFF_SIGMAS = 0.6, 4.0
-# A baseline counts as at most this many times as long as its link suggests.
-_LONGEST = 5.0
+# A position is misplaced if it is off by more sigmas.
+_MISPLACED_SIGMAS = 8.0
+# A bent shape makes the positions seem noisy, so their noise is measured again after each of these rounds.
+_ROUNDS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,66 +47,50 @@ class CoarsePoses:
 
     poses: CameraPose
     fitting: Bools  # (m,) links that agree with them
-    misplaced: Bools  # (n,) photos whose logged position contradicts their links
+    misplaced: Bools  # (n,) photos whose logged position is missing, or too poor to hold them
     n_contradicting: int  # Number of links that contradict the logged positions
+    distance_m: float = FREE_DISTANCE  # Of the scene
+    noise_m: float = np.inf  # Of the other positions
 
 
 def fit_coarse_poses(
     links: Sequence[Link], logged: CameraPose, sigma_m: float, options: OrientationOptions = ALL_RULES
 ) -> CoarsePoses:
-    """Fits a connected part to the log. Its links count the photos from 0; logged rotations may be NaN.
+    """Fits a connected part. Its links count the photos from 0; logged rotations and positions may be NaN.
 
     `sigma_m` is that of a logged position against its neighbours.
     """
-    ends = link_ends(links)
-    ref, src = ends.T
-    direction, spread = np.array([link.direction for link in links]), np.array([link.spread for link in links])
-    baseline = logged.centre[src] - logged.centre[ref]
+    shape, ends = fit_shape(links), link_ends(links)
+    fit = place_poses(shape.poses, logged, links, sigma_m)
+    is_placed = fit.scale_sigma < options.largest_scale_sigma
+    placed = (
+        fit.enu_from_model
+        if is_placed
+        else replace(place_poses(shape.poses, logged, links).enu_from_model, scale=FREE_DISTANCE)
+    )
+    poses, everywhere = placed.poses(shape.poses), np.ones(len(logged.centre), np.bool_)
+    free = CoarsePoses(poses, shape.errors < options.false_link_sigmas, everywhere, 0, placed.scale)
+    baseline = logged.centre[ends[:, 1]] - logged.centre[ends[:, 0]]
+    if not np.isfinite(baseline).all(axis=1).any():
+        return free
+    graph, noise_m = _PoseGraph.of(links, shape, placed.scale, logged), np.inf
+    held, errors, least_m = (
+        fit.enu_from_model.poses(shape.poses),
+        shape.errors,
+        max(sigma_m, LEAST_SHARE * placed.scale),
+    )
+    for _ in range(_ROUNDS * is_placed):
+        before_m, noise_m = noise_m, max(least_m, graph.measure_noise(held))
+        if noise_m > 0.7 * before_m:
+            break
+        held, errors = graph.solve(held, noise_m)
     length_m = np.linalg.norm(baseline, axis=1)
-    expected_m = spread * scene_distance(links, logged.centre)
-    sigma_rad = _LINK_SIGMA_RAD * np.hypot(1.0, 3.0 * LEAST_SPREAD / np.maximum(spread, 1e-4))
-    rotation = chain_rotations(ends, links)
-    total_rad = np.hypot(sigma_rad, sigma_m / np.maximum(length_m, 1e-6))
-    rotation = align_baselines(_rotate(rotation[ref], direction), baseline, total_rad, rotation, logged.rotation)
-
-    def distances_to_log(rotation: Floats) -> Floats:
-        along_m = np.minimum(length_m, _LONGEST * expected_m)
-        return np.linalg.norm(baseline - along_m[:, None] * _rotate(rotation[ref], direction), axis=1)
-
-    graph = _PoseGraph(
-        ends, np.array([link.ref_from_src for link in links]), direction, sigma_rad, logged.centre,
-        level_directions(rotation, logged.rotation),
-    )  # fmt: skip
-    noise_m = max(sigma_m, 0.5 * float(np.median(distances_to_log(rotation))))
-    sigmas_m = np.full(len(rotation), noise_m)
-    poses, errors = graph.solve(CameraPose(rotation, logged.centre), length_m, sigmas_m)
-    excess_m = distances_to_log(poses.rotation) - _OFF_SHARE * length_m
-    wrong = excess_m > _OFF_SIGMAS * noise_m
-    against, total = np.bincount(ends[wrong].ravel(), minlength=len(rotation)), np.bincount(ends.ravel())
-    misplaced = (against > options.misplaced_share * total) & (against > 1)
-    loose = misplaced[ends].any(axis=1)
-    if misplaced.any() and not loose.all():
-        step, centre = expected_m[:, None] * _rotate(poses.rotation[ref], direction), poses.centre.copy()
-        for k in np.flatnonzero(misplaced):
-            places = (poses.centre[ref] + step)[src == k], (poses.centre[src] - step)[ref == k]
-            centre[k] = np.median(np.concatenate(places), axis=0)
-        sigmas_m[misplaced] = np.inf
-        poses, errors = graph.solve(CameraPose(poses.rotation, centre), np.where(loose, expected_m, length_m), sigmas_m)
+    excess_m = np.linalg.norm(baseline - length_m[:, None] * graph.ways(held), axis=1) - _OFF_SHARE * length_m
     contradicting = int(np.count_nonzero(excess_m > _OFF_SIGMAS * sigma_m))
-    return CoarsePoses(poses, errors < options.false_link_sigmas, misplaced, contradicting)
-
-
-def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
-    """(n, 3, 3) rotations to the axes of the first camera, along the tree of the links with the most matches."""
-    count, lengths = int(ends.max()) + 1, [1.0 / (1.0 + link.n_matches) for link in links]
-    tree = minimum_spanning_tree(csr_matrix((lengths, tuple(ends.T)), (count, count)))
-    order, parent = breadth_first_order(tree, 0, directed=False)
-    steps = {(ref, src): link.ref_from_src for (ref, src), link in zip(ends.tolist(), links, strict=True)}
-    steps |= {(src, ref): step.T for (ref, src), step in steps.items()}
-    rotation = np.tile(np.eye(3), (count, 1, 1))
-    for photo in order[1:].tolist():
-        rotation[photo] = rotation[parent[photo]] @ steps[parent[photo], photo]
-    return rotation
+    if noise_m > options.loose_share * placed.scale:
+        return replace(free, n_contradicting=contradicting)
+    misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < _MISPLACED_SIGMAS * noise_m)
+    return CoarsePoses(held, errors < options.false_link_sigmas, misplaced, contradicting, placed.scale, noise_m)
 
 
 def _rotate(rotations: Floats, vectors: Floats) -> Floats:
@@ -110,48 +99,72 @@ def _rotate(rotations: Floats, vectors: Floats) -> Floats:
 
 @dataclass(frozen=True, slots=True)
 class _PoseGraph:
-    """The m links of n photos, and their log. It keeps small errors of the links from adding up along a strip."""
+    """The m links of n photos, and their log."""
 
     ends: Ints  # (m, 2) ref and src
     ref_from_src: Floats  # (m, 3, 3)
     direction: Floats  # (m, 3)
     sigma_rad: Floats  # (m,) of the direction
-    position_m: Floats  # (n, 3) as logged
-    level: Floats  # (n, 2, 3) directions on the axes of each camera that are about level; zero if unknown
+    length_m: Floats  # (m,) in the shape
+    logged: CameraPose
 
-    def solve(self, poses: CameraPose, length_m: Floats, sigma_m: Floats) -> tuple[CameraPose, Floats]:
-        """The poses, and the error (m,) of each link in sigmas, from rough lengths (m,) and position sigmas (n,)."""
-        photos, (ref, src) = np.arange(len(sigma_m)), self.ends.T
+    @classmethod
+    def of(cls, links: Sequence[Link], shape: Shape, scale: float, logged: CameraPose) -> _PoseGraph:
+        rotation, direction, spread = (
+            np.array([getattr(link, name) for link in links]) for name in ("ref_from_src", "direction", "spread")
+        )
+        sigma_rad = LINK_SIGMA_RAD * np.hypot(1.0, 3.0 * LEAST_SPREAD / np.maximum(spread, 1e-4))
+        return cls(link_ends(links), rotation, direction, sigma_rad, scale * shape.length, logged)
+
+    def ways(self, poses: CameraPose) -> Floats:
+        """(m, 3) directions of the links in ENU."""
+        return _rotate(poses.rotation[self.ends[:, 0]], self.direction)
+
+    def measure_noise(self, poses: CameraPose) -> float:
+        """The noise of the positions, m, from how far they are beside the directions of the links."""
+        ref_m, src_m = self.logged.centre[self.ends.T]
+        return 0.5 * float(np.nanmedian(np.linalg.norm(cross(src_m - ref_m, self.ways(poses)), axis=1)))
+
+    def solve(self, poses: CameraPose, sigma_m: float) -> tuple[CameraPose, Floats]:
+        """The poses, and the error (m,) of each link in sigmas, if the positions have this sigma."""
+        photos, (ref, src) = np.arange(len(poses.centre)), self.ends.T
         order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
-        across_m = self.sigma_rad * length_m + 0.1 * sigma_m.min()
-        errors = np.zeros(len(ref))
-        for scale in np.maximum(_ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_MOST_STEPS)):
-            system = LinearSystem(units, order)
-            way = _rotate(poses.rotation[ref], self.direction)
-            along = way[:, :, None] * way[:, None, :]
-            # A link says nothing about the length of its baseline.
-            whitening = (np.eye(3) - along) / across_m[:, None, None] + along / (length_m + across_m)[:, None, None]
+        known = np.flatnonzero(np.isfinite(self.logged.centre).all(axis=1))
+        length_m, errors = self._lengths_m(sigma_m), np.zeros(len(ref))
+        across_m = self.sigma_rad * length_m + 0.1 * sigma_m
+        for scale in np.maximum(ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_MOST_STEPS)):
+            system, way = LinearSystem(units, order), self.ways(poses)
+            along, along_m = way[:, :, None] * way[:, None, :], _LENGTH_SIGMA * length_m + across_m
+            whitening = (np.eye(3) - along) / across_m[:, None, None] + along / along_m[:, None, None]
             turn = vector_from_rotation(poses.rotation[ref] @ self.ref_from_src @ poses.rotation[src].swapaxes(1, 2))
             shift = poses.centre[src] - poses.centre[ref] - length_m[:, None] * way
             rows = np.zeros((len(ref), 6, 12))
-            rows[:, :3, :3], rows[:, :3, 6:9] = np.eye(3) / _LINK_SIGMA_RAD, -np.eye(3) / _LINK_SIGMA_RAD
+            rows[:, :3, :3], rows[:, :3, 6:9] = np.eye(3) / LINK_SIGMA_RAD, -np.eye(3) / LINK_SIGMA_RAD
             rows[:, 3:, :3] = whitening @ skew(length_m[:, None] * way)
             rows[:, 3:, 3:6], rows[:, 3:, 9:] = -whitening, whitening
-            turned = _add_robustly(system, self.ends, rows[:, :3], turn / _LINK_SIGMA_RAD, scale)
-            shifted = _add_robustly(system, self.ends, rows[:, 3:], _rotate(whitening, shift), _ROBUST_SCALE)
+            turned = _add_robustly(system, self.ends, rows[:, :3], turn / LINK_SIGMA_RAD, scale)
+            shifted = _add_robustly(system, self.ends, rows[:, 3:], _rotate(whitening, shift), ROBUST_SCALE)
             # A short link between two noisy positions may still be right.
-            errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m.min()))
-            off = (poses.centre - self.position_m) / sigma_m[:, None]
-            _add_robustly(system, photos[:, None], np.eye(6)[3:] / sigma_m[:, None, None], off, _ROBUST_SCALE)
-            level = self.level @ poses.rotation.swapaxes(1, 2) / _TILT_SIGMA_RAD
+            errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m))
+            off = (poses.centre - self.logged.centre)[known] / sigma_m
+            _add_robustly(system, known[:, None], np.tile(np.eye(6)[3:] / sigma_m, (len(known), 1, 1)), off, scale)
+            level = level_directions(poses.rotation, self.logged.rotation) @ poses.rotation.swapaxes(1, 2)
             rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
-            _add_robustly(system, photos[:, None], rows, level[:, :, 2], 1.0)
+            _add_robustly(system, photos[:, None], rows / _TILT_SIGMA_RAD, level[:, :, 2] / _TILT_SIGMA_RAD, 1.0)
             system.damp(1e-4)
             steps = np.array([*map(system.solve().get, photos.tolist())])
             poses = poses.perturb(steps)
-            if scale == _ROBUST_SCALE and np.abs(steps[:, :3]).max() < _LINK_SIGMA_RAD:
+            is_still = np.abs(steps / np.repeat([LINK_SIGMA_RAD, sigma_m], 3)).max() < 1.0
+            if scale == ROBUST_SCALE and is_still:
                 break
         return poses, errors
+
+    def _lengths_m(self, sigma_m: float) -> Floats:
+        """(m,) lengths of the baselines, from the shape and the log; the shape wins if they contradict each other."""
+        logged_m = np.linalg.norm(np.diff(self.logged.centre[self.ends], axis=1)[:, 0], axis=1)
+        share = 1.0 / (1.0 + 2.0 * (sigma_m / (_LENGTH_SIGMA * self.length_m)) ** 2)
+        agrees = np.abs(logged_m - self.length_m) < _OFF_SHARE * self.length_m + _OFF_SIGMAS * sigma_m
+        return self.length_m + share * np.where(agrees, logged_m - self.length_m, 0.0)
 
 
 def _add_robustly(system: LinearSystem, keys: Ints, rows: Floats, residuals: Floats, scale: float) -> Floats:

@@ -24,6 +24,7 @@ from pipeline.orientation.links import (
     link_photos,
 )
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from pipeline.orientation.similar_photos import rank_similar
 
 _PHOTO_SHARD, _PAIR_SHARD = 2, 16
 # Each photo is tried with its `_NEAREST` neighbours, and with the nearest in each of `_SECTORS` directions.
@@ -34,6 +35,10 @@ _AMONG, _MORE = 64, 24
 _ACROSS_EVERY = 3
 # Large features take twenty times as long. So a flight tries `_LARGE_PER_FLIGHT` pairs, plus `_LARGE_SHARE` per photo.
 _LARGE_PER_FLIGHT, _LARGE_SHARE = 10, 0.1
+# Each round tries a photo with `_SIMILAR` that look alike, if they have `_FEWEST_VOTES` among the strongest features.
+_SIMILAR, _FEWEST_VOTES, _VOTERS = 2, 3, 1000
+# Positions fit the links if four in five give the scene's distance to within this factor.
+_SAME_DISTANCE = 1.5
 # Below this spread, two photos do not show the direction of their baseline.
 LEAST_SPREAD = 0.02
 
@@ -58,9 +63,14 @@ def split_parts(links: Sequence[Link], n_photos: int) -> Iterator[tuple[Ints, li
 
 def scene_distance(links: Iterable[Link], centres: Floats) -> float:
     """The usual distance of the scene in m, from the logged positions (n, 3); infinite if no link shows it."""
+    distances_m = _scene_distances(links, centres)
+    return float(np.median(distances_m)) if len(distances_m) else np.inf
+
+
+def _scene_distances(links: Iterable[Link], centres: Floats) -> Floats:
     wide = (link for link in links if link.spread > LEAST_SPREAD)
-    distances_m = [np.linalg.norm(centres[link.ref] - centres[link.src]) / link.spread for link in wide]
-    return float(np.median(distances_m or np.inf))
+    distances_m = np.array([np.linalg.norm(centres[link.ref] - centres[link.src]) / link.spread for link in wide])
+    return distances_m[np.isfinite(distances_m)]
 
 
 @dataclass(slots=True)
@@ -90,14 +100,14 @@ class ViewGraph:
     def link_across_strips(self) -> None:
         """Tries some photos with the nearest one that the drone reached by a detour."""
         centres = np.array([photo.logged.centre for photo in self.photos])
-        way_m = np.cumsum(np.linalg.norm(np.diff(centres, axis=0, prepend=centres[:1]), axis=1))
+        way_m = np.nancumsum(np.linalg.norm(np.diff(centres, axis=0, prepend=centres[:1]), axis=1))
         pairs = []
         for k, (others, apart_m) in islice(enumerate(self._neighbours(centres)), 0, None, _ACROSS_EVERY):
             pairs += [(k, other) for other in others[np.abs(way_m[others] - way_m[k]) > 2.0 * apart_m][:1].tolist()]
         self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:
-        """Tries each photo with its neighbours; then weakly linked photos and separate parts with more effort."""
+        """Tries photos that are near or look alike; then weakly linked photos and separate parts with more effort."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         near = self._neighbours(centres)
         pairs = [(k, k - 2) for k in range(2, len(near))]
@@ -106,7 +116,10 @@ class ViewGraph:
             sector = np.floor(np.arctan2(north, east) * _SECTORS / (2.0 * np.pi))
             chosen = np.append(others[:_NEAREST], others[np.unique(sector, return_index=True)[1]])
             pairs += [(k, other) for other in chosen.tolist()]
+        has_good_log = self._do_positions_fit(centres)
         self._try(SMALL_FEATURES, pairs)
+        if self.options.similar_rounds and not has_good_log:
+            near = self._link_similar()
         degree = np.bincount(link_ends(self.links.values()).ravel(), minlength=len(near))
         weak = np.flatnonzero(degree < self.options.enough_links).tolist()
         self._try(SMALL_FEATURES, ((k, other) for k in weak for other in near[k][0][:_MORE].tolist()))
@@ -115,19 +128,64 @@ class ViewGraph:
             self._try(LARGE_FEATURES, pairs)
             left -= len(pairs)
 
+    def _do_positions_fit(self, centres: Floats) -> bool:
+        """Whether all photos have positions, and the links so far agree with them."""
+        distances_m = _scene_distances(self.links.values(), centres)
+        if np.isnan(centres).any() or not len(distances_m):
+            return bool(np.isfinite(centres).all())
+        usual_m = np.median(distances_m)
+        return bool(np.mean((distances_m > usual_m / _SAME_DISTANCE) & (distances_m < usual_m * _SAME_DISTANCE)) >= 0.8)
+
+    def _link_similar(self) -> list[tuple[Ints, Floats]]:
+        """Tries photos that look alike; returns them as `_neighbours` does, with a rank in place of the distance."""
+        readable = {photo.index: photo for photo in self.photos if photo.index not in self.undecoded}
+        descriptors = [
+            SMALL_FEATURES.read(readable[k], self.context.cache).descriptors[:_VOTERS] if k in readable else np.empty(0)
+            for k in range(len(self.photos))
+        ]
+        ranked = rank_similar(descriptors, _AMONG)
+        for number in range(self.options.similar_rounds):
+            linked: list[set[int]] = [set() for _ in ranked]
+            for ref, src in self.links:
+                linked[ref].add(src)
+                linked[src].add(ref)
+            pairs = []
+            for k, (others, votes) in enumerate(ranked):
+                # Every other round skips the neighbours of neighbours, and so closes long loops.
+                new = (
+                    other
+                    for other in others[votes >= _FEWEST_VOTES].tolist()
+                    if (SMALL_FEATURES, (max(k, other), min(k, other))) not in self._tried
+                    and (number % 2 == 0 or not linked[k] & linked[other])
+                )
+                pairs += [(k, other) for other in islice(new, _SIMILAR)]
+            self._try(SMALL_FEATURES, pairs)
+        near = []
+        for k, (others, votes) in enumerate(ranked):
+            rank = dict(zip(others.tolist(), (1.0 / votes).tolist(), strict=True))
+            # Successive photos usually overlap, however they look.
+            rank |= {other: rank.get(other, 1.0) / 4.0 for other in (k - 1, k + 1) if other in readable}
+            order = sorted(rank, key=rank.__getitem__)
+            near.append((np.array(order, np.int64), np.array([rank[other] for other in order])))
+        return near
+
     def _neighbours(self, centres: Floats) -> list[tuple[Ints, Floats]]:
         """For each photo those that it may overlap, the most promising first, and their distances in m."""
-        distance_m = scene_distance(self.links.values(), centres)
+        near: list[tuple[Ints, Floats]] = [(np.zeros(0, np.int64), np.zeros(0))] * len(centres)
+        if not len(known := np.flatnonzero(np.isfinite(centres).all(axis=1))):
+            return near
         # Without the height, which is wrong most often.
-        places = centres[:, :2]
-        count = range(1, min(_AMONG, len(places)) + 1)
-        apart_m, others = (np.asarray(found) for found in cKDTree(places).query(places, list(count)))
-        if np.isfinite(distance_m):
-            axes = np.array([photo.logged.rotation[:, 2] for photo in self.photos])
-            turns = np.nan_to_num(np.linalg.norm(axes[others] - axes[:, None], axis=2))
+        places, count = centres[known, :2], range(1, min(_AMONG, len(known)) + 1)
+        apart_m, rows = (np.asarray(found) for found in cKDTree(places).query(places, list(count)))
+        if np.isfinite(distance_m := scene_distance(self.links.values(), centres)):
+            axes = np.array([self.photos[k].logged.rotation[:, 2] for k in known])
+            turns = np.nan_to_num(np.linalg.norm(axes[rows] - axes[:, None], axis=2))
             apart_m = np.hypot(apart_m, distance_m * turns)
-        order = [row[others[k, row] != k] for k, row in enumerate(np.argsort(apart_m, axis=1, kind="stable"))]
-        return [(others[k, row], apart_m[k, row]) for k, row in enumerate(order)]
+        for k, others, some_m in zip(known.tolist(), known[rows], apart_m, strict=True):
+            order = np.argsort(some_m, kind="stable")
+            order = order[others[order] != k]
+            near[k] = others[order], some_m[order]
+        return near
 
     def _find_bridges(self, near: Sequence[tuple[Ints, Floats]]) -> list[tuple[int, int]]:
         """For each part, large ones first, the most promising new pair that may join it to a larger one."""

@@ -1,0 +1,158 @@
+"""Places a model by a similarity: to positions with the noise that they show, and to what is known of the vertical."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.optimize import least_squares
+
+from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.robust_fit import best_rotation
+from pipeline.geometry.rotations import rotation_from_vector
+from pipeline.orientation.links import Link
+from pipeline.orientation.vertical import VerticalClues
+
+# Errors of neighbouring positions are alike. Unless they show otherwise, all count as this number of independent ones.
+_INDEPENDENT = 4.0
+# A position is a mistake if it is off by this many median errors.
+_MISTAKE = 4.0
+# Sigma of a compass, rad, and the largest cost of one that is wrong.
+_COMPASS_RAD, _COMPASS_COST = np.radians(10.0), 4.0
+_ROUNDS = 4
+_UP = np.array([0.0, 0.0, 1.0])
+
+
+@dataclass(frozen=True, slots=True)
+class Similarity:
+    """Takes points from one frame to another: scales, turns, then shifts them."""
+
+    scale: float
+    rotation: Floats  # (3, 3)
+    shift: Floats  # (3,)
+
+    def points(self, points: Floats) -> Floats:
+        """Points (..., 3) in the other frame."""
+        return self.scale * points @ self.rotation.T + self.shift
+
+    def poses(self, poses: CameraPose) -> CameraPose:
+        """One or n poses in the other frame."""
+        return CameraPose(self.rotation @ poses.rotation, self.points(poses.centre))
+
+
+@dataclass(frozen=True, slots=True)
+class PlacementFit:
+    """Where a model lies, and how well that is known."""
+
+    enu_from_model: Similarity
+    covariance: Floats  # (3, 3) of its rotation, ENU, rad^2
+    scale_sigma: float  # As a share; infinite without two positions
+    noise_m: Floats  # (3,) root mean square of the errors of the positions, without mistakes; the same east and north
+    misfit: float = 0.0  # That noise over the spread of the positions
+
+
+def place_poses(
+    poses: CameraPose, logged: CameraPose, links: Sequence[Link], least_m: float | None = None
+) -> PlacementFit:
+    """Fits n poses to their log, which may have NaN; links count the photos from 0.
+
+    `least_m` is the least sigma of a position against the others. Without it, the positions are not used.
+    """
+    compass = logged.rotation @ poses.rotation.swapaxes(1, 2)
+    clues, positions_m = VerticalClues.of(poses, logged.rotation, links), logged.centre * (1.0 if least_m else np.nan)
+    return fit_placement(poses.centre, positions_m, least_m or 0.0, clues, compass[np.isfinite(compass[:, 0, 0])])
+
+
+def fit_placement(
+    points: Floats, positions_m: Floats, least_m: float, clues: VerticalClues, compass: Floats | None = None
+) -> PlacementFit:
+    """Fits points (n, 3) of a model, in order of time, to their positions (n, 3) in ENU, which may be NaN.
+
+    `least_m` is the least sigma of a position against the others. `compass` (k, 3, 3) are measurements of the rotation
+    from the model to ENU, of which only the heading counts. Without positions, the model keeps its scale and origin.
+    """
+    known, up = np.isfinite(positions_m).all(axis=1), clues.likeliest()
+    problem = _Problem(
+        points[known], positions_m[known], least_m, clues, np.zeros((0, 3, 3)) if compass is None else compass
+    )
+    if np.count_nonzero(known) < 2 or not np.ptp(points[known], axis=0).any():
+        return problem.level(best_rotation(up[None], _UP[None]))
+    ours, theirs = (some - np.median(some, axis=0) for some in (problem.points, problem.positions_m))
+    away_m = np.linalg.norm(theirs, axis=1)
+    usual = away_m <= _MISTAKE * np.quantile(away_m, 0.75, method="lower")
+    ours, theirs = (some[usual] - some[usual].mean(axis=0) for some in (ours, theirs))
+    # The clues may be wrong, and positions on a line or with much noise may suggest any tilt. So each is a start.
+    weight = 10.0 * np.linalg.norm(ours) * np.linalg.norm(theirs)
+    starts = best_rotation(ours, theirs), best_rotation(np.vstack([ours, up]), np.vstack([theirs, weight * _UP]))
+    scale = float(np.linalg.norm(theirs) / max(np.linalg.norm(ours), 1e-12))
+    return min((problem.solve(scale, rotation, usual) for rotation in starts), key=lambda found: found[0])[1]
+
+
+@dataclass(frozen=True, slots=True)
+class _Problem:
+    points: Floats  # (n, 3) those with a position
+    positions_m: Floats  # (n, 3)
+    least_m: float
+    clues: VerticalClues
+    compass: Floats  # (k, 3, 3)
+
+    def level(self, rotation: Floats) -> PlacementFit:
+        """The placement by the clues and the compass alone."""
+        turns = self._headings(rotation)
+        rotation = rotation_from_vector(np.angle(np.exp(1j * turns).sum()) * _UP) @ rotation
+        found = least_squares(lambda turn: self._clue_residuals(rotation_from_vector(turn) @ rotation), np.zeros(3))
+        placed = Similarity(1.0, rotation_from_vector(found.x) @ rotation, np.zeros(3))
+        return PlacementFit(placed, np.linalg.inv(found.jac.T @ found.jac + np.eye(3)), np.inf, np.zeros(3))
+
+    def solve(self, scale: float, rotation: Floats, usual: Bools) -> tuple[float, PlacementFit]:
+        """The nearest placement, after its cost. Each round finds the mistakes and the noise of the positions anew."""
+
+        def errors_m(rows: Bools, scale: float, rotation: Floats) -> Floats:
+            off_m = scale * self.points @ rotation.T - self.positions_m
+            return np.asarray(off_m - off_m[rows].mean(axis=0))
+
+        def residuals(step: Floats) -> Floats:
+            turned = rotation_from_vector(step[:3]) @ rotation
+            of_positions = errors_m(usual, scale * (1.0 + step[3]), turned)[usual] / sigma_m
+            return np.append(of_positions, self._clue_residuals(turned))
+
+        information = np.eye(4)
+        for _ in range(_ROUNDS):
+            noise_m, sigma_m = self._measure_noise(errors_m(usual, scale, rotation)[usual])
+            found = least_squares(residuals, np.zeros(4), ftol=1e-4)
+            scale, rotation = scale * (1.0 + found.x[3]), rotation_from_vector(found.x[:3]) @ rotation
+            units = np.array([1.0, 1.0, 1.0, 1.0 + found.x[3]])
+            information = found.jac.T @ found.jac * np.outer(units, units)
+            off_m = np.linalg.norm(errors_m(usual, scale, rotation), axis=1)
+            usual = off_m <= _MISTAKE * max(float(np.median(off_m)), self.least_m)
+        noise_m, _ = self._measure_noise(errors_m(usual, scale, rotation)[usual])
+        cost = _INDEPENDENT * np.sum(np.log(noise_m**2 + self.least_m**2)) + np.sum(self._clue_residuals(rotation) ** 2)
+        shift_m = np.mean((self.positions_m - scale * self.points @ rotation.T)[usual], axis=0)
+        covariance = np.linalg.inv(information + 1e-2 * np.eye(4))
+        scale_sigma = float(np.sqrt(covariance[3, 3])) if scale > 0.0 else np.inf
+        misfit = float(np.linalg.norm(noise_m) / max(np.linalg.norm(self.positions_m[usual].std(axis=0)), 1e-9))
+        return cost, PlacementFit(
+            Similarity(scale, rotation, shift_m), covariance[:3, :3], scale_sigma, noise_m, misfit
+        )
+
+    def _measure_noise(self, errors_m: Floats) -> tuple[Floats, Floats]:
+        """(3,) noise of errors (n, 3), and the sigma that each would have if they were independent."""
+        count, same = len(errors_m), np.array([[0.5, 0.5, 0.0], [0.5, 0.5, 0.0], [0.0, 0.0, 1.0]])
+        square, steps = (np.sum(some**2, axis=0) @ same + 1e-12 for some in (errors_m, np.diff(errors_m, axis=0)))
+        # A Gauss-Markov process with the correlation r has (1 - r) / (1 + r) independent values per step.
+        change = np.minimum(0.5 * steps / square, 1.0)
+        fewest = min(_INDEPENDENT, count)
+        independent = np.maximum(count * change / (2.0 - change), fewest)
+        noise_m2 = square / max(count - 2.0, 1.0)
+        return np.sqrt(noise_m2), np.sqrt(count * (noise_m2 / independent + self.least_m**2 / fewest))
+
+    def _headings(self, rotation: Floats) -> Floats:
+        """(k,) by how much each compass would turn the model further, rad."""
+        turn = self.compass @ rotation.T
+        return np.arctan2(turn[:, 1, 0] - turn[:, 0, 1], turn[:, 0, 0] + turn[:, 1, 1])
+
+    def _clue_residuals(self, rotation: Floats) -> Floats:
+        off = self._headings(rotation) / _COMPASS_RAD
+        return np.append(self.clues.residuals(rotation[2]), off / np.sqrt((1.0 + off**2 / _COMPASS_COST) * len(off)))

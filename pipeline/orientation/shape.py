@@ -1,0 +1,141 @@
+"""The shape of a flight from its links alone: poses in a frame of their own, without a unit.
+
+Rotations, lengths of baselines and centres are averaged in turn (Cui and Tan, ICCV 2015). Each is a robust fit of
+differences on a graph, so a link that does not agree around its loops loses its weight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.sparse import csr_matrix, identity
+from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
+from scipy.sparse.linalg import splu
+
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
+from pipeline.orientation.links import Link
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+
+# Of a link's rotation and direction, with a lens that is not calibrated.
+LINK_SIGMA_RAD = np.radians(2.0)
+# Of Cauchy's loss, in sigmas.
+ROBUST_SCALE = 2.5
+# Steps with Huber's loss, which has one minimum, and then with Cauchy's, which ignores false links.
+_HUBER_STEPS, _CAUCHY_STEPS = 10, 5
+# Sigma of the ratio of two baselines, as a share: from the points that both see, or else if the scene is equally far.
+_RATIO_SIGMA, _FLAT_SIGMA = 0.03, 0.3
+_FEWEST_SHARED = 3
+# Sigma of a baseline as a vector, as a share of its length.
+_BASELINE_SIGMA = 0.08
+_LEAST_NEARNESS = 1e-3
+
+
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """Poses of the n photos of a connected part with m links. The usual distance of the scene is 1."""
+
+    poses: CameraPose
+    length: Floats  # (m,) of each baseline
+    errors: Floats  # (m,) how far each link misses the poses, in sigmas
+
+
+def fit_shape(links: Sequence[Link]) -> Shape:
+    """The shape of a connected part, whose links count the photos from 0."""
+    ends = link_ends(links)
+    ref, src = ends.T
+    rotation, relative = chain_rotations(ends, links), np.array([link.ref_from_src for link in links])
+    turned = np.zeros(len(links))
+    for is_convex in _schedule():
+        turn = vector_from_rotation(rotation[ref] @ relative @ rotation[src].swapaxes(1, 2))
+        turned = np.linalg.norm(turn, axis=1) / LINK_SIGMA_RAD
+        rotation = rotation_from_vector(_fit_differences(ends, turn, _weigh(turned, is_convex=is_convex))) @ rotation
+    trust = _weigh(turned, is_convex=False) ** -0.5
+    spread = np.maximum([link.spread for link in links], _LEAST_NEARNESS)
+    length = np.ones(1)
+    if len(links) > 1:
+        pairs, ratios, sigmas = _compare_baselines(ends, links, spread)
+        length = np.exp(_average(pairs, ratios[:, None], sigmas * trust[pairs].max(axis=1))[0][:, 0])
+    length /= np.median(length / spread)
+    baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ref], [link.direction for link in links])
+    sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
+    centre, shifted = _average(ends, baseline, sigma * trust)
+    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted * trust))
+
+
+def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
+    """(n, 3, 3) rotations to the axes of the first camera, along a tree of links.
+
+    Links that close a loop of three photos come first, those that fail to last; among equals, those with most matches.
+    """
+    count, pairs = int(ends.max()) + 1, ends.tolist()
+    steps: list[dict[int, Floats]] = [{} for _ in range(count)]
+    for (ref, src), link in zip(pairs, links, strict=True):
+        steps[ref][src], steps[src][ref] = link.ref_from_src, link.ref_from_src.T
+    lengths, least_trace = [], 1.0 + 2.0 * np.cos(ROBUST_SCALE * LINK_SIGMA_RAD)
+    for (ref, src), link in zip(pairs, links, strict=True):
+        third = steps[ref].keys() & steps[src].keys()
+        closes = any(np.vdot(steps[ref][src] @ steps[src][k], steps[ref][k]) > least_trace for k in third)
+        lengths.append((0.0 if closes else 2.0 if third else 1.0) + 1.0 / (1.0 + link.n_matches))
+    tree = minimum_spanning_tree(csr_matrix((lengths, tuple(ends.T)), (count, count)))
+    order, parent = breadth_first_order(tree, 0, directed=False)
+    rotation = np.tile(np.eye(3), (count, 1, 1))
+    for photo in order[1:].tolist():
+        rotation[photo] = rotation[parent[photo]] @ steps[parent[photo]][photo]
+    return rotation
+
+
+def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tuple[Ints, Floats, Floats]:
+    """The pairs (p, 2) of links with a photo in common; the logarithm of their ratio of lengths, and its sigma.
+
+    A point that three photos see has one distance from the middle one, and each link gives it in baselines.
+    """
+    found = []
+    for sides in rows_by_group(ends.ravel()).values():
+        rows, seen = sides // 2, [links[side // 2].seen_from(is_ref=side % 2 == 0) for side in sides.tolist()]
+        features, column = np.unique(np.concatenate([pixels @ (1.0, 1.0j) for pixels, _ in seen]), return_inverse=True)
+        table = np.full((len(rows), len(features) + 1), np.nan)
+        nearness = np.concatenate([values for _, values in seen])
+        table[np.repeat(np.arange(len(rows)), [len(values) for _, values in seen]), column] = nearness
+        table = np.log(np.where(table > _LEAST_NEARNESS, table, np.nan))
+        one, other = np.triu_indices(len(rows), 1)
+        ratios = np.sort(table[other] - table[one], axis=1)
+        shared = np.count_nonzero(np.isfinite(ratios), axis=1)
+        pairs = np.column_stack([rows[one], rows[other]])
+        narrow = spread[pairs].min(axis=1)
+        is_tied = (shared >= _FEWEST_SHARED) & (narrow > LEAST_SPREAD)
+        ratio = np.where(is_tied, ratios[np.arange(len(one)), shared // 2], np.diff(np.log(spread[pairs]))[:, 0])
+        found.append((pairs, ratio, np.where(is_tied, _RATIO_SIGMA, _FLAT_SIGMA)))
+    pairs, ratio, sigma = map(np.concatenate, zip(*found, strict=True))
+    return pairs, ratio, sigma
+
+
+def _schedule() -> Iterator[bool]:
+    """For each step of a robust fit, whether its loss is convex."""
+    return iter([True] * _HUBER_STEPS + [False] * _CAUCHY_STEPS)
+
+
+def _weigh(errors: Floats, *, is_convex: bool) -> Floats:
+    return 1.0 / np.maximum(errors, 1.0) if is_convex else 1.0 / (1.0 + (errors / ROBUST_SCALE) ** 2)
+
+
+def _average(ends: Ints, differences: Floats, sigma: Floats) -> tuple[Floats, Floats]:
+    """As `_fit_differences`, but robust; also returns the errors (m,) in sigmas."""
+    values, errors = np.zeros(0), np.zeros(len(ends))
+    for is_convex in _schedule():
+        values = _fit_differences(ends, differences, _weigh(errors, is_convex=is_convex) / sigma**2)
+        errors = np.linalg.norm(values[ends[:, 1]] - values[ends[:, 0]] - differences, axis=1) / sigma
+    return values, errors
+
+
+def _fit_differences(ends: Ints, differences: Floats, weights: Floats) -> Floats:
+    """Values (n, d) at the nodes of a graph, from the differences (m, d) along its edges (m, 2): second minus first."""
+    incidence = csr_matrix((np.tile([-1.0, 1.0], len(ends)), ends.ravel(), np.arange(0, ends.size + 1, 2)))
+    weighted = csr_matrix(incidence.T.multiply(weights / np.median(weights)))
+    laplacian = weighted @ incidence + 1e-10 * identity(incidence.shape[1])
+    values = splu(laplacian.tocsc(), "MMD_AT_PLUS_A", 0.0).solve(weighted @ differences)
+    return np.asarray(values - values.mean(axis=0))

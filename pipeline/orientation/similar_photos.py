@@ -1,0 +1,77 @@
+"""Finds photos that look alike, without comparing each with all others.
+
+The features of all photos are sorted into visual words (Sivic and Zisserman, ICCV 2003). Within its word, a feature
+votes for the photos of those features that are clearly nearer than the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+from scipy.sparse import coo_array
+
+from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
+from pipeline.geometry.groups import rows_by_group
+from pipeline.matching.features import root_sift
+
+# Features in a usual word. Larger words lose fewer matches at their borders, and take longer.
+_WORD_SIZE = 2000
+# The words are fitted to this many features each, in this many rounds of k-means.
+_SAMPLES, _ROUNDS = 30, 4
+# A feature votes for those of its `_NEAREST` neighbours that are nearer than this share of the distance of the last.
+_NEAREST, _RATIO = 8, 0.75
+# Features that are compared at once; limits the memory.
+_BLOCK = 1024
+
+
+def rank_similar(descriptors: Sequence[Bytes], most: int) -> list[tuple[Ints, Floats]]:
+    """For the SIFT descriptors of each photo, up to `most` other photos and their votes, the most similar first."""
+    count, votes = len(descriptors), [np.zeros((2, 0), np.int64)]
+    photo = np.repeat(np.arange(count), [len(some) for some in descriptors])
+    if len(photo):
+        values = np.concatenate([some for some in descriptors if len(some)])
+        for rows in rows_by_group(_assign_words(values)).values():
+            votes.append(_vote(root_sift(values[rows]), photo[rows]))
+    one, other = np.hstack(votes)
+    table = coo_array((np.ones(len(one)), (one, other)), shape=(count, count)).tocsr()
+    table = (table + table.T).tocsr()
+    ranked = []
+    for start, end in zip(table.indptr[:-1], table.indptr[1:], strict=True):
+        best = start + np.lexsort((table.indices[start:end], -table.data[start:end]))[:most]
+        ranked.append((table.indices[best].astype(np.int64), table.data[best]))
+    return ranked
+
+
+def _assign_words(descriptors: Bytes) -> Ints:
+    """(n,) the word of each descriptor."""
+    sample = root_sift(descriptors[:: _WORD_SIZE // _SAMPLES])
+    words = sample[::_SAMPLES].copy()
+    for _ in range(_ROUNDS):
+        np.add.at(words, _nearest_words(sample, words), sample)
+        words /= np.maximum(np.linalg.norm(words, axis=1, keepdims=True), 1e-9)
+    return _nearest_words(descriptors, words)
+
+
+def _nearest_words(descriptors: Bytes | Singles, words: Singles) -> Ints:
+    blocks = (descriptors[start : start + _BLOCK] for start in range(0, len(descriptors), _BLOCK))
+    return np.concatenate(
+        [np.argmax((root_sift(one) if one.dtype == np.uint8 else one) @ words.T, 1) for one in blocks]
+    )
+
+
+def _vote(descriptors: Singles, photo: Ints) -> Ints:
+    """(2, m) photos that vote for each other, from the RootSIFT descriptors (n, d) of one word and their photos (n,)."""
+    votes = []
+    for start in range(0, len(photo), _BLOCK):
+        own = photo[start : start + _BLOCK]
+        similarity, rows = descriptors[start : start + _BLOCK] @ descriptors.T, np.arange(len(own))
+        similarity[own[:, None] == photo] = -1.0
+        nearest, squares = np.zeros((_NEAREST, len(own)), np.int64), np.zeros((_NEAREST, len(own)))
+        for rank in range(_NEAREST):
+            nearest[rank] = np.argmax(similarity, axis=1)
+            squares[rank] = 1.0 - similarity[rows, nearest[rank]]
+            similarity[rows, nearest[rank]] = -1.0
+        ranks, rows = np.nonzero((squares < _RATIO**2 * squares[-1]) & (squares[-1] < 2.0))
+        votes.append(np.array([own[rows], photo[nearest[ranks, rows]]]))
+    return np.hstack(votes)

@@ -21,6 +21,7 @@ from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
 from pipeline.orientation.pose_graph import FREE_DISTANCE, LEAST_SHARE, fit_coarse_poses
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
+from pipeline.orientation.shape import count_votes
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
 from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, split_parts
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
@@ -78,7 +79,8 @@ def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) 
     graph.link_neighbours()
     links = [link for _, link in sorted(graph.links.items())]
     found = fit_model(context, log, links, options)
-    if sum(_is_misled(link, names, found.flight.first_poses) for link in links) > options.misled_share * len(links):
+    misled, votes = [_is_misled(link, names, found.flight.first_poses) for link in links], count_votes(links, options)
+    if votes @ misled > options.misled_share * votes.sum():
         found = _fit_with_first_lenses(context, log, links, found, options)
     return replace(found, undecoded=undecoded)
 

@@ -30,6 +30,8 @@ class OrientationOptions:
     confirming_miss_deg: float = rule(0.6, off=0.0)
     # Photos are tried with those that look alike, in up to this many rounds, unless all have positions that fit.
     similar_rounds: int = rule(4, off=0)
+    # A link with fewer matches has less say, by their square. Equal modules or rows of crops give many such links.
+    full_vote_matches: float = rule(100, off=1)
     # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
     loose_share: float = rule(0.06, off=inf)
     # A link that misses the coarse poses by more sigmas is false.

@@ -15,9 +15,9 @@ from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross, skew, vector_from_rotation
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.placement import place_poses
-from pipeline.orientation.shape import LINK_SIGMA_RAD, ROBUST_SCALE, Shape, fit_shape
-from pipeline.orientation.vertical import level_directions
+from pipeline.orientation.placement import fit_placement, place_poses
+from pipeline.orientation.shape import LINK_SIGMA_RAD, ROBUST_SCALE, Shape, average_differences, fit_shape
+from pipeline.orientation.vertical import VerticalClues, level_directions
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import LinearSystem
@@ -60,37 +60,34 @@ def fit_coarse_poses(
 
     `sigma_m` is that of a logged position against its neighbours.
     """
-    shape, ends = fit_shape(links), link_ends(links)
+    shape, ends = fit_shape(links, options), link_ends(links)
     fit = place_poses(shape.poses, logged, links, sigma_m)
-    is_placed = fit.scale_sigma < options.largest_scale_sigma
-    placed = (
-        fit.enu_from_model
-        if is_placed
-        else replace(place_poses(shape.poses, logged, links).enu_from_model, scale=FREE_DISTANCE)
-    )
-    poses, everywhere = placed.poses(shape.poses), np.ones(len(logged.centre), np.bool_)
-    free = CoarsePoses(poses, shape.errors < options.false_link_sigmas, everywhere, 0, placed.scale)
-    baseline = logged.centre[ends[:, 1]] - logged.centre[ends[:, 0]]
-    if not np.isfinite(baseline).all(axis=1).any():
+    placed = fit.enu_from_model
+    if not fit.scale_sigma < options.largest_scale_sigma:
+        placed = replace(place_poses(shape.poses, logged, links).enu_from_model, scale=FREE_DISTANCE)
+    everywhere = np.ones(len(logged.centre), np.bool_)
+    free = CoarsePoses(placed.poses(shape.poses), shape.errors < options.false_link_sigmas, everywhere, 0, placed.scale)
+    baseline, votes = np.diff(logged.centre[ends], axis=1)[:, 0], shape.votes
+    if not np.any(known := np.isfinite(baseline).all(axis=1)):
         return free
-    graph, noise_m = _PoseGraph.of(links, shape, placed.scale, logged), np.inf
-    held, errors, least_m = (
-        fit.enu_from_model.poses(shape.poses),
-        shape.errors,
-        max(sigma_m, LEAST_SHARE * placed.scale),
-    )
-    for _ in range(_ROUNDS * is_placed):
-        before_m, noise_m = noise_m, max(least_m, graph.measure_noise(held))
+    # What repeats gives false links with few matches, and these may be the most. So only strong ones judge the log.
+    strong = known & (votes >= np.quantile(votes[known], 0.25, weights=votes[known], method="inverted_cdf"))
+    graph, held, distance_m = _PoseGraph.start(links, shape, logged, strong, sigma_m)
+    errors, noise_m, least_m = shape.errors, np.inf, max(sigma_m, LEAST_SHARE * distance_m)
+    for _ in range(_ROUNDS * (distance_m > 0.0)):
+        # From how far the positions are beside the directions of the links; this does not depend on their lengths.
+        beside_m = np.linalg.norm(cross(baseline, graph.ways(held)), axis=1)
+        before_m, noise_m = noise_m, max(least_m, 0.5 * float(np.median(beside_m[strong])))
         if noise_m > 0.7 * before_m:
             break
         held, errors = graph.solve(held, noise_m)
     length_m = np.linalg.norm(baseline, axis=1)
     excess_m = np.linalg.norm(baseline - length_m[:, None] * graph.ways(held), axis=1) - _OFF_SHARE * length_m
-    contradicting = int(np.count_nonzero(excess_m > _OFF_SIGMAS * sigma_m))
-    if noise_m > options.loose_share * placed.scale:
+    contradicting = round(len(links) * float(np.mean(excess_m[strong] > _OFF_SIGMAS * sigma_m)))
+    if not noise_m < options.loose_share * distance_m:
         return replace(free, n_contradicting=contradicting)
     misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < _MISPLACED_SIGMAS * noise_m)
-    return CoarsePoses(held, errors < options.false_link_sigmas, misplaced, contradicting, placed.scale, noise_m)
+    return CoarsePoses(held, errors < options.false_link_sigmas, misplaced, contradicting, distance_m, noise_m)
 
 
 def _rotate(rotations: Floats, vectors: Floats) -> Floats:
@@ -106,32 +103,45 @@ class _PoseGraph:
     direction: Floats  # (m, 3)
     sigma_rad: Floats  # (m,) of the direction
     length_m: Floats  # (m,) in the shape
+    votes: Floats  # (m,)
     logged: CameraPose
 
     @classmethod
-    def of(cls, links: Sequence[Link], shape: Shape, scale: float, logged: CameraPose) -> _PoseGraph:
-        rotation, direction, spread = (
+    def start(
+        cls, links: Sequence[Link], shape: Shape, logged: CameraPose, strong: Bools, sigma_m: float
+    ) -> tuple[_PoseGraph, CameraPose, float]:
+        """The graph, rotations to start from, and the distance of the scene in m.
+
+        They come from the baselines of the `strong` (m,) links, since one false link may fold the shape.
+        """
+        relative, direction, spread = (
             np.array([getattr(link, name) for link in links]) for name in ("ref_from_src", "direction", "spread")
         )
+        ends, clues = link_ends(links), VerticalClues.of(shape.poses, logged.rotation, links)
+        ours = (shape.length[:, None] * _rotate(shape.poses.rotation[ends[:, 0]], direction))[strong]
+        theirs = np.diff(logged.centre[ends[strong]], axis=1)[:, 0]
+        placed = fit_placement(np.vstack([ours, -ours]), np.vstack([theirs, -theirs]), sigma_m, clues).enu_from_model
         sigma_rad = LINK_SIGMA_RAD * np.hypot(1.0, 3.0 * LEAST_SPREAD / np.maximum(spread, 1e-4))
-        return cls(link_ends(links), rotation, direction, sigma_rad, scale * shape.length, logged)
+        graph = cls(ends, relative, direction, sigma_rad, placed.scale * shape.length, shape.votes, logged)
+        return graph, placed.poses(shape.poses), placed.scale
 
     def ways(self, poses: CameraPose) -> Floats:
         """(m, 3) directions of the links in ENU."""
         return _rotate(poses.rotation[self.ends[:, 0]], self.direction)
 
-    def measure_noise(self, poses: CameraPose) -> float:
-        """The noise of the positions, m, from how far they are beside the directions of the links."""
-        ref_m, src_m = self.logged.centre[self.ends.T]
-        return 0.5 * float(np.nanmedian(np.linalg.norm(cross(src_m - ref_m, self.ways(poses)), axis=1)))
-
     def solve(self, poses: CameraPose, sigma_m: float) -> tuple[CameraPose, Floats]:
-        """The poses, and the error (m,) of each link in sigmas, if the positions have this sigma."""
+        """The poses, and the error (m,) of each link in sigmas, from rotations to start from and the positions' sigma."""
         photos, (ref, src) = np.arange(len(poses.centre)), self.ends.T
         order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
         known = np.flatnonzero(np.isfinite(self.logged.centre).all(axis=1))
         length_m, errors = self._lengths_m(sigma_m), np.zeros(len(ref))
         across_m = self.sigma_rad * length_m + 0.1 * sigma_m
+        # The positions are the differences to one more node, the origin.
+        ends = np.vstack([self.ends, np.column_stack([np.full_like(known, len(photos)), known])])
+        baselines_m = np.vstack([length_m[:, None] * self.ways(poses), self.logged.centre[known]])
+        sigmas_m = np.append(_LENGTH_SIGMA * length_m + across_m, np.full(len(known), sigma_m))
+        centres_m, _ = average_differences(ends, baselines_m, sigmas_m, np.append(self.votes, np.ones(len(known))))
+        poses = replace(poses, centre=centres_m[:-1] - centres_m[-1])
         for scale in np.maximum(ROBUST_SCALE, _WIDEST * 0.5 ** np.arange(_MOST_STEPS)):
             system, way = LinearSystem(units, order), self.ways(poses)
             along, along_m = way[:, :, None] * way[:, None, :], _LENGTH_SIGMA * length_m + across_m
@@ -147,7 +157,7 @@ class _PoseGraph:
             # A short link between two noisy positions may still be right.
             errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m))
             off = (poses.centre - self.logged.centre)[known] / sigma_m
-            _add_robustly(system, known[:, None], np.tile(np.eye(6)[3:] / sigma_m, (len(known), 1, 1)), off, scale)
+            _add_robustly(system, known[:, None], np.tile(np.eye(6)[3:] / sigma_m, (len(known), 1, 1)), off, ROBUST_SCALE)
             level = level_directions(poses.rotation, self.logged.rotation) @ poses.rotation.swapaxes(1, 2)
             rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
             _add_robustly(system, photos[:, None], rows / _TILT_SIGMA_RAD, level[:, :, 2] / _TILT_SIGMA_RAD, 1.0)

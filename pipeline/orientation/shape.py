@@ -19,6 +19,7 @@ from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
 from pipeline.orientation.links import Link
+from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
 
 # Of a link's rotation and direction, with a lens that is not calibrated.
@@ -42,29 +43,36 @@ class Shape:
     poses: CameraPose
     length: Floats  # (m,) of each baseline
     errors: Floats  # (m,) how far each link misses the poses, in sigmas
+    votes: Floats  # (m,) see `count_votes`; less for a link whose rotation disagrees
 
 
-def fit_shape(links: Sequence[Link]) -> Shape:
+def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> Shape:
     """The shape of a connected part, whose links count the photos from 0."""
     ends = link_ends(links)
     ref, src = ends.T
     rotation, relative = chain_rotations(ends, links), np.array([link.ref_from_src for link in links])
-    turned = np.zeros(len(links))
+    turned, votes = np.zeros(len(links)), count_votes(links, options)
     for is_convex in _schedule():
         turn = vector_from_rotation(rotation[ref] @ relative @ rotation[src].swapaxes(1, 2))
         turned = np.linalg.norm(turn, axis=1) / LINK_SIGMA_RAD
-        rotation = rotation_from_vector(_fit_differences(ends, turn, _weigh(turned, is_convex=is_convex))) @ rotation
-    trust = _weigh(turned, is_convex=False) ** -0.5
+        weights = votes * _weigh(turned, is_convex=is_convex)
+        rotation = rotation_from_vector(_fit_differences(ends, turn, weights)) @ rotation
+    votes *= _weigh(turned, is_convex=False)
     spread = np.maximum([link.spread for link in links], _LEAST_NEARNESS)
     length = np.ones(1)
     if len(links) > 1:
         pairs, ratios, sigmas = _compare_baselines(ends, links, spread)
-        length = np.exp(_average(pairs, ratios[:, None], sigmas * trust[pairs].max(axis=1))[0][:, 0])
+        length = np.exp(average_differences(pairs, ratios[:, None], sigmas, votes[pairs].min(axis=1) / sigmas)[0][:, 0])
     length /= np.median(length / spread)
     baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ref], [link.direction for link in links])
     sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
-    centre, shifted = _average(ends, baseline, sigma * trust)
-    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted * trust))
+    centre, shifted = average_differences(ends, baseline, sigma, votes)
+    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted), votes)
+
+
+def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
+    """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
+    return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
@@ -123,11 +131,14 @@ def _weigh(errors: Floats, *, is_convex: bool) -> Floats:
     return 1.0 / np.maximum(errors, 1.0) if is_convex else 1.0 / (1.0 + (errors / ROBUST_SCALE) ** 2)
 
 
-def _average(ends: Ints, differences: Floats, sigma: Floats) -> tuple[Floats, Floats]:
-    """As `_fit_differences`, but robust; also returns the errors (m,) in sigmas."""
+def average_differences(ends: Ints, differences: Floats, sigma: Floats, votes: Floats) -> tuple[Floats, Floats]:
+    """As `_fit_differences`, but robust; also returns the errors (m,) in sigmas.
+
+    An edge that disagrees with others pulls by its `votes` (m,), however precise it claims to be.
+    """
     values, errors = np.zeros(0), np.zeros(len(ends))
     for is_convex in _schedule():
-        values = _fit_differences(ends, differences, _weigh(errors, is_convex=is_convex) / sigma**2)
+        values = _fit_differences(ends, differences, votes * _weigh(errors, is_convex=is_convex) / sigma)
         errors = np.linalg.norm(values[ends[:, 1]] - values[ends[:, 0]] - differences, axis=1) / sigma
     return values, errors
 

@@ -46,7 +46,7 @@ _BY_LENS, _BY_CHANCE = 0.05, 0.8
 # A second look needs `_FEWEST_SEEDS` matches that fit an affine map, which shrinks areas to at least `_LEAST_AREA`.
 _FEWEST_SEEDS, _LEAST_AREA = 5, 0.08
 # A scene is flat if half of its points are this near to a plane, as a share of their distance.
-_FLAT_SHARE = 0.03
+_FLAT_SHARE = 0.06
 _Described = tuple[Floats, Singles]
 """Pixels (n, 2) and RootSIFT descriptors of features."""
 
@@ -261,19 +261,20 @@ def fit_link(
     if counts[best] < FEWEST_MATCHES:
         return None
     (inverse_range, error), pose = fits[best], poses[best]
-    kept, total = some[error < limit], round(counts[best] * len(rows) / len(some))
-    pixels = ref_px[kept].astype(np.float32), src_px[kept].astype(np.float32)
-    rays, of_ref = unit_vectors(one[error < limit]), inverse_range[error < limit]
+    good = np.flatnonzero(error < limit)
+    plane = _fit_plane(rays := unit_vectors(one[good]), inverse_range[good])
+    is_seen = ~(options.behind_plane * inverse_range[good] < rays @ plane) | (not plane.any())
+    good, rays, total = good[is_seen], rays[is_seen], round(np.count_nonzero(is_seen) * len(rows) / len(some))
+    pixels, of_ref = (ref_px[some[good]].astype(np.float32), src_px[some[good]].astype(np.float32)), inverse_range[good]
     of_src = of_ref / np.maximum(np.linalg.norm(rays - of_ref[:, None] * pose.centre, axis=1), 1e-9)
-    scene = float(np.median(of_ref)), np.column_stack([of_ref, of_src]).astype(np.float32), _fit_normal(rays, of_ref)
+    scene = float(np.median(of_ref)), np.column_stack([of_ref, of_src]).astype(np.float32), -unit_vectors(plane)
     return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
 
 
-def _fit_normal(rays: Floats, nearness: Floats) -> Floats:
-    """`Link.normal` from unit rays (n, 3). On a plane, their nearness (n,) is a linear function of them."""
-    plane = fit_most(rays, nearness, geman_mcclure, 3)
-    is_flat = np.median(np.abs(rays @ plane - nearness)) < _FLAT_SHARE * np.median(nearness)
-    return -unit_vectors(plane) * is_flat
+def _fit_plane(rays: Floats, nearness: Floats) -> Floats:
+    """(3,) whose product with unit rays (n, 3) is their nearness (n,); zero unless the scene is about flat."""
+    plane = fit_most(rays, nearness, geman_mcclure, 5)
+    return plane * (np.median(np.abs(rays @ plane - nearness)) < _FLAT_SHARE * np.median(nearness))
 
 
 def _move_like_neighbours(ref_px: Floats, src_px: Floats, fewest: int) -> Bools:

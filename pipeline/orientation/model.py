@@ -21,7 +21,7 @@ from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
 from pipeline.orientation.pose_graph import FREE_DISTANCE, LEAST_SHARE, fit_coarse_poses
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
-from pipeline.orientation.shape import count_votes
+from pipeline.orientation.shape import count_votes, drop_weak_shortcuts, find_far_links
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
 from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, split_parts
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
@@ -135,15 +135,17 @@ def fit_model(
 ) -> Orientation:
     """First poses, lenses and tie points from links."""
     names, focal_sigmas = list(log.logged_poses), dict[str, float]()
+    links = drop_weak_shortcuts(links, options)
     first, noise_m, fitting, undetermined, contradicting = _coarse_poses(log, links, options)
+    contradicting /= max(len(links), 1)
+    links, fitting = (_drop_far_links(some, names, first, options) for some in (links, fitting))
     try:
         if first:
             first, focal_sigmas = _adjust(context, replace(log, first_poses=first), fitting, noise_m, options)
     except np.linalg.LinAlgError:
         undetermined |= dict.fromkeys(first, "their matches do not determine it")
         first = {}
-    contradicting /= max(len(links), 1)
-    links = [link for link in links if names[link.ref] in first and names[link.src] in first]
+    links = [link for link in links if first]
     limits_rad = [options.link_error_px * pixel_size(log.cameras[name]) / log.cameras[name].focal_px for name in names]
     found = intersect_links(links, replace(log, first_poses=first))
     links = [points.link for points in found if points.error_rad < limits_rad[points.link.ref]]
@@ -159,6 +161,15 @@ def fit_model(
     return Orientation(
         flight, found, {}, False, placed.covariances, undetermined, focal_sigmas, placed.loose, contradicting
     )
+
+
+def _drop_far_links(
+    links: Sequence[Link], names: Sequence[str], first: Mapping[str, FirstPose], options: OrientationOptions
+) -> list[Link]:
+    """The links between photos with a first pose, without those that `find_far_links` finds."""
+    links = [link for link in links if names[link.ref] in first and names[link.src] in first]
+    centres = np.array([first[name].centre if name in first else np.zeros(3) for name in names])
+    return list(compress(links, ~find_far_links(links, centres, options))) if links else []
 
 
 def _place_parts(model: Flight, links: Sequence[Link], is_log_wrong: bool, options: OrientationOptions) -> Orientation:

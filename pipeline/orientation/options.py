@@ -20,6 +20,8 @@ class OrientationOptions:
     plenty_matches: float = rule(55, off=inf)
     # A match must share this many of its six neighbours in both photos. Chance matches may fit a pose, but not this.
     shared_neighbours: int = rule(3, off=0)
+    # A match is false if it is this many times as far as the plane of a flat scene: it is one module or row off.
+    behind_plane: float = rule(2.0, off=inf)
     # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
     plausible_pose: bool = rule(True, off=False)
     # A photo with fewer links than this is tried with more neighbours.
@@ -32,6 +34,8 @@ class OrientationOptions:
     similar_rounds: int = rule(4, off=0)
     # A link with fewer matches has less say, by their square. Equal modules or rows of crops give many such links.
     full_vote_matches: float = rule(100, off=1)
+    # A link with less than this share of the say of others at its photos is not trusted against them.
+    weak_share: float = rule(0.1, off=0.0)
     # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
     loose_share: float = rule(0.06, off=inf)
     # A link that misses the coarse poses by more sigmas is false.

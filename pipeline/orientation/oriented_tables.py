@@ -28,7 +28,6 @@ from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
-
 # A list of positions is of other photos if its errors exceed this share of its spread.
 _MOST_MISFIT = 0.5
 # With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.

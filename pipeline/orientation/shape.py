@@ -6,7 +6,7 @@ differences on a graph, so a link that does not agree around its loops loses its
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -14,7 +14,7 @@ from scipy.sparse import csr_matrix, identity
 from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
 from scipy.sparse.linalg import splu
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
@@ -73,6 +73,34 @@ def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) ->
 def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
     """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
     return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
+
+
+def drop_weak_shortcuts(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
+    """The links without those that only repeat what two much stronger ones say, and may be a module or a row off."""
+    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, float]]()
+    for link, vote in zip(links, votes, strict=True):
+        of_photo.setdefault(link.ref, {})[link.src] = of_photo.setdefault(link.src, {})[link.ref] = vote
+
+    def detour(ref: Mapping[int, float], src: Mapping[int, float]) -> float:
+        return max((min(ref[k], src[k]) for k in ref.keys() & src.keys()), default=0.0)
+
+    rows = zip(links, votes, strict=True)
+    return [link for link, vote in rows if vote >= options.weak_share * detour(of_photo[link.ref], of_photo[link.src])]
+
+
+def find_far_links(links: Sequence[Link], centres: Floats, options: OrientationOptions) -> Bools:
+    """(m,) links that see far beyond what much stronger ones see in both of their photos, under centres (n, 3).
+
+    Where the ground repeats along the baseline, a link that is some modules off fits the poses, but at a wrong depth.
+    """
+    ends, votes = link_ends(links), count_votes(links, options)
+    spread = np.maximum([link.spread for link in links], LEAST_SPREAD)
+    distance = np.linalg.norm(np.diff(centres[ends], axis=1)[:, 0], axis=1) / spread
+    is_far = np.zeros(ends.size, np.bool_)
+    for sides in rows_by_group(ends.ravel()).values():
+        own, seen = votes[sides // 2], distance[sides // 2]
+        is_far[sides] = seen / options.behind_plane > seen[own >= options.weak_share * own.max()].max()
+    return np.asarray(is_far.reshape(-1, 2).all(axis=1))
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:

@@ -52,7 +52,7 @@ _MANY_TWINS, _SOME_TWINS = 0.75, 0.5
 # A search is repeated, at most `_REPEATS` times, if a tenth of its matches lie `_OFF_LINE_PX` off its lines.
 _REPEATS, _OFF_LINE_PX = 2, 0.6
 # Largest ratio of 1 - correlation between the best place on a line and the next, after adding that of noise to both.
-_UNIQUE, _NOISE = 0.7, 0.02
+_UNIQUE, _UNIQUE_AMONG_TWINS, _NOISE = 0.7, 0.5, 0.02
 # Patches at half size that correlate less are other places.
 _LEAST_COARSE_CORRELATION = 0.6
 _LEAST_CORRELATION = 0.7
@@ -80,7 +80,7 @@ class TrackedPhoto:
     half: PhotoLevel  # at half the matching size
     fine: tuple[PhotoLevel, ...]  # at matching size, then larger ones
     corners: Floats  # (n, 2) px of the photo, one of each cell of a grid
-    twins: float  # share of corners with a similar place nearby; NaN if not measured
+    twins: float  # share of corners with a similar place nearby
     tie_points: Floats | None = None  # (m, 3) column, row and depth
 
 
@@ -114,9 +114,7 @@ class Tracker:
         half = levels[matched + 1]
         corners = self._find_corners(levels[matched], half) if is_ref else np.empty((0, 2))
         fine = tuple(level.blur() for level in (levels[matched::-1] if self.full_size else [levels[matched]]))
-        # Twins only matter to the optical flow, which photos with tie points seldom need.
-        twins = share_of_twins(half, corners) if tie_points is None else math.nan
-        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, twins, tie_points)
+        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, share_of_twins(half, corners), tie_points)
 
     def _find_corners(self, matched: PhotoLevel, half: PhotoLevel) -> Floats:
         strength = np.asarray(cv2.cornerMinEigenVal(half.image, 3), np.float32)
@@ -172,7 +170,7 @@ class Tracker:
             height_m = max(float(ref.pose.centre[2]) - self.ground_m, _LEAST_HEIGHT * self.scene_m)
             planes.insert(0, -ref.pose.rotation[2] / height_m)
         # The flow may be wrong by one panel or row everywhere.
-        if (share_of_twins(ref.half, ref.corners) if math.isnan(ref.twins) else ref.twins) > _MANY_TWINS:
+        if ref.twins > _MANY_TWINS:
             return
         predict = partial(
             CoarsePlaces.on_plane, (ref.small.image, src.small.image), (ref.camera, src.camera), pair.prior
@@ -225,7 +223,11 @@ class _Pair:
         pieces = (ref.pixels(corners), src.pixels(lines.place), lines.to_far * src.scale, lines.to_near * src.scale)
         warp = lines.warp * (src.scale[:, None] / ref.scale)
         places, best, second = search_lines(ref.image, src.image, *map(np.ascontiguousarray, (*pieces, warp)))
-        good = (best > _LEAST_COARSE_CORRELATION) & (1.0 + _NOISE - best < _UNIQUE * (1.0 + _NOISE - second))
+        good, ratio = best > _LEAST_COARSE_CORRELATION, (1.0 + _NOISE - best) / (1.0 + _NOISE - second)
+        if self.ref.twins > _MANY_TWINS:
+            # A twin wins by chance, or because the place itself lies outside the photo.
+            good &= (ratio < _UNIQUE_AMONG_TWINS) & self.src.camera.contains(lines.place + lines.to_near)
+        good &= ratio < _UNIQUE
         start = PatchFits.start(corners[good], src.full_pixels(places[good]), lines.warp[good])
         return self.judge(self._fit_patches(start, coarse=coarse))
 

@@ -15,19 +15,18 @@ from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.pair_fit import RelativePosePrior, fit_reweighted
 from pipeline.geometry.poses import CameraPose, MeasuredPose
-from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
-from pipeline.orientation.alignment import estimate_rotation
-from pipeline.orientation.links import Link
-from pipeline.orientation.options import ALL_RULES
-from pipeline.orientation.pose_graph import chain_rotations
+from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.placement import fit_placement, place_poses
 from pipeline.orientation.scene_distance import PairDistance, measure_points
+from pipeline.orientation.shape import chain_rotations
+from pipeline.orientation.vertical import VerticalClues
 from pipeline.refinement.pair.relative_pose import _agreement_limit, limit_leverage, poses_of_plane
 
 _FEWEST_ON_PLANE = 8
 # Poses farther from the log are ignored.
 _MOST_SIGMAS = 8.0
-_ROUNDS = 20
+_LARGEST_SIGMA_RAD = np.radians(10.0)
 # The first steps minimise the sum of the angles, which undoes a wrong link of the tree. Later ones ignore wrong links.
 _ABSOLUTE_STEPS, _ROBUST_STEPS = 20, 50
 _SMALL_RAD = np.radians(0.5)  # Smaller angles count as squares in the first steps
@@ -90,24 +89,23 @@ def align(part: Reconstruction, positions: Floats, sigma_m: float, logged: Float
     """
     if len(positions) < 2:
         return "too few of them overlap"
-    rotation, centres = _fit_similarity(part.centres, positions)
     log = CameraPose(np.full_like(part.rotations, np.nan) if logged is None else logged, positions)
-    largest_rad = np.radians(ALL_RULES.largest_attitude_sigma_deg)
-    found = estimate_rotation(CameraPose(rotation @ part.rotations, centres), log, sigma_m, largest_rad)
-    return found if isinstance(found, str) else Alignment(found[0] @ rotation, found[1])
+    fit = place_poses(CameraPose(part.rotations, part.centres), log, [], sigma_m)
+    if fit.scale_sigma > _LARGEST_SIGMA_RAD:
+        return "their positions are too close together"
+    if np.linalg.eigvalsh(fit.covariance)[-1] > _LARGEST_SIGMA_RAD**2:
+        return "their positions are on one line, and the rotation about it is unknown"
+    return Alignment(fit.enu_from_model.rotation, fit.covariance)
 
 
-def _fit_similarity(centres: Floats, positions: Floats) -> tuple[Floats, Floats]:
-    """The rotation from centres (n, 3) to positions (n, 3), and the moved centres; Umeyama with Cauchy's weights."""
-    weights = np.ones((len(centres), 1))
-    for _ in range(_ROUNDS):
-        ours, theirs = (points - np.sum(weights * points, axis=0) / weights.sum() for points in (centres, positions))
-        rotation = best_rotation(ours, weights * theirs)
-        turned = ours @ rotation.T
-        off = turned * np.sum(weights * turned * theirs) / max(np.sum(weights * ours**2), 1e-18) - theirs
-        distance_m = np.linalg.norm(off, axis=1, keepdims=True)
-        weights = 1.0 / (1.0 + (distance_m / max(2.0 * float(np.median(distance_m)), 1e-6)) ** 2)
-    return rotation, positions + off
+def align_baselines(seen: Floats, logged_m: Floats, sigma_rad: Floats, rotations: Floats, logged: Floats) -> Floats:
+    """Turns the rotations (n, 3, 3) of cameras so that the directions (m, 3) of their baselines fit the logged ones.
+
+    `sigma_rad` (m,) belongs to the directions; `logged` (n, 3, 3) are the logged rotations, NaN if unknown.
+    """
+    ours, theirs = (np.vstack([ways, -ways]) for ways in (seen, unit_vectors(logged_m)))
+    clues = VerticalClues.of(CameraPose(rotations, np.zeros((len(rotations), 3))), logged, [])
+    return fit_placement(ours, theirs, float(np.median(sigma_rad)), clues).enu_from_model.rotation @ rotations
 
 
 def fit_minimal_samples(rays: MatchRays, prior: RelativePosePrior, rows: Ints, noise_factor: float) -> Floats:

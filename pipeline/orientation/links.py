@@ -103,7 +103,8 @@ class Link:
     ref_from_src: Floats  # (3, 3)
     direction: Floats  # (3,) unit vector from ref to src, on the axes of ref
     spread: float  # Baseline over the median distance of the scene
-    nearness: Singles = field(default_factory=lambda: np.zeros((0, 2), np.float32))  # (n, 2) the same, from ref and src
+    # (n, 2) baseline over the depth of each match, in ref and in src
+    nearness: Singles = field(default_factory=lambda: np.zeros((0, 2), np.float32))
     # (3,) unit normal of the scene on the axes of ref, towards the camera; zero unless the scene is about flat
     normal: Floats = field(default_factory=lambda: np.zeros(3))
 
@@ -266,13 +267,14 @@ def fit_link(
     is_seen = ~(options.behind_plane * inverse_range[good] < rays @ plane) | (not plane.any())
     good, rays, total = good[is_seen], rays[is_seen], round(np.count_nonzero(is_seen) * len(rows) / len(some))
     pixels, of_ref = (ref_px[some[good]].astype(np.float32), src_px[some[good]].astype(np.float32)), inverse_range[good]
-    of_src = of_ref / np.maximum(np.linalg.norm(rays - of_ref[:, None] * pose.centre, axis=1), 1e-9)
-    scene = float(np.median(of_ref)), np.column_stack([of_ref, of_src]).astype(np.float32), -unit_vectors(plane)
+    depths = np.column_stack([rays[:, 2], (rays - of_ref[:, None] * pose.centre) @ pose.rotation[:, 2]])
+    nearness = (of_ref[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
+    scene = float(np.median(of_ref)), nearness, -unit_vectors(plane)
     return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
 
 
 def _fit_plane(rays: Floats, nearness: Floats) -> Floats:
-    """(3,) whose product with unit rays (n, 3) is their nearness (n,); zero unless the scene is about flat."""
+    """(3,) whose product with unit rays (n, 3) is their inverse range (n,); zero unless the scene is about flat."""
     plane = fit_most(rays, nearness, geman_mcclure, 5)
     return plane * (np.median(np.abs(rays @ plane - nearness)) < _FLAT_SHARE * np.median(nearness))
 

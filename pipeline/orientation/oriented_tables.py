@@ -107,8 +107,7 @@ def orient_tables(
     def orient_rows() -> Orientation:
         now = tables()
         now["frames"] = remove_geoid_slope(now["frames"]).take(order)
-        _check_log(found := orient(work, Flight.from_tables(now, images), options), source, options)
-        return found
+        return orient(work, Flight.from_tables(now, images), options)
 
     found, overruled = orient_rows(), []
     if separate_turned_photos(rows, lenses, judge_log(found, options)):
@@ -118,6 +117,7 @@ def orient_tables(
         if changed := revise_lenses(rows, lenses, found, options):
             overruled += changed
             found = orient_rows()
+    _check_log(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
     if placement and placement.by is PlacedBy.NOTHING:
         origin = None

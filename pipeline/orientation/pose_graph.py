@@ -66,7 +66,9 @@ def fit_coarse_poses(
     if not fit.scale_sigma < options.largest_scale_sigma:
         placed = replace(place_poses(shape.poses, logged, links).enu_from_model, scale=FREE_DISTANCE)
     everywhere = np.ones(len(logged.centre), np.bool_)
-    free = CoarsePoses(placed.poses(shape.poses), shape.errors < options.false_link_sigmas, everywhere, 0, placed.scale)
+    free = CoarsePoses(
+        placed.poses(shape.poses), (shape.errors < options.false_link_sigmas) & shape.rigid, everywhere, 0, placed.scale
+    )
     baseline, votes = np.diff(logged.centre[ends], axis=1)[:, 0], shape.votes
     if not np.any(known := np.isfinite(baseline).all(axis=1)):
         return free
@@ -157,7 +159,9 @@ class _PoseGraph:
             # A short link between two noisy positions may still be right.
             errors = np.hypot(turned, shifted * across_m / np.hypot(across_m, sigma_m))
             off = (poses.centre - self.logged.centre)[known] / sigma_m
-            _add_robustly(system, known[:, None], np.tile(np.eye(6)[3:] / sigma_m, (len(known), 1, 1)), off, ROBUST_SCALE)
+            _add_robustly(
+                system, known[:, None], np.tile(np.eye(6)[3:] / sigma_m, (len(known), 1, 1)), off, ROBUST_SCALE
+            )
             level = level_directions(poses.rotation, self.logged.rotation) @ poses.rotation.swapaxes(1, 2)
             rows = np.concatenate([cross(level, np.array([0.0, 0.0, 1.0])), np.zeros_like(level)], axis=2)
             _add_robustly(system, photos[:, None], rows / _TILT_SIGMA_RAD, level[:, :, 2] / _TILT_SIGMA_RAD, 1.0)

@@ -14,9 +14,10 @@ from scipy.sparse import csr_matrix, identity
 from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
 from scipy.sparse.linalg import splu
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.geometry.groups import label_components, rows_by_group
 from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.robust_fit import fit_most, huber
 from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
@@ -28,8 +29,10 @@ LINK_SIGMA_RAD = np.radians(2.0)
 ROBUST_SCALE = 2.5
 # Steps with Huber's loss, which has one minimum, and then with Cauchy's, which ignores false links.
 _HUBER_STEPS, _CAUCHY_STEPS = 10, 5
-# Sigma of the ratio of two baselines, as a share: from the points that both see, or else if the scene is equally far.
-_RATIO_SIGMA, _FLAT_SIGMA = 0.03, 0.3
+# Sigma of the ratio of two baselines, as a share: from the planes of a flat scene, and from the points that both see.
+_RATIO_SIGMAS, _PLANE_PIXELS = (0.1, 0.03), 9
+# Otherwise their scenes are taken to be equally far.
+_GUESSED_SIGMA = 0.3
 _FEWEST_SHARED = 3
 # Sigma of a baseline as a vector, as a share of its length.
 _BASELINE_SIGMA = 0.08
@@ -44,6 +47,7 @@ class Shape:
     length: Floats  # (m,) of each baseline
     errors: Floats  # (m,) how far each link misses the poses, in sigmas
     votes: Floats  # (m,) see `count_votes`; less for a link whose rotation disagrees
+    rigid: Bools  # (m,) links whose lengths are measured against most others, and not guessed
 
 
 def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> Shape:
@@ -59,15 +63,16 @@ def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) ->
         rotation = rotation_from_vector(_fit_differences(ends, turn, weights)) @ rotation
     votes *= _weigh(turned, is_convex=False)
     spread = np.maximum([link.spread for link in links], _LEAST_NEARNESS)
-    length = np.ones(1)
+    length, rigid = np.ones(1), np.ones(1, np.bool_)
     if len(links) > 1:
         pairs, ratios, sigmas = _compare_baselines(ends, links, spread)
         length = np.exp(average_differences(pairs, ratios[:, None], sigmas, votes[pairs].min(axis=1) / sigmas)[0][:, 0])
+        rigid = _find_rigid(ends, pairs, sigmas)
     length /= np.median(length / spread)
     baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ref], [link.direction for link in links])
     sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
     centre, shifted = average_differences(ends, baseline, sigma, votes)
-    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted), votes)
+    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted), votes, rigid)
 
 
 def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
@@ -133,21 +138,50 @@ def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tup
     found = []
     for sides in rows_by_group(ends.ravel()).values():
         rows, seen = sides // 2, [links[side // 2].seen_from(is_ref=side % 2 == 0) for side in sides.tolist()]
-        features, column = np.unique(np.concatenate([pixels @ (1.0, 1.0j) for pixels, _ in seen]), return_inverse=True)
-        table = np.full((len(rows), len(features) + 1), np.nan)
-        nearness = np.concatenate([values for _, values in seen])
-        table[np.repeat(np.arange(len(rows)), [len(values) for _, values in seen]), column] = nearness
-        table = np.log(np.where(table > _LEAST_NEARNESS, table, np.nan))
         one, other = np.triu_indices(len(rows), 1)
-        ratios = np.sort(table[other] - table[one], axis=1)
-        shared = np.count_nonzero(np.isfinite(ratios), axis=1)
         pairs = np.column_stack([rows[one], rows[other]])
-        narrow = spread[pairs].min(axis=1)
-        is_tied = (shared >= _FEWEST_SHARED) & (narrow > LEAST_SPREAD)
-        ratio = np.where(is_tied, ratios[np.arange(len(one)), shared // 2], np.diff(np.log(spread[pairs]))[:, 0])
-        found.append((pairs, ratio, np.where(is_tied, _RATIO_SIGMA, _FLAT_SIGMA)))
+        ratio, sigma = np.diff(np.log(spread[pairs]))[:, 0], np.full(len(one), _GUESSED_SIGMA)
+        is_wide = spread[pairs].min(axis=1) > LEAST_SPREAD
+        for table, its_sigma in zip(
+            _tabulate_nearness(seen, [links[row].normal.any() for row in rows]), _RATIO_SIGMAS, strict=True
+        ):
+            ratios = np.sort(table[other] - table[one], axis=1)
+            shared = np.count_nonzero(np.isfinite(ratios), axis=1)
+            is_tied = is_wide & (shared >= _FEWEST_SHARED)
+            ratio[is_tied], sigma[is_tied] = ratios[np.arange(len(one)), shared // 2][is_tied], its_sigma
+        found.append((pairs, ratio, sigma))
     pairs, ratio, sigma = map(np.concatenate, zip(*found, strict=True))
     return pairs, ratio, sigma
+
+
+def _tabulate_nearness(seen: Sequence[tuple[Singles, Singles]], is_flat: Sequence[bool]) -> tuple[Floats, Floats]:
+    """The logarithm of the nearness (k, p) in the k links of a photo, NaN where unknown: at some pixels amid all
+    matches, by the plane of each link that has one; and at the matches themselves."""
+    features, column = np.unique(np.concatenate([pixels @ (1.0, 1.0j) for pixels, _ in seen]), return_inverse=True)
+    at_matches, on_planes = np.full((len(seen), len(features) + 1), np.nan), np.full((len(seen), _PLANE_PIXELS), np.nan)
+    row = np.repeat(np.arange(len(seen)), [len(values) for _, values in seen])
+    at_matches[row, column] = np.concatenate([values for _, values in seen])
+    for k in np.flatnonzero(is_flat):
+        some = features[np.linspace(0, len(features) - 1, _PLANE_PIXELS).astype(np.int64)]
+        plane = fit_most(
+            np.column_stack([seen[k][0], np.ones(len(seen[k][0]))]), seen[k][1].astype(np.float64), huber, 2
+        )
+        on_planes[k] = plane[0] * some.real + plane[1] * some.imag + plane[2]
+    on_planes, at_matches = (
+        np.log(np.where(table > _LEAST_NEARNESS, table, np.nan)) for table in (on_planes, at_matches)
+    )
+    return on_planes, at_matches
+
+
+def _find_rigid(ends: Ints, pairs: Ints, sigmas: Floats) -> Bools:
+    """(m,) links between the photos of the largest set in which all lengths are known against each other."""
+    count = int(ends.max()) + 1
+    # Two links of one photo are sides of a triangle if a third joins their other ends.
+    four = np.sort(ends[pairs].reshape(-1, 4), axis=1)
+    outer = four[np.count_nonzero(four[:, :, None] == four[:, None], axis=2) == 1].reshape(-1, 2)
+    is_tied = (sigmas < _GUESSED_SIGMA) | np.isin(outer @ (count, 1), np.sort(ends, axis=1) @ (count, 1))
+    label = label_components(pairs[is_tied], len(ends))
+    return np.isin(ends, ends[label == np.argmax(np.bincount(label))]).all(axis=1)
 
 
 def _schedule() -> Iterator[bool]:

@@ -73,6 +73,11 @@ def _scene_distances(links: Iterable[Link], centres: Floats) -> Floats:
     return distances_m[np.isfinite(distances_m)]
 
 
+def _is_in_loop(linked: Sequence[set[int]], ref: int, src: int) -> bool:
+    """Whether a link is part of a loop of three or four photos."""
+    return any(k in linked[src] or linked[k] & linked[src] - {ref} for k in linked[ref] - {src})
+
+
 @dataclass(slots=True)
 class ViewGraph:
     """The links between the photos of a flight, as far as they are known."""
@@ -124,7 +129,7 @@ class ViewGraph:
         weak = np.flatnonzero(degree < self.options.enough_links).tolist()
         self._try(SMALL_FEATURES, ((k, other) for k in weak for other in near[k][0][:_MORE].tolist()))
         left = _LARGE_PER_FLIGHT + int(_LARGE_SHARE * len(near))
-        while self.options.second_look and (pairs := self._find_bridges(near)[:left]):
+        while self.options.second_look and (pairs := self._find_bridges(near, is_held=has_good_log)[:left]):
             self._try(LARGE_FEATURES, pairs)
             left -= len(pairs)
 
@@ -145,11 +150,7 @@ class ViewGraph:
         ]
         ranked = rank_similar(descriptors, _AMONG)
         for number in range(self.options.similar_rounds):
-            linked: list[set[int]] = [set() for _ in ranked]
-            for ref, src in self.links:
-                linked[ref].add(src)
-                linked[src].add(ref)
-            pairs = []
+            linked, pairs = self._linked(), []
             for k, (others, votes) in enumerate(ranked):
                 # Every other round skips the neighbours of neighbours, and so closes long loops.
                 new = (
@@ -187,17 +188,30 @@ class ViewGraph:
             near[k] = others[order], some_m[order]
         return near
 
-    def _find_bridges(self, near: Sequence[tuple[Ints, Floats]]) -> list[tuple[int, int]]:
-        """For each part, large ones first, the most promising new pair that may join it to a larger one."""
-        part = label_parts(self.links.values(), len(near))
+    def _find_bridges(self, near: Sequence[tuple[Ints, Floats]], *, is_held: bool) -> list[tuple[int, int]]:
+        """For each part, large ones first, the most promising new pair that may join it to a larger one.
+
+        Unless positions hold the parts, a single link does not join them: it leaves their sizes open.
+        """
+        linked = self._linked()
+        firm = (link for (ref, src), link in self.links.items() if is_held or _is_in_loop(linked, ref, src))
+        part = label_parts(firm, len(near))
         size, found = np.bincount(part)[part], dict[int, list[tuple[float, tuple[int, int]]]]()
         for k in np.argsort(-size, kind="stable").tolist():
             others, apart_m = near[k]
             for row in np.flatnonzero((part[others] != part[k]) & (size[others] >= size[k]))[:_NEAREST]:
                 pair = max(k, int(others[row])), min(k, int(others[row]))
-                if (LARGE_FEATURES, pair) not in self._tried:
+                if (LARGE_FEATURES, pair) not in self._tried and pair not in self.links:
                     found.setdefault(part[k], []).append((apart_m[row], pair))
         return list(dict.fromkeys(min(some)[1] for some in found.values()))
+
+    def _linked(self) -> list[set[int]]:
+        """For each photo those that it has a link with."""
+        linked: list[set[int]] = [set() for _ in self.photos]
+        for ref, src in self.links:
+            linked[ref].add(src)
+            linked[src].add(ref)
+        return linked
 
     def _extract(self, extractor: LinkFeatures, indices: Iterable[int]) -> None:
         new = [self.photos[k] for k in indices if (extractor, k) not in self._extracted]

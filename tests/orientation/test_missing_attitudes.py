@@ -13,10 +13,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from pipeline.flight import measured_poses_from_table
-from pipeline.geometry.arrays import Floats
-from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import enu_from_cam, gimbal_error_axes, rotation_from_vector, vector_from_rotation
-from pipeline.orientation.alignment import estimate_rotation
+from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.simulation.flight import Trajectory, frame_id
 from pipeline.simulation.site import ORIGIN
 from tests.support.files.photo_files import exif_block, write_photo
@@ -91,30 +88,6 @@ def test_a_photo_of_another_place_gets_a_reason(survey: tuple[Path, Trajectory],
     rows = ingest(photos).rows("frames")
     assert [row["usable"] for row in rows] == [True] * FRAMES + [False]
     assert "too few matches with other photos" in rows[-1]["problem"]
-
-
-def estimate_for_strip(yaw_deg: float, first_off_m: float = 0.0) -> tuple[Floats, Floats] | str:
-    """A straight flight to the north that looks down, but is rolled by 20 deg; with yaw 0, the image top is forward."""
-    places = np.column_stack([np.zeros(12), 10.0 * np.arange(12), np.full(12, 60.0)])
-    rotations = np.tile(enu_from_cam(np.radians(yaw_deg), np.radians(-90.0), 0.0), (12, 1, 1))
-    logged = CameraPose(np.full_like(rotations, np.nan), np.random.default_rng(1).normal(places, 0.05))
-    logged.centre[0] += first_off_m
-    rolled = CameraPose(rotation_from_vector(np.radians([0.0, 20.0, 0.0])) @ rotations, places)
-    return estimate_rotation(rolled, logged, 0.3, np.radians(10.0))
-
-
-@pytest.mark.parametrize("first_off_m", [0.0, 40.0])
-def test_a_level_camera_gives_the_rotation_about_a_single_strip(first_off_m: float) -> None:
-    turn, covariance = estimate_for_strip(0.0, first_off_m)
-    assert np.degrees(vector_from_rotation(turn)) == pytest.approx([0.0, -20.0, 0.0], abs=0.5)
-    # The assumption that the camera is level is worth a few degrees.
-    east, north, up = np.degrees(np.sqrt(np.diag(covariance)))
-    assert 3.0 < north < 6.0
-    assert max(east, up) < 1.0
-
-
-def test_a_single_strip_with_a_camera_turned_to_the_side_is_refused() -> None:
-    assert "on one line" in estimate_for_strip(90.0)
 
 
 @pytest.mark.real

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import TypeVar
@@ -11,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
 from pipeline.geometry.poses import (
@@ -223,6 +224,15 @@ def select(values: Mapping[str, Value], names: Iterable[str]) -> dict[str, Value
 def frames_of_pairs(pairs: Iterable[FramePair]) -> list[str]:
     """The frames of some pairs, each once."""
     return list(dict.fromkeys(frame for pair in pairs for frame in (pair.ref, pair.src)))
+
+
+def capture_order(frames: pa.Table) -> Ints:
+    """The rows of `frames` by time, and else by name; 9 comes before 10."""
+    times, names = frames.column("time").cast(pa.int64()).to_pylist(), frames.column("frame_id").to_pylist()
+    padded = [re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name) for name in names]
+    return np.array(
+        sorted(range(len(names)), key=lambda k: (times[k] is None, times[k], padded[k], names[k])), np.int64
+    )
 
 
 def numpy_column(table: pa.Table, name: str) -> AnyArray:

@@ -23,10 +23,9 @@ from pipeline.georeferencing.stream_extraction import extract_stream_images, ext
 from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.fixed_content import find_fixed_content
-from pipeline.orientation.log_checks import suggest_mount
+from pipeline.orientation.log_checks import PositionSource, suggest_mount
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import (
-    PositionSource,
     admit_without_attitude,
     admit_without_position,
     orient_tables,

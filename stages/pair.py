@@ -16,7 +16,7 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import Distances, IngestFacts, MeasuredScene, PairFacts, require
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
-from pipeline.flight import Flight, numpy_column
+from pipeline.flight import Flight, capture_order, numpy_column
 from pipeline.orientation.scene_extent import (
     ASSUMED_ABOVE_GROUND_M,
     SceneExtent,
@@ -48,7 +48,7 @@ def run(config: PairConfig, context: Context) -> str:
     """Checks all candidate pairs and writes `pairs`."""
     frames = context.read("frames")
     usable = frames.filter(frames.column("usable"))
-    usable = usable.take(pc.sort_indices(usable, sort_keys=[("time", "ascending"), ("frame_id", "ascending")]))
+    usable = usable.take(capture_order(usable))
     start = add_orientation(context, Flight.from_tables({"frames": usable, "cameras": context.read("cameras")}))
     given_m = None if config.above_ground_m == "auto" else float(config.above_ground_m)
     scene = find_scene(usable, start, context.facts_of(IngestFacts).scene or MeasuredScene(), given_m)

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
-from pipeline.flight import numpy_columns
+from pipeline.flight import capture_order, numpy_columns
 from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
 from pipeline.images import pattern_search as search
 from pipeline.images.cache import read_luminance
@@ -67,7 +67,8 @@ def find_fixed_content(
 
     `folder` is `images` of the run, and gets the files.
     """
-    usable = frames.filter(frames.column("usable")).sort_by([("time", "ascending"), ("frame_id", "ascending")])
+    usable = frames.filter(frames.column("usable"))
+    usable = usable.take(capture_order(usable))
     names, cameras = (np.array(usable.column(name).to_pylist()) for name in ("frame_id", "camera_id"))
     centres_m = numpy_columns(usable, ("east_m", "north_m", "up_m"))
     sigmas_m = np.nan_to_num(numpy_columns(usable, ("own_sigma_east_m", "own_sigma_north_m")))

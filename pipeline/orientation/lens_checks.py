@@ -11,8 +11,9 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_parameters
+from pipeline.orientation.first_adjustment import DOWNWARD, is_nadir
 from pipeline.orientation.log_checks import SOURCE, LogVerdict
-from pipeline.orientation.model import DOWNWARD, Orientation, is_nadir
+from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
 from pipeline.refinement.flight.focal_length import is_determined

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any
 
 import numpy as np
 from scipy.spatial.transform import Rotation
 
+from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import pluralize
 from pipeline.flight import camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
@@ -26,6 +28,8 @@ from pipeline.georeferencing.log_streams import Mount
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.vertical import tilt_errors
+from pipeline.readers.photos.dji_tags import PositionTrust
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 SOURCE = "matches between photos"
 # A wrong value is off by more than `_WRONG_SIGMAS` sigmas; a position also by `_TIMES_USUAL` median errors of all.
@@ -38,7 +42,25 @@ OWN_SIGMA_RAD = np.radians(0.5)
 _POSITION_SHARE = 0.03
 # The same of all positions together, if all come from the photos. They then hold the model in place, but not its shape.
 _MODEL_SHARE = 0.003
+# A list of positions is of other photos if its errors exceed this share of its spread.
+_MOST_MISFIT = 0.5
+# With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.
+_FAR_SHARE = 0.2
 _POSITION = ("east_m", "north_m", "up_m")
+
+
+class PositionSource(Enum):
+    """How the photos got their positions. It says how sure it is that these belong to them."""
+
+    TAGS = auto()
+    LIST = auto()  # By the names of the photos
+    TIMED_LOG = auto()
+
+    @classmethod
+    def of(cls, records: Sequence[PhotoRecord]) -> PositionSource:
+        """The least sure source of any photo."""
+        logged = [record for record in records if record.trust is PositionTrust.NAMED_FILE]
+        return cls.TIMED_LOG if any(record.timing for record in logged) else cls.LIST if logged else cls.TAGS
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +83,28 @@ class LogVerdict:
         """By how many quarter turns the pixels seem to be rotated clockwise; 0 if that does not explain the error."""
         turns = rotation_from_vector(np.outer(np.arange(4) * 0.5 * np.pi, (0.0, 0.0, 1.0))) @ self.logged_from_true
         return int(np.argmax(np.trace(turns, axis1=1, axis2=2) > 1.0 + 2.0 * np.cos(_WRONG_RAD)))
+
+
+def check_positions(found: Orientation, source: PositionSource, options: OrientationOptions) -> None:
+    """Raises an error if the positions are those of other photos."""
+    first, logged, loose = found.flight.first_poses, found.flight.logged_poses, found.loose
+    if source is PositionSource.TAGS or found.contradicting <= options.other_flight_share:
+        return
+    off = np.array([np.linalg.norm(at.centre - logged[name].centre) / at.distance_m for name, at in first.items()])
+    # Single wrong positions say nothing against the log as a whole, and a wrong lens also makes links contradict it.
+    is_near = len(off) and np.nanquantile(off, 0.9, method="lower") <= _FAR_SHARE
+    is_noisy = (
+        source is PositionSource.LIST and loose and np.isfinite(loose.scale_sigma) and loose.misfit < _MOST_MISFIT
+    )
+    if not (is_near or is_noisy):
+        raise MissingInformationError(
+            "E-ORIENT-01",
+            "the logged positions do not belong to these photos",
+            found=f"in {100.0 * found.contradicting:.0f} % of the overlaps, the photos move otherwise than the log",
+            expected="the positions at which the photos were taken",
+            hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
+            "ingest.clock_offset_s",
+        )
 
 
 def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> dict[str, LogVerdict]:

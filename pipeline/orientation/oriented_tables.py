@@ -4,49 +4,45 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
-from enum import Enum, auto
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import ModelPlacement, PlacedBy
 from pipeline.engine.work import Work
-from pipeline.flight import REPLACED, Flight, camera_pose_row, remove_geoid_slope
+from pipeline.flight import REPLACED, Flight, camera_pose_row, capture_order, remove_geoid_slope
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.vertical_datums import LOCAL
 from pipeline.georeferencing.ingest_tables import sigma_columns
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
-from pipeline.orientation.log_checks import LogVerdict, correct_frame, judge_log, list_overruled
+from pipeline.orientation.log_checks import (
+    LogVerdict,
+    PositionSource,
+    check_positions,
+    correct_frame,
+    judge_log,
+    list_overruled,
+)
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.scene_distance import combine_pairs
-from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
-# A list of positions is of other photos if its errors exceed this share of its spread.
-_MOST_MISFIT = 0.5
-# With the log of another flight, a tenth of the photos end further from it than this share of the scene's distance.
-_FAR_SHARE = 0.2
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
-
-
-class PositionSource(Enum):
-    """How the photos got their positions. It says how sure it is that these belong to them."""
-
-    TAGS = auto()
-    LIST = auto()  # By the names of the photos
-    TIMED_LOG = auto()
-
-    @classmethod
-    def of(cls, records: Sequence[PhotoRecord]) -> PositionSource:
-        """The least sure source of any photo."""
-        logged = [record for record in records if record.trust is PositionTrust.NAMED_FILE]
-        return cls.TIMED_LOG if any(record.timing for record in logged) else cls.LIST if logged else cls.TAGS
+# The facts of ingest that change if nothing places the model.
+_LOCAL_FACTS: Mapping[str, Any] = {
+    "world": LOCAL_WORLD,
+    "origin": None,
+    "map_datum": None,
+    "conversion": None,
+    "height_datum": LOCAL,
+    "height_datum_why": "nothing places the model",
+    "position_sources": {},
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +94,7 @@ def orient_tables(
     Raises an error if the positions are those of other photos, or if the photos match but none gets a pose.
     """
     rows, lenses = frames.to_pylist(), {row["camera_id"]: row for row in cameras.to_pylist()}
-    order = pc.sort_indices(frames, sort_keys=[("time", "ascending"), ("frame_id", "ascending")])
+    order = capture_order(frames)
 
     def tables() -> dict[str, pa.Table]:
         used = sorted({row["camera_id"] for row in rows} & lenses.keys())
@@ -117,17 +113,16 @@ def orient_tables(
         if changed := revise_lenses(rows, lenses, found, options):
             overruled += changed
             found = orient_rows()
-    _check_log(found, source, options)
+    check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
+    facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
     if placement and placement.by is PlacedBy.NOTHING:
-        origin = None
-        for row in rows:
-            row.update(dict.fromkeys(_PLACE), height_datum=LOCAL)
-    for row in rows:
-        if verdict := verdicts.get(row["frame_id"]):
-            correct_frame(row, verdict, found, origin)
+        origin, facts = None, facts | _LOCAL_FACTS
+        rows = [row | dict.fromkeys(_PLACE) | {"height_datum": LOCAL} for row in rows]
+    for row in (row for row in rows if row["frame_id"] in verdicts):
+        correct_frame(row, verdicts[row["frame_id"]], found, origin)
     _leave_out_unoriented(rows, problems, found)
-    facts: dict[str, Any] = {
+    facts |= {
         "scene": combine_pairs([one.distance for one in found.links if one.distance]),
         "overruled": [*list_overruled(verdicts), *overruled],
         "orientation": {
@@ -137,35 +132,8 @@ def orient_tables(
             "overlaps": len(found.links),
         },
     }
-    if placement:
-        facts["placement"] = placement.to_json()
-    if placement and placement.by is PlacedBy.NOTHING:
-        facts |= {"world": LOCAL_WORLD, "origin": None, "map_datum": None, "height_datum": LOCAL}
-        facts |= {"height_datum_why": "nothing places the model", "position_sources": {}, "conversion": None}
     warnings = warn_of_heights(rows, lenses, found)
     return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
-
-
-def _check_log(found: Orientation, source: PositionSource, options: OrientationOptions) -> None:
-    """Raises an error if the positions are those of other photos."""
-    first, logged, loose = found.flight.first_poses, found.flight.logged_poses, found.loose
-    if source is PositionSource.TAGS or found.contradicting <= options.other_flight_share:
-        return
-    off = np.array([np.linalg.norm(at.centre - logged[name].centre) / at.distance_m for name, at in first.items()])
-    # Single wrong positions say nothing against the log as a whole, and a wrong lens also makes links contradict it.
-    is_near = len(off) and np.nanquantile(off, 0.9, method="lower") <= _FAR_SHARE
-    is_noisy = (
-        source is PositionSource.LIST and loose and np.isfinite(loose.scale_sigma) and loose.misfit < _MOST_MISFIT
-    )
-    if not (is_near or is_noisy):
-        raise MissingInformationError(
-            "E-ORIENT-01",
-            "the logged positions do not belong to these photos",
-            found=f"in {found.contradicting:.0%} of the overlapping pairs, the photos show another movement than the log",
-            expected="the positions at which the photos were taken",
-            hint="use the log of this flight, or none; if it is the right one, set the camera's clock: "
-            "ingest.clock_offset_s",
-        )
 
 
 def _describe_placement(found: Orientation) -> ModelPlacement | None:

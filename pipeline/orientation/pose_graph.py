@@ -66,16 +66,14 @@ def fit_coarse_poses(
     if not fit.scale_sigma < options.largest_scale_sigma:
         placed = replace(place_poses(shape.poses, logged, links).enu_from_model, scale=FREE_DISTANCE)
     everywhere = np.ones(len(logged.centre), np.bool_)
-    free = CoarsePoses(
-        placed.poses(shape.poses), (shape.errors < options.false_link_sigmas) & shape.rigid, everywhere, 0, placed.scale
-    )
+    free = CoarsePoses(placed.poses(shape.poses), shape.fitting, everywhere, 0, placed.scale)
     baseline, votes = np.diff(logged.centre[ends], axis=1)[:, 0], shape.votes
     if not np.any(known := np.isfinite(baseline).all(axis=1)):
         return free
     # What repeats gives false links with few matches, and these may be the most. So only strong ones judge the log.
     strong = known & (votes >= np.quantile(votes[known], 0.25, weights=votes[known], method="inverted_cdf"))
     graph, held, distance_m = _PoseGraph.start(links, shape, logged, strong, sigma_m)
-    errors, noise_m, least_m = shape.errors, np.inf, max(sigma_m, LEAST_SHARE * distance_m)
+    errors, noise_m, least_m = np.zeros(len(links)), np.inf, max(sigma_m, LEAST_SHARE * distance_m)
     for _ in range(_ROUNDS * (distance_m > 0.0)):
         # From how far the positions are beside the directions of the links; this does not depend on their lengths.
         beside_m = np.linalg.norm(cross(baseline, graph.ways(held)), axis=1)
@@ -132,7 +130,7 @@ class _PoseGraph:
         return _rotate(poses.rotation[self.ends[:, 0]], self.direction)
 
     def solve(self, poses: CameraPose, sigma_m: float) -> tuple[CameraPose, Floats]:
-        """The poses, and the error (m,) of each link in sigmas, from rotations to start from and the positions' sigma."""
+        """The poses, and the error (m,) of each link in sigmas. Only the rotations of `poses` are the start."""
         photos, (ref, src) = np.arange(len(poses.centre)), self.ends.T
         order, units = elimination_order(photos, self.ends, len(photos)), dict.fromkeys(photos.tolist(), np.ones(6))
         known = np.flatnonzero(np.isfinite(self.logged.centre).all(axis=1))

@@ -6,7 +6,7 @@ differences on a graph, so a link that does not agree around its loops loses its
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -45,9 +45,8 @@ class Shape:
 
     poses: CameraPose
     length: Floats  # (m,) of each baseline
-    errors: Floats  # (m,) how far each link misses the poses, in sigmas
     votes: Floats  # (m,) see `count_votes`; less for a link whose rotation disagrees
-    rigid: Bools  # (m,) links whose lengths are measured against most others, and not guessed
+    fitting: Bools  # (m,) links that agree with the poses, and whose lengths are measured against the others
 
 
 def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> Shape:
@@ -72,7 +71,21 @@ def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) ->
     baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ref], [link.direction for link in links])
     sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
     centre, shifted = average_differences(ends, baseline, sigma, votes)
-    return Shape(CameraPose(rotation, centre), length, np.hypot(turned, shifted), votes, rigid)
+    errors = np.hypot(turned, shifted)
+    fitting = _agree_in_groups(ends, count_votes(links, options), errors < options.false_link_sigmas, options)
+    return Shape(CameraPose(rotation, centre), length, votes, fitting & rigid)
+
+
+def _agree_in_groups(ends: Ints, votes: Floats, fitting: Bools, options: OrientationOptions) -> Bools:
+    """(m,) fitting links, without the weak ones between two groups of photos if most of these do not fit.
+
+    Among many false links, some agree by chance.
+    """
+    group = label_components(ends[votes >= options.weak_share], int(ends.max()) + 1)
+    one, other = np.sort(group[ends], axis=1).T
+    between = np.unique(one * len(group) + other, return_inverse=True)[1]
+    share = np.bincount(between, fitting) / np.bincount(between)
+    return np.asarray(fitting & ((one == other) | (share[between] >= options.agreeing_share)))
 
 
 def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
@@ -80,32 +93,27 @@ def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
     return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
 
 
-def drop_weak_shortcuts(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
-    """The links without those that only repeat what two much stronger ones say, and may be a module or a row off."""
-    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, float]]()
-    for link, vote in zip(links, votes, strict=True):
-        of_photo.setdefault(link.ref, {})[link.src] = of_photo.setdefault(link.src, {})[link.ref] = vote
+def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
+    """The links without weak ones that may be some modules or rows off, and that strong ones speak against.
 
-    def detour(ref: Mapping[int, float], src: Mapping[int, float]) -> float:
-        return max((min(ref[k], src[k]) for k in ref.keys() & src.keys()), default=0.0)
-
-    rows = zip(links, votes, strict=True)
-    return [link for link, vote in rows if vote >= options.weak_share * detour(of_photo[link.ref], of_photo[link.src])]
-
-
-def find_far_links(links: Sequence[Link], centres: Floats, options: OrientationOptions) -> Bools:
-    """(m,) links that see far beyond what much stronger ones see in both of their photos, under centres (n, 3).
-
-    Where the ground repeats along the baseline, a link that is some modules off fits the poses, but at a wrong depth.
+    Such a link only repeats what two strong ones say. Or it claims a nearer view than strong links of both photos have,
+    and would then have more matches than these.
     """
-    ends, votes = link_ends(links), count_votes(links, options)
-    spread = np.maximum([link.spread for link in links], LEAST_SPREAD)
-    distance = np.linalg.norm(np.diff(centres[ends], axis=1)[:, 0], axis=1) / spread
-    is_far = np.zeros(ends.size, np.bool_)
-    for sides in rows_by_group(ends.ravel()).values():
-        own, seen = votes[sides // 2], distance[sides // 2]
-        is_far[sides] = seen / options.behind_plane > seen[own >= options.weak_share * own.max()].max()
-    return np.asarray(is_far.reshape(-1, 2).all(axis=1))
+    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, tuple[float, float]]]()
+    for link, vote in zip(links, votes, strict=True):
+        for own, other in ((link.ref, link.src), (link.src, link.ref)):
+            of_photo.setdefault(own, {})[other] = vote, link.spread
+
+    def is_doubtful(link: Link, vote: float) -> bool:
+        ref, src = (
+            {k: spread for k, (other, spread) in of_photo[own].items() if options.weak_share * other > vote}
+            for own in (link.ref, link.src)
+        )
+        return bool(ref.keys() & src.keys()) or min(max(at.values(), default=0.0) for at in (ref, src)) > max(
+            link.spread, 0.0
+        )
+
+    return [link for link, vote in zip(links, votes, strict=True) if not is_doubtful(link, vote)]
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
@@ -155,8 +163,10 @@ def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tup
 
 
 def _tabulate_nearness(seen: Sequence[tuple[Singles, Singles]], is_flat: Sequence[bool]) -> tuple[Floats, Floats]:
-    """The logarithm of the nearness (k, p) in the k links of a photo, NaN where unknown: at some pixels amid all
-    matches, by the plane of each link that has one; and at the matches themselves."""
+    """Two tables (k, p) of the logarithm of the nearness in the k links of a photo, NaN where unknown.
+
+    The first is at a few pixels, by the plane of each link that has one; the second is at the matches themselves.
+    """
     features, column = np.unique(np.concatenate([pixels @ (1.0, 1.0j) for pixels, _ in seen]), return_inverse=True)
     at_matches, on_planes = np.full((len(seen), len(features) + 1), np.nan), np.full((len(seen), _PLANE_PIXELS), np.nan)
     row = np.repeat(np.arange(len(seen)), [len(values) for _, values in seen])

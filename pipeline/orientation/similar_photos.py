@@ -31,8 +31,7 @@ def rank_similar(descriptors: Sequence[Bytes], most: int) -> list[tuple[Ints, Fl
     photo = np.repeat(np.arange(count), [len(some) for some in descriptors])
     if len(photo):
         values = np.concatenate([some for some in descriptors if len(some)])
-        for rows in rows_by_group(_assign_words(values)).values():
-            votes.append(_vote(root_sift(values[rows]), photo[rows]))
+        votes += [_vote(root_sift(values[rows]), photo[rows]) for rows in rows_by_group(_assign_words(values)).values()]
     one, other = np.hstack(votes)
     table = coo_array((np.ones(len(one)), (one, other)), shape=(count, count)).tocsr()
     table = (table + table.T).tocsr()
@@ -48,20 +47,18 @@ def _assign_words(descriptors: Bytes) -> Ints:
     sample = root_sift(descriptors[:: _WORD_SIZE // _SAMPLES])
     words = sample[::_SAMPLES].copy()
     for _ in range(_ROUNDS):
-        np.add.at(words, _nearest_words(sample, words), sample)
+        np.add.at(words, _find_nearest(descriptors[:: _WORD_SIZE // _SAMPLES], words), sample)
         words /= np.maximum(np.linalg.norm(words, axis=1, keepdims=True), 1e-9)
-    return _nearest_words(descriptors, words)
+    return _find_nearest(descriptors, words)
 
 
-def _nearest_words(descriptors: Bytes | Singles, words: Singles) -> Ints:
-    blocks = (descriptors[start : start + _BLOCK] for start in range(0, len(descriptors), _BLOCK))
-    return np.concatenate(
-        [np.argmax((root_sift(one) if one.dtype == np.uint8 else one) @ words.T, 1) for one in blocks]
-    )
+def _find_nearest(descriptors: Bytes, words: Singles) -> Ints:
+    blocks = (root_sift(descriptors[start : start + _BLOCK]) for start in range(0, len(descriptors), _BLOCK))
+    return np.concatenate([np.argmax(block @ words.T, axis=1) for block in blocks])
 
 
 def _vote(descriptors: Singles, photo: Ints) -> Ints:
-    """(2, m) photos that vote for each other, from the RootSIFT descriptors (n, d) of one word and their photos (n,)."""
+    """(2, m) photos that vote for each other, from RootSIFT descriptors (n, d) of one word and their photos (n,)."""
     votes = []
     for start in range(0, len(photo), _BLOCK):
         own = photo[start : start + _BLOCK]

@@ -1,0 +1,130 @@
+"""Adjusts coarse poses and lenses to the matches of the links, with the bundle adjustment of `refine`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.engine.work import Work
+from pipeline.flight import FirstPose, Flight, FramePair
+from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geometry.cameras import LENS_PARAMETERS
+from pipeline.geometry.matches import MatchRays
+from pipeline.geometry.poses import PoseSigmas
+from pipeline.geometry.rotations import look_straight_down
+from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.options import OrientationOptions
+from pipeline.orientation.pose_graph import LEAST_SHARE
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
+from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
+from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.focal_length import is_determined
+from pipeline.refinement.sparse_cholesky import LinearSystem
+
+# Sigma of a match, in pixels of the small image.
+_SIGMA_PX = 0.7
+_TRACKS, _SHARD = 80, 24
+# The robust scale of the adjustment starts at `_WIDEST` sigmas. It ends at a step or a gain per photo of `_DONE`.
+_WIDEST, _DONE = 40.0, 0.5
+# Factor by which matches overstate what they know of a lens: their errors are alike in all photos.
+_INFLATION = 10.0
+# A camera looks down if the cosine of its tilt is higher.
+DOWNWARD = 0.9
+
+
+def adjust_first_poses(
+    context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
+) -> tuple[dict[str, FirstPose], dict[str, float]]:
+    """The first poses and lenses after a bundle adjustment of the links, and the sigmas of the focal lengths.
+
+    `noise_m` is that of each frame's logged position. Positions that the first poses replace only keep the gauge.
+    """
+    priors, cameras, sigmas, first = {}, {}, {}, {}
+    for name, pose in log.first_poses.items():
+        logged, misplaced = log.logged_poses[name], pose.replaced[2]
+        own = PoseSigmas(np.full(3, pose.distance_m if misplaced else noise_m[name]), np.zeros(3))
+        priors[name] = replace(logged, rotation=pose.rotation, centre=(pose if misplaced else logged).centre, own=own)
+        # Small features do not show a rolling shutter.
+        cameras[name] = replace(pose.camera, readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
+        sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
+    flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
+    problem = BundleProblem.from_flight(flight, _track_shards(context, log, links), run=context.map_each)
+    rotations = np.array([log.logged_poses[name].rotation for name in priors])
+    (state, focal), lenses = _solve(problem, rotations, options), problem.lenses
+    adjusted = lenses.adjusted_cameras(state.lens)
+    for k, (name, pose) in enumerate(log.first_poses.items()):
+        camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)
+        first[name] = replace(pose, rotation=state.placed.rotation[k], centre=state.placed.centre[k], camera=camera)
+    return first, dict(zip(first, focal[lenses.of_frame].tolist(), strict=True))
+
+
+def is_nadir(first: Floats, logged: Floats) -> bool:
+    """Whether cameras (n, 3, 3) look straight down. A wrong lens tilts first rotations, so the log counts too."""
+    return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > DOWNWARD))
+
+
+def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) -> tuple[AdjustmentState, Floats]:
+    """Adjusts with the given focal lengths, then frees those that are guessed or that the photos determine.
+
+    `logged` are the logged rotations (n, 3, 3). Also returns the sigmas (c,) of the focal lengths; infinite if held.
+    """
+    lenses, focals = problem.lenses, slice(None, None, len(LENS_PARAMETERS))
+    given, sigma, state = lenses.focal_sigmas, lenses.sigma.copy(), problem.start()
+    # Steps are measured in sigmas of the positions, which says little if these are missing.
+    done = _DONE * (1.0 if np.mean(problem.measured) > 0.25 else LEAST_SHARE)
+
+    def free_focals(is_free: Bools) -> BundleProblem:
+        sigma[focals] = GUESSED_FOCAL_SIGMA * is_free
+        inflation = _INFLATION if is_free.any() else 1.0
+        return replace(problem, lenses=replace(lenses, sigma=sigma.copy()), inflation=inflation)
+
+    def focal_shares(some: BundleProblem, unknowns: Floats) -> Floats:
+        values = np.full(len(sigma), np.inf)
+        values[some.lenses.unknown] = np.abs(unknowns)
+        return values[focals] / (1.0 + state.lens[focals])
+
+    def focal_sigmas(some: BundleProblem, of_matches: LinearSystem) -> Floats:
+        return focal_shares(some, np.sqrt(np.diag(some.covariances(state, of_matches).block(some.key_of_lens))))
+
+    held = free_focals(np.zeros(len(given), np.bool_))
+    covariances = held.covariances(state, held.solve(state, _WIDEST, done, least_gain=_DONE * held.n_frames))
+    # The photos may contradict the given distortion, as those of a fisheye do.
+    sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))
+    is_free = (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
+    own = lenses.of_frame == np.arange(len(given))[:, None]
+    if np.any(is_open := ~is_free & [not is_nadir(state.placed.rotation[rows], logged[rows]) for rows in own]):
+        free = free_focals(is_free | is_open)
+        of_matches = free.linearise_matches(state, ROBUST_SCALE)
+        # A given focal length is as uncertain as the step that the photos ask for.
+        step = focal_shares(free, free.linear_step(state, of_matches)[free.key_of_lens])
+        is_free |= is_determined(focal_sigmas(free, of_matches), np.minimum(step, GUESSED_FOCAL_SIGMA))
+    if not is_free.any() and factors.max() == 1.0:
+        return state, np.full(len(given), np.inf)
+    free = free_focals(is_free)
+    least_gain = _DONE * max(1.0, 0.1 * free.n_frames)
+    return state, focal_sigmas(free, free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
+
+
+def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[TrackShard]:
+    """The tracks of each frame with a first pose: its features with their matches in all linked photos."""
+    names, number = list(log.logged_poses), {name: k for k, name in enumerate(log.first_poses)}
+    by_ref: dict[str, list[Link]] = {name: [] for name in number}
+    for link in links:
+        by_ref[names[link.ref]].append(link)
+        swapped = replace(link, ref=link.src, src=link.ref, ref_px=link.src_px, src_px=link.ref_px)
+        by_ref[names[link.src]].append(swapped)
+    no_rays = MatchRays(*np.empty((3, 0, 3)))
+
+    def inliers(link: Link) -> PairInliers:
+        pair, camera = FramePair("", names[link.ref], names[link.src]), log.cameras[names[link.src]]
+        covariance = np.tile([1.0, 0.0, 1.0], (len(link.ref_px), 1)) * (_SIGMA_PX * pixel_size(camera)) ** 2
+        pixels = link.ref_px.astype(np.float64), link.src_px.astype(np.float64)
+        return PairInliers(pair, link.n_matches, *pixels, no_rays, camera.focal_px, covariance)
+
+    listed, shards = list(by_ref.values()), []
+    for start in range(0, len(listed), _SHARD):
+        tracks = [build_tracks([*map(inliers, some)], number, _TRACKS) for some in listed[start : start + _SHARD]]
+        shards.append(TrackShard.of(tracks, context.scratch / f"{start}.tracks"))
+    return shards

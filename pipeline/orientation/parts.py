@@ -1,0 +1,150 @@
+"""The connected parts of a flight: their coarse poses, and where they lie once they are adjusted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import compress
+
+import numpy as np
+
+from pipeline.flight import FirstPose, Flight, select
+from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.poses import CameraPose
+from pipeline.orientation.links import Link
+from pipeline.orientation.options import OrientationOptions
+from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
+from pipeline.orientation.pose_graph import FREE_DISTANCE, fit_coarse_poses
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
+
+# Share of the positions' common error that changes during a flight.
+_DRIFT_SHARE = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class CoarseParts:
+    """The start of the first adjustment."""
+
+    poses: Mapping[str, FirstPose]  # By frame
+    noise_m: Mapping[str, float]  # Of the logged positions, by frame
+    links: Sequence[Link]  # Between these frames
+    fitting: Sequence[Link]  # Those of them that agree with the poses
+    undetermined: Mapping[str, str]  # Why other linked frames have no pose
+    contradicting: float  # Share of the links that contradict the logged positions
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedParts:
+    """The first poses in the frame of the map."""
+
+    poses: Mapping[str, FirstPose]
+    covariances: Mapping[str, Floats]  # See `Orientation`
+    undetermined: Mapping[str, str]
+    loose: PlacementFit | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """Connected photos."""
+
+    rows: Ints  # (n,) their indices in the flight
+    names: Sequence[str]
+    links: Sequence[Link]  # They count the photos of the part from 0
+    logged: CameraPose
+
+
+def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -> CoarseParts:
+    """The coarse poses of all parts of a flight."""
+    poses, noise_m, undetermined = dict[str, FirstPose](), dict[str, float](), dict[str, str]()
+    kept, fitting, contradicting, sigma_m = list[Link](), list[Link](), 0, _position_sigma(log)
+    for part in _split(log, links):
+        if not any(link.spread > LEAST_SPREAD for link in part.links):
+            undetermined |= dict.fromkeys(part.names, "the camera did not move between the photos")
+            continue
+        found, ends = fit_coarse_poses(part.links, part.logged, sigma_m, options), link_ends(part.links)
+        contradicting += found.n_contradicting
+        posed = np.unique(ends[found.fitting])
+        in_flight = [
+            replace(link, ref=ref, src=src)
+            for link, (ref, src) in zip(part.links, part.rows[ends].tolist(), strict=True)
+        ]
+        kept += compress(in_flight, np.isin(ends, posed).all(axis=1))
+        fitting += compress(in_flight, found.fitting)
+        for k in posed.tolist():
+            name, replaced = part.names[k], (True, True, bool(found.misplaced[k]))
+            pose = found.poses.rotation[k], found.poses.centre[k], log.cameras[name], found.distance_m
+            poses[name], noise_m[name] = FirstPose(*pose, replaced), found.noise_m
+    share = contradicting / max(len(links), 1)
+    return CoarseParts(select(poses, log.logged_poses), noise_m, kept, fitting, undetermined, share)
+
+
+def place_parts(
+    model: Flight, links: Sequence[Link], options: OrientationOptions, *, is_log_wrong: bool
+) -> PlacedParts:
+    """Places each part of the first poses by its positions; or the largest by nothing, if that keeps more photos."""
+    parts = sorted(_split(model, links), key=lambda part: -len(part.rows))
+    first, sigma_m = [select(model.first_poses, part.names) for part in parts], _position_sigma(model)
+    fits = [
+        place_poses(stack_poses(own), one.logged, one.links, sigma_m) for own, one in zip(first, parts, strict=True)
+    ]
+    kept = {k: fit for k, fit in enumerate(fits) if fit.scale_sigma < options.largest_scale_sigma}
+    is_posed = has_pose(stack_poses(model.logged_poses)) & (not is_log_wrong)
+    for k in kept:
+        is_posed[parts[k].rows] = True
+    gains = [np.count_nonzero(~is_posed[part.rows]) for part in parts]
+    why = "the photos that it overlaps have no positions, or these are too close together"
+    if max(gains, default=0) > np.count_nonzero(is_posed):
+        k, why = int(np.argmax(gains)), "it is not linked to the largest part of the photos"
+        kept = {k: _place_freely(first[k], parts[k])}
+    poses = {name: move_pose(pose, fit.enu_from_model) for k, fit in kept.items() for name, pose in first[k].items()}
+    covariances = {name: fit.covariance for k, fit in kept.items() for name in first[k]}
+    undetermined = {name: why for part in parts for name in part.names if name not in poses}
+    loose = [fit for k, fit in kept.items() if k == min(kept) and _is_loose(select(poses, first[k]), fit, options)]
+    return PlacedParts(select(poses, model.logged_poses), covariances, undetermined, next(iter(loose), None))
+
+
+def _is_loose(poses: Mapping[str, FirstPose], fit: PlacementFit, options: OrientationOptions) -> bool:
+    """Whether the positions of a placed part are too few or too noisy to hold its photos."""
+    distance_m = np.median([pose.distance_m for pose in poses.values()])
+    is_held = np.mean([not pose.replaced[2] for pose in poses.values()]) >= 0.5
+    return bool(np.isinf(fit.scale_sigma) or not is_held or fit.noise_m.max() > options.loose_share * distance_m)
+
+
+def _place_freely(first: Mapping[str, FirstPose], part: _Part) -> PlacementFit:
+    """The placement without a unit: the middle of the cameras is one distance of the scene above the origin."""
+    levelled = place_poses(poses := stack_poses(first), part.logged, part.links)
+    scale = FREE_DISTANCE / float(np.median([pose.distance_m for pose in first.values()]))
+    turned = replace(levelled.enu_from_model, scale=scale)
+    shift = np.array([0.0, 0.0, FREE_DISTANCE]) - turned.points(poses.centre).mean(axis=0)
+    return replace(levelled, enu_from_model=replace(turned, shift=shift))
+
+
+def move_pose(pose: FirstPose, moved: Similarity) -> FirstPose:
+    """A first pose in another frame."""
+    new = moved.poses(pose)
+    return replace(pose, rotation=new.rotation, centre=new.centre, distance_m=moved.scale * pose.distance_m)
+
+
+def stack_poses(poses: Mapping[str, CameraPose]) -> CameraPose:
+    """Poses by frame as one of n."""
+    listed = poses.values()
+    return CameraPose(np.array([pose.rotation for pose in listed]), np.array([pose.centre for pose in listed]))
+
+
+def has_pose(logged: CameraPose) -> Bools:
+    """(n,) whether the log has both rotation and position."""
+    return np.asarray(np.isfinite(logged.rotation[:, 0] + logged.centre).all(axis=1))
+
+
+def _position_sigma(log: Flight) -> float:
+    """The usual sigma of a logged position against its neighbours, m."""
+    sigmas_m = [np.hypot(at.own.position_m, _DRIFT_SHARE * at.common.position_m) for at in log.logged_poses.values()]
+    return float(np.median(sigmas_m))
+
+
+def _split(log: Flight, links: Sequence[Link]) -> Iterator[_Part]:
+    names, logged = list(log.logged_poses), stack_poses(log.logged_poses)
+    for rows, some in split_parts(links, len(names)):
+        ends = np.searchsorted(rows, link_ends(some)).tolist()
+        local = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(some, ends, strict=True)]
+        yield _Part(rows, [names[k] for k in rows], local, CameraPose(logged.rotation[rows], logged.centre[rows]))

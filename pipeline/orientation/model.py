@@ -61,7 +61,8 @@ def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) 
     links = [link for _, link in sorted(graph.links.items())]
     found = fit_model(context, log, links, options)
     misled, votes = [_is_misled(link, names, found.flight.first_poses) for link in links], count_votes(links, options)
-    if votes @ misled > options.misled_share * votes.sum():
+    # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
+    if found.loose or votes @ misled > options.misled_share * votes.sum():
         found = _fit_with_first_lenses(context, log, links, found, options)
     return replace(found, undecoded=undecoded)
 
@@ -80,7 +81,8 @@ def _fit_with_first_lenses(
     given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
     lenses = {given[name]: pose.camera for name, pose in before.flight.first_poses.items()}
     better = replace(log, cameras={name: lenses.get(camera, camera) for name, camera in given.items()})
-    photos = ViewGraph.of(context, better).photos
+    # Where two poses explain flat ground, the one near the first poses wins.
+    photos = ViewGraph.of(context, replace(better, logged_poses=before.flight.start_poses())).photos
     jobs = [(photos[link.ref], photos[link.src], link) for link in links]
     refitted = [link for some in context.map(refit_links, jobs, shard=_SHARD, label="overlaps") for link in some]
     found = fit_model(context, better, refitted, options)

@@ -15,6 +15,7 @@ from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
 from pipeline.orientation.pose_graph import FREE_DISTANCE, fit_coarse_poses
+from pipeline.orientation.shape import count_votes
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
 
 # Share of the positions' common error that changes during a flight.
@@ -60,6 +61,9 @@ def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -
     for part in _split(log, links):
         if not any(link.spread > LEAST_SPREAD for link in part.links):
             undetermined |= dict.fromkeys(part.names, "the camera did not move between the photos")
+            continue
+        if len(part.links) == 1 < len(links) and count_votes(part.links, options)[0] < options.weak_share:
+            undetermined |= dict.fromkeys(part.names, "too few matches with other photos")
             continue
         found, ends = fit_coarse_poses(part.links, part.logged, sigma_m, options), link_ends(part.links)
         contradicting += found.n_contradicting

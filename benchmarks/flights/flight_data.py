@@ -22,6 +22,7 @@ import yaml
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
+from benchmarks.flights import euroc_scan
 from benchmarks.flights.kitti_scans import write_kitti_reference
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -29,6 +30,9 @@ CACHE = PROJECT / "flights"
 SIZE_LIMIT_BYTES = 4 << 20
 _SERVER = "https://github.com"
 _KITTI = "KITTI_SAMPLE/ODOMETRY"
+_AOS = "AOS for Own Projects/data/open_field"
+# Height of the take-off in the terrain model.
+_AOS_TAKE_OFF_M = 281.99
 
 
 class FlightDataError(Exception):
@@ -48,6 +52,9 @@ class PublicFlight:
     # Writes NAME/reference, for `score`. It gets a reader of the repository's files, the photos and that folder.
     reference: Callable[[Callable[[str], bytes], Path, Path], None] | None = None
     pattern: str = "*"  # Of the names of the photos, if the folder has other images too
+    name_suffix: str = ""  # Is removed from the stem of each photo's name
+    # Repository and commit that `convert` and `reference` read, if not those of the photos.
+    other_files: tuple[str, str] | None = None
 
 
 def convert_swindale(read: Callable[[str], str], out: Path) -> None:
@@ -100,6 +107,41 @@ def convert_village(read: Callable[[str], str], out: Path) -> None:
     lens = read("config.cfg").partition("Camera.Paraments=[")[2].partition("]")[0]
     width, height, fx, fy, cx, cy = map(float, lens.split(","))
     write_camera(out, int(width), int(height), [fx, 0.0, cx, 0.0, fy, cy, 0.0, 0.0, 1.0])
+
+
+def convert_euroc(read: Callable[[str], str], out: Path) -> None:
+    """Writes trajectory.txt, the camera's poses without the repeated lines, and camera.yaml."""
+    lines = dict.fromkeys(read(euroc_scan.TRAJECTORY).splitlines())
+    (out / "trajectory.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
+    write_camera(out, *euroc_scan.SIZE_PX, euroc_scan.MATRIX.ravel().tolist(), euroc_scan.DISTORTION)
+
+
+def convert_aos(read: Callable[[str], str], out: Path) -> None:
+    """Writes camera.yaml, positions.csv, and attitudes.csv: the same with the heading and a camera that looks down."""
+    lines = [line.split() for line in read(f"{_AOS}/log/GPSLog.log").splitlines()]
+    # After the date, the time and the level of logging. Other lines are headings and waypoints.
+    fixes = [line[3:] for line in lines if len(line) == 7 and "." in line[3]]
+    rows = [
+        (f"{number}.png", latitude, longitude, f"{float(height) + _AOS_TAKE_OFF_M:.3f}", heading, "-90", "0")
+        for number, (latitude, longitude, height, heading) in enumerate(fixes, 1)
+    ]
+    header = ("image", "latitude", "longitude", "altitude", "yaw_deg", "pitch_deg", "roll_deg")
+    _write_csv(out / "positions.csv", header[:4], (row[:4] for row in rows))
+    _write_csv(out / "attitudes.csv", header, rows)
+    # The authors' calibration, in CAM/Undistort.py.
+    matrix = [417.8933, 0.0, 344.4168, 0.0, 526.2962, 206.0617, 0.0, 0.0, 1.0]
+    write_camera(out, 640, 480, matrix, (-0.2536, 0.0649, 0.0, 0.0, 0.0))
+
+
+def write_aos_reference(read: Callable[[str], bytes], _photos: Path, out: Path) -> None:
+    """Copies Upper Austria's terrain model as terrain.tif: cells of 0.5 m in EPSG:31255."""
+    out.mkdir()
+    (out / "terrain.tif").write_bytes(read(f"{_AOS}/DEM/dem.tif"))
+
+
+def convert_copr(read: Callable[[str], str], out: Path) -> None:
+    """Copies gcp_list.txt, with its one wrong mark."""
+    (out / "gcp_list.txt").write_bytes(read("gcp_list.txt").encode())
 
 
 def write_camera(
@@ -161,6 +203,31 @@ FLIGHTS = {
     "village": PublicFlight(
         "zdzhaoyong/phantom3-village-kfs", "74c060f4fd02007b487ff2e829ff95d4c8e4f1fc", "rgb", 406, convert_village
     ),
+    "euroc": PublicFlight(
+        "pablopalafox/photometricBA",
+        "8cbd86b3b1c801d3612c656c74400505fc156621",
+        "data/euroc_V1",
+        100,
+        convert_euroc,
+        euroc_scan.write_euroc_reference,
+        pattern="*_0.jpg",
+        name_suffix="_0",
+        other_files=("HyHuang1995/gmmloc", "08eb28140b100bd9f6c796b9d365f9a45fa560c2"),
+    ),
+    "aos": PublicFlight(
+        "JKU-ICG/AOS",
+        "34719a3093a4eddd7d01a6665aa13e1dc81de030",
+        f"{_AOS}/images",
+        90,
+        convert_aos,
+        write_aos_reference,
+    ),
+    "caliterra": PublicFlight(
+        "OpenDroneMap/odm_data_caliterra", "bec3dc7296e90aacb3930eb9df8061849fbfe0d0", "images", 75
+    ),
+    "copr": PublicFlight(
+        "OpenDroneMap/odm_data_copr", "97cd18478ca1885f5713a11bf98d4bf96308b399", "images", 41, convert_copr
+    ),
 }
 
 
@@ -193,20 +260,23 @@ def _git(clone: Path, *arguments: str) -> bytes:
     return done.stdout
 
 
-def _find_clone(flight: PublicFlight, clones: Path) -> Path:
-    owner, name = flight.repository.split("/")
+def _find_clone(repository: str, clones: Path) -> Path:
+    owner, name = repository.split("/")
     places = (f"{owner}/{name}", f"{owner}+{name}", f"{owner}+{name}/repo", name)
     for place in places:
         if (clones / place / ".git").exists() or (clones / place / "HEAD").is_file():
             return clones / place
-    raise FlightDataError(f"no clone of {flight.repository} in {clones}; expected one of {', '.join(places)}")
+    raise FlightDataError(f"no clone of {repository} in {clones}; expected one of {', '.join(places)}")
 
 
-def _download(flight: PublicFlight, server: str, clone: Path) -> Path:
-    clone.mkdir()
+def _clone(repository: str, commit: str, clones: Path | None, server: str, scratch: str) -> Path:
+    """The clone in `clones` if that folder is given, or else a download into `scratch`."""
+    if clones:
+        return _find_clone(repository, clones)
+    clone = Path(tempfile.mkdtemp(dir=scratch))
     _git(clone, "init", "--bare")
-    _git(clone, "remote", "add", "origin", f"{server}/{flight.repository}")
-    _git(clone, "fetch", "--depth=1", f"--filter=blob:limit={SIZE_LIMIT_BYTES}", "origin", flight.commit)
+    _git(clone, "remote", "add", "origin", f"{server}/{repository}")
+    _git(clone, "fetch", "--depth=1", f"--filter=blob:limit={SIZE_LIMIT_BYTES}", "origin", commit)
     return clone
 
 
@@ -220,7 +290,7 @@ def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
         _, _, blob, name = entry.split(maxsplit=3)
         path = PurePosixPath(name)
         if blob in small and path.suffix.lower() in (".jpg", ".png") and path.match(flight.pattern):
-            photos[name] = blob
+            photos[path.stem.removesuffix(flight.name_suffix) + path.suffix] = blob
     return photos
 
 
@@ -237,7 +307,7 @@ def lay_out(flight: PublicFlight, out: Path, clones: Path | None = None, server:
         raise FlightDataError(f"{out} is incomplete or from another source; delete it")
     out.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
-        clone = _find_clone(flight, clones) if clones else _download(flight, server, Path(scratch, "clone"))
+        clone = _clone(flight.repository, flight.commit, clones, server, scratch)
         photos = _small_photos(flight, clone)
         if len(photos) != flight.photos:
             raise FlightDataError(f"{clone} has {len(photos)} photos below 4 MiB; expected {flight.photos}")
@@ -245,12 +315,13 @@ def lay_out(flight: PublicFlight, out: Path, clones: Path | None = None, server:
         (new / "photos").mkdir(parents=True)
         for name, blob in photos.items():
             (new / "photos" / name).write_bytes(_git(clone, "cat-file", "blob", blob))
+        commit = flight.commit
+        if flight.other_files:
+            clone, commit = _clone(*flight.other_files, clones, server, scratch), flight.other_files[1]
         if flight.convert:
-            flight.convert(lambda path: _git(clone, "show", f"{flight.commit}:{path}").decode("utf-8-sig"), new)
+            flight.convert(lambda path: _git(clone, "show", f"{commit}:{path}").decode("utf-8-sig"), new)
         if flight.reference:
-            flight.reference(
-                lambda path: _git(clone, "show", f"{flight.commit}:{path}"), new / "photos", new / "reference"
-            )
+            flight.reference(lambda path: _git(clone, "show", f"{commit}:{path}"), new / "photos", new / "reference")
         (new / "source.txt").write_text(source, encoding="utf-8")
         new.rename(out)
     return True
@@ -263,7 +334,7 @@ def lay_out_pairs(out: Path, clones: Path | None = None, server: str = _SERVER) 
     out.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
         source, new = PAIRS_SOURCE, Path(scratch, "pairs")
-        clone = _find_clone(source, clones) if clones else _download(source, server, Path(scratch, "clone"))
+        clone = _clone(source.repository, source.commit, clones, server, scratch)
         for name, (photos, truth) in PAIRS.items():
             (new / name).mkdir(parents=True)
             for folder, files in ((photos, "im0.png im1.png calib.txt"), (truth, "disp0GT.pfm mask0nocc.png")):

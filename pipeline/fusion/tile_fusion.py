@@ -11,8 +11,15 @@ import pyarrow as pa
 from scipy.spatial import cKDTree
 
 from pipeline.depth.checks import JUMP
-from pipeline.fusion.covariances import error_factors, error_sources, group_covariances, mean_covariances
+from pipeline.fusion.covariances import (
+    difference_covariances,
+    error_factors,
+    error_sources,
+    group_covariances,
+    mean_covariances,
+)
 from pipeline.fusion.depth_observations import DepthObservations, compact_rows
+from pipeline.fusion.drift import DRIFT_OPTIONS, DriftOptions, find_drifting_points, flight_directions
 from pipeline.fusion.observations import FusionInputs, split_into_strips
 from pipeline.fusion.point_tracks import assign_tracks, best_of_each_pair, check_tracks
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
@@ -266,6 +273,7 @@ class FusionLimits:
     voxel_m: float  # Edge of cubes that keep only their best point, m; 0 keeps all points
     tile_m: int  # Edge of a tile, m
     most_observations: int = 350_000  # In memory at once, at about 1 kB each; a fuller tile is fused in strips
+    drift: DriftOptions | None = DRIFT_OPTIONS  # None leaves drifting surfaces their quality
 
 
 @dataclass(frozen=True, slots=True)
@@ -340,7 +348,10 @@ def _fuse_strip(
         counts[name] = int((left & wrong).sum())
         left &= ~wrong
     rows = np.flatnonzero(left)
-    points = _table(scene, joined.observed, merged, rows, tile)
+    doubtful = _is_doubtful(joined.observed, merged.best, merged.n_pairs)
+    if limits.drift and len(rows):
+        doubtful |= _is_drifting(joined, merged, scene, limits.drift)
+    points = _table(scene, joined.observed, merged, rows, doubtful[rows], tile)
     return points, _observations_table(scene, joined, rows, tile, first), FusionCounts(**counts)
 
 
@@ -404,6 +415,20 @@ def _is_doubtful(observed: DepthObservations, best: Ints, n_pairs: Ints) -> Bool
     return unchecked | (observed.off_surface[best] > _OFF_SURFACE[np.clip(n_pairs, 1, 3) - 1])
 
 
+def _is_drifting(
+    joined: _TrackedObservations, merged: FusedPoints, scene: FusionInputs, options: DriftOptions
+) -> Bools:
+    """Whether the points lie on a surface that drifts."""
+    observed, best = joined.observed, merged.best
+
+    def gap_sigmas_m(one: Ints, other: Ints) -> Floats:
+        of_gaps = difference_covariances(observed, best[one], best[other], None, scene.flight.pose_covariances)
+        return np.sqrt(np.maximum(of_gaps[:, 2, 2], 0.0))
+
+    direction = flight_directions(scene.flight, observed.frames, joined.track)
+    return find_drifting_points(merged.xyz, direction, observed.depth_m[best], gap_sigmas_m, options)
+
+
 def _observations_table(
     scene: FusionInputs, joined: _TrackedObservations, rows: Ints, tile: str, first: int
 ) -> pa.Table:
@@ -420,12 +445,11 @@ def _observations_table(
 
 
 def _table(
-    scene: FusionInputs, observed: DepthObservations, merged: FusedPoints, rows: AnyArray, tile: str
+    scene: FusionInputs, observed: DepthObservations, merged: FusedPoints, rows: AnyArray, doubtful: Bools, tile: str
 ) -> pa.Table:
     best = merged.best[rows]
     covariance = merged.covariance[rows]
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
-    doubtful = _is_doubtful(observed, best, merged.n_pairs[rows])
     # The neighbours count once, in `doubtful`.
     of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)[rows]
     cov = covariance.astype(np.float32)

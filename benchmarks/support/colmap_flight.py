@@ -3,7 +3,8 @@
 usage: python -m benchmarks.support.colmap_flight FLIGHT WORK
 
 FLIGHT is a folder of `make data`. WORK is an empty folder; the models are left in WORK/models. Positions only choose
-the pairs. The focal length starts from the tags, or from FLIGHT/camera.yaml.
+the pairs; without them each photo is matched with the next one by name. The focal length starts from the tags, or
+from FLIGHT/camera.yaml.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ import yaml
 
 LONG_SIDE_PX = 1600
 _SEED = 0
+_GEODETIC = ("latitude", "longitude", "altitude")
 _NEIGHBOURS = 12
+# The fewest, and so the quickest; it maps all of copr.
+_NEXT_PHOTOS = 1
 
 
 def _extract(database: Path, flight: Path) -> None:
@@ -33,38 +37,55 @@ def _extract(database: Path, flight: Path) -> None:
     )  # fmt: skip
 
 
+def _read_positions(trajectory: Path, stems: list[str]) -> dict[str, dict[str, str]]:
+    """The row of each photo: by its name in a CSV file, or by its time in s or ns in a TUM file."""
+    lines = trajectory.read_text(encoding="utf-8").splitlines()
+    if trajectory.suffix == ".csv":
+        return {Path(row.get("image") or row["image_name"]).stem: row for row in csv.DictReader(lines)}
+    rows = list(csv.DictReader(lines, ("time", "x_m", "y_m", "z_m"), delimiter=" ", skipinitialspace=True))
+    times_s = {stem: float(stem) / (1e9 if stem.isdigit() else 1.0) for stem in stems}
+    return {stem: min(rows, key=lambda row: abs(float(row["time"]) - time_s)) for stem, time_s in times_s.items()}
+
+
 def _write_positions(database: Path, trajectory: Path) -> None:
-    listed = csv.DictReader(trajectory.read_text(encoding="utf-8").splitlines())
-    rows = {Path(row.get("image") or row["image_name"]).stem: row for row in listed}
     systems = pycolmap.PosePriorCoordinateSystem
     with pycolmap.Database.open(database) as tables:
         tables.clear_pose_priors()
-        for image in tables.read_all_images():
+        images = tables.read_all_images()
+        rows = _read_positions(trajectory, [Path(image.name).stem for image in images])
+        for image in images:
             row = rows[Path(image.name).stem]
             local = "x_m" in row
-            columns = ("x_m", "y_m", "z_m") if local else ("lat", "lon", "gps_height")
+            columns = ("x_m", "y_m", "z_m") if local else ("lat", "lon", "gps_height") if "lat" in row else _GEODETIC
             prior = pycolmap.PosePrior()
             prior.corr_data_id, prior.position = image.data_id, [float(row[column]) for column in columns]
             prior.coordinate_system = systems.CARTESIAN if local else systems.WGS84
             tables.write_pose_prior(prior)
 
 
+def _match(database: Path) -> None:
+    verification = pycolmap.TwoViewGeometryOptions()
+    verification.ransac.random_seed = _SEED
+    matching = pycolmap.FeatureMatchingOptions(num_threads=1, use_gpu=False)
+    with pycolmap.Database.open(database) as tables:
+        # A prior may hold only the direction of gravity.
+        has_positions = any(prior.has_position() for prior in tables.read_all_pose_priors())
+    if has_positions:
+        nearest = pycolmap.SpatialPairingOptions(num_threads=1, max_num_neighbors=_NEIGHBOURS)
+        pycolmap.match_spatial(database, matching, nearest, verification, pycolmap.Device.cpu)
+    else:
+        in_order = pycolmap.SequentialPairingOptions(num_threads=1, overlap=_NEXT_PHOTOS, quadratic_overlap=False)
+        pycolmap.match_sequential(database, matching, in_order, verification, pycolmap.Device.cpu)
+
+
 def main(flight: Path, work: Path) -> None:
     """Extracts, matches and maps."""
     database = work / "database.db"
     _extract(database, flight)
-    for trajectory in (flight / "ImageGeolocation.csv", flight / "poses.csv"):
-        if trajectory.exists():
+    for name in ("ImageGeolocation.csv", "poses.csv", "positions.csv", "trajectory.txt"):
+        if (trajectory := flight / name).exists():
             _write_positions(database, trajectory)
-    verification = pycolmap.TwoViewGeometryOptions()
-    verification.ransac.random_seed = _SEED
-    pycolmap.match_spatial(
-        database,
-        pycolmap.FeatureMatchingOptions(num_threads=1, use_gpu=False),
-        pycolmap.SpatialPairingOptions(num_threads=1, max_num_neighbors=_NEIGHBOURS),
-        verification,
-        pycolmap.Device.cpu,
-    )
+    _match(database)
     (work / "models").mkdir()
     options = pycolmap.GlobalPipelineOptions(num_threads=1, random_seed=_SEED)
     pycolmap.global_mapping(database, flight / "photos", work / "models", options)

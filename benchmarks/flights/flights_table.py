@@ -108,9 +108,14 @@ def run_cells(run: Path, photos: int) -> dict[str, str]:
         cells["by SIFT"] = f"{by_sift} of {sum(pq.read_table(run / 'pairs.parquet')['selected'].to_pylist())}"
     if "settled" in facts:
         cells["converged"] = "yes" if facts["settled"] else "no"
-    if checks := facts.get("checkpoints"):
-        cells["checkpoints m"] = f"{checks['rmse_h_m']:.2f} / {checks['rmse_v_m']:.2f} ({checks['n']})"
-    return cells
+    return cells | checkpoints_cell(run)
+
+
+def checkpoints_cell(run: Path) -> dict[str, str]:
+    """The errors at the checkpoints; empty if there are none."""
+    if checks := stage_facts(run, "refine").get("checkpoints"):
+        return {"checkpoints m": f"{checks['rmse_h_m']:.2f} / {checks['rmse_v_m']:.2f} ({checks['n']})"}
+    return {}
 
 
 def _colmap_cells(flight: Path, *, cached_only: bool) -> dict[str, str]:

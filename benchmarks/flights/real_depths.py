@@ -32,7 +32,7 @@ class MeasuredSet:
 
     name: str
     photos: Path
-    inputs: Path  # folder with poses.csv and camera.yaml
+    log: Path  # with camera.yaml beside it
     depth_images: Path
     units_per_m: float
     part: slice  # photos of the paper's table; its networks take many seconds per photo
@@ -40,7 +40,7 @@ class MeasuredSet:
     def run(self, run: Path, photos: list[Path], first: str | None, **settings: dict[str, Any]) -> Path:
         """Brings a run of some of the photos up to date; `settings` are by stage."""
         sections = {
-            "ingest": {"photos": photos, "logs": self.inputs / "poses.csv", "camera": self.inputs / "camera.yaml"},
+            "ingest": {"photos": photos, "logs": self.log, "camera": self.log.with_name("camera.yaml")},
             **{stage: settings.get(stage, {}) for stage in STAGES[1:-1]},
             "score": {"depth_images": self.depth_images, "depth_units_per_m": self.units_per_m},
         }
@@ -61,10 +61,14 @@ class MeasuredSet:
 
 def measured_sets(kitti: Path, out: Path) -> Iterator[MeasuredSet]:
     """The sets that are there; the parts are the middle seven photos of kitti and every second one of hololens."""
-    yield MeasuredSet("kitti", kitti / "photos", kitti, kitti / "reference" / "depth", UNITS_PER_M, slice(22, 29))
+    yield MeasuredSet(
+        "kitti", kitti / "photos", kitti / "poses.csv", kitti / "reference" / "depth", UNITS_PER_M, slice(22, 29)
+    )
     if (shared := shared_folder()) and (folder := shared.resolve() / "data" / "truth" / "hololens").is_dir():
         inputs = write_hololens(folder, out / "hololens.in").parent
-        yield MeasuredSet("hololens", folder / "images", inputs, folder / "depth", 1000.0, slice(None, None, 2))
+        yield MeasuredSet(
+            "hololens", folder / "images", inputs / "poses.csv", folder / "depth", 1000.0, slice(None, None, 2)
+        )
 
 
 def matcher_weights(folder: Path | None) -> dict[str, Path]:

@@ -121,10 +121,11 @@ def convert_aos(read: Callable[[str], str], out: Path) -> None:
     lines = [line.split() for line in read(f"{_AOS}/log/GPSLog.log").splitlines()]
     # After the date, the time and the level of logging. Other lines are headings and waypoints.
     fixes = [line[3:] for line in lines if len(line) == 7 and "." in line[3]]
-    rows = [
-        (f"{number}.png", latitude, longitude, f"{float(height) + _AOS_TAKE_OFF_M:.3f}", heading, "-90", "0")
-        for number, (latitude, longitude, height, heading) in enumerate(fixes, 1)
-    ]
+    rows = []
+    for number, (latitude, longitude, height, heading) in enumerate(fixes, 1):
+        # The heading is logged in steps of 2 deg; see DRONE/Renderer_Detector.py.
+        angles = f"{2.0 * float(heading):.1f}", "-90", "0"
+        rows.append((f"{number}.png", latitude, longitude, f"{float(height) + _AOS_TAKE_OFF_M:.3f}", *angles))
     header = ("image", "latitude", "longitude", "altitude", "yaw_deg", "pitch_deg", "roll_deg")
     _write_csv(out / "positions.csv", header[:4], (row[:4] for row in rows))
     _write_csv(out / "attitudes.csv", header, rows)

@@ -69,6 +69,21 @@ def test_small_photos_of_the_pinned_commit_are_taken_once(public: PublicFlight, 
         lay_out(public, out, *source)
 
 
+@pytest.mark.parametrize("download", [True, False])
+def test_other_files_may_come_from_another_source(public: PublicFlight, tmp_path: Path, download: bool) -> None:
+    later = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=tmp_path / public.repository, text=True).strip()
+    seen: list[str] = []
+    flight = replace(
+        public,
+        convert=lambda read, _: seen.append(read("images/a b.JPG")),
+        name_suffix=" b",
+        other_files=(public.repository, later),
+    )
+    assert lay_out(flight, tmp_path / "out", None if download else tmp_path, tmp_path.as_uri())
+    assert seen == ["changed"]
+    assert (tmp_path / "out" / "photos" / "a.JPG").read_bytes() == bytes(3)
+
+
 def test_a_failure_leaves_nothing(public: PublicFlight, tmp_path: Path) -> None:
     for message, flight in {
         "expected 3": replace(public, photos=3),

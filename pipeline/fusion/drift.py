@@ -30,6 +30,8 @@ class DriftOptions:
     gap_sigmas: float = 3.0  # Smallest gap in its sigmas; errors of the poses also part two strips
     offset: float = 0.8  # Largest distance between the middles of the layers, in RMS radii; a step has 1.2
     same_cosine: float = 0.8  # Directions within 37 deg are one; those beyond 90 deg are two
+    proof_points: int = 48  # Nearest points in space that must show each layer of a patch to have one direction
+    proof_others: float = 0.05  # Largest share of them from another direction
     neighbours: int = 12  # A layer continues through so many nearest points
     reach: float = 0.5  # How far it continues, as a share of the depth; the outer strip alone sees half a photo
 
@@ -64,30 +66,39 @@ def find_drifting_points(
     found = np.zeros(len(xyz), bool)
     if len(xyz) < options.patch_points:
         return found
-    rows, level_m, gap_m = _find_layers(xyz, direction, depth_m, gap_sigmas_m, options)
-    if not len(rows):
+    medians, gap_m = _find_layers(xyz, direction, depth_m, gap_sigmas_m, options)
+    if not len(gap_m):
         return found
+    tree, start, gap_m = cKDTree(xyz, balanced_tree=False), medians.ravel(), np.tile(gap_m, 2)
+
+    def look_around(rows: Ints, layer: Ints, count: int) -> tuple[Ints, Bools, Ints]:
+        """The nearest points, which of them are in the layer, and how many of those another direction gave."""
+        near = np.asarray(tree.query(xyz[rows], k=min(count, len(xyz)))[1])
+        level = np.abs(xyz[near, 2] - xyz[start[layer], 2:]) <= options.thickness * gap_m[layer, None]
+        other = np.einsum("nki,ni->nk", direction[near], direction[rows]) < options.same_cosine
+        return near, level, np.sum(level & other, axis=1)
+
+    # Among thousands of patches, some are parted by chance.
+    _, level, others = look_around(start, np.arange(len(start)), options.proof_points)
+    proven = others <= options.proof_others * level.sum(axis=1)
+    layer = np.flatnonzero(np.tile(proven.reshape(2, -1).all(axis=0), 2))
+    rows, tried = start[layer], found.copy()
     # Follow each layer, also to where only one direction sees it, but not onto ground that another one confirms.
-    tree, tried, start = cKDTree(xyz, balanced_tree=False), found.copy(), rows
-    layer = np.arange(len(rows))
     while len(rows):
         rows, first = np.unique(rows, return_index=True)
         layer, tried[rows] = layer[first], True
-        near = np.asarray(tree.query(xyz[rows], k=options.neighbours + 1)[1])
-        level = np.abs(xyz[near, 2] - level_m[layer, None]) <= options.thickness * gap_m[layer, None]
-        same = np.einsum("nki,ni->nk", direction[near], direction[rows]) >= options.same_cosine
-        alone = np.all(same | ~level, axis=1)
-        found[rows[alone]] = True
+        near, level, others = look_around(rows, layer, options.neighbours + 1)
+        found[rows[others == 0]] = True
         away_m = np.linalg.norm(xyz[near] - xyz[start[layer], None], axis=2)
-        onward = alone[:, None] & level & ~tried[near] & (away_m <= options.reach * depth_m[near])
+        onward = (others == 0)[:, None] & level & ~tried[near] & (away_m <= options.reach * depth_m[near])
         rows, layer = near[onward], layer[np.nonzero(onward)[0]]
     return found
 
 
 def _find_layers(
     xyz: Floats, direction: Floats, depth_m: Floats, gap_sigmas_m: Callable[[Ints, Ints], Floats], options: DriftOptions
-) -> tuple[Ints, Floats, Floats]:
-    """The points of patches with one layer for each direction, the heights of their layers, and the gaps."""
+) -> tuple[Ints, Floats]:
+    """Finds patches with one layer for each direction: a point of each layer (2, n), and their gaps (n,)."""
     tree = cKDTree(xyz[:, :2], balanced_tree=False)
     # The tree has its points in order of place, so these are spread evenly.
     middle = tree.indices[:: options.patch_points // 3]
@@ -115,5 +126,4 @@ def _find_layers(
     )
     if parted.any():
         parted[parted] = gap_m[parted] > options.gap_sigmas * gap_sigmas_m(*median[:, parted])
-    side, number, place = np.nonzero(layers & parted[:, None])
-    return patch[number, place], level_m[side, number], gap_m[number]
+    return median[:, parted], gap_m[parted]

@@ -165,3 +165,19 @@ def test_tiles_that_no_cube_fits_are_refused(small_run: Path) -> None:
     done = epitransfer("fuse", small_run, "--set", "fuse.voxel_m=0.7")
     assert done.returncode == 2
     assert "multiple" in done.stderr
+
+
+@pytest.mark.real
+def test_drifting_water_has_the_worst_quality_for_any_tiles_and_jobs(shared: Path, tmp_path: Path) -> None:
+    """The water is rendered at 599 m and the ground at 600.5 m; the drift puts the water over 3 m off."""
+    photos, run = shared / "cases" / "flights" / "river_drifting_foam" / "photos", tmp_path / "run"
+    if not photos.is_dir():
+        pytest.skip(f"{photos} is missing")
+    assert epitransfer("run", "--photos", photos, "--out", run, "--to", "fuse", "--jobs", 1).returncode == 0
+    whole, tiled = points_of(run), fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=2)
+    for table, share in ((whole, 0.99), (tiled, 0.95)):
+        water, worst = np.abs(coordinates(table)[:, 2] - 599.0) > 2.5, table.column("quality").to_numpy() == 4
+        assert water.mean() > 0.3
+        assert worst[water].mean() > share
+        assert worst[~water].mean() < 0.02
+    assert fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=1).equals(tiled)

@@ -21,9 +21,12 @@ from unittest import mock
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.flight_data import CACHE
+from benchmarks.flights.without_positions import fit_similarity
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
+from benchmarks.support.photo_sets import shared_folder
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.work import Work
@@ -40,6 +43,7 @@ from pipeline.orientation import model
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.lens_checks import Row
 from pipeline.orientation.links import Link
+from pipeline.orientation.log_checks import PositionSource
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
 from pipeline.orientation.video_timing import align_videos
@@ -71,6 +75,12 @@ class _KeptWork(Work):
         return RunFolder(self.run).cache
 
 
+def _find_photos(name: str) -> Path:
+    if name == "solar" and (shared := shared_folder()):
+        return shared / "cases" / "flights" / "solar_park_refused" / "photos"
+    return CACHE / name / "photos"
+
+
 def _map_flight(name: str, folder: Path) -> tuple[Any, ...]:
     """The frames, cameras and origin that `ingest` orients. The first call leaves the truth in `folder`/run."""
     photos, kept = folder / "photos", folder / "inputs.pickle"
@@ -82,7 +92,7 @@ def _map_flight(name: str, folder: Path) -> tuple[Any, ...]:
             if name == "fisheye":
                 write_damaged(write_survey(folder / "rendered", _FISHEYE)[0], photos, "no_focal_length")
             elif not any(photos.iterdir()):
-                for photo in sorted((CACHE / name / "photos").iterdir())[_PHOTOS.get(name, slice(None))]:
+                for photo in sorted(_find_photos(name).iterdir())[_PHOTOS.get(name, slice(None))]:
                     (photos / photo.name).symlink_to(photo.resolve())
             words = ["run", "--photos", photos, "--out", folder / "run", "--to", "refine", "--from", "ingest"]
             with mock.patch.object(ingest, "orient_tables", wraps=orient_tables) as spy:
@@ -109,6 +119,18 @@ def _blur_positions(frames: Sequence[Row], _: Sequence[Row]) -> None:
             row.update({column: rng.normal(row[column], 30.0), f"sigma_{column}": 30.0, f"own_sigma_{column}": 30.0})
 
 
+def _remove_poses(frames: Sequence[Row], _: Sequence[Row]) -> None:
+    for row in frames:
+        row.update(dict.fromkeys((*_POSITION, *_QUATERNION)))
+
+
+def _walk_positions(frames: Sequence[Row], _: Sequence[Row]) -> None:
+    """Removes the attitudes, and adds a walk of 3 m per photo that no sigma states, as that of `caliterra`."""
+    walk_m = np.cumsum(np.random.default_rng(0).normal(0.0, 3.0, (len(frames), 3)), axis=0)
+    for row, off_m in zip(frames, walk_m, strict=True):
+        row.update(dict.fromkeys(_QUATERNION) | {name: row[name] + off_m[k] for k, name in enumerate(_POSITION[:3])})
+
+
 def _lower_one_photo(frames: Sequence[Row], _: Sequence[Row]) -> None:
     frames[len(frames) // 2]["up_m"] -= 150.0
 
@@ -129,6 +151,8 @@ def _scale_focals(factor: float, sigma: float, _: Sequence[Row], cameras: Sequen
 _DAMAGES: dict[str, Callable[[Sequence[Row], Sequence[Row]], None]] = {
     "yaw": _turn_yaw,
     "vague": _blur_positions,
+    "bare": _remove_poses,
+    "walk": _walk_positions,
     "altitude": _lower_one_photo,
     "other": _pass_positions_on,
     "focal": partial(_scale_focals, 1.4, 0.0),
@@ -166,7 +190,8 @@ def _measure_flight(case: str, options: OrientationOptions, folder: Path, *, kee
             frames = find_fixed_content(work, plain, files(plain), folder, options)[0]
         start = time.process_time()
         try:
-            found = orient_tables(work, frames, cameras, files(frames), origin, [""] * len(rows), options)
+            source = PositionSource.TIMED_LOG if "other" in more else PositionSource.TAGS
+            found = orient_tables(work, frames, cameras, files(frames), origin, [""] * len(rows), options, source)
         except MissingInformationError:
             return {"refused": 1.0, "photos off by 10 deg": 0.0}
         return {"refused": 0.0, "CPU s": time.process_time() - start, **_compare(found, home / "run")}
@@ -179,6 +204,11 @@ def _compare(found: OrientedTables, run: Path) -> Figures:
     start = camera_poses_from_table(tables["first_poses"]) or logged
     names = [name for name in start if name in truth]
     turns, of_log = (np.array([at[name].rotation @ truth[name].rotation.T for name in names]) for at in (start, logged))
+    if "placement" in found.facts:
+        turns = turns @ Rotation.from_matrix(turns).mean().as_matrix().T
+    scale, off_m = fit_similarity(*({name: at[name].centre for name in names} for at in (start, truth)))
+    depths_m = scale * tables["tie_points"]["depth_m"].to_numpy()
+    true_m = np.median(pq.read_table(run / "tie_points.parquet")["depth_m"])
     overlaps = tables["overlaps"].to_pydict()
     linked, ends = np.unique([overlaps["frame_id"], overlaps["other_frame_id"]], return_inverse=True)
     true_px = np.median(pq.read_table(run / "refined_cameras.parquet")["fx"])
@@ -196,6 +226,9 @@ def _compare(found: OrientedTables, run: Path) -> Figures:
         "links": len(overlaps["frame_id"]),
         "false links": overlaps["n_tie_points"].count(_FALSE_MATCHES),
         "parts": len(set(label_components(ends.reshape(2, -1).T, len(linked)))),
+        "shape error %": 100.0 * off_m / true_m,
+        "tie points twice too far": np.count_nonzero(depths_m > 2.0 * true_m),
+        "maps with a scale 50 % off": float(found.facts.get("origin", True) is not None and not 0.67 < scale < 1.5),
         "photos off by 10 deg": np.count_nonzero(angles_deg(turns) > 10.0),
         "rotation error deg": rms_deg(turns),
         "error between neighbours deg": rms_deg(turns[1:] @ turns[:-1].swapaxes(1, 2)),
@@ -269,6 +302,10 @@ SUITE = Suite(
         "yaw 53° off": _flights("h20t,yaw", "sheffield,yaw"),
         "positions of other photos": _flights("h20t,other", "brighton,other", "sheffield,other"),
         "positions 30 m off, no attitudes": _flights("sheffield,0-8,vague", "h20t,0-8,vague", "brighton,0-6,vague"),
+        "no poses": _flights(*(f"{name},bare" for name in ("weedon", "seneca", "h20t"))),
+        "a walk of 3 m per photo": _flights(*(f"{name},walk" for name in ("weedon", "sheffield", "h20t"))),
+        "a rendered solar park": _flights("solar"),
+        "that park without poses": _flights("solar,bare"),
         "focal length 40 % off": _flights("seneca,focal", "sheffield,focal"),
         "doubtful focal length 45 % off": _flights("weedon,doubtful", "brighton,doubtful"),
         "river, generated fisheye": _flights("river", "fisheye"),
@@ -286,7 +323,17 @@ SUITE = Suite(
         "enough_links": Evidence(_UNKNOWN, {"lewis, chia": ["links", "error between neighbours deg"]}),
         "second_look": Evidence(_UNKNOWN, {"lewis, chia": ["parts", "rotation error deg"]}),
         "confirming_miss_deg": Evidence(_UNKNOWN, {"time of single strips": ["CPU s"]}),
-        "misplaced_share": Evidence(_UNKNOWN, {"one altitude 150 m off": ["photos linked"]}),
+        "similar_rounds": Evidence("eight flights without poses", {"no poses": ["photos linked", "shape error %"]}),
+        "behind_plane": Evidence("the solar park", {"a rendered solar park": ["tie points twice too far"]}),
+        "full_vote_matches": Evidence("the solar park", {"a rendered solar park": ["shape error %"]}),
+        "weak_share": Evidence(
+            "the solar park",
+            {"a rendered solar park": ["tie points twice too far"], "that park without poses": ["shape error %"]},
+        ),
+        "agreeing_share": Evidence(
+            "no data: a majority", {"that park without poses": ["photos linked", "shape error %"]}
+        ),
+        "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["shape error %", "rotation error deg"]}),
         "false_link_sigmas": Evidence(
             _UNKNOWN, {"false links": ["rotation error deg", "error between neighbours deg"]}
         ),
@@ -295,8 +342,8 @@ SUITE = Suite(
             _UNKNOWN, {"parts of lewis": ["rotation error deg"], "lewis, chia": ["rotation error deg"]}
         ),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused", "photos off by 10 deg"]}),
-        "largest_attitude_sigma_deg": Evidence(
-            _UNKNOWN, {"positions 30 m off, no attitudes": ["photos off by 10 deg"]}
+        "largest_scale_sigma": Evidence(
+            "no data: three sigmas from no scale", {"positions 30 m off, no attitudes": ["maps with a scale 50 % off"]}
         ),
         "hold_focal_length": Evidence("checked on subsets of nine flights", {"nadir flights": ["first focal error %"]}),
         "wrong_angle_deg": Evidence(_UNKNOWN, {"yaw 53° off": ["attitude error of the log deg"]}),

@@ -18,7 +18,6 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
-from PIL.ExifTags import IFD, Base
 
 from benchmarks.flights.euroc_scan import UNITS_PER_M, true_poses
 from benchmarks.flights.flight_data import CACHE, FLIGHTS, PROJECT, flight_name
@@ -46,8 +45,6 @@ _COLUMNS = {
     "CPU s with log": 0, "centres": 0, "checkpoints m": 16, "checkpoints m with log": 0, "AbsRel": 0,
     "AbsRel with log": 0,
 }  # fmt: skip
-# XMP tags that say where the camera is, how it is turned or how it moves, and what its range finder measured.
-_POSE_TAGS = r"\w*(?i:gps|rtk|lrf|latitude|longt?itude|altitude|yaw|pitch|roll|heading|course|speed)\w*|Height"
 
 
 def write_bare_copy(flight: Path, out: Path) -> Path:
@@ -63,9 +60,7 @@ def write_bare_copy(flight: Path, out: Path) -> Path:
                 shutil.copy(file, photos)
                 continue
             photo = EditedPhoto(file)
-            photo.tags.pop(IFD.GPSInfo, None)
-            photo.exif.pop(Base.MakerNote, None)
-            photo.remove_xmp(_POSE_TAGS)
+            photo.remove_pose()
             photo.save(photos)
         if (flight / "camera.yaml").exists():
             shutil.copy(flight / "camera.yaml", photos.parent)

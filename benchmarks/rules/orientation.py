@@ -56,6 +56,7 @@ from tests.support.scenes.survey_photos import write_survey
 
 # Large flights give only these photos.
 _PHOTOS = {"sheffield": slice(100, 132), "seneca": slice(82, 114), "h20t": slice(16, 48)}
+_SHARED = {"solar": "cases/flights/solar_park_refused/photos", "room": "data/truth/hololens/images"}
 _FISHEYE = Camera("fisheye", SMALL.width, SMALL.height, 280.0, 280.0, 239.5, 179.5, (0.0,) * 4)
 _POSITION = ("east_m", "north_m", "up_m", "latitude_deg", "longitude_deg", "height_m")
 _QUATERNION = ("qw", "qx", "qy", "qz")
@@ -76,8 +77,8 @@ class _KeptWork(Work):
 
 
 def _find_photos(name: str) -> Path:
-    if name == "solar" and (shared := shared_folder()):
-        return shared / "cases" / "flights" / "solar_park_refused" / "photos"
+    if name in _SHARED and (shared := shared_folder()):
+        return shared / _SHARED[name]
     return CACHE / name / "photos"
 
 
@@ -304,6 +305,7 @@ SUITE = Suite(
         "positions 30 m off, no attitudes": _flights("sheffield,0-8,vague", "h20t,0-8,vague", "brighton,0-6,vague"),
         "no poses": _flights(*(f"{name},bare" for name in ("weedon", "seneca", "h20t"))),
         "a walk of 3 m per photo": _flights(*(f"{name},walk" for name in ("weedon", "sheffield", "h20t"))),
+        "a room without poses": _flights("room"),
         "a rendered solar park": _flights("solar"),
         "that park without poses": _flights("solar,bare"),
         "focal length 40 % off": _flights("seneca,focal", "sheffield,focal"),
@@ -324,6 +326,7 @@ SUITE = Suite(
         "second_look": Evidence(_UNKNOWN, {"lewis, chia": ["parts", "rotation error deg"]}),
         "confirming_miss_deg": Evidence(_UNKNOWN, {"time of single strips": ["CPU s"]}),
         "similar_rounds": Evidence("eight flights without poses", {"no poses": ["photos linked", "shape error %"]}),
+        "twin_cost": Evidence("hololens", {"a room without poses": ["shape error %"]}),
         "behind_plane": Evidence("the solar park", {"a rendered solar park": ["tie points twice too far"]}),
         "full_vote_matches": Evidence("the solar park", {"a rendered solar park": ["shape error %"]}),
         "weak_share": Evidence(

@@ -1,9 +1,10 @@
 """One connected survey of a growing size: time per photo, memory of the largest process, and the error of the map.
 
-usage: python -m benchmarks.speed.many_photos FOLDER PHOTOS [PHOTOS ...]      for example: runs/many 200 2000
+usage: python -m benchmarks.speed.many_photos [--bare] FOLDER PHOTOS [PHOTOS ...]      for example: runs/many 200 2000
 
 The photos of 800 x 600 are rendered once, and kept in FOLDER. They look down on a square of hills, with 75 % overlap
 along the strips and 65 % across. The compass is wrong, so all photos are oriented. Two processes map them.
+With --bare, they have no positions and attitudes, and the cameras are compared with the truth after a similarity.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 
+from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
 from benchmarks.support.measured import measured
-from pipeline.flight import numpy_columns
+from pipeline.flight import camera_poses_from_table, numpy_columns
 from pipeline.simulation.example import SyntheticFlight, new_folder
-from pipeline.simulation.flight import ALL_ERRORS, FORWARD, Trajectory
+from pipeline.simulation.flight import ALL_ERRORS, FORWARD, Trajectory, frame_id
 from pipeline.simulation.renderer import CAMERA
 from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M, Hill, Site, Terrain, grid_from_enu
 
@@ -73,26 +75,38 @@ def measure_height_errors(run: Path, site: Site) -> tuple[float, float]:
     return common_m, float(np.median(np.abs(errors_m - common_m)))
 
 
-def main(folder: Path, numbers: list[int]) -> None:
+def measure_shape_error(run: Path, poses: Trajectory) -> float:
+    """The RMS distance of the cameras from the true ones after a similarity, m."""
+    found = camera_poses_from_table(pq.read_table(run / "poses.parquet"))
+    truth = {frame_id(k): centre for k, centre in enumerate(poses.centre_in_enu_m)}
+    return fit_similarity({name: pose.centre for name, pose in found.items()}, truth)[1]
+
+
+def main(folder: Path, numbers: list[int], *, is_bare: bool = False) -> None:
     """Prints a table per number of photos."""
     for photos in numbers:
         (site, poses), place = make_survey(photos), folder / str(photos)
         if not place.exists():
             write_photos(place, site, poses)
         shutil.rmtree(run := place / "run", ignore_errors=True)
-        command = [sys.executable, "-m", "epitransfer", "run", "--photos", place / "photos", "--out", run, "--jobs=2"]
-        cost = measured([*command, *(f"--set={setting}" for setting in SETTINGS)], place / "run.log")
+        given = (write_bare_copy(place, place / "bare") if is_bare else place) / "photos"
+        command = [sys.executable, "-m", "epitransfer", "run", "--photos", given, "--out", run, "--jobs=2"]
+        cost = measured([*command, *(f"--set={setting}" for setting in SETTINGS if not is_bare)], place / "run.log")
         records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
         print(f"\n{photos} photos, in parts of {records['depth']['facts']['parts']}")
-        print("heights: {:+.2f} m in common, {:.2f} m within the map".format(*measure_height_errors(run, site)))
+        if is_bare:
+            print(f"cameras: {measure_shape_error(run, poses):.2f} m off")
+        else:
+            print("heights: {:+.2f} m in common, {:.2f} m within the map".format(*measure_height_errors(run, site)))
         print("| stage | ms per photo | of these, serial | MiB of the largest process |\n|---|---|---|---|")
         for name, record in records.items():
             whole, serial = (1e3 * one / photos for one in (record["seconds"], record["timing"]["serial_seconds"]))
             print(f"| {name} | {whole:.0f} | {serial:.0f} | {record['peak_memory_mib']:.0f} |")
-        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | |", flush=True)
+        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | |")
+        print(f"| its CPU time | {1e3 * cost.cpu_s / photos:.0f} | | |", flush=True)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3:
+    if len(words := [word for word in sys.argv[1:] if word != "--bare"]) < 2:
         sys.exit(__doc__)
-    main(Path(sys.argv[1]), [int(text) for text in sys.argv[2:]])
+    main(Path(words[0]), [int(text) for text in words[1:]], is_bare="--bare" in sys.argv)

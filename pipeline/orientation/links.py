@@ -43,6 +43,8 @@ _LARGEST_ERROR_PX = 2.0
 _USUAL_ERROR = 0.2
 # A pose explains n matches as well as the best if its mean cost is higher by at most `_BY_LENS + _BY_CHANCE / sqrt(n)`.
 _BY_LENS, _BY_CHANCE = 0.05, 0.8
+# Two poses differ if the cosine between their baselines is lower.
+_OTHER_DIRECTION = 0.9
 # A second look needs `_FEWEST_SEEDS` matches that fit an affine map, which shrinks areas to at least `_LEAST_AREA`.
 _FEWEST_SEEDS, _LEAST_AREA = 5, 0.08
 # A scene is flat if half of its points are this near to a plane, as a share of their distance.
@@ -107,6 +109,7 @@ class Link:
     nearness: Singles = field(default_factory=lambda: np.zeros((0, 2), np.float32))
     # (3,) unit normal of the scene on the axes of ref, towards the camera; zero unless the scene is about flat
     normal: Floats = field(default_factory=lambda: np.zeros(3))
+    twin: Link | None = None  # The same matches with another pose that fits them too, as on flat ground
 
     def seen_from(self, *, is_ref: bool) -> tuple[Singles, Singles]:
         """The pixels (n, 2) and the `nearness` (n,) of the matches in one of the photos."""
@@ -261,16 +264,26 @@ def fit_link(
     best = int(np.argmax(costs <= costs.min() + as_good))
     if counts[best] < FEWEST_MATCHES:
         return None
-    (inverse_range, error), pose = fits[best], poses[best]
-    good = np.flatnonzero(error < limit)
-    plane = _fit_plane(rays := unit_vectors(one[good]), inverse_range[good])
-    is_seen = ~(options.behind_plane * inverse_range[good] < rays @ plane) | (not plane.any())
-    good, rays, total = good[is_seen], rays[is_seen], round(np.count_nonzero(is_seen) * len(rows) / len(some))
-    pixels, of_ref = (ref_px[some[good]].astype(np.float32), src_px[some[good]].astype(np.float32)), inverse_range[good]
-    depths = np.column_stack([rays[:, 2], (rays - of_ref[:, None] * pose.centre) @ pose.rotation[:, 2]])
-    nearness = (of_ref[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
-    scene = float(np.median(of_ref)), nearness, -unit_vectors(plane)
-    return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
+    good = np.flatnonzero(fits[best][1] < limit)
+    plane = _fit_plane(unit_vectors(one[good]), fits[best][0][good])
+    good = good[~(options.behind_plane * fits[best][0][good] < unit_vectors(one[good]) @ plane) | (not plane.any())]
+    pixels, rays = (
+        (ref_px[some[good]].astype(np.float32), src_px[some[good]].astype(np.float32)),
+        unit_vectors(one[good]),
+    )
+
+    def build(pose: CameraPose, inverse_range: Floats) -> Link:
+        depths = np.column_stack([rays[:, 2], (rays - inverse_range[:, None] * pose.centre) @ pose.rotation[:, 2]])
+        nearness = (inverse_range[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
+        scene = float(np.median(inverse_range)), nearness, -unit_vectors(_fit_plane(rays, inverse_range))
+        total = round(len(good) * len(rows) / len(some))
+        return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
+
+    link = build(poses[best], fits[best][0][good])
+    rivals = np.where([pose.centre @ link.direction < _OTHER_DIRECTION for pose in poses], costs, np.inf)
+    if rivals[k := int(np.argmin(rivals))] < costs[best] + options.twin_cost:
+        return replace(link, twin=build(poses[k], fits[k][0][good]))
+    return link
 
 
 def _fit_plane(rays: Floats, nearness: Floats) -> Floats:

@@ -11,12 +11,12 @@ from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.orientation.first_adjustment import adjust_first_poses
+from pipeline.orientation.link_checks import choose_twins, count_votes, drop_doubtful_links
 from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.parts import fit_parts, has_pose, place_parts, stack_poses
 from pipeline.orientation.placement import PlacementFit
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
-from pipeline.orientation.shape import count_votes, drop_doubtful_links
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
 from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
@@ -117,7 +117,7 @@ def fit_model(
     context: Work, log: Flight, links: Sequence[Link], options: OrientationOptions = ALL_RULES
 ) -> Orientation:
     """First poses, lenses and tie points from links."""
-    names, coarse = list(log.logged_poses), fit_parts(log, drop_doubtful_links(links, options), options)
+    names, coarse = list(log.logged_poses), fit_parts(log, drop_doubtful_links(choose_twins(links), options), options)
     unoriented = Orientation(log, [], {}, undetermined=coarse.undetermined, contradicting=coarse.contradicting)
     if not coarse.poses:
         return unoriented

@@ -24,6 +24,8 @@ class OrientationOptions:
     behind_plane: float = rule(2.0, off=inf)
     # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
     plausible_pose: bool = rule(True, off=False)
+    # A pose whose mean cost is at most this much higher is kept too, and the points that three photos see decide.
+    twin_cost: float = rule(0.4, off=-inf)
     # A photo with fewer links than this is tried with more neighbours.
     enough_links: int = rule(3, off=0)
     # Separate parts get larger features, and a second look with one photo warped to the other.

@@ -11,11 +11,11 @@ import numpy as np
 from pipeline.flight import FirstPose, Flight, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
+from pipeline.orientation.link_checks import count_votes
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
 from pipeline.orientation.pose_graph import FREE_DISTANCE, fit_coarse_poses
-from pipeline.orientation.shape import count_votes
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
 
 # Share of the positions' common error that changes during a flight.

@@ -19,6 +19,7 @@ from pipeline.geometry.groups import label_components, rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.robust_fit import fit_most, huber
 from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
+from pipeline.orientation.link_checks import count_votes
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
@@ -86,34 +87,6 @@ def _agree_in_groups(ends: Ints, votes: Floats, fitting: Bools, options: Orienta
     between = np.unique(one * len(group) + other, return_inverse=True)[1]
     share = np.bincount(between, fitting) / np.bincount(between)
     return np.asarray(fitting & ((one == other) | (share[between] >= options.agreeing_share)))
-
-
-def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
-    """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
-    return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
-
-
-def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
-    """The links without weak ones that may be some modules or rows off, and that strong ones speak against.
-
-    Such a link only repeats what two strong ones say. Or it claims a nearer view than strong links of both photos have,
-    and would then have more matches than these.
-    """
-    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, tuple[float, float]]]()
-    for link, vote in zip(links, votes, strict=True):
-        for own, other in ((link.ref, link.src), (link.src, link.ref)):
-            of_photo.setdefault(own, {})[other] = vote, link.spread
-
-    def is_doubtful(link: Link, vote: float) -> bool:
-        ref, src = (
-            {k: spread for k, (other, spread) in of_photo[own].items() if options.weak_share * other > vote}
-            for own in (link.ref, link.src)
-        )
-        return bool(ref.keys() & src.keys()) or min(max(at.values(), default=0.0) for at in (ref, src)) > max(
-            link.spread, 0.0
-        )
-
-    return [link for link, vote in zip(links, votes, strict=True) if not is_doubtful(link, vote)]
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:

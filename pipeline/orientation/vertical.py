@@ -17,7 +17,7 @@ from pipeline.orientation.links import Link, unit_vectors
 
 # The sigma of each clue, rad, and its largest cost.
 _LOGGED = np.radians(2.0), 18.0  # The log has the tilt
-_SIDE = np.radians(3.0), 9.0  # One side of the image is level, as on a gimbal, an aircraft, or in the hand
+_SIDE = np.radians(4.0), 9.0  # One side of the image is level, as on a gimbal, an aircraft, or in the hand
 _NADIR = np.radians(2.0), 4.0  # A steady camera that faces the ground looks straight down
 _GROUND = np.radians(6.0), 4.0  # A flat scene is level ground, or else a wall
 _PATH = np.radians(3.0), 4.0  # The camera keeps its height

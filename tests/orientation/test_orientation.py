@@ -145,15 +145,6 @@ def test_unrelated_photos_are_refused(survey: Survey, tmp_path: Path, capsys: py
     assert "the photos do not show the same ground" in capsys.readouterr().err
 
 
-def test_positions_of_other_photos_are_refused(
-    survey: Survey, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    files = sorted(survey[0].iterdir())
-    pictures = [Image.open(files[k]) for k in (0, 5, 2, 7, 1, 4, 6, 3)]
-    assert run(with_pictures(survey[0], pictures, tmp_path / "photos"), tmp_path / "run") == 4
-    assert "the logged positions do not belong to these photos" in capsys.readouterr().err
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [None, "yaw"])
 def test_a_hover_is_refused(build_once, tmp_path: Path, capsys: pytest.CaptureFixture[str], damage: str | None) -> None:

@@ -7,9 +7,10 @@ import pytest
 from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.poses import CameraPose
+from pipeline.orientation.link_checks import choose_twins, drop_doubtful_links
 from pipeline.orientation.links import LinkedPhoto, fit_link
 from pipeline.orientation.options import ALL_RULES
-from pipeline.orientation.shape import drop_doubtful_links, fit_shape
+from pipeline.orientation.shape import fit_shape
 from pipeline.orientation.similar_photos import rank_similar
 from tests.support.scenes.survey_orientation import LENS, attitude
 
@@ -23,7 +24,7 @@ def ground(relief_m, count=900):
 
 def link(centres, ref, src, points, shift_m=0.0, options=ALL_RULES):
     """The link of two nadir photos; with `shift_m`, src sees a copy of the points that far to the north."""
-    seen = [(points + (0.0, north, 0.0) - centres[k]) @ DOWN for k, north in ((ref, 0.0), (src, shift_m))]
+    seen = [(points + north * np.eye(3)[1] - centres[k]) @ DOWN for k, north in ((ref, 0.0), (src, shift_m))]
     pixels = [at[:, :2] / at[:, 2:] * LENS.fx + (LENS.cx, LENS.cy) for at in seen]
     both = LENS.contains(pixels[0]) & LENS.contains(pixels[1])
     photos = (LinkedPhoto(k, None, LENS, UNKNOWN) for k in (ref, src))
@@ -88,6 +89,20 @@ def test_matches_far_behind_flat_ground_are_dropped():
     points = np.vstack([ghosts, points[:400]])
     assert 8.0 / link(centres, 1, 0, points).nearness.min() == pytest.approx(50.0, abs=0.5)
     assert 8.0 / link(centres, 1, 0, points, options=replace(ALL_RULES, behind_plane=np.inf)).nearness.min() > 190.0
+
+
+def test_a_third_photo_decides_between_the_two_poses_of_a_floor():
+    ahead, rng = attitude(0.0, -25.0), np.random.default_rng(0)
+    floor = np.column_stack([rng.uniform((-1.5, 2.0), (1.5, 6.0), (120, 2)), np.zeros(120)])
+    centres = np.array([(0.0, 0.0, 1.6), (0.3, 0.1, 1.6), (0.3, 0.45, 1.6)])
+    seen = [(floor - centre) @ ahead for centre in centres]
+    pixels = [rng.normal(at[:, :2] / at[:, 2:] * LENS.fx + (LENS.cx, LENS.cy), 0.3) for at in seen]
+    photos = [LinkedPhoto(k, None, LENS, UNKNOWN) for k in range(3)]
+    first, second = (fit_link(photos[k], photos[k - 1], pixels[k], pixels[k - 1]) for k in (1, 2))
+    true = (centres[1] - centres[2]) @ ahead / 0.35
+    wrong, right = sorted([second, second.twin], key=lambda one: one.direction @ true)
+    assert wrong.direction @ true < 0.9
+    assert choose_twins([first, replace(wrong, twin=right)])[1].direction @ true > 0.99
 
 
 def test_photos_that_share_features_are_ranked_first_whatever_their_order():

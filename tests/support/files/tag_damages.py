@@ -56,6 +56,14 @@ class EditedPhoto:
             self.gps[tag] = (*map(IFDRational, divmod(minutes, 60)), IFDRational(microseconds, 1_000_000))
             self.gps[sign_tag] = signs[int(degrees < 0.0)]
 
+    def remove_pose(self) -> None:
+        """Removes all that says where the camera is, how it is turned or moves, and what a range finder measured."""
+        self.tags.pop(IFD.GPSInfo, None)
+        self.exif.pop(Base.MakerNote, None)
+        self.remove_xmp(
+            r"\w*(?i:gps|rtk|lrf|latitude|longt?itude|altitude|yaw|pitch|roll|heading|course|speed)\w*|Height"
+        )
+
     def save(self, folder: Path) -> None:
         """Writes the copy."""
         if self.as_float:

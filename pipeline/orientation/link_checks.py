@@ -1,0 +1,80 @@
+"""Compares each link with the others of its two photos, before any pose is known."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.groups import rows_by_group
+from pipeline.orientation.links import Link
+from pipeline.orientation.options import OrientationOptions
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+
+# Two links are compared if they share this many points. Their depths then differ by at most this share, or disagree.
+_FEWEST_SHARED, _LARGEST_SCATTER = 8, 0.15
+# The twin of a link wins if its depths scatter by less than this share of the link's.
+_CLEARLY_LESS = 0.7
+_ROUNDS = 2
+
+
+def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
+    """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
+    return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
+
+
+def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
+    """The links without weak ones that may be some modules or rows off, and that strong ones speak against.
+
+    Such a link only repeats what two strong ones say. Or it claims a nearer view than strong links of both photos have,
+    and would then have more matches than these.
+    """
+    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, tuple[float, float]]]()
+    for link, vote in zip(links, votes, strict=True):
+        for own, other in ((link.ref, link.src), (link.src, link.ref)):
+            of_photo.setdefault(own, {})[other] = vote, link.spread
+
+    def is_doubtful(link: Link, vote: float) -> bool:
+        ref, src = (
+            {k: spread for k, (other, spread) in of_photo[own].items() if options.weak_share * other > vote}
+            for own in (link.ref, link.src)
+        )
+        return bool(ref.keys() & src.keys()) or min(max(at.values(), default=0.0) for at in (ref, src)) > max(
+            link.spread, 0.0
+        )
+
+    return [link for link, vote in zip(links, votes, strict=True) if not is_doubtful(link, vote)]
+
+
+def choose_twins(links: Sequence[Link]) -> list[Link]:
+    """The links, each with that of its two poses whose depths agree better with the other links of its photos.
+
+    Two poses explain two views of a plane, but they tilt it differently.
+    """
+    chosen, ends = list(links), link_ends(links)
+    sides = rows_by_group(ends.ravel()) if links else {}
+
+    def scatter(link: Link, row: int) -> float:
+        others = ((end, side) for end in (0, 1) for side in sides[ends[row, end]].tolist() if side // 2 != row)
+        return sum(_compare_depths(link, end, chosen[side // 2], side % 2) for end, side in others)
+
+    for _ in range(_ROUNDS):
+        before = list(chosen)
+        for row, link in enumerate(before):
+            if link.twin and scatter(link.twin, row) < _CLEARLY_LESS * scatter(link, row):
+                chosen[row] = replace(link.twin, n_matches=link.n_matches, twin=replace(link, twin=None))
+        if all(one is other for one, other in zip(before, chosen, strict=True)):
+            break
+    return chosen
+
+
+def _compare_depths(one: Link, one_end: int, other: Link, other_end: int) -> float:
+    """How the ratio of the depths of two links scatters in their common photo; 0 if that is unknown. Ref is end 0."""
+    (one_px, ours), (other_px, theirs) = one.seen_from(is_ref=not one_end), other.seen_from(is_ref=not other_end)
+    _, rows, other_rows = np.intersect1d(one_px @ (1.0, 1.0j), other_px @ (1.0, 1.0j), return_indices=True)
+    if len(rows) < _FEWEST_SHARED or other.spread < LEAST_SPREAD:
+        return 0.0
+    ratios = np.log(np.maximum(ours[rows], 1e-6) / np.maximum(theirs[other_rows], 1e-6))
+    return min(float(np.median(np.abs(ratios - np.median(ratios)))), _LARGEST_SCATTER)

@@ -24,8 +24,8 @@ _PATH = np.radians(3.0), 4.0  # The camera keeps its height
 _UPRIGHT = np.radians(20.0), 1.0  # If nothing else is known, it looks ahead
 # The cost of the rarer case: an upright image, a wall.
 _RARER = 2.0
-# A camera is steady if its axis usually stays within the first angle, and faces the ground within the second.
-_STEADY_RAD, _FACING_RAD = np.radians(3.0), np.radians(15.0)
+# A camera is steady if its axis usually turns by less than the first angle, and faces the ground within the second.
+_STEADY_RAD, _FACING_RAD = np.radians(1.0), np.radians(15.0)
 # A logged tilt helps if it is this near to what the photos show.
 _USEFUL_TILT_RAD = np.radians(20.0)
 # More photos and links do not change the result.
@@ -76,7 +76,7 @@ class VerticalClues:
     def _nadir(self) -> Floats:
         """(1, 3) the axis of a camera that seems to hang from a gimbal and look straight down; otherwise (0, 3)."""
         axis = unit_vectors(np.median(self.axes[:, :, 2], axis=0, keepdims=True))
-        is_steady = np.median(np.linalg.norm(self.axes[:, :, 2] - axis, axis=1)) < _STEADY_RAD
+        is_steady = np.median(np.linalg.norm(np.diff(self.axes[:, :, 2], axis=0), axis=1)) < _STEADY_RAD
         faces_ground = np.linalg.norm(axis + unit_vectors(self.normals.sum(axis=0))) < _FACING_RAD
         return axis[: int(is_steady and faces_ground and not len(self.logged))]
 

@@ -8,13 +8,20 @@ from itertools import chain
 
 import numpy as np
 
-from pipeline.engine.facts import Conversion, IngestFacts, require
+from pipeline.engine.facts import Conversion, IngestFacts
 from pipeline.engine.stage import Context
 from pipeline.geodesy.conversion_record import CONVERSION
+from pipeline.geodesy.enu import EARTH
 from pipeline.georeferencing import ingest
 from pipeline.georeferencing.constant_attitudes import check_attitudes_known, drop_unmeasured_attitudes
 from pipeline.georeferencing.exposure_marks import assign_marks
-from pipeline.georeferencing.ingest_findings import collect_facts, list_problems, photos_with_notes, summary
+from pipeline.georeferencing.ingest_findings import (
+    collect_facts,
+    describe_placement,
+    list_problems,
+    photos_with_notes,
+    summary,
+)
 from pipeline.georeferencing.ingest_tables import build_tables, clock_row, track_tables
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import Mount, select_streams
@@ -36,6 +43,7 @@ from pipeline.readers.files import as_list, find_logs, find_videos
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.pose_accuracy import local_sigmas
+from stages.runs.model_placing import check_placing_files, place_model
 from stages.runs.settings import IngestConfig, MountConfig
 
 
@@ -97,7 +105,7 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     for line in lines:
         if CONVERSION in line.log.metadata:
             facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
-    context.check_later_stages(facts)
+    _check_before_orientation(context, facts)
     problems = [
         own.pose_problem or record.pose_problem for own, record in zip(found.records, placed.records, strict=True)
     ]
@@ -110,18 +118,28 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         context.warn(text)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
-    for name, table in oriented.tables.items():
+    tables, facts = oriented.tables, facts | IngestFacts.of(oriented.facts)
+    if facts.placement:
+        tables, facts = place_model(context, tables, facts, config.geoid)
+    for name, table in tables.items():
         context.write(name, table)
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
-    found = replace(found, frames=oriented.tables["frames"], cameras=oriented.tables["cameras"])
-    for text in list_problems(found, placed, lines, unread):
+    found = replace(found, frames=tables["frames"], cameras=tables["cameras"])
+    for text in chain(list_problems(found, placed, lines, unread), describe_placement(found, facts)):
         context.warn(text)
-    facts |= IngestFacts.of(oriented.facts) | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed)))
+    facts |= IngestFacts(photos_with_notes=len(photos_with_notes(found, placed)))
     context.record_facts(facts)
     context.record_item_counts(found.frames.num_rows, found.frames.column("usable").to_pylist().count(False))
-    replaced = require(facts.orientation).attitudes_from_photos
-    return summary(found) + (f", {replaced} with attitudes from the photos" if replaced else "")
+    return summary(found, facts)
+
+
+def _check_before_orientation(context: Context, facts: IngestFacts) -> None:
+    if facts.origin is None and facts.world == EARTH:
+        # Only the orientation shows where these photos are.
+        check_placing_files(context)
+    else:
+        context.check_later_stages(facts)
 
 
 def _mount(config: MountConfig) -> Mount:

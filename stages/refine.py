@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import CheckpointErrors, ControlFit, IngestFacts, RefineFacts, require
+from pipeline.engine.facts import (
+    CheckpointErrors,
+    ControlFit,
+    IngestFacts,
+    LengthFit,
+    ModelPlacement,
+    PlacedBy,
+    RefineFacts,
+    require,
+)
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
@@ -21,6 +30,7 @@ from pipeline.geodesy.vertical_datums import TAKEOFF
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
+    image_paths,
     is_checkpoint,
     load_surveyed_points,
     match_observations,
@@ -28,10 +38,21 @@ from pipeline.georeferencing.control_points import (
     with_expected_datum,
 )
 from pipeline.readers.text.control_points import load_control_points
+from pipeline.readers.text.known_lengths import surveyed_list
 from pipeline.refinement.control.datum_shift import check_shift, measure_control_gap, shift_priors
+from pipeline.refinement.control.length_scale import (
+    MapLengths,
+    MarkedLengths,
+    describe_lengths,
+    measure_scale_sigma,
+    scale_flight,
+    warn_of_lengths,
+)
+from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
+from pipeline.refinement.flight.control_noise import adjust_to_control, describe_noise, with_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.survey_checks import (
@@ -51,8 +72,22 @@ from pipeline.refinement.refinement_summary import (
     summarize_refinement,
     warn_of_refinement,
 )
+from stages.runs.length_inputs import load_marked_lengths, read_length_lists
 from stages.runs.loading import add_orientation, find_control_points, load_flight
 from stages.runs.settings import RefineConfig
+
+
+@dataclass(frozen=True, slots=True)
+class _Survey:
+    """What holds the map, and what checks it."""
+
+    log: Flight
+    control: Sequence[GroundControlPoint]
+    checkpoints: Sequence[GroundControlPoint]
+    surface: ReferenceSurface | None
+    lengths: MarkedLengths | None
+    scale_sigma: float  # of all priors, as a share
+    noise_m: Floats | None = None  # (2,) if it has replaced the sigmas of the points
 
 
 def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
@@ -64,16 +99,10 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     shards = match_shards(log, parquet_files(context.input_path("matches")))
     joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each)
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
-    named = config.control_points
     adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options)
-    surveyed, surface = _load_control(context, config, log, partial(adjust, log))
-    control = [point for point in surveyed if not is_checkpoint(point.name)]
-    checkpoints = [point for point in surveyed if is_checkpoint(point.name)]
-    _, shifted = shift_priors(log, control, log.start_poses(), log.start_cameras())
-    scale_sigma = config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
-    flight = None
+    survey, flight = _load_survey(context, config, log, partial(adjust, log)), None
     if config.mode == FLIGHT:
-        flight = adjust(shifted, control=control, scale_sigma=scale_sigma, reference=surface)
+        survey, flight = _adjust_to_survey(adjust, survey, ingested.placement)
         flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
     statistics, frames = _write_pairs(context, config.mode, log, final, shards)
@@ -84,22 +113,105 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     facts = measure_refinement(statistics, flight)
     parameters = flight.systematic_errors if flight else ()
     warnings = warn_of_refinement(facts, parameters)
-    if flight is not None and control:
-        residuals, found_wrong = check_gcps(control, shifted, flight, str(named))
-        shift_m, unexpected = _check_shift(context, log, flight, str(named))
-        fit = ControlFit.of(residuals)
-        held = {name: frame.placed for name, frame in flight.frames.items()}
-        gap_share = measure_control_gap(held, [point for point in control if point.name not in fit.rejected])
-        fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=bool(unexpected))
-        facts |= RefineFacts(control_points=fit, control_shift_m=np.round(shift_m, 3).tolist())
-        warnings = [*found_wrong, *unexpected, *warnings]
-    if flight is not None and checkpoints:
-        facts |= _checkpoint_facts(checkpoints, log, flight, config.control_sigma_m)
-        warnings += warn_of_checkpoints(checkpoints, log, flight)
+    if flight is not None and survey.control:
+        of_control, found_wrong = _control_facts(context, survey, flight, str(config.control_points))
+        facts, warnings = facts | of_control, [*found_wrong, *warnings]
+    if flight is not None and survey.checkpoints:
+        facts |= _checkpoint_facts(survey.checkpoints, log, flight, config.control_sigma_m)
+        warnings += warn_of_checkpoints(survey.checkpoints, log, flight)
+    summary = summarize_refinement(pluralize(len(log.pairs), "pair"), config.mode, facts, parameters)
+    if flight is not None and survey.lengths:
+        measured = _measure_lengths(survey.lengths, flight)
+        compared = measured.compare(measure_scale_sigma(with_refined_poses(log, flight)))
+        if ingested.placement and ingested.placement.by is PlacedBy.DISTANCES:
+            compared |= LengthFit(scale_sigma=round(survey.scale_sigma, 6))
+        facts, summary = facts | RefineFacts(distances=compared), f"{summary}; {describe_lengths(compared)}"
+        warnings += [*measured.warnings, *warn_of_lengths(compared)]
     for warning in warnings:
         context.warn(warning)
     context.record_facts(facts)
-    return summarize_refinement(pluralize(len(log.pairs), "pair"), config.mode, facts, parameters)
+    return summary
+
+
+def _load_survey(
+    context: Context, config: RefineConfig, log: Flight, adjust_freely: Callable[[], RefinedFlight]
+) -> _Survey:
+    points, surface = _load_control(context, config, log, adjust_freely)
+    control = [point for point in points if not is_checkpoint(point.name)]
+    checkpoints = [point for point in points if is_checkpoint(point.name)]
+    scale_sigma = _scale_sigma(config, context.facts_of(IngestFacts))
+    return _Survey(log, control, checkpoints, surface, _load_lengths(context, config, log), scale_sigma)
+
+
+def _adjust_to_survey(
+    adjust: Callable[..., RefinedFlight], survey: _Survey, placement: ModelPlacement | None
+) -> tuple[_Survey, RefinedFlight]:
+    """The survey with the priors and sigmas that the adjustment has used, and its result."""
+    log, by = survey.log, placement.by if placement else None
+    if placement and by is PlacedBy.CONTROL_POINTS:
+        log, flight, noise_m = adjust_to_control(
+            partial(adjust, reference=survey.surface), log, survey.control, placement
+        )
+        if noise_m is not None:
+            control, checkpoints = with_noise(survey.control, noise_m), with_noise(survey.checkpoints, noise_m)
+            survey = replace(survey, control=control, checkpoints=checkpoints, noise_m=noise_m)
+        return replace(survey, log=log), flight
+    _, log = shift_priors(log, survey.control, log.start_poses(), log.start_cameras())
+    if survey.lengths and by is PlacedBy.DISTANCES:
+        # The first poses gave only a rough scale.
+        scale, sigma = _measure_lengths(survey.lengths, adjust(log)).fit_scale()
+        log, survey = scale_flight(log, scale), replace(survey, scale_sigma=sigma)
+    flight = adjust(log, control=survey.control, scale_sigma=survey.scale_sigma, reference=survey.surface)
+    return replace(survey, log=log), flight
+
+
+def _control_facts(
+    context: Context, survey: _Survey, flight: RefinedFlight, where: str
+) -> tuple[RefineFacts, list[str]]:
+    """How the control points fit the map and the log, and warnings."""
+    residuals, warnings = check_gcps(survey.control, survey.log, flight, where)
+    fit, placement = ControlFit.of(residuals), context.facts_of(IngestFacts).placement
+    if placement and placement.by is PlacedBy.CONTROL_POINTS:
+        # Ingest has compared them with the positions.
+        shift_m, contradicts = placement.shift_m, placement.contradicts_log
+    else:
+        shift, unexpected = _check_shift(context, survey.log, flight, where)
+        shift_m, contradicts, warnings = np.round(shift, 3).tolist(), bool(unexpected), [*warnings, *unexpected]
+    if survey.noise_m is not None:
+        fit |= ControlFit(noise_m=np.round(survey.noise_m, 3).tolist())
+        warnings.append(describe_noise(survey.noise_m))
+    held = {name: frame.placed for name, frame in flight.frames.items()}
+    gap_share = measure_control_gap(held, [point for point in survey.control if point.name not in fit.rejected])
+    fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=contradicts)
+    return RefineFacts(control_points=fit, control_shift_m=shift_m), warnings
+
+
+def _find_survey(config: RefineConfig) -> str | None:
+    """`control_points`, unless that list only has the marks for the known lengths."""
+    return surveyed_list(config.control_points) if config.distances else config.control_points
+
+
+def _scale_sigma(config: RefineConfig, ingested: IngestFacts) -> float:
+    """The sigma of the scale of all prior positions, as a share; 0 if the adjustment knows it, or without a unit."""
+    if ingested.placement:
+        return ingested.placement.scale_sigma
+    return config.trajectory_scale_sigma if ingested.world == LOCAL_WORLD else 0.0
+
+
+def _load_lengths(context: Context, config: RefineConfig, log: Flight) -> MarkedLengths | None:
+    if not config.distances:
+        return None
+    lengths, warnings = load_marked_lengths(
+        config.distances, config.control_points, context.read("frames"), log.cameras
+    )
+    for text in warnings:
+        context.warn(text)
+    return lengths
+
+
+def _measure_lengths(lengths: MarkedLengths, flight: RefinedFlight) -> MapLengths:
+    poses = {name: frame.placed for name, frame in flight.frames.items()}
+    return lengths.measure(poses, flight.cameras, REFINED_MISS_RAD)
 
 
 def _load_control(
@@ -114,17 +226,17 @@ def _load_control(
 
         return load_reference_surface(context, config, log)
 
-    if (named := config.control_points) is None:
+    if (named := _find_survey(config)) is None:
         return [], load_surface()
     listed, site = load_control_points(named), None
     settings = "refine", named, config.control_height_datum, config.control_sigma_m, log.cameras
     if all(is_checkpoint(point.name) for point in listed.points):
         surface = load_surface()
         return find_control_points(context, *settings), surface
-    if is_engineering(listed.crs):
+    if is_engineering(listed.crs) and context.facts_of(IngestFacts).world != LOCAL_WORLD:
         from pipeline.refinement.control.site_calibration import calibrate_site  # noqa: PLC0415 - as above
 
-        images = dict(zip(*context.read("frames").select(["frame_id", "image"]).to_pydict().values(), strict=True))
+        images = image_paths(context.read("frames"))
         marked, _ = match_observations(listed, site_coordinates_m(listed), config.control_sigma_m, images, log.cameras)
         control = [point for point in marked if not is_checkpoint(point.name)]
         site = calibrate_site(control, with_refined_poses(log, adjust_freely()), named)
@@ -183,10 +295,12 @@ def _check_shift(context: Context, log: Flight, flight: RefinedFlight, where: st
 
 
 def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
-    """Checks that the control points and the reference can be read and converted to the ENU frame."""
+    """Checks that control points, lengths and reference can be read and converted to the ENU frame."""
     expected, geoid = with_expected_datum(setting, IngestFacts.of(facts)), setting("ingest.geoid")
-    if config.control_points is not None:
-        load_surveyed_points(config.control_points, config.control_height_datum, expected, geoid, "refine")
+    if config.distances:
+        read_length_lists(config.distances, config.control_points)
+    if named := _find_survey(config):
+        load_surveyed_points(named, config.control_height_datum, expected, geoid, "refine")
     if config.reference is not None:
         from stages.runs.reference_inputs import check_reference  # noqa: PLC0415 - slow, and most have none
 

@@ -192,7 +192,8 @@ def _absolute(value: Any, base: Path) -> Any:
             value = _from_windows(value)
         return os.path.normpath(base / os.path.expanduser(value))  # noqa: PTH111 - Path fails on an unknown ~user
     if isinstance(value, list):
-        return [_absolute(item, base) for item in value]
+        # A list inside the list is a row of values, such as a known length.
+        return [item if isinstance(item, list) else _absolute(item, base) for item in value]
     return value
 
 

@@ -121,10 +121,16 @@ class ModelPlacement(Facts):
     """How a model was placed whose shape the photos alone give. All poses in `frames` are then those of the model."""
 
     by: PlacedBy
-    noise_m: Sequence[float] = ()  # of the positions: horizontal and vertical
+    noise_m: Sequence[float] = ()  # of the positions, or the misfit of the control points: horizontal and vertical
     scale_sigma: float = 0.0  # as a share
     tilt_sigma_deg: float = 0.0
     is_tilt_logged: bool = False  # if not, and without control points, cameras and ground give the vertical
+    # Only with control points.
+    points: int = 0  # those that place the model
+    misfit: float = 0.0  # their horizontal `noise_m` over their spread
+    in_row: bool = False  # whether they leave the tilt about their line as it was
+    shift_m: list[float] | None = None  # from the logged positions, if there are any: east, north, up
+    contradicts_log: bool = False  # whether that is more than the noise of these positions allows
 
 
 class IngestFacts(StageFacts):
@@ -252,6 +258,24 @@ class ControlFit(Facts):
     in_corner: bool = False  # whether much of the map lies far outside them
     by_point: dict[str, PointResiduals] = Field(default_factory=dict)
     contradicts_log: bool = False  # whether they move the flight by more than its sigmas allow
+    noise_m: Sequence[float] = ()  # horizontal and vertical, if it replaces their sigmas; see `adjust_to_control`
+
+
+class LengthResidual(Facts):
+    """A known length, and what the map has for it."""
+
+    name: str  # of its two ends
+    known_m: float
+    error_m: float  # the map minus the known length
+    sigma_m: float  # of that error
+    is_off: bool = False
+
+
+class LengthFit(Facts):
+    """The known lengths of `refine.distances`."""
+
+    lengths: Sequence[LengthResidual] = ()
+    scale_sigma: float | None = None  # as a share, if they give the map its unit; otherwise they only check it
 
 
 class SiteGrid(Facts):
@@ -316,6 +340,7 @@ class RefineFacts(StageFacts):
     control_points: ControlFit | None = None
     site_grid: SiteGrid | None = None
     reference: ReferenceFit | None = None
+    distances: LengthFit | None = None
     checkpoints: CheckpointErrors | None = None
     checkpoints_left_out: Sequence[str] = ()
     checkpoints_far_off: Sequence[str] = ()  # those of them that have enough marks

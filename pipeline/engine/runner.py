@@ -38,7 +38,7 @@ from pipeline.engine.machine import MemoryWatch
 from pipeline.engine.manifests import MISSING, digest_facts
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import DATASETS, RunFolder, output_name, write_text
-from pipeline.engine.stage import Context, Stage
+from pipeline.engine.stage import Context, Stage, read_setting_part
 from pipeline.engine.tables import check_table_files, parquet_files
 from pipeline.engine.versions import installed_versions
 from schemas import TABLES
@@ -100,8 +100,11 @@ def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Conf
         if name in IGNORED_KEYS or f"{stage.name}.{name}" in FOR_LATER_STAGES:
             continue
         # Source files count by content, below: moving a folder changes nothing.
-        if not is_path_field(info) or isinstance(getattr(config, name), int | float):
+        if not is_path_field(info) or isinstance(value := getattr(config, name), int | float):
             parts[f"{stage.name}.{name}"] = config.model_dump(mode="json")[name]
+        elif isinstance(value, tuple) and (rows := [item for item in value if not isinstance(item, str)]):
+            parts[f"{stage.name}.{name}"] = rows
+    parts |= read_setting_parts(stage, folder, configuration)
     for key in stage.reads_settings:
         parts[key] = setting_for_key(configuration, key, digests)
     try:
@@ -120,6 +123,19 @@ def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Conf
         parts["sources"] = error.message
     # Through JSON, so that it compares equal with the stored record.
     return json.loads(json.dumps(parts, default=str))
+
+
+def read_setting_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
+    """The present values of those `Stage.may_read_settings` that the last run of a stage has read."""
+    known, parts = (folder.stage_record(stage.name) or {}).get("parts", {}), {}
+    for key in stage.may_read_settings:
+        if (name := f"setting {key}") in known:
+            # Files that are gone count as unchanged: their own stage reports them.
+            parts[name] = known[name]
+            with suppress(ResourceError, InputError):
+                _, value = read_setting_part(configuration, key, folder.digests)
+                parts[name] = known[name] if isinstance(value, list) and MISSING in value else value
+    return parts
 
 
 def _key_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
@@ -227,11 +243,13 @@ def run_stage(
         raise
     outputs = {name: _output_entry(folder.digests, work, name) for name in stage.outputs}
     seconds = time.monotonic() - began
+    earlier = read_setting_parts(stage, folder, configuration)
+    parts = {name: value for name, value in state.key_parts.items() if name not in earlier} | context.read_settings
     record = {
         "version": stage.version,
         "summary": summary,
-        "key": state.key,
-        "parts": dict(state.key_parts),
+        "key": digest_json(parts),
+        "parts": parts,
         "config": {
             key: {"value": value, "from": configuration.origins[f"{stage.name}.{key}"]}
             for key, value in configuration.sections[stage.name].model_dump(mode="json").items()

@@ -11,7 +11,8 @@ from typing import Annotated, Any, Literal, TypeVar
 import pyarrow as pa
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
-from pipeline.engine.config import MAX_FAILED_SHARE, Configuration
+from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_field
+from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
 from pipeline.engine.facts import IngestFacts, StageFacts
 from pipeline.engine.progress import ProgressReporter
@@ -70,6 +71,8 @@ class Stage:
     # Name of the fact with the folder of the sources, and the function that finds this folder. If the folder moves,
     # this stage runs again, but later stages stay fresh.
     source_folder: tuple[str, Callable[[Any], str]] | None = None
+    # Keys of later stages that only some flights need. Each counts in the key of a run only if that run has read it.
+    may_read_settings: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -88,6 +91,7 @@ class Context(Work):
     is_repeated: bool = False  # whether the stage is up to date, and the user wants to run it again
     later_checks: Callable[[Mapping[str, Any]], None] | None = None  # preflights of later stages, given the facts
     left_out: frozenset[str] = frozenset()  # outdated stages, whose results are hidden as if they had never run
+    read_settings: dict[str, Any] = field(default_factory=dict)  # the parts of the key for `may_read_settings`
 
     @property
     def name(self) -> str:
@@ -144,7 +148,10 @@ class Context(Work):
 
     def setting(self, key: str) -> Any:
         """A configuration key of another stage, such as "ingest.geoid"."""
-        _check_declared(key, self.stage.reads_settings)
+        if key in self.stage.may_read_settings:
+            self.read_settings.setdefault(*read_setting_part(self.configuration, key, self.folder.digests))
+        else:
+            _check_declared(key, self.stage.reads_settings)
         return self.configuration.value(key)
 
     def facts_of(self, kind: type[_Facts]) -> _Facts:
@@ -207,6 +214,15 @@ class Context(Work):
         job = partial(_write_shard, self.output_path(name), name, function, shard)
         for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
             pass
+
+
+def read_setting_part(configuration: Configuration, key: str, digests: FileDigests) -> tuple[str, Any]:
+    """Name and value of the part of a key for one of `Stage.may_read_settings`; files count by their content."""
+    value, (section, _, name) = configuration.value(key), key.partition(".")
+    if value is not None and is_path_field(type(configuration.sections[section]).model_fields[name]):
+        items = value if isinstance(value, tuple) else (value,)
+        value = [digests.digest(item) if isinstance(item, str) else list(item) for item in items]
+    return f"setting {key}", value
 
 
 def _check_declared(name: str, declared: Sequence[str]) -> None:

@@ -9,19 +9,19 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from pyproj import CRS
+from pyproj import CRS, Transformer
 from pyproj.crs import CompoundCRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
-from pipeline.engine.facts import IngestFacts, Json, RecordedDatum, SiteGrid
+from pipeline.engine.facts import IngestFacts, Json, PlacedBy, RecordedDatum, SiteGrid
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
-from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, is_engineering
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.site_grid import is_site_grid, place_site_grid
-from pipeline.geodesy.units import compound_crs, metres_per_unit
+from pipeline.geodesy.units import compound_crs, horizontal_part, metres_per_unit
 from pipeline.geodesy.vertical_datums import (
     CONTROL,
     DATUMS,
@@ -35,6 +35,8 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.readers.files import ImageNames, find_reference_files
 from pipeline.readers.text.control_points import GcpImagePoint, GcpList, load_control_points
+from pipeline.readers.text.known_lengths import surveyed_list
+from pipeline.readers.text.positions_crs import coordinate_units_m
 
 # No camera sees further than this. Swapped axes or a wrong UTM zone give larger distances.
 _FARTHEST_M = 50_000.0
@@ -66,12 +68,12 @@ def is_checkpoint(name: str) -> bool:
 def control_datum(
     location: str, stated: str | None, facts: IngestFacts, geoid: float | str | None, site: SiteGrid | None = None
 ) -> RecordedDatum | None:
-    """The datum that the control points of refine give the map; None if all of them are checkpoints.
+    """The datum that the control points of refine give the map; None if all are checkpoints, or in a local frame.
 
     A site's own grid lies where `site` says. Before that is known, it lies around the flight, good enough for checks.
     """
     listed, frame = _load_list(location, facts, "refine")
-    if all(is_checkpoint(point.name) for point in listed.points):
+    if frame is None or all(is_checkpoint(point.name) for point in listed.points):
         return None
     if is_engineering(listed.crs):
         *middle_m, height_m = np.median(site_coordinates_m(listed), axis=0).tolist()
@@ -83,8 +85,15 @@ def control_datum(
 
 def with_expected_datum(setting: Callable[[str], Any], facts: IngestFacts) -> IngestFacts:
     """The facts of ingest, with the datum that refine will record."""
-    location, geoid = setting("refine.control_points"), setting("ingest.geoid")
+    location, geoid = surveyed_list(setting("refine.control_points")), setting("ingest.geoid")
     datum = control_datum(location, setting("refine.control_height_datum"), facts, geoid) if location else None
+    if facts.placement and facts.origin is None and setting("refine.reference"):
+        raise MissingInformationError(
+            "E-REFERENCE-05", "a reference cannot be used: nothing says where on earth these photos are",
+            where="refine.reference", expected="photos with GNSS positions, or control points in a CRS on earth",
+            hint="place the map first: --set refine.control_points=gcp_list.txt; or do without: "
+            "--set refine.reference=none",
+        )  # fmt: skip
     if datum is None and (reference := setting("refine.reference")):
         from pipeline.georeferencing.reference_tiles import read_reference_tiles, reference_datum  # noqa: PLC0415 - slow
 
@@ -93,6 +102,23 @@ def with_expected_datum(setting: Callable[[str], Any], facts: IngestFacts) -> In
         # Remote tiles are not read before the stage runs; any known datum lets the checks pass.
         datum = reference_datum(tiles[0], facts, geoid) if tiles else MapDatum(ELLIPSOIDAL, ELLIPSOIDAL).to_record()
     return with_map_datum(facts, datum)
+
+
+def frame_at_survey(listed: GcpList) -> EnuFrame:
+    """A local frame in the middle of a list on earth. Its height is that of the list, whatever the datum."""
+    x, y, z = np.median([point.xyz for point in listed.points], axis=0).tolist()
+    if listed.crs.is_geocentric:
+        longitude, latitude, height_m = Transformer.from_crs(listed.crs, 4979, always_xy=True).transform(x, y, z)
+    else:
+        longitude, latitude = Transformer.from_crs(horizontal_part(listed.crs), 4326, always_xy=True).transform(x, y)
+        height_m = z * coordinate_units_m(listed.crs)[1]
+    if not np.isfinite([latitude, longitude]).all():
+        raise InputError(
+            "E-CONTROL-11", "the control points are not on earth", where=listed.where,
+            found=f"x = {x:g}, y = {y:g} in {listed.crs.name}",
+            hint="check the CRS, its zone, and the order of x and y",
+        )  # fmt: skip
+    return EnuFrame(round(latitude, 5), round((longitude + 180.0) % 360.0 - 180.0, 5), float(np.floor(height_m)))
 
 
 def site_coordinates_m(listed: GcpList) -> Floats:
@@ -111,13 +137,17 @@ def find_visible_points(
     needs_control: bool,
 ) -> list[GroundControlPoint]:
     """As `match_observations`, with a warning of skipped rows. With `needs_control`, checkpoints are not enough."""
-    images = dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
-    points, left_out = match_observations(listed, places, sigma_m, images, cameras)
+    points, left_out = match_observations(listed, places, sigma_m, image_paths(frames), cameras)
     for row, why in list(left_out.items())[:1]:
         work.warn(f"control points: {pluralize(len(left_out), 'row')} not used, for example {row}: {why}")
     if needs_control and all(is_checkpoint(point.name) for point in points):
         raise _not_visible_error(listed, left_out, cameras)
     return points
+
+
+def image_paths(frames: pa.Table) -> dict[str, str]:
+    """The path of each image of `frames`, by frame_id."""
+    return dict(zip(*(frames.column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
 
 
 def warn_of_height_unit(work: Work, listed: GcpList, stated: str | None, section: str) -> None:
@@ -290,9 +320,11 @@ def load_surveyed_points(
 
 def load_places(
     location: str, stated: str | None, facts: IngestFacts, geoid: GeoidSetting, section: str
-) -> tuple[GcpList, Floats, CrsTransform]:
+) -> tuple[GcpList, Floats, CrsTransform | IdentityTransform]:
     """The list of a configuration section, its positions (n, 3) in the local frame, and their conversion."""
     listed, frame = _load_list(location, facts, section)
+    if frame is None:
+        return listed, site_coordinates_m(listed), IdentityTransform()
     if is_engineering(listed.crs):
         listed = replace(listed, crs=_site_grid_of_map(facts, listed.where))
     datum, geoid = MapDatum.from_facts(facts).frame_heights, map_geoid(geoid, facts)
@@ -310,13 +342,18 @@ def _site_grid_of_map(facts: IngestFacts, where: str) -> CRS:
     return crs
 
 
-def _load_list(location: str, facts: IngestFacts, section: str) -> tuple[GcpList, EnuFrame]:
+def _load_list(location: str, facts: IngestFacts, section: str) -> tuple[GcpList, EnuFrame | None]:
+    """The list, and the frame on earth; None for a local frame that is the site grid of the list."""
     key = f"{section}.control_points"
     if facts.world == LOCAL_WORLD:
+        is_site = facts.placement and facts.placement.by is PlacedBy.CONTROL_POINTS
+        if is_site and is_engineering((listed := load_control_points(location)).crs):
+            return listed, None
         raise MissingInformationError(
             "E-CONTROL-12", "control points cannot be used: this flight has no GNSS positions",
             where=key, found=location, expected="photos or a log with latitude and longitude",
-            hint=f"remove the setting {key}",
+            hint="place the map by them: give them as refine.control_points" if facts.placement and section != "refine"
+            else f"remove the setting {key}",
         )  # fmt: skip
     listed = load_control_points(location)
     if facts.origin is None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 
-from pipeline.engine.facts import IngestFacts, Origin
-from pipeline.engine.progress import pluralize
+from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
+from pipeline.engine.progress import format_length, pluralize
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing.ingest_tables import IngestTables
@@ -15,6 +16,9 @@ from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord, group_notes
+
+# A similarity fits this number of control points almost whatever their coordinates are.
+_UNCHECKED_POINTS = 3
 
 
 def collect_facts(found: IngestTables, placed: GeoreferencedPhotos, root: str) -> IngestFacts:
@@ -104,8 +108,57 @@ def _join_first(texts: Sequence[str]) -> str:
     return "; ".join(texts[:5]) + (f" and {len(texts) - 5} more" if len(texts) > 5 else "")
 
 
-def summary(found: IngestTables) -> str:
-    """The summary line of the stage."""
+def _list_without_position(found: IngestTables) -> list[PhotoRecord]:
+    """The usable photos that have their position only from the other photos."""
+    rows = zip(found.records, found.frames.column("usable").to_pylist(), strict=True)
+    return [record for record, usable in rows if usable and record.position is None and record.local_m is None]
+
+
+def describe_placement(found: IngestTables, facts: IngestFacts) -> Iterator[str]:
+    """Warnings about photos without positions, and about what places the map instead."""
+    if without := _list_without_position(found):
+        # Its first problem is that of the position. The advice after the colon is not needed any more.
+        why = re.split("[:;] ", without[0].pose_problem)[0] or "no position"
+        count = pluralize(len(without), "photo")
+        yield f"{count} placed by the overlaps with other photos, for example {without[0].frame_id}: {why}"
+    if not (placement := facts.placement):
+        return
+    if placement.by is PlacedBy.NOTHING:
+        yield (
+            "nothing places the map: it has a local frame and no unit. For metres, set refine.control_points or "
+            "refine.distances (see docs/control_points.md)"
+        )
+    if placement.by is PlacedBy.POSITIONS:
+        level, up = map(format_length, placement.noise_m)
+        yield (
+            f"the positions are too noisy to hold the photos ({level} horizontally, {up} in height). They only place "
+            f"the map, and give its scale to {100.0 * placement.scale_sigma:.2g} %; control points do better"
+        )
+    by = "the logged attitudes" if placement.is_tilt_logged else "the cameras and the ground"
+    if placement.by is PlacedBy.CONTROL_POINTS:
+        if placement.in_row:
+            yield f"the control points lie in a row, so across it the map is levelled by {by}"
+        if placement.points <= _UNCHECKED_POINTS:
+            yield f"only {placement.points} control points place the map, so a wrong one may pass; add more"
+    elif not placement.is_tilt_logged:
+        yield f"the map is levelled by {by}, to about {placement.tilt_sigma_deg:.1f} deg"
+
+
+def _describe_frame(found: IngestTables, facts: IngestFacts) -> str:
+    if not (placement := facts.placement) or placement.by is PlacedBy.POSITIONS:
+        return f"height datum {found.heights.source_datum}"
+    if placement.by is PlacedBy.CONTROL_POINTS:
+        return f"placed by {placement.points} control points"
+    return "local frame in metres by known lengths" if facts.has_unit else "local frame without a unit"
+
+
+def summary(found: IngestTables, facts: IngestFacts | None = None) -> str:
+    """The summary line of the stage; `facts` are those after the orientation."""
+    facts = facts or IngestFacts()
+    positions = (
+        found.frames.column("usable").to_pylist().count(True) if facts.placement else len(_list_without_position(found))
+    )
+    attitudes = facts.orientation.attitudes_from_photos if facts.orientation else 0
     usable = found.frames.column("usable").to_pylist()
     marked = sum(record.trust is PositionTrust.MARK for record in found.records)
     logged = sum(record.trust is PositionTrust.NAMED_FILE for record in found.records)
@@ -113,9 +166,11 @@ def summary(found: IngestTables) -> str:
     clocks = [row["offset_s"] for row in found.clocks.to_pylist() if row["source"] == "photos"]
     return (
         f"{usable.count(True)} of {len(usable)} photos usable, {pluralize(found.cameras.num_rows, 'camera')}, "
-        f"height datum {found.heights.source_datum}"
+        + _describe_frame(found, facts)
         + (f", {marked} with RTK exposure marks" if marked else "")
         + (f", {logged} with poses from logs" if logged else "")
         + "".join(f", {offset_s:+.1f} s added to the camera clock" for offset_s in clocks if abs(offset_s) >= 1.0)
-        + (f", positions from {_join_first(sources)}" if sources else "")
+        + (f", positions from {_join_first(sources)}" if sources and not facts.placement else "")
+        + (f", {positions} with positions from the photos" if positions else "")
+        + (f", {attitudes} with attitudes from the photos" if attitudes else "")
     )

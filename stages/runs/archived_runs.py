@@ -57,7 +57,7 @@ def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -
         # Weights may end in a checksum, and a geoid may be a grid that PROJ knows by name.
         if not is_path_field(field) or key in {"weights", "geoid"}:
             continue
-        for name in (name for name in as_list(value) if not is_url(name)):
+        for name in (name for name in as_list(value) if isinstance(name, str) and not is_url(name)):
             if not _has_files(name, IMAGE_SUFFIXES if key == "photos" and name == value else ("",)):
                 moved = _find_moved(folder, name) if key == "photos" and name == value else None
                 raise InputError(

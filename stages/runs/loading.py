@@ -17,7 +17,9 @@ from pipeline.engine.facts import (
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geodesy.conversion_record import conversion_warnings, record_conversion, rerun_command
+from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.map_datum import map_geoid, with_map_datum
+from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.cameras import Camera
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
@@ -95,7 +97,10 @@ def find_control_points(
         geoid = map_geoid(geoid, facts, context.setting("ingest.crs"))
     listed, places, transform = load_places(location, height_datum, facts, geoid, section)
     warnings = list(listed.losses)
-    if datum:
+    if not isinstance(transform, CrsTransform):
+        if (metres_per_unit(listed.crs) != 1.0).any():
+            warnings.append("without positions, the map has the coordinates of the site grid converted to metres")
+    elif datum:
         # Fuse knows whether an error of this conversion reaches the map.
         conversion = Conversion.of(record_conversion(transform, section))
         context.record_facts(RefineFacts(map_datum=datum, conversion=conversion))

@@ -41,12 +41,13 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        15,
+        16,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
         partial(_call, "ingest", "run"),
         source_folder=("photo_root", settings.IngestConfig.photo_root),
+        may_read_settings=("refine.control_points", "refine.control_height_datum", "refine.distances"),
     ),
     Stage(
         "pair",
@@ -71,7 +72,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        19,
+        20,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -92,7 +93,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        19,
+        20,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),

@@ -42,6 +42,7 @@ from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import find_depth_images
 from pipeline.readers.lidar.tiles import LidarTile, has_other_crs, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
+from pipeline.readers.text.known_lengths import surveyed_list
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from stages.runs.loading import (
     find_control_points,
@@ -234,7 +235,7 @@ def evaluate_control_points(
     for warning in shift.warnings:
         context.warn(warning)
     used_m = np.zeros((0, 3))
-    if (refined_with := context.setting("refine.control_points")) is not None:
+    if (refined_with := surveyed_list(context.setting("refine.control_points"))) is not None:
         datum, geoid = context.setting("refine.control_height_datum"), context.setting("ingest.geoid")
         listed, places_m, _ = load_surveyed_points(refined_with, datum, load_map_facts(context), geoid, "refine")
         used_m = places_m[[not is_checkpoint(point.name) for point in listed.points]]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import astuple
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -17,6 +18,7 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import (
     DEPTH_IMAGE_SUFFIXES,
     MARK_SUFFIXES,
+    as_list,
     common_root,
     find_files,
     find_images,
@@ -30,14 +32,19 @@ from pipeline.readers.files import (
     is_url,
     list_log_files,
 )
+from pipeline.readers.text.known_lengths import read_length_row
 from pipeline.readers.text.positions_crs import parse_crs_line
 
 _Paths = str | tuple[str, ...] | None
+_LengthRow = tuple[str, str, float, float]
+_NONE = "none"
 
 
-def _path_field(description: str) -> Any:
-    """An optional setting that names files outside the run folder."""
-    return Field(None, description=description, json_schema_extra={"path": True})
+def _path_field(description: str, *words: str) -> Any:
+    """An optional setting that names files outside the run folder; `words` are values that name none."""
+    return Field(
+        None, description=description, json_schema_extra={"path": True, "words": [*words]} if words else {"path": True}
+    )
 
 
 _Angle = Annotated[float, Field(ge=-360.0, le=360.0)]
@@ -306,13 +313,20 @@ class RefineConfig(StageConfig):
     )
     control_points: str | None = _path_field(
         "Ground control points (gcp_list.txt of OpenDroneMap) that constrain the poses (mode flight) and "
-        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy"
+        "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy",
+        _NONE,
     )
     control_height_datum: str | None = _datum_field("the control points if their CRS has none")
     control_sigma_m: _ControlSigma = 0.02
+    distances: str | tuple[str | _LengthRow, ...] | None = _path_field(
+        "Known lengths between marked points (mode flight). They give photos without positions their unit, and check "
+        'any other map: a file with marks and lengths, or a list of files and rows such as ["A", "B", 2.5] (m)',
+        _NONE,
+    )
     reference: _Paths = _path_field(
         "LiDAR tiles or GeoTIFFs of heights that the map is tied to (mode flight), and whose CRS and "
-        "heights it takes: a file, a folder, a glob, or a list of these"
+        "heights it takes: a file, a folder, a glob, or a list of these",
+        _NONE,
     )
     reference_crs: _TileCrs = None
     reference_height_datum: str | None = _datum_field("the reference if its CRS has none")
@@ -320,17 +334,32 @@ class RefineConfig(StageConfig):
         0.05, ge=0.001, le=10.0, description="One sigma of the heights of the reference, as its data sheet says (m)"
     )
 
+    @field_validator("control_points", "distances", "reference", mode="before")
+    @classmethod
+    def _read_none(cls, value: object) -> object:
+        """The word "none" takes a stored setting back."""
+        return None if isinstance(value, str) and value.lower() == _NONE else value
+
+    @field_validator("distances", mode="before")
+    @classmethod
+    def _read_length_rows(cls, value: object) -> object:
+        if not isinstance(value, list | tuple):
+            return value
+        if not all(isinstance(item, str | list | tuple) for item in value):
+            raise ValueError('a file, or a list of files and rows such as [["A", "B", 2.5]]')
+        return tuple(item if isinstance(item, str) else astuple(read_length_row(item)) for item in value) or None
+
     @model_validator(mode="after")
     def _check_mode(self) -> RefineConfig:
-        for key in ("control_points", "reference"):
+        for key in ("control_points", "distances", "reference"):
             if getattr(self, key) is not None and self.mode != "flight":
                 raise ValueError(f'refine.{key} needs refine.mode = "flight"')
         return self
 
     def source_files(self) -> list[Path | str]:
-        """The files of the control points and of the reference."""
-        control = [] if self.control_points is None else [_path_or_url(self.control_points)]
-        return [*control, *find_reference_files(self.reference or ())]
+        """The files of the control points, of the known lengths and of the reference."""
+        named = [name for name in (self.control_points, *as_list(self.distances)) if isinstance(name, str)]
+        return [*map(_path_or_url, named), *find_reference_files(self.reference or ())]
 
 
 Method = Literal["epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"]

@@ -15,7 +15,7 @@ from pipeline.engine.estimates import RunForecast, Workload
 from pipeline.engine.executors import DaskExecutor, import_quickly, local_executor
 from pipeline.engine.progress import ProgressReporter, say
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import StageState, run_stage, stage_state
+from pipeline.engine.runner import StageState, read_setting_parts, run_stage, stage_state
 from pipeline.engine.stage import Stage
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import translate_settings
@@ -181,6 +181,7 @@ def run_stages(
     """
     reporter, forecast = ProgressReporter(), RunForecast(Workload(0))
     records: dict[str, Any] = {}
+    names = _with_placing_stages(folder, configuration, names)
     _check_before_changes(folder, configuration, names)
     with folder.lock(), DaskExecutor(scheduler, folder.root) if scheduler else local_executor(jobs) as executor:
         store_configuration(folder, configuration)
@@ -210,6 +211,19 @@ def run_stages(
         folder.digests.save()
     _check_failures(records, configuration)
     return records
+
+
+def _with_placing_stages(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> Sequence[str]:
+    """The stages, after the earlier ones if ingest must place the photos by other control points or lengths."""
+    if "ingest" in names or "refine" not in names or "ingest" not in configuration.sections:
+        return names
+    used = (folder.stage_record("ingest") or {}).get("parts", {})
+    now = read_setting_parts(STAGES["ingest"], folder, configuration)
+    if not (changed := [name.removeprefix("setting ") for name, value in now.items() if used[name] != value]):
+        return names
+    earlier = select_stages(configuration, None, names[0])[:-1]
+    say(f"note: these photos are placed by {', '.join(changed)}, so the earlier stages run again: {', '.join(earlier)}")
+    return [*earlier, *names]
 
 
 def _count_photos(folder: RunFolder, configuration: Configuration, stage: str) -> int:

@@ -60,7 +60,11 @@ def check_shift(
     Heights count only with `same_heights`: if log and control points claim datums that can be converted.
     """
     shift = np.median([pose.centre - log.logged_poses[name].centre for name, pose in refined.items()], axis=0)
-    sigma = _position_sigmas(log)
+    return shift, judge_shift(shift, _position_sigmas(log), where, same_heights=same_heights)
+
+
+def judge_shift(shift: Floats, sigma: Floats, where: str, *, same_heights: bool) -> list[str]:
+    """A warning if control points move positions with these sigmas (3,) unexpectedly far (3,); or even an error."""
     most_m = _MOST_LEVEL_M + OUTLIER_SIGMAS * float(np.max(sigma[:2]))
     if np.linalg.norm(shift[:2]) > most_m:
         raise InputError(
@@ -69,7 +73,7 @@ def check_shift(
             expected=f"at most {most_m:.0f} m",
             hint="check the CRS in the first line of this file, above all its datum",
         )  # fmt: skip
-    return shift, warn_of_shift("flight", shift, sigma, heights=same_heights)
+    return warn_of_shift("flight", shift, sigma, heights=same_heights)
 
 
 def measure_control_gap(poses: Mapping[str, CameraPose], control: Sequence[GroundControlPoint]) -> float:

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -31,7 +31,8 @@ _STEPS = 4  # of each least squares
 _DONE_SIGMAS = 1e-3  # a smaller step ends a triangulation
 _ANY_SHIFT_M = 50_000.0  # sigma of a shift that is not known at all
 _MEDIAN_LENGTH = 0.83  # of an error on two independent axes, in units of its root mean square
-_LEAST_PARALLAX_RAD = np.radians(1.0)  # rays with a smaller angle between them give no position
+LEAST_PARALLAX_RAD = np.radians(1.0)
+"""Rays with a smaller angle between them give no position."""
 _USUAL_PX = 20.0  # a median error of the marks up to this size is always accepted
 
 
@@ -293,7 +294,7 @@ class SurveyedFlight:
     def _can_triangulate(self, rows: Ints) -> bool:
         """Whether the ray of any row has another direction than that of the first."""
         sine = np.linalg.norm(np.cross(self._directions[rows], self._directions[rows[:1]]), axis=1)
-        return bool(np.max(sine, initial=0.0) > np.sin(_LEAST_PARALLAX_RAD))
+        return bool(np.max(sine, initial=0.0) > np.sin(LEAST_PARALLAX_RAD))
 
 
 def reprojection_errors_px(flight: Flight, frames: Sequence[str], places_m: Floats, pixels: Floats) -> Floats:
@@ -362,19 +363,27 @@ def _describe(seen: SurveyedFlight, number: int, errors_px: Floats, shift_m: Flo
     return f"{text})"
 
 
-def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
-    """The common mistake that explains the errors; "" if there is none."""
+def rearrange_pixels(
+    points: Sequence[GroundControlPoint], cameras: Mapping[str, Camera]
+) -> Iterator[tuple[str, list[GroundControlPoint]]]:
+    """The hint for each common mistake in the pixels of a list, and the points without that mistake."""
 
     def rearranged(point: GroundControlPoint, swapped: bool) -> GroundControlPoint:
         u, v = point.pixels.T
-        height = np.array([seen.flight.cameras[frame].height for frame in point.frames])
+        height = np.array([cameras[frame].height for frame in point.frames])
         return replace(point, pixels=np.column_stack([v, u] if swapped else [u, height - 1 - v]))
 
     for swapped, text in (
         (True, "column and row are swapped; write the column first"),
         (False, "the list counts rows from the bottom; count them from the top"),
     ):
-        other = SurveyedFlight([rearranged(point, swapped) for point in seen.points], seen.flight)
+        yield text, [rearranged(point, swapped) for point in points]
+
+
+def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
+    """The common mistake that explains the errors; "" if there is none."""
+    for text, points in rearrange_pixels(seen.points, seen.flight.cameras):
+        other = SurveyedFlight(points, seen.flight)
         # Pixels outside the photo may have no ray.
         if np.isfinite(other.rays.xy).all() and np.median(other.errors_px(other.fit_shift()[0])) <= allowed_px:
             return text

@@ -4,5 +4,7 @@ OUTLIER_SIGMAS = 3.0
 """A larger residual is no noise: it loses weight, or shows a change or another datum."""
 MISTAKE_SIGMAS = 5.0
 """The limit for a claim that must hold among hundreds of tests: a wrong mark, a better shift, another slope."""
+ROW_WIDTH = 0.1
+"""Points lie in a row if they scatter across it by less than this share of their length and of their distance."""
 FREE_M = 100.0
 """Sigma of a shift of the log's datum, if the log says nothing about it."""

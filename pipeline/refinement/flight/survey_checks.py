@@ -20,10 +20,9 @@ from pipeline.refinement.control.gcp_solver import (
     reprojection_errors_px,
     warn_of_shift,
 )
+from pipeline.refinement.control.limits import ROW_WIDTH
 from pipeline.refinement.flight.refined_flight import RefinedFlight
 
-# Points lie in a row if they scatter across it by less than this share of their length and of their distance.
-_ROW_WIDTH = 0.1
 # Points that cover a quarter of a site leave its far corner half its diagonal away.
 _FARTHEST_OUTSIDE = 0.3
 _LAYOUT_WARNINGS = {
@@ -73,7 +72,7 @@ def _judge_layout(seen: SurveyedFlight, rejected: Sequence[str]) -> dict[str, bo
     outside_m = shapely.distance(shapely.MultiPoint(places).convex_hull, shapely.points(middles))
     across, along = np.sqrt(np.abs(np.linalg.eigvalsh(np.cov(places.T, bias=True))))
     return {
-        "in_row": bool(across <= _ROW_WIDTH * min(along, distance_m)),
+        "in_row": bool(across <= ROW_WIDTH * min(along, distance_m)),
         "in_corner": bool(outside_m.max() > _FARTHEST_OUTSIDE * size_m),
     }
 

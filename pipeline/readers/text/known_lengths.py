@@ -1,0 +1,226 @@
+"""Reads known lengths between named points, and the marks of these points in photos."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from pyproj import CRS
+
+from pipeline.engine.errors import InputError
+from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, check_limit
+from pipeline.engine.text_encodings import decode_text
+from pipeline.geodesy.enu import LOCAL_CRS_WKT
+from pipeline.readers.files import read_source
+from pipeline.readers.text.column_names import CONTROL_COLUMNS, ColumnPatterns, NamedColumn, match_columns, unit_factor
+from pipeline.readers.text.control_points import ControlPoint, GcpImagePoint, GcpList
+from pipeline.readers.text.positions_crs import is_crs_line
+from pipeline.readers.text.text_table import (
+    SEPARATORS,
+    SPACES,
+    filled_lines,
+    is_comment,
+    is_image_name,
+    split_cells,
+    split_header,
+    trim_cells,
+)
+from pipeline.readers.text.typed_text import LENGTHS, find_decimal_mark, is_number, parse_number, plain_name, plain_text
+
+_SIGMA_M = 0.005  # of a length that states none: a tape
+# A larger sigma is something else, such as the digits after a decimal comma.
+_MOST_SIGMA_SHARE = 0.1
+_POINT = "(point|marker|target|name|label|pt)"
+_LENGTH_COLUMNS: ColumnPatterns = {
+    "one": (f"from{_POINT}?|start|a|{_POINT}[1a]",),
+    "other": (f"to{_POINT}?|end|b|{_POINT}[2b]",),
+    "length": ("(known|measured)?(length|distance|dist)",),
+    "sigma": ("sigma|accuracy|std|stddev|error",),
+}
+_MARK_COLUMNS: ColumnPatterns = {
+    "column": (*CONTROL_COLUMNS["column"], "x"),
+    "row": (*CONTROL_COLUMNS["row"], "y"),
+    "image": (*CONTROL_COLUMNS["image"], "camera"),
+    "name": (*CONTROL_COLUMNS["name"], "point|marker|target"),
+}
+_USUAL_COLUMNS = {key: NamedColumn(0, index, "") for index, key in enumerate(_LENGTH_COLUMNS)}
+_ROWS = 'a length "A B 2.5 [sigma]", or a mark "A IMG_0001.JPG column row"'
+_Columns = Mapping[str, NamedColumn]
+
+
+@dataclass(frozen=True, slots=True)
+class KnownLength:
+    """The measured distance between two marked points."""
+
+    one: str
+    other: str
+    length_m: float
+    sigma_m: float = _SIGMA_M
+
+    @property
+    def name(self) -> str:
+        """The names of both ends."""
+        return f"{self.one} to {self.other}"
+
+
+@dataclass(frozen=True, slots=True)
+class LengthList:
+    """The content of a file with lengths, marks or both."""
+
+    lengths: tuple[KnownLength, ...]
+    marks: GcpList  # Its points have no coordinates
+    has_coordinates: bool  # Whether the rows of its marks give different coordinates, as those of control points do
+
+
+def surveyed_list(location: str | None) -> str | None:
+    """The location of a list of control points; None if it has only the marks of points, without their coordinates."""
+    try:
+        found = load_lengths(location) if location else None
+    except InputError:
+        return location
+    return None if found and len(found.marks.points) > 1 and not found.has_coordinates else location
+
+
+def read_length_row(row: Sequence[object]) -> KnownLength:
+    """A length in a workflow: two names, metres, and perhaps a sigma. Raises ValueError."""
+    cells = [str(cell) for cell in row]
+    return _parse_length(cells, _USUAL_COLUMNS, find_decimal_mark(cells[2:]), "")
+
+
+def load_lengths(location: str) -> LengthList:
+    """Reads lengths and marks from a path or URL."""
+    return parse_lengths(read_source(location, CONTROL_BYTES.most + 1), location)
+
+
+def parse_lengths(data: bytes, where: str = "") -> LengthList:
+    """Parses rows of lengths and of marks, in any order. A header holds for the rows of its kind below it."""
+    check_limit(CONTROL_BYTES, len(data), where)
+    text = decode_text(data)
+    check_limit(CONTROL_MARKS, text.count("\n") - 2, where)
+    lines = list(filled_lines(text))
+    numbers = (cell for _, line in lines[:200] if not is_comment(line) for cell in re.split(r'[\s;|"]+', line))
+    decimal_mark = find_decimal_mark(numbers)
+    of_lengths: _Columns = _USUAL_COLUMNS
+    of_marks: _Columns = {}
+    lengths, marks, names, places = list[KnownLength](), list[GcpImagePoint](), dict[str, int](), set[str]()
+    for number, line in lines:
+        here = f"{where}:{number}"
+        if header := _match_header(line, _MARK_COLUMNS, 4):
+            of_marks = header
+        elif header := _match_header(line, _LENGTH_COLUMNS, 3):
+            of_lengths = header
+        elif not is_comment(line):
+            try:
+                if mark := _split_mark(line, of_marks):
+                    name, image, u_px, v_px, place = mark[0], mark[1], *_parse_pixel(mark[2:4], decimal_mark), mark[4]
+                    marks.append(GcpImagePoint(names.setdefault(name, len(names)), image, u_px, v_px, number))
+                    places.add(place)
+                elif cells := _split_length(line, of_lengths, is_title=not (lengths or marks)):
+                    lengths.append(_parse_length(cells, of_lengths, decimal_mark, here))
+            except ValueError as error:
+                raise _invalid_row_error(here, f"{error}: {line[:120]}") from error
+    if not (lengths or marks):
+        raise _invalid_row_error(where, lines[0][1][:120] if lines else "an empty file")
+    points = tuple(ControlPoint(name, (0.0, 0.0, 0.0)) for name in names)
+    listed = GcpList(where, CRS.from_wkt(LOCAL_CRS_WKT), points, tuple(marks))
+    return LengthList(tuple(lengths), listed, len(places) > 1)
+
+
+def _match_header(line: str, patterns: ColumnPatterns, needed: int) -> _Columns:
+    """The columns of a header that has the first `needed` ones; otherwise none."""
+    for cells in (split_header(line, separator) for separator in SEPARATORS):
+        found = {} if any(map(is_number, cells)) else match_columns(cells[:20], patterns)
+        # The first cell counts, because a comment may list the columns after other words.
+        if found.keys() >= {*[*patterns][:needed]} and any(one.index == 0 for some in found.values() for one in some):
+            return {key: columns[0] for key, columns in found.items()}
+    return {}
+
+
+def _split_mark(line: str, columns: _Columns) -> tuple[str, str, str, str, str] | None:
+    """Name, image, column, row and the text of the coordinates; None if the line is no mark."""
+    width = max((column.index + 1 for column in columns.values()), default=0)
+    for separator in SEPARATORS:
+        cells = [cell for cell in trim_cells(split_cells(line, separator)) if cell or columns]
+        image = next((k for k, cell in enumerate(cells) if is_image_name(cell)), None)
+        if columns and len(cells) >= width and image in {None, columns["image"].index}:
+            name, photo, u, v = (cells[columns[key].index] for key in ("name", "image", "column", "row"))
+            if is_number(u) and is_number(v) and (image is not None or not is_number(photo)):
+                return name, photo, u, v, " ".join(cells[:3]) * (columns["column"].index > 2 < columns["name"].index)
+        if image is None or len(cells) < 4:
+            continue
+        before, after = cells[:image], cells[image + 1 :]
+        if image > 1 and all(map(is_number, before[-2:])) and (after or image == 3):
+            name = before[0] if image == 3 else after[0]
+            return name, cells[image], before[-2], before[-1], " ".join(before[:-2]) * (image > 3)
+        if image < 2 and len(cells) == 4:
+            others = before + after
+            name, u, v = others if is_number(others[2]) else (others[2], *others[:2])
+            return name, cells[image], u, v, ""
+    if any(map(is_image_name, re.split(r'[\s,;|"]+', line))):
+        raise ValueError("a mark needs the name of its point, a photo, a column and a row")
+    return None
+
+
+def _parse_pixel(cells: Sequence[str], decimal_mark: str) -> tuple[float, float]:
+    u_px, v_px = (parse_number(cell, decimal_mark) for cell in cells)
+    if math.isnan(u_px + v_px):
+        raise ValueError("a mark needs a column and a row")
+    return u_px, v_px
+
+
+def _split_length(line: str, columns: _Columns, *, is_title: bool) -> list[str]:
+    """The cells of a length; none for a CRS, a line without digits, or other text where a title may stand."""
+    if is_crs_line(line):
+        return []
+    for separator in SEPARATORS:
+        cells = trim_cells(split_cells(line, separator))
+        if separator == SPACES:
+            # A unit belongs to the number before it.
+            for k in reversed(range(3, len(cells))):
+                if plain_name(cells[k]) in LENGTHS and is_number(cells[k - 1]):
+                    cells[k - 1 : k + 1] = [f"{cells[k - 1]} {cells[k]}"]
+        index = columns["length"].index
+        # In "A B 2,5 0,01", the commas separate no cells.
+        has_decimal_commas = separator == "," and len(cells[0].split()) > 2 and re.search(r" \d+,\d", line)
+        if len(cells) > index and re.match(r"[-+]?[.,]?\d", plain_text(cells[index])) and not has_decimal_commas:
+            return cells
+    if not is_title and any(map(str.isdigit, line)):
+        raise ValueError("neither a length nor a mark")
+    return []
+
+
+def _parse_length(cells: Sequence[str], columns: _Columns, decimal_mark: str, where: str) -> KnownLength:
+    def metres(key: str, unit_m: float) -> tuple[float, float]:
+        """A value, and the unit that it has."""
+        if key not in columns or columns[key].index >= len(cells):
+            return math.nan, unit_m
+        cell = cells[columns[key].index]
+        stated = plain_name(re.sub(r".*\d", "", cell))
+        unit_m = LENGTHS.get(stated) or unit_factor(columns[key], LENGTHS, unit_m, where)
+        return parse_number(cell, decimal_mark, LENGTHS) * unit_m, unit_m
+
+    if len(cells) < 3 or len(cells) <= max(columns[key].index for key in ("one", "other", "length")):
+        raise ValueError("a length needs two names and a number")
+    if columns is _USUAL_COLUMNS and len(cells) > len(columns):
+        raise ValueError("a length has two names, a number and perhaps its sigma")
+    one, other = (cells[columns[key].index] for key in ("one", "other"))
+    length_m, unit_m = metres("length", 1.0)
+    sigma_m, _ = metres("sigma", unit_m)
+    if not one or not other or one.casefold() == other.casefold():
+        raise ValueError("a length needs two different points")
+    if not length_m > 0.0:
+        raise ValueError("a length must be above 0")
+    if math.isnan(sigma_m):
+        return KnownLength(one, other, length_m, min(_SIGMA_M, _MOST_SIGMA_SHARE * length_m))
+    if not 0.0 < sigma_m <= _MOST_SIGMA_SHARE * length_m:
+        raise ValueError(f"a sigma must be above 0, and at most {_MOST_SIGMA_SHARE:.0%} of its length")
+    return KnownLength(one, other, length_m, sigma_m)
+
+
+def _invalid_row_error(where: str, found: str) -> InputError:
+    return InputError(
+        "E-LENGTH-01", "invalid list of known lengths", where=where, found=found, expected=_ROWS,
+        hint="correct this line; put names with spaces in quotes (see docs/control_points.md)",
+    )  # fmt: skip

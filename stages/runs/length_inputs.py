@@ -1,0 +1,57 @@
+"""Loads the known lengths of `refine.distances`, with the marks of their ends."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.progress import pluralize
+from pipeline.geometry.cameras import Camera
+from pipeline.georeferencing.control_points import GroundControlPoint, image_paths, match_observations
+from pipeline.readers.text.control_points import GcpList, load_control_points
+from pipeline.readers.text.known_lengths import KnownLength, load_lengths, surveyed_list
+from pipeline.refinement.control.length_scale import MarkedLengths
+
+_Setting = str | Sequence[Any]
+
+
+def read_length_lists(distances: _Setting, control_points: str | None) -> tuple[list[KnownLength], list[GcpList]]:
+    """The lengths, and the lists with marks: the files of `distances`, then `control_points`."""
+    entries = [distances] if isinstance(distances, str) else distances
+    files = [load_lengths(entry) for entry in entries if isinstance(entry, str)]
+    lengths = [KnownLength(*entry) for entry in entries if not isinstance(entry, str)]
+    lengths += [length for file in files for length in file.lengths]
+    lists = [file.marks for file in files if file.marks.points]
+    if named := control_points:
+        lists.append(load_control_points(named) if surveyed_list(named) else load_lengths(named).marks)
+    if not (lengths and lists):
+        raise MissingInformationError(
+            "E-LENGTH-02", "the known lengths have no marks" if lengths else "the marks have no known length",
+            where="refine.distances", expected="rows such as 'A IMG_0001.JPG column row', and such as 'A B 2.5'",
+            hint='write both into one file, or name both: refine.distances = ["marks.txt", ["A", "B", 2.5]]',
+        )  # fmt: skip
+    return lengths, lists
+
+
+def load_marked_lengths(
+    distances: _Setting, control_points: str | None, frames: pa.Table, cameras: Mapping[str, Camera]
+) -> tuple[MarkedLengths, list[str]]:
+    """The lengths with their marks in the frames that have `cameras`, and warnings."""
+    (lengths, lists), points, warnings = (
+        read_length_lists(distances, control_points),
+        dict[str, GroundControlPoint](),
+        [],
+    )
+    for listed in lists:
+        found, left_out = match_observations(
+            listed, np.zeros((len(listed.points), 3)), 1.0, image_paths(frames), cameras
+        )
+        points = {point.name.casefold(): point for point in found} | points
+        if left_out and (listed.where != control_points or not surveyed_list(control_points)):
+            row, why = next(iter(left_out.items()))
+            warnings.append(f"known lengths: {pluralize(len(left_out), 'mark')} not used, for example {row}: {why}")
+    return MarkedLengths(lengths, points), warnings

@@ -1,0 +1,164 @@
+"""Places a model whose shape the photos alone give, by `refine.control_points` or by `refine.distances`.
+
+Ingest does this, so that the later stages see an ordinary flight. Refine then adjusts it to the same marks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, replace
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.facts import IngestFacts, MeasuredScene, ModelPlacement, Origin, PlacedBy, require
+from pipeline.engine.stage import Context
+from pipeline.flight import FirstPose, numpy_columns
+from pipeline.geodesy.enu import EARTH, is_engineering
+from pipeline.geodesy.map_datum import MapDatum, frame_at, with_map_datum
+from pipeline.geodesy.vertical_datums import CONTROL, LOCAL
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.rotations import rotation_from_vector
+from pipeline.georeferencing.control_points import (
+    control_datum,
+    frame_at_survey,
+    image_paths,
+    is_checkpoint,
+    load_places,
+    match_observations,
+    site_coordinates_m,
+)
+from pipeline.orientation.moved_tables import load_model, move_tables
+from pipeline.orientation.placement import Similarity
+from pipeline.orientation.survey_placement import TooFewPointsError, fit_survey, too_few_points_error
+from pipeline.readers.text.control_points import load_control_points
+from pipeline.readers.text.known_lengths import surveyed_list
+from pipeline.refinement.control.datum_shift import judge_shift
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS
+from pipeline.refinement.control.mark_intersection import FIRST_MISS_RAD
+from stages.runs.length_inputs import load_marked_lengths, read_length_lists
+
+_Tables = Mapping[str, pa.Table]
+# After a turn with a smaller cosine, the height above the ground of the model means nothing.
+_SAME_VERTICAL = 0.95
+
+
+def check_placing_files(context: Context) -> None:
+    """Reads the lists that will place the photos, so that their errors come before the orientation."""
+    if named := surveyed_list(context.setting("refine.control_points")):
+        load_control_points(named)
+    elif distances := context.setting("refine.distances"):
+        read_length_lists(distances, context.setting("refine.control_points"))
+
+
+def place_model(
+    context: Context, tables: _Tables, facts: IngestFacts, geoid: float | str | None
+) -> tuple[_Tables, IngestFacts]:
+    """The tables and facts of an orientation with a `placement`, moved to the control points or scaled to lengths."""
+    if named := surveyed_list(context.setting("refine.control_points")):
+        try:
+            return _place_by_control(context, tables, facts, named, geoid)
+        except TooFewPointsError:
+            # With positions, refine takes the shift that a single point gives.
+            if facts.origin is None:
+                raise
+    if facts.has_unit or not (distances := context.setting("refine.distances")):
+        return tables, facts
+    model = load_model(tables)
+    cameras = {name: pose.camera for name, pose in model.items()}
+    marked, _ = load_marked_lengths(distances, context.setting("refine.control_points"), tables["frames"], cameras)
+    scale, sigma = marked.measure(model, cameras, FIRST_MISS_RAD).fit_scale()
+    moved = Similarity(scale, np.eye(3), np.zeros(3))
+    placement = require(facts.placement) | ModelPlacement(by=PlacedBy.DISTANCES, scale_sigma=round(sigma, 5))
+    facts |= IngestFacts(placement=placement, scene=_move_scene(facts.scene, moved), height_datum_why="a local frame")
+    return move_tables(tables, model, moved, None, LOCAL, np.zeros(3)), facts
+
+
+def _place_by_control(
+    context: Context, tables: _Tables, logged: IngestFacts, named: str, geoid: float | str | None
+) -> tuple[_Tables, IngestFacts]:
+    listed, model, before = load_control_points(named), load_model(tables), require(logged.placement)
+    facts, is_site = logged, is_engineering(listed.crs)
+    if all(is_checkpoint(point.name) for point in listed.points):
+        raise too_few_points_error(named, "only checkpoints")
+    if is_site:
+        datum, places = MapDatum(CONTROL, CONTROL).to_record() if logged.origin else None, site_coordinates_m(listed)
+    else:
+        facts |= IngestFacts(world=EARTH, origin=logged.origin or Origin(**asdict(frame_at_survey(listed))))
+        stated = context.setting("refine.control_height_datum")
+        datum = control_datum(named, stated, facts, geoid)
+        _, places, _ = load_places(named, stated, with_map_datum(facts, datum), geoid, "refine")
+    cameras = {name: pose.camera for name, pose in model.items()}
+    points, _ = match_observations(listed, places, 1.0, image_paths(tables["frames"]), cameras)
+    fit = fit_survey([point for point in points if not is_checkpoint(point.name)], model, named)
+    moved = fit.survey_from_model
+    if is_site and logged.origin:
+        moved = _keep_place(moved, model, logged.origin.height_m)
+    facts |= IngestFacts(
+        map_datum=datum,
+        height_datum=datum.heights if datum else LOCAL,
+        height_datum_why="that of the control points",
+        scene=_move_scene(facts.scene, moved),
+    )
+    found = {"points": fit.points, "misfit": round(fit.misfit, 4), "in_row": fit.in_row, "scale_sigma": 0.0}
+    placement = before | ModelPlacement(by=PlacedBy.CONTROL_POINTS, noise_m=np.round(fit.noise_m, 3).tolist(), **found)
+    if logged.origin:
+        same_heights = MapDatum.from_facts(logged).frame_heights == require(datum).frame_heights
+        placement |= _compare_with_log(
+            context, tables["frames"], model, moved, before, named, same_heights=same_heights
+        )
+    origin, heights = frame_at(facts.origin) if facts.origin else None, datum.frame_heights if datum else LOCAL
+    moved_tables = move_tables(tables, model, moved, origin, heights, fit.noise_m[[0, 0, 1]])
+    return moved_tables, facts | IngestFacts(placement=placement)
+
+
+def _middle(model: Mapping[str, FirstPose]) -> Floats:
+    return np.asarray(np.mean([pose.centre for pose in model.values()], axis=0))
+
+
+def _keep_place(site_from_model: Similarity, model: Mapping[str, FirstPose], origin_m: float) -> Similarity:
+    """Scale, tilt and height from a site grid; heading and level place stay, since only the positions show them."""
+    turn, middle = site_from_model.rotation, _middle(model)
+    heading = np.arctan2(turn[1, 0] - turn[0, 1], turn[0, 0] + turn[1, 1])
+    moved = replace(site_from_model, rotation=rotation_from_vector(np.array([0.0, 0.0, -heading])) @ turn)
+    wanted = np.append(middle[:2], site_from_model.points(middle)[2] - origin_m)
+    return replace(moved, shift=moved.shift + wanted - moved.points(middle))
+
+
+def _compare_with_log(
+    context: Context,
+    frames: pa.Table,
+    model: Mapping[str, FirstPose],
+    moved: Similarity,
+    before: ModelPlacement,
+    where: str,
+    *,
+    same_heights: bool,
+) -> ModelPlacement:
+    """How far the control points move a model from its positions; warns if the noise of these does not explain it."""
+    usable, shift_m = frames.filter(frames["usable"]), moved.points(_middle(model)) - _middle(model)
+    total, own = (
+        numpy_columns(usable, tuple(f"{prefix}sigma_{axis}_m" for axis in ("east", "north", "up")))
+        for prefix in ("", "own_")
+    )
+    sigma_m = np.sqrt(np.median(total**2 - own**2, axis=0))
+    warnings = judge_shift(shift_m, sigma_m, where, same_heights=same_heights)
+    if abs(np.log(moved.scale)) > MISTAKE_SIGMAS * max(before.scale_sigma, FIRST_MISS_RAD):
+        warnings.append(
+            f"the control points scale the flight by {moved.scale:.2f}, though its positions give the scale to "
+            f"{before.scale_sigma:.0%}. Check the unit of the control points"
+        )
+    for text in warnings:
+        context.warn(text)
+    shift = np.round(shift_m, 3).tolist()
+    return ModelPlacement(by=PlacedBy.CONTROL_POINTS, shift_m=shift, contradicts_log=bool(warnings))
+
+
+def _move_scene(scene: MeasuredScene | None, moved: Similarity) -> MeasuredScene | None:
+    if not scene:
+        return scene
+    is_level = moved.rotation[2, 2] > _SAME_VERTICAL
+    return scene | MeasuredScene(
+        distance_m=scene.distance_m and moved.scale * scene.distance_m,
+        above_ground_m=moved.scale * scene.above_ground_m if scene.above_ground_m and is_level else None,
+    )

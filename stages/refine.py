@@ -122,9 +122,10 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     summary = summarize_refinement(pluralize(len(log.pairs), "pair"), config.mode, facts, parameters)
     if flight is not None and survey.lengths:
         measured = _measure_lengths(survey.lengths, flight)
-        compared = measured.compare(measure_scale_sigma(with_refined_poses(log, flight)))
         if ingested.placement and ingested.placement.by is PlacedBy.DISTANCES:
-            compared |= LengthFit(scale_sigma=round(survey.scale_sigma, 6))
+            compared = measured.compare(survey.scale_sigma) | LengthFit(scale_sigma=round(survey.scale_sigma, 6))
+        else:
+            compared = measured.compare(measure_scale_sigma(with_refined_poses(log, flight)))
         facts, summary = facts | RefineFacts(distances=compared), f"{summary}; {describe_lengths(compared)}"
         warnings += [*measured.warnings, *warn_of_lengths(compared)]
     for warning in warnings:

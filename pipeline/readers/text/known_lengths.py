@@ -171,7 +171,7 @@ def _parse_pixel(cells: Sequence[str], decimal_mark: str) -> tuple[float, float]
 
 
 def _split_length(line: str, columns: _Columns, *, is_title: bool) -> list[str]:
-    """The cells of a length; none for a CRS, a line without digits, or other text where a title may stand."""
+    """The cells of a length; none for a CRS, or for other text where a title may stand."""
     if is_crs_line(line):
         return []
     for separator in SEPARATORS:
@@ -181,12 +181,12 @@ def _split_length(line: str, columns: _Columns, *, is_title: bool) -> list[str]:
             for k in reversed(range(3, len(cells))):
                 if plain_name(cells[k]) in LENGTHS and is_number(cells[k - 1]):
                     cells[k - 1 : k + 1] = [f"{cells[k - 1]} {cells[k]}"]
-        index = columns["length"].index
+        index, last = columns["length"].index, max(columns[key].index for key in ("one", "other", "length"))
         # In "A B 2,5 0,01", the commas separate no cells.
         has_decimal_commas = separator == "," and len(cells[0].split()) > 2 and re.search(r" \d+,\d", line)
-        if len(cells) > index and re.match(r"[-+]?[.,]?\d", plain_text(cells[index])) and not has_decimal_commas:
+        if len(cells) > last and re.match(r"[-+]?[.,]?\d", plain_text(cells[index])) and not has_decimal_commas:
             return cells
-    if not is_title and any(map(str.isdigit, line)):
+    if not is_title:
         raise ValueError("neither a length nor a mark")
     return []
 
@@ -201,7 +201,7 @@ def _parse_length(cells: Sequence[str], columns: _Columns, decimal_mark: str, wh
         unit_m = LENGTHS.get(stated) or unit_factor(columns[key], LENGTHS, unit_m, where)
         return parse_number(cell, decimal_mark, LENGTHS) * unit_m, unit_m
 
-    if len(cells) < 3 or len(cells) <= max(columns[key].index for key in ("one", "other", "length")):
+    if len(cells) < 3:
         raise ValueError("a length needs two names and a number")
     if columns is _USUAL_COLUMNS and len(cells) > len(columns):
         raise ValueError("a length has two names, a number and perhaps its sigma")

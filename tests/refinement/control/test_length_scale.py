@@ -1,0 +1,52 @@
+"""Known lengths give the scale of a model, with a sigma that is true."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from pipeline.engine.errors import InputError, MissingInformationError
+from pipeline.orientation.placement import Similarity
+from pipeline.readers.text.known_lengths import KnownLength
+from pipeline.refinement.control.length_scale import MapLengths, MarkedLengths
+from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD
+from tests.support.scenes.marked_survey import mark_points, true_poses
+
+POINTS = mark_points()
+MODEL = true_poses(Similarity(0.25, np.eye(3), np.zeros(3)))
+
+
+def length(one: int, other: int, factor: float = 1.0) -> KnownLength:
+    true_m = float(np.linalg.norm(POINTS[one].surveyed_m - POINTS[other].surveyed_m))
+    return KnownLength(f"P{one}", f"P{other}", factor * true_m)
+
+
+def measure(*lengths: KnownLength, rng: np.random.Generator | None = None) -> MapLengths:
+    points = [replace(one, pixels=rng.normal(one.pixels, 1.0)) if rng else one for one in POINTS]
+    marked = MarkedLengths(lengths, {one.name.casefold(): one for one in points})
+    return marked.measure(MODEL, {name: pose.camera for name, pose in MODEL.items()}, REFINED_MISS_RAD)
+
+
+def test_the_sigma_of_the_scale_is_its_scatter() -> None:
+    rng = np.random.default_rng(3)
+    scales, sigmas = np.transpose([measure(length(0, 2), length(1, 3), rng=rng).fit_scale() for _ in range(60)])
+    assert 0.6 < np.sqrt(np.mean(((scales / 4.0 - 1.0) / sigmas) ** 2)) < 1.2
+
+
+@pytest.mark.parametrize("factor", [1.04, 10.0])
+def test_one_wrong_length_of_three_is_left_out(factor: float) -> None:
+    assert measure(length(0, 2), length(1, 3, factor), length(5, 6)).fit_scale()[0] == pytest.approx(4.0, rel=1e-5)
+
+
+def test_two_lengths_that_contradict_each_other_are_refused() -> None:
+    with pytest.raises(InputError, match="E-LENGTH-03"):
+        measure(length(0, 2), length(1, 3, 3.28)).fit_scale()
+
+
+def test_a_length_without_marks_is_named() -> None:
+    unmarked = KnownLength("P0", "Q", 2.0)
+    assert "Q has no mark" in measure(length(0, 2), unmarked).warnings[0]
+    with pytest.raises(MissingInformationError, match="E-LENGTH-02"):
+        measure(unmarked)

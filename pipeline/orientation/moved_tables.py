@@ -13,7 +13,7 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.rotations import gimbal_angles
-from pipeline.orientation.model import move_pose
+from pipeline.orientation.parts import move_pose
 from pipeline.orientation.placement import Similarity
 from schemas import FIRST_POSES, FRAMES, TIE_POINTS
 

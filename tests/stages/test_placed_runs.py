@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
+from pyproj import Transformer
 
 from pipeline.engine.facts import PlacedBy, RunFacts, require
 from pipeline.engine.run_folder import RunFolder
@@ -98,6 +99,23 @@ def test_control_points_place_a_finished_run_and_can_be_taken_back(bare: Path, t
     back = epitransfer("run", "--out", out, "--jobs", 1, "--to", "refine", "--set", "refine.control_points=none")
     assert back.returncode == 0, back.stderr
     assert (out / "poses.parquet").read_bytes() == without
+
+
+@pytest.mark.parametrize("crs", ["EPSG:4979", "EPSG:4978", "EPSG:2284+6360", "EPSG:2284"])
+def test_degrees_feet_and_geocentric_lists_place_the_cameras(
+    bare: Path, survey: tuple[Path, Trajectory], tmp_path: Path, crs: str
+) -> None:
+    latitude, longitude, height_m = SITE.frame.geodetic_from_enu(TRUE_M)
+    is_feet = "2284" in crs
+    x, y, z = Transformer.from_crs(4979, 2284 if is_feet else crs, always_xy=True).transform(
+        longitude, latitude, height_m
+    )
+    listed = write_gcp_list(tmp_path / "list.txt", crs, POINTS, np.column_stack([x, y, z * (3937 / 1200) ** is_feet]))
+    run(bare, tmp_path / "run", f"control_points={listed}", last="ingest")
+    places = numpy_columns(
+        pq.read_table(tmp_path / "run/frames.parquet"), ("latitude_deg", "longitude_deg", "height_m")
+    )
+    assert np.abs(SITE.frame.enu_from_geodetic(*places.T) - survey[1].centre_in_enu_m).max() < 1.0
 
 
 def test_a_flight_with_a_log_is_not_ingested_again_and_lengths_check_it(

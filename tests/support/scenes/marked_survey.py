@@ -53,7 +53,7 @@ def mark_points(places: Sequence[tuple[float, float]] = SPREAD) -> list[GroundCo
 def write_gcp_list(path: Path, crs: str, points: Sequence[GroundControlPoint], coordinates: Floats) -> Path:
     """Writes the marks of points with these coordinates (n, 3)."""
     rows = [
-        f"{x:.4f} {y:.4f} {z:.4f} {u:.2f} {v:.2f} {frame}.JPG {point.name}"
+        f"{x:.9f} {y:.9f} {z:.4f} {u:.2f} {v:.2f} {frame}.JPG {point.name}"
         for point, (x, y, z) in zip(points, coordinates, strict=True)
         for frame, (u, v) in zip(point.frames, point.pixels, strict=True)
     ]

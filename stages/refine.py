@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.errors import InputError
 from pipeline.engine.facts import (
     CheckpointErrors,
     ControlFit,
@@ -300,6 +301,11 @@ def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mappin
     expected, geoid = with_expected_datum(setting, IngestFacts.of(facts)), setting("ingest.geoid")
     if config.distances:
         read_length_lists(config.distances, config.control_points)
+    elif config.control_points and not surveyed_list(config.control_points):
+        raise InputError(
+            "E-CONTROL-01", "the control points have no coordinates, or all the same", where=config.control_points,
+            hint="write the coordinates of each point into its rows, or give lengths between them: refine.distances",
+        )  # fmt: skip
     if named := _find_survey(config):
         load_surveyed_points(named, config.control_height_datum, expected, geoid, "refine")
     if config.reference is not None:

@@ -25,10 +25,10 @@ def read_length_lists(distances: _Setting, control_points: str | None) -> tuple[
     files = [load_lengths(entry) for entry in entries if isinstance(entry, str)]
     lengths = [KnownLength(*entry) for entry in entries if not isinstance(entry, str)]
     lengths += [length for file in files for length in file.lengths]
-    lists = [file.marks for file in files if file.marks.points]
+    lists = [file.marks for file in files if file.marks.points or file.marks.losses]
     if named := control_points:
         lists.append(load_control_points(named) if surveyed_list(named) else load_lengths(named).marks)
-    if not (lengths and lists):
+    if not (lengths and any(listed.points for listed in lists)):
         raise MissingInformationError(
             "E-LENGTH-02", "the known lengths have no marks" if lengths else "the marks have no known length",
             where="refine.distances", expected="rows such as 'A IMG_0001.JPG column row', and such as 'A B 2.5'",
@@ -47,11 +47,16 @@ def load_marked_lengths(
         [],
     )
     for listed in lists:
+        # Refine tells what is wrong with a list of control points.
+        is_survey = listed.where == control_points and surveyed_list(control_points)
+        warnings += [] if is_survey else [f"known lengths: {listed.where}: {text}" for text in listed.losses]
+        if not listed.points:
+            continue
         found, left_out = match_observations(
             listed, np.zeros((len(listed.points), 3)), 1.0, image_paths(frames), cameras
         )
         points = {point.name.casefold(): point for point in found} | points
-        if left_out and (listed.where != control_points or not surveyed_list(control_points)):
+        if left_out and not is_survey:
             row, why = next(iter(left_out.items()))
             warnings.append(f"known lengths: {pluralize(len(left_out), 'mark')} not used, for example {row}: {why}")
     return MarkedLengths(lengths, points), warnings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass
 
 from pyproj import CRS
@@ -105,26 +105,32 @@ def parse_lengths(data: bytes, where: str = "") -> LengthList:
     of_lengths: _Columns = _USUAL_COLUMNS
     of_marks: _Columns = {}
     lengths, marks, names, places = list[KnownLength](), list[GcpImagePoint](), dict[str, int](), set[str]()
+    titles: list[int] = []
     for number, line in lines:
         here = f"{where}:{number}"
         if header := _match_header(line, _MARK_COLUMNS, 4):
             of_marks = header
         elif header := _match_header(line, _LENGTH_COLUMNS, 3):
-            of_lengths = header
-        elif not is_comment(line):
+            of_lengths, of_marks = header, {}
+        elif not (is_comment(line) or is_crs_line(line)):
+            is_title = not (lengths or marks or of_marks) and of_lengths is _USUAL_COLUMNS
             try:
-                if mark := _split_mark(line, of_marks):
-                    name, image, u_px, v_px, place = mark[0], mark[1], *_parse_pixel(mark[2:4], decimal_mark), mark[4]
+                if mark := _split_mark(line, of_marks, names):
+                    name, image, *pixel, place = mark
+                    u_px, v_px = _parse_pixel(pixel, decimal_mark)
                     marks.append(GcpImagePoint(names.setdefault(name, len(names)), image, u_px, v_px, number))
                     places.add(place)
-                elif cells := _split_length(line, of_lengths, is_title=not (lengths or marks)):
+                elif cells := _split_length(line, of_lengths, is_title=is_title):
                     lengths.append(_parse_length(cells, of_lengths, decimal_mark, here))
+                else:
+                    titles.append(number)
             except ValueError as error:
                 raise _invalid_row_error(here, f"{error}: {line[:120]}") from error
     if not (lengths or marks):
-        raise _invalid_row_error(where, lines[0][1][:120] if lines else "an empty file")
+        raise _invalid_row_error(where, "no length and no mark")
     points = tuple(ControlPoint(name, (0.0, 0.0, 0.0)) for name in names)
-    listed = GcpList(where, CRS.from_wkt(LOCAL_CRS_WKT), points, tuple(marks))
+    losses = tuple(f"line {number} is read as a title" for number in titles[:5])
+    listed = GcpList(where, CRS.from_wkt(LOCAL_CRS_WKT), points, tuple(marks), losses)
     return LengthList(tuple(lengths), listed, len(places) > 1)
 
 
@@ -138,29 +144,38 @@ def _match_header(line: str, patterns: ColumnPatterns, needed: int) -> _Columns:
     return {}
 
 
-def _split_mark(line: str, columns: _Columns) -> tuple[str, str, str, str, str] | None:
-    """Name, image, column, row and the text of the coordinates; None if the line is no mark."""
-    width = max((column.index + 1 for column in columns.values()), default=0)
+def _split_mark(line: str, columns: _Columns, names: Container[str]) -> list[str] | None:
+    """Name, image, column, row, and the other cells as one text; None if the line is no mark."""
     for separator in SEPARATORS:
         cells = [cell for cell in trim_cells(split_cells(line, separator)) if cell or columns]
-        image = next((k for k, cell in enumerate(cells) if is_image_name(cell)), None)
-        if columns and len(cells) >= width and image in {None, columns["image"].index}:
-            name, photo, u, v = (cells[columns[key].index] for key in ("name", "image", "column", "row"))
-            if is_number(u) and is_number(v) and (image is not None or not is_number(photo)):
-                return name, photo, u, v, " ".join(cells[:3]) * (columns["column"].index > 2 < columns["name"].index)
-        if image is None or len(cells) < 4:
-            continue
-        before, after = cells[:image], cells[image + 1 :]
-        if image > 1 and all(map(is_number, before[-2:])) and (after or image == 3):
-            name = before[0] if image == 3 else after[0]
-            return name, cells[image], before[-2], before[-1], " ".join(before[:-2]) * (image > 3)
-        if image < 2 and len(cells) == 4:
-            others = before + after
-            name, u, v = others if is_number(others[2]) else (others[2], *others[:2])
-            return name, cells[image], u, v, ""
+        if order := _order_by_header(cells, columns, names) or _order_by_photo(cells):
+            return [*(cells[k] for k in order), " ".join(cell for k, cell in enumerate(cells) if k not in order)]
     if any(map(is_image_name, re.split(r'[\s,;|"]+', line))):
         raise ValueError("a mark needs the name of its point, a photo, a column and a row")
     return None
+
+
+def _order_by_header(cells: Sequence[str], columns: _Columns, names: Container[str]) -> list[int]:
+    """Where name, image, column and row stand. A photo needs no suffix here, unless it has the name of a point."""
+    order = [columns[key].index for key in ("name", "image", "column", "row") if columns]
+    if not order or len(cells) <= max(order):
+        return []
+    name, photo, u, v = (cells[k] for k in order)
+    is_photo = is_image_name(photo) or (photo and photo not in names and not is_number(photo))
+    return order if name and is_photo and is_number(u) and is_number(v) else []
+
+
+def _order_by_photo(cells: Sequence[str]) -> list[int]:
+    """The same without a header: the pixel stands before the photo, as in a gcp_list.txt, or in a row of four cells."""
+    image = next((k for k, cell in enumerate(cells) if is_image_name(cell)), None)
+    if image is None or len(cells) < 4:
+        return []
+    if image > 1 and all(map(is_number, cells[image - 2 : image])) and (image == 3 or len(cells) > image + 1):
+        return [0 if image == 3 else image + 1, image, image - 2, image - 1]
+    if image > 1 or len(cells) > 4:
+        return []
+    first, second, last = (k for k in range(4) if k != image)
+    return [first, image, second, last] if is_number(cells[last]) else [last, image, first, second]
 
 
 def _parse_pixel(cells: Sequence[str], decimal_mark: str) -> tuple[float, float]:
@@ -171,9 +186,7 @@ def _parse_pixel(cells: Sequence[str], decimal_mark: str) -> tuple[float, float]
 
 
 def _split_length(line: str, columns: _Columns, *, is_title: bool) -> list[str]:
-    """The cells of a length; none for a CRS, or for other text where a title may stand."""
-    if is_crs_line(line):
-        return []
+    """The cells of a length; none for other text where a title may stand."""
     for separator in SEPARATORS:
         cells = trim_cells(split_cells(line, separator))
         if separator == SPACES:

@@ -55,6 +55,18 @@ def test_a_mark(text: str) -> None:
     assert found.lengths == (KnownLength("A", "B", 2.0),)
 
 
+@pytest.mark.parametrize("header", ["", "# from to length sigma\n"])
+def test_a_length_below_the_header_of_marks_is_no_mark(header: str) -> None:
+    found = parse_lengths(f"# name photo column row\nA IMG_1 1 2\nB IMG_1 3 4\n{header}A B 12.48 0.01".encode())
+    assert (found.lengths, len(found.marks.image_points)) == ((KnownLength("A", "B", 12.48, 0.01),), 2)
+
+
+def test_a_first_row_that_is_invalid_is_not_lost_silently() -> None:
+    assert parse_lengths(b"A B two\nA C 2").marks.losses == ("line 1 is read as a title",)
+    with pytest.raises(InputError, match="E-LENGTH-01"):
+        parse_lengths(b"from,to,length\nA,B,n/a\nA,C,2")
+
+
 def test_names_may_be_numbers_or_have_spaces() -> None:
     text = '1 2 3\ntarget 1,target 2,3\n"target 1" "target 2" 3\n1 a.jpg 5 6\ntarget 1,my photo.jpg,5,6'
     found = parse_lengths(text.encode())
@@ -82,4 +94,6 @@ def test_a_row_of_a_workflow() -> None:
 @pytest.mark.parametrize(("other", "is_surveyed"), [("0 0 0", False), ("5 0 0", True)])
 def test_a_list_whose_points_have_no_coordinates_is_no_survey(tmp_path: Path, other: str, is_surveyed: bool) -> None:
     (path := tmp_path / "gcp_list.txt").write_text(f"EPSG:32632\n0 0 0 1 2 a.jpg A\n{other} 3 4 a.jpg B\n")
+    assert (surveyed_list(str(path)) is not None) is is_surveyed
+    path.write_text(f"EPSG:32632\nname image column row x y z\nA a.jpg 1 2 0 0 0\nB a.jpg 3 4 {other}\n")
     assert (surveyed_list(str(path)) is not None) is is_surveyed

@@ -121,9 +121,10 @@ def frame_at_survey(listed: GcpList) -> EnuFrame:
     return EnuFrame(round(latitude, 5), round((longitude + 180.0) % 360.0 - 180.0, 5), float(np.floor(height_m)))
 
 
-def site_coordinates_m(listed: GcpList) -> Floats:
-    """(n, 3) the points of a list in a site's own grid, in metres."""
-    return np.array([point.xyz for point in listed.points]) * metres_per_unit(listed.crs)
+def site_coordinates_m(listed: GcpList, stated: str | None = None, section: str = "refine") -> Floats:
+    """(n, 3) the points of a list in a site's own grid, in metres; a `stated` vertical CRS gives the unit of z."""
+    crs = _crs_with_heights(listed, stated, f"{section}.control_height_datum", CONTROL)[0] if stated else listed.crs
+    return np.array([point.xyz for point in listed.points]) * metres_per_unit(crs)
 
 
 def find_visible_points(
@@ -324,7 +325,7 @@ def load_places(
     """The list of a configuration section, its positions (n, 3) in the local frame, and their conversion."""
     listed, frame = _load_list(location, facts, section)
     if frame is None:
-        return listed, site_coordinates_m(listed), IdentityTransform()
+        return listed, site_coordinates_m(listed, stated, section), IdentityTransform()
     if is_engineering(listed.crs):
         listed = replace(listed, crs=_site_grid_of_map(facts, listed.where))
     datum, geoid = MapDatum.from_facts(facts).frame_heights, map_geoid(geoid, facts)

@@ -81,11 +81,12 @@ def _place_by_control(
     facts, is_site = logged, is_engineering(listed.crs)
     if all(is_checkpoint(point.name) for point in listed.points):
         raise too_few_points_error(named, "only checkpoints")
+    stated = context.setting("refine.control_height_datum")
     if is_site:
-        datum, places = MapDatum(CONTROL, CONTROL).to_record() if logged.origin else None, site_coordinates_m(listed)
+        datum = MapDatum(CONTROL, CONTROL).to_record() if logged.origin else None
+        places = site_coordinates_m(listed, stated)
     else:
         facts |= IngestFacts(world=EARTH, origin=logged.origin or Origin(**asdict(frame_at_survey(listed))))
-        stated = context.setting("refine.control_height_datum")
         datum = control_datum(named, stated, facts, geoid)
         _, places, _ = load_places(named, stated, with_map_datum(facts, datum), geoid, "refine")
     cameras = {name: pose.camera for name, pose in model.items()}

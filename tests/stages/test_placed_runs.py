@@ -184,6 +184,15 @@ def test_a_site_grid_gives_its_coordinates(photos: str, tmp_path: Path, request:
     assert height_error_m((read_points(tmp_path / "run", "x", "y", "z") - SITE_SHIFT_M) @ SITE_FROM_ENU) < PIXEL_M
 
 
+def test_a_site_grid_in_feet_may_have_heights_in_metres(bare: Path, tmp_path: Path) -> None:
+    site_m = TRUE_M @ SITE_FROM_ENU.T + SITE_SHIFT_M
+    crs = SITE_GRID.replace('UNIT["metre",1]', 'UNIT["foot",0.3048]')
+    listed = write_gcp_list(tmp_path / "gcp_list.txt", crs, POINTS, site_m / (0.3048, 0.3048, 1.0))
+    _, said = run(bare, tmp_path / "run", f"control_points={listed}", "control_height_datum=EPSG:5703")
+    assert "converted to metres" in said
+    assert height_error_m((read_points(tmp_path / "run", "x", "y", "z") - SITE_SHIFT_M) @ SITE_FROM_ENU) < PIXEL_M
+
+
 def test_control_points_overrule_noisy_positions_within_their_noise(noisy: Path, tmp_path: Path) -> None:
     out, listed = tmp_path / "run", write_gcp_list(tmp_path / "gcp_list.txt", COMPOUND_CRS, CHECKED, GRID_M)
     facts, said = run(noisy, out, last="ingest")

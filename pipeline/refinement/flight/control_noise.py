@@ -13,6 +13,7 @@ from pipeline.engine.facts import ModelPlacement
 from pipeline.engine.progress import format_length
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import PoseSigmas
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.limits import OUTLIER_SIGMAS
 from pipeline.refinement.flight.refined_flight import RefinedFlight
@@ -27,8 +28,10 @@ _SETTLED = 1.3
 _ROUNDS = 3
 # Cameras and ground give the vertical to about this angle, rad.
 _TILT_RAD = np.radians(3.0)
-# All priors together are weaker than one control point by this factor: they come from these points.
+# The priors come from the control points, so their sigma is that of all these points together, times this factor.
 _WEAKER = 3.0
+# The same for the attitudes: so wide that only the positions hold the tilt about a row, rad.
+_ATTITUDE_RAD = np.radians(10.0)
 
 
 def adjust_to_control(
@@ -43,7 +46,7 @@ def adjust_to_control(
 
     def attempt(noise_m: Floats) -> tuple[Flight, RefinedFlight]:
         points = with_noise(control, noise_m)
-        held_m = _WEAKER * float(np.median([point.sigmas_m.max() for point in points]))
+        held_m = _WEAKER * float(np.median([point.sigmas_m.max() for point in points]) / np.sqrt(len(points)))
         loose = _loosen_priors(log, max(held_m, placement.in_row * _TILT_RAD * distance_m))
         return loose, adjust(loose, control=points)
 
@@ -85,7 +88,8 @@ def _loosen_priors(log: Flight, together_m: float) -> Flight:
     own_m, priors = together_m * np.sqrt(len(log.priors)), {}
     for name, pose in log.priors.items():
         own = replace(pose.own, position_m=np.maximum(pose.own.position_m, own_m))
-        priors[name] = replace(pose, own=own, common=replace(pose.common, position_m=np.zeros(3)))
+        common = PoseSigmas(np.zeros(3), np.maximum(pose.common.gimbal_rad, _ATTITUDE_RAD))
+        priors[name] = replace(pose, own=own, common=common)
     return replace(log, prior_poses=priors)
 
 

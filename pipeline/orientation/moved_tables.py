@@ -56,8 +56,8 @@ def move_tables(
             continue
         place, at_camera = [None, None, float(pose.centre[2])], pose.rotation
         if origin:
-            latitude, longitude, _ = place = [*map(float, origin.geodetic_from_enu(pose.centre))]
-            here = EnuFrame(latitude, longitude, 0.0)
+            latitude, longitude, height_m = map(float, origin.geodetic_from_enu(pose.centre))
+            place, here = [latitude, longitude, height_m], EnuFrame(latitude, longitude, 0.0)
             at_camera = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ pose.rotation
         row.update(zip(_PLACE, place, strict=True), geoid_m=None, height_datum=heights, **camera_pose_row(pose))
         row.update(

@@ -84,7 +84,7 @@ def fit_survey(points: Sequence[GroundControlPoint], poses: Mapping[str, FirstPo
         raise InputError(
             "E-CONTROL-14", "the control points do not fit the photos", where=where,
             found="they would turn the map upside down" if is_flipped
-            else f"turned, shifted and scaled, they are still {format_length(np.linalg.norm(found.noise_m))} off",
+            else f"turned, shifted and scaled, they are still {format_length(np.hypot(*found.noise_m))} off",
             expected="the same pattern of points as in the photos",
             hint="check the names and coordinates of the points, and the order of x and y",
         )  # fmt: skip

@@ -101,8 +101,14 @@ def _place_by_control(
         height_datum_why="that of the control points",
         scene=_move_scene(facts.scene, moved),
     )
-    found = {"points": fit.points, "misfit": round(fit.misfit, 4), "in_row": fit.in_row, "scale_sigma": 0.0}
-    placement = before | ModelPlacement(by=PlacedBy.CONTROL_POINTS, noise_m=np.round(fit.noise_m, 3).tolist(), **found)
+    placement = before | ModelPlacement(
+        by=PlacedBy.CONTROL_POINTS,
+        noise_m=np.round(fit.noise_m, 3).tolist(),
+        scale_sigma=0.0,
+        points=fit.points,
+        misfit=round(fit.misfit, 4),
+        in_row=fit.in_row,
+    )
     if logged.origin:
         same_heights = MapDatum.from_facts(logged).frame_heights == require(datum).frame_heights
         placement |= _compare_with_log(

@@ -18,7 +18,6 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import (
     DEPTH_IMAGE_SUFFIXES,
     MARK_SUFFIXES,
-    as_list,
     common_root,
     find_files,
     find_images,
@@ -358,7 +357,8 @@ class RefineConfig(StageConfig):
 
     def source_files(self) -> list[Path | str]:
         """The files of the control points, of the known lengths and of the reference."""
-        named = [name for name in (self.control_points, *as_list(self.distances)) if isinstance(name, str)]
+        lengths = self.distances if isinstance(self.distances, tuple) else (self.distances,)
+        named = [name for name in (self.control_points, *lengths) if isinstance(name, str)]
         return [*map(_path_or_url, named), *find_reference_files(self.reference or ())]
 
 

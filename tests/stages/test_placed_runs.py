@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from pyproj import Transformer
+from scipy.spatial.transform import Rotation
 
 from pipeline.engine.facts import PlacedBy, RunFacts, require
 from pipeline.engine.run_folder import RunFolder
@@ -161,7 +162,16 @@ def test_rough_points_get_the_noise_that_they_show_and_do_not_bend_the_map(bare:
     assert require(facts.refine.control_points).noise_m == pytest.approx([2.0, 2.0], rel=0.4)
     assert require(facts.refine.median_epipolar_residual_after_px) < 0.1
     values = read_points(tmp_path / "run", "x", "y", "z", "sigma_z_m")
-    assert height_error_m(enu_from_grid(values[:, :3])) < 2.0 * np.median(values[:, 3]) < 4.0
+    # The map is the true ground, moved as a whole by the similarity that the errors of the points suggest.
+    enu_m, middle_m, rough_m = enu_from_grid(values[:, :3]), TRUE_M.mean(axis=0), enu_from_grid(GRID_M + errors_m)
+    true_m, centred_m = TRUE_M - middle_m, rough_m - rough_m.mean(axis=0)
+    rotation = Rotation.align_vectors(centred_m, true_m)[0].as_matrix()
+    scale = np.sum(true_m @ rotation.T * centred_m) / np.sum(true_m**2)
+    assert height_error_m(middle_m + (enu_m - rough_m.mean(axis=0)) @ rotation / scale) < PIXEL_M
+    # Its heights are as uncertain as a plane through these points.
+    of_points, of_map = (np.column_stack([some[:, :2], np.ones(len(some))]) for some in (TRUE_M, enu_m))
+    plane_m = 2.0 * np.sqrt(np.sum(of_map @ np.linalg.inv(of_points.T @ of_points) * of_map, axis=1))
+    assert np.median(values[:, 3] / plane_m) == pytest.approx(1.0, abs=0.35)
 
 
 def test_points_in_a_row_leave_the_tilt_to_the_cameras_and_say_so(bare: Path, tmp_path: Path) -> None:

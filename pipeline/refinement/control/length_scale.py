@@ -69,7 +69,8 @@ class MarkedLengths:
         ]
         warnings = [f"known lengths that are not used: {'; '.join(problems)[:400]}"] if problems else []
         warnings += [f"known lengths: marks that do not fit are not used: {', '.join(wrong)[:400]}"] if wrong else []
-        return MapLengths(known, *np.transpose(values), tuple(warnings))
+        measured, sigmas = np.transpose(values)
+        return MapLengths(known, measured, sigmas, tuple(warnings))
 
     def _describe_marks(self, name: str) -> str:
         if (point := self.points.get(name.casefold())) is None:

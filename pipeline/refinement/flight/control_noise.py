@@ -9,7 +9,7 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
-from pipeline.engine.facts import ModelPlacement
+from pipeline.engine.facts import ModelPlacement, require
 from pipeline.engine.progress import format_length
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
@@ -109,7 +109,7 @@ def _measure_noise(flight: RefinedFlight, used_m: Floats) -> Floats:
     if not flight.left_out:
         return used_m
     errors_m = np.array([one.error_m for one in flight.left_out])
-    redundancy = np.array([(one.survey_sigma_m / one.sigma_m) ** 2 for one in flight.left_out])
+    redundancy = np.array([(require(one.survey_sigma_m) / one.sigma_m) ** 2 for one in flight.left_out])
     square, count = np.sum((redundancy * errors_m) ** 2, axis=0), redundancy.sum(axis=0)
     level_m2 = (square[:2].sum() + used_m[0] ** 2) / (count[:2].sum() + 1.0)
     return np.sqrt([level_m2, (square[2] + level_m2) / (count[2] + 1.0)])

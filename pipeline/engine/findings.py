@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from statistics import median
 
-from pipeline.engine.facts import ControlFit, RunFacts, SurveyError
+from pipeline.engine.facts import ControlFit, ModelPlacement, PlacedBy, RunFacts, SurveyError
+from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
 
 _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too large; good flights stay below 0.3 px
@@ -15,7 +17,7 @@ _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-
 _LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
 _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
 _FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
-_FEWEST_CONTROL_POINTS = 4  # three level a map, and the fourth checks them
+_LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
 # See `measure_control_gap`: points at both ends of a strip leave 1/2, and one more in its middle 1/4.
 _LARGEST_CONTROL_GAP = 1.0 / 3.0
 _CALIBRATED_FOCAL = 0.5  # %; the sigma of a calibrated focal length is smaller
@@ -23,6 +25,7 @@ _GUESSED_FOCAL = 5.0  # %; the sigma of the focal length in an EXIF tag is small
 _FAR_FOCAL_SIGMAS = 3.0  # of its prior; a focal length may move farther only if the photos determine it
 _LARGE_ERROR = 0.02  # of heights, as a share of the distance of the scene; ordinary flights stay below 1 %
 _USELESS_ERROR = 0.1  # the same share; ten times that of an ordinary flight
+_USUAL_PLACEMENT = 0.01  # sigma of the scale, and of the tilt in rad; more moves points more than in an ordinary flight
 _WRONG_POINT_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point
 _DOUBTFUL_SURVEY_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
@@ -40,6 +43,9 @@ class Doubt(StrEnum):
     NOT_CONVERGED = "not converged"
     LARGE_RESIDUAL = "large residual"
     NOT_REFINED = "not refined"
+    NO_UNIT = "no unit"
+    NOISY_POSITIONS = "noisy positions"
+    ASSUMED_VERTICAL = "assumed vertical"
     FEW_PHOTOS_MAPPED = "few photos mapped"
     SEPARATE_PARTS = "separate parts"
     ONE_STRIP = "one strip"
@@ -78,6 +84,42 @@ def _large_residual(facts: RunFacts) -> str | None:
 def _not_refined(facts: RunFacts) -> str | None:
     how = "refined only pair by pair" if facts.refine.share_of_pairs_refined else "used as logged"
     return None if facts.refine.frames_refined else f"the poses are {how}, and the lens as given"
+
+
+def find_loose_placement(facts: RunFacts) -> ModelPlacement | None:
+    """How the map was placed, if neither good positions nor surveyed points hold it.
+
+    The sigmas of its points do not include the errors of its scale and its tilt.
+    """
+    placement, control = facts.ingest.placement, facts.refine.control_points
+    is_held = facts.refine.reference or (control and control.points >= _LEVELLING_POINTS and not control.in_row)
+    return None if placement is None or placement.by is PlacedBy.CONTROL_POINTS or is_held else placement
+
+
+def _no_unit(facts: RunFacts) -> str | None:
+    found = f"nothing gives the map a size, a place or north; the scene is about {_distance_m(facts):.0f} {NO_UNIT}"
+    return None if facts.ingest.has_unit else f"{found} from the camera"
+
+
+def _noisy_positions(facts: RunFacts) -> str | None:
+    loose = find_loose_placement(facts)
+    if loose is None or loose.by is not PlacedBy.POSITIONS:
+        return None
+    if max(loose.scale_sigma, math.radians(loose.tilt_sigma_deg)) <= _USUAL_PLACEMENT:
+        return None
+    off = f"are about {format_length(math.hypot(*loose.noise_m))} off, and " if loose.noise_m else ""
+    helped = "" if loose.is_tilt_logged else "; the cameras and the ground help to level it"
+    return (
+        f"they {off}leave the size of the map uncertain by {100.0 * loose.scale_sigma:.1f} % and its tilt by "
+        f"{loose.tilt_sigma_deg:.1f} degrees (one sigma){helped}"
+    )
+
+
+def _assumed_vertical(facts: RunFacts) -> str | None:
+    loose = find_loose_placement(facts)
+    if loose is None or loose.by is PlacedBy.POSITIONS or loose.is_tilt_logged:
+        return None
+    return f"only the cameras and the ground level the map, to about {loose.tilt_sigma_deg:.1f} degrees"
 
 
 def _few_photos_mapped(facts: RunFacts) -> str | None:
@@ -126,7 +168,7 @@ def _is_known_rig(facts: RunFacts) -> bool:
     focals, orientation = facts.refine.focal_lengths, facts.ingest.orientation
     is_calibrated = bool(focals) and all(focal.prior_sigma <= _CALIBRATED_FOCAL for focal in focals)
     has_attitudes = orientation is None or 2 * orientation.attitudes_from_photos < facts.depth.photos
-    is_tracked = bool(facts.ingest) and facts.ingest.origin is None
+    is_tracked = bool(facts.ingest) and facts.ingest.origin is None and facts.ingest.placement is None
     return is_calibrated and has_attitudes and (is_tracked or bool(facts.pair.forward_motion))
 
 
@@ -213,8 +255,8 @@ def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
     for point in points:
         (east, north, up), sigma_m = point.error_m, [*point.sigma_m]
         error_m = [east, north, up if has_zero else up - shift_m]
-        if expected and not refine.is_tied:
-            # The large sigma of the whole map would hide a bend.
+        if expected and not refine.is_tied and not find_loose_placement(facts):
+            # The large sigma of the whole map would hide a bend. A loose map is known to be tilted.
             error_m.append(up - shift_m)
             sigma_m.append(min(sigma_m[2], max(expected.within_m, (expected.worst_m or 0.0) / 2.0)))
         errors.append(SurveyError(name=point.name, error_m=error_m, sigma_m=sigma_m))
@@ -267,6 +309,21 @@ FINDINGS = {
         "Check their marks, coordinates and datum. If these are right, the map is wrong: add control points.",
         _checkpoints,
         lambda facts: _checkpoints(facts, unusable=True),
+    ),
+    Doubt.NO_UNIT: Finding(
+        "The map shows the shape of the site, but not its size or its place. Its lengths have no unit.",
+        UNIT_REMEDY,
+        _no_unit,
+    ),
+    Doubt.NOISY_POSITIONS: Finding(
+        "The positions of the photos are poor, so the map may be too large, too small or tilted.",
+        "Mark control points (epitransfer marks) and set refine.control_points.",
+        _noisy_positions,
+    ),
+    Doubt.ASSUMED_VERTICAL: Finding(
+        "Nothing measured the vertical, so the map may be tilted.",
+        "For true slopes and heights, add three or more control points.",
+        _assumed_vertical,
     ),
     Doubt.FEW_PHOTOS_MAPPED: Finding(
         "Many photos are missing from the map, so it may not cover the whole site.",

@@ -24,6 +24,7 @@ from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.exports.files import Provenance, new_folder
 from pipeline.flight import Flight, numpy_columns
 from pipeline.geodesy.crs import CrsTransform, FrameTransform
+from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import Camera
@@ -207,8 +208,11 @@ def _georeference(mapped: ModelPoints) -> dict[str, object]:
     origin = None
     if isinstance(transform, CrsTransform):
         origin = {**asdict(transform.frame), "height_datum": transform.frame_datum}
+    local = (
+        "metres in the local world of the run" if has_unit(points.crs) else "the local world of the run, without a unit"
+    )
     return {
-        "axes": "metres east, north and up of the origin" if origin else "metres in the local world of the run",
+        "axes": "metres east, north and up of the origin" if origin else local,
         "origin": origin,
         "crs": points.crs.to_wkt("WKT2_2019"),
         "crs_from_model": [*matrix.T.round(10).tolist(), [0.0, 0.0, 0.0, 1.0]],

@@ -26,6 +26,7 @@ from pyproj import CRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.verdict import Judgement, verdict_fields
+from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals, has_map_axes
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
@@ -113,7 +114,8 @@ def _header(points: PointDataset) -> laspy.LasHeader:
     header.global_encoding.gps_time_type = GpsTimeType.STANDARD
     header.global_encoding.wkt = True
     header.vlrs.append(WktCoordinateSystemVlr(to_wkt1(points.crs)))
-    header.add_extra_dims([laspy.ExtraBytesParams(name, kind, text) for _, name, kind, text in _EXTRA_DIMENSIONS])
+    for _, name, kind, text in _EXTRA_DIMENSIONS:
+        header.add_extra_dim(laspy.ExtraBytesParams(name, kind, text if has_unit(points.crs) else text.split(",")[0]))
     # laspy would take their range from the first point of each chunk.
     for described in header.vlrs.get("ExtraBytesVlr")[0].extra_bytes_structs:
         described.options &= ~_HAS_RANGE

@@ -10,10 +10,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv
 
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.verdict import Judgement, verdict_fields, verdict_lines
 from pipeline.exports.formats import VERDICT_FILE
 from pipeline.exports.spreadsheets import escape_formulas
 from pipeline.geodesy.crs_texts import crs_label
+from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals
 from pipeline.points.geoparquet import ROW_GROUP, PointDataset, PointsWriter
 from schemas import POINTS
@@ -70,7 +72,9 @@ def write_ply(points: PointDataset, path: Path, verdict: Judgement | None = None
     ]
     layout = np.dtype([(name, _PLY_DTYPES[kind]) for name, kind in fields])
     comments = [
-        "EpiTransfer points; sigmas in metres, covariances in square metres",
+        label_lengths(
+            "EpiTransfer points; sigmas in metres, covariances in square metres", has_unit=has_unit(points.crs)
+        ),
         *verdict_lines(verdict),
         f"crs {crs_label(points.crs)}",
     ]

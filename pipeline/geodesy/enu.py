@@ -114,6 +114,15 @@ LOCAL_CRS_WKT = (
     'LENGTHUNIT["metre",1]]]'
 )
 
+# The same if nothing gives the map a size. "unknown" is the name that PROJ and GDAL have for such a unit.
+UNKNOWN_UNIT = "unknown"
+_UNITLESS_CRS_WKT = LOCAL_CRS_WKT.replace("metre", UNKNOWN_UNIT).replace("local frame", "local frame without a unit")
+
+
+def has_unit(crs: CRS) -> bool:
+    """Whether the size of the unit is known."""
+    return not (is_engineering(crs) and crs.axis_info[0].unit_name == UNKNOWN_UNIT)
+
 
 def is_engineering(crs: CRS) -> bool:
     """Whether a CRS, or the horizontal part of a compound one, is an engineering CRS."""
@@ -124,10 +133,12 @@ def is_engineering(crs: CRS) -> bool:
 class IdentityTransform:
     """The transform of a run in a local frame: the output CRS is the frame itself."""
 
+    has_unit: bool = True
+
     @cached_property
     def crs(self) -> CRS:
-        """The engineering CRS of the frame: x, y, z in metres, z up."""
-        return CRS.from_wkt(LOCAL_CRS_WKT)
+        """The engineering CRS of the frame: x, y, z in metres or without a unit, z up."""
+        return CRS.from_wkt(LOCAL_CRS_WKT if self.has_unit else _UNITLESS_CRS_WKT)
 
     @property
     def height_note(self) -> str:

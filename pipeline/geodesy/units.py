@@ -9,7 +9,8 @@ import numpy as np
 from pyproj import CRS, Transformer
 from pyproj.crs import CompoundCRS
 
-from pipeline.geodesy.enu import ecef_from_geodetic
+from pipeline.engine.lengths import NO_UNIT
+from pipeline.geodesy.enu import ecef_from_geodetic, has_unit
 from pipeline.geometry.arrays import Floats
 
 _SYMBOLS = {"m": 1.0, "ft": 0.3048, "ftUS": 1200.0 / 3937.0}
@@ -47,6 +48,8 @@ def extra_decimals(crs: CRS) -> int:
 
 def unit_symbols(crs: CRS) -> tuple[str, str]:
     """The unit of x and y, and that of z, for labels."""
+    if not has_unit(crs):
+        return NO_UNIT, NO_UNIT
     level, up = (
         next((name for name, size in _SYMBOLS.items() if math.isclose(size, axis.unit_conversion_factor)), None)
         or axis.unit_name

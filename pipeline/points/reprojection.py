@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from itertools import product
 from pathlib import Path
 
@@ -11,7 +11,8 @@ import numpy as np
 import pyarrow as pa
 from pyproj import Transformer
 
-from pipeline.engine.facts import Conversion, IngestFacts, Json, Origin, RunFacts
+from pipeline.engine.facts import Conversion, IngestFacts, Json, ModelPlacement, Origin, PlacedBy, RunFacts
+from pipeline.engine.lengths import check_unit
 from pipeline.geodesy.conversion_record import check_same_conversion, map_warnings, record_conversion
 from pipeline.geodesy.crs import (
     CrsTransform,
@@ -21,7 +22,7 @@ from pipeline.geodesy.crs import (
     local_output_transform,
     output_transform,
 )
-from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, is_engineering
+from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame, IdentityTransform, has_unit, is_engineering
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.units import axis_directions, has_map_axes, metres_per_unit
 from pipeline.geodesy.vertical_datums import GeoidSetting
@@ -35,7 +36,9 @@ def run_transform(crs: str, geoid: GeoidSetting, facts: IngestFacts | Json) -> C
     """From the local frame of a run to a CRS, given `ingest.crs`, `ingest.geoid` and the facts of `with_map_datum`."""
     facts = IngestFacts.of(facts)
     if facts.world == LOCAL_WORLD:
-        return local_output_transform(crs)
+        if crs.strip().lower() not in ("auto", "local"):
+            check_unit(facts, "a CRS", crs)
+        return replace(local_output_transform(crs), has_unit=facts.has_unit)
     datum, geoid = MapDatum.from_facts(facts), map_geoid(geoid, facts)
     chosen = datum.crs if crs.strip().lower() == "auto" else crs
     return output_transform(chosen, frame_at(facts.origin), datum.frame_heights, geoid, source_datum=datum.heights)
@@ -44,7 +47,8 @@ def run_transform(crs: str, geoid: GeoidSetting, facts: IngestFacts | Json) -> C
 def _guess_facts(points: PointDataset) -> IngestFacts:
     """Facts for `run_transform` from the points alone, for a run whose record of ingest is lost."""
     if is_engineering(points.crs):
-        return IngestFacts(world=LOCAL_WORLD)
+        placement = None if has_unit(points.crs) else ModelPlacement(by=PlacedBy.NOTHING)
+        return IngestFacts(world=LOCAL_WORLD, placement=placement)
     x, y, z = points.bounds[:3]
     longitude, latitude = Transformer.from_crs(points.crs.to_2d(), "EPSG:4326", always_xy=True).transform(x, y)
     datum = crs_height_datum(points.crs)

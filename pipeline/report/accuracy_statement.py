@@ -6,7 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any
 
-from pipeline.engine.facts import CheckpointErrors, MapAccuracy, RunFacts
+from pipeline.engine.facts import CheckpointErrors, MapAccuracy, PlacedBy, RunFacts
+from pipeline.engine.findings import find_loose_placement
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
@@ -42,7 +44,7 @@ def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
             off = check.control and f"Control points are {check.control.size:.2f} m off when left out,"
             growth = f"the sigmas of the poses are {check.factor:.1f} times larger"
             sentences.append(f"{off or 'Results differ'} more than predicted, so {growth}.")
-    return " ".join(filter(None, sentences))
+    return label_lengths(" ".join(filter(None, sentences)), has_unit=facts.ingest.has_unit)
 
 
 def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
@@ -77,9 +79,11 @@ def describe_accuracy_by_topic(facts: RunFacts, checkpoints: Mapping[str, Any] |
 
 def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic | None, str]]:
     """Each sentence with its topic; None for advice to the operator."""
-    measured = facts.score.heights
+    measured, loose = facts.score.heights, find_loose_placement(facts)
+    has_place = loose is None or loose.by is PlacedBy.POSITIONS
     within_m = measured.sigma_m if measured else expected.within_m
-    how = "Compared with the reference, heights" if measured else "Heights"
+    how = "Apart from the size and the tilt of the map, heights" if loose else "Heights"
+    how = "Compared with the reference, heights" if measured else how
     verb = "are" if measured else "should be"
     yield _Topic.MAP, f"{how} {verb} typically right to {format_length(within_m)} within the map."
     if expected.worst_m is not None:
@@ -94,6 +98,8 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic 
         yield _Topic.CHECK, _describe_checkpoints(checked)
         if left := facts.refine.checkpoints_left_out:
             yield _Topic.CHECK, f"Not counted, because far off or marked in too few photos: {_join(left)}."
+    elif not has_place:
+        yield _Topic.PLACE, "The map has no place on earth."
     elif not tied and facts.ingest.height_datum == "unknown":
         yield (
             _Topic.PLACE,
@@ -101,12 +107,17 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic 
         )
     elif not measured and shared_m > MUCH * within_m:
         yield _Topic.PLACE, f"The height of the whole map should be right to {format_length(shared_m)}."
-    if not checked and expected.horizontal_m is not None:
+    if has_place and not checked and expected.horizontal_m is not None:
         yield _Topic.PLACE, f"Horizontal positions should be right to {format_length(expected.horizontal_m)}."
+    yield from _advice(facts, expected, within_m)
+
+
+def _advice(facts: RunFacts, expected: MapAccuracy, within_m: float) -> Iterator[tuple[None, str]]:
     if expected.worst_share > 0.0:
         points = "sparse points" if facts.dense else "points"
         yield None, f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4."
-    if not tied and shared_m > MUCH * within_m:
+    # The verdict has the remedy for a loose map. It lies too far off for a reference.
+    if not (facts.refine.is_tied or find_loose_placement(facts)) and expected.shared_m > MUCH * within_m:
         yield None, "To place the map more accurately, measure some control points and set refine.control_points."
         yield None, "LiDAR of the site can do the same: refine.reference."
 

@@ -16,6 +16,7 @@ from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.verdict import is_unusable
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
+from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import horizontal_part, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from pipeline.images.cache import read_preview
@@ -82,6 +83,7 @@ def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[st
         "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
         "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
         "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
+        "length_unit": "m" if has_unit(points.crs) else level,
         "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
     }  # fmt: skip
 

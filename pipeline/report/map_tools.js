@@ -3,6 +3,7 @@ const addMapTools = (plot, dressed) => {
   const element = (id) => document.getElementById(id);
   const site = JSON.parse(element("tool-data").textContent);
   const [EAST_M, NORTH_M, UP_M] = site.metres_per_unit;
+  const UNIT = site.length_unit;
   const CLICK_PX = 4;
   const SNAP_PX = 8;
   const PROFILE_STEPS = 400;
@@ -69,11 +70,11 @@ const addMapTools = (plot, dressed) => {
     const [first, last] = [corners[0], corners.at(-1)];
     if (tool === "height" && first) return { Height: describeHeight(read(first)), Place: describePlace(first) };
     if (tool !== "distance" || corners.length < 2) return {};
-    const found = { "Horizontal distance": `${number(length(corners))} m` };
+    const found = { "Horizontal distance": `${number(length(corners))} ${UNIT}` };
     if (!read(first) || !read(last)) return { ...found, "Height difference": "not measured" };
     const rise = (read(last).z - read(first).z) * UP_M;
-    found["Height difference"] = `${rise > 0 ? "+" : ""}${number(rise)} m`;
-    if (corners.length === 2) found["Slope distance"] = `${number(Math.hypot(length(corners), rise))} m`;
+    found["Height difference"] = `${rise > 0 ? "+" : ""}${number(rise)} ${UNIT}`;
+    if (corners.length === 2) found["Slope distance"] = `${number(Math.hypot(length(corners), rise))} ${UNIT}`;
     return found;
   };
 
@@ -86,13 +87,13 @@ const addMapTools = (plot, dressed) => {
       x: samples.map((one) => one.along), y: samples.map((one) => one.z + sigmasOff * one.sigma), mode: "lines", ...look,
     });
     const edge = { line: { color: "#8ab4e0", width: 1 }, hoverinfo: "skip" };
-    const hovertemplate = `at %{x:.1f} m: %{y:.2f} ${site.height_unit}<extra></extra>`;
+    const hovertemplate = `at %{x:.1f} ${UNIT}: %{y:.2f} ${site.height_unit}<extra></extra>`;
     const traces = [
       ...(sigmas ? [line(-1, edge), line(1, edge)] : []), line(0, { line: { color: "#2f7fd1" }, hovertemplate }),
     ];
     Plotly.react(chart, traces, dressed({
       showlegend: false, margin: { l: 48, r: 8, t: 8, b: 36 },
-      xaxis: { title: { text: "distance (m)", standoff: 4 }, range: [0, length(corners)], zeroline: false },
+      xaxis: { title: { text: `distance (${UNIT})`, standoff: 4 }, range: [0, length(corners)], zeroline: false },
       yaxis: { title: { text: `height (${site.height_unit})`, standoff: 4 }, zeroline: false },
     }), { responsive: true, displayModeBar: false });
   };
@@ -122,7 +123,7 @@ const addMapTools = (plot, dressed) => {
       value: outline.name, ariaLabel: "Name of the outline",
       oninput: (event) => { outline.name = event.target.value; }, onchange: drawOnMap,
     }),
-    create("span", {}, `${number(Math.abs(signedArea(outline.ring)), 1)} m²`),
+    create("span", {}, `${number(Math.abs(signedArea(outline.ring)), 1)} ${UNIT}²`),
     create("button", { onclick: () => { outlines = outlines.filter((one) => one !== outline); show(); } }, "Delete"),
   );
 

@@ -13,6 +13,7 @@ from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
 from pipeline.engine.facts import RunFacts
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.verdict import Judgement
 from pipeline.flight import cameras_from_table
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
@@ -397,22 +398,21 @@ def _accuracy_section(run: RunData) -> Section:
 
 def render_page(numbers: dict[str, Any], parts: Sequence[Section], letterhead: Letterhead | None = None) -> str:
     """The HTML of the report, from `report_numbers` and the sections."""
-    return render(
-        kind="Survey report",
-        letterhead=letterhead,
-        overview=build_overview(numbers, next((part.area_m2 for part in parts if part.opens_page), None)),
-        title=numbers["title"],
-        judgement=numbers.get("judgement"),
-        answer=numbers["answer"],
-        headline=summary.headline(numbers),
-        panels=(
-            ("Flight", summary.flight_lines(numbers)),
-            ("Result", summary.output_lines(numbers)),
-            ("Accuracy", summary.accuracy_lines(numbers)),
+    content: dict[str, Any] = {
+        "overview": build_overview(numbers, next((part.area_m2 for part in parts if part.opens_page), None)),
+        "judgement": numbers.get("judgement"),
+        "answer": numbers["answer"],
+        "headline": summary.headline(numbers),
+        "panels": (
+            ("Flight", [*summary.flight_lines(numbers)]),
+            ("Result", [*summary.output_lines(numbers)]),
+            ("Accuracy", [*summary.accuracy_lines(numbers)]),
         ),
-        issues=numbers["distrust"],
-        sections=parts,
-    )
+        "issues": numbers["distrust"],
+        "sections": parts,
+    }
+    content = label_lengths(content, has_unit=numbers.get("has_unit", True))
+    return render(kind="Survey report", letterhead=letterhead, title=numbers["title"], **content)
 
 
 def render(

@@ -16,6 +16,7 @@ import shapely
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import require
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement, is_unusable
 from pipeline.measuring.areas import Area
@@ -67,9 +68,11 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
             write_print_map(run, layer, options.outlines, folder / f"map_{number}.jpg") | _legend(layer)
             for number, layer in enumerate(layers)
         ]
+        overview = asdict(build_overview(numbers, surface.area_m2 if surface else None))
+        overview, maps, tables = label_lengths((overview, maps, tables), has_unit=numbers["has_unit"])
         content = {
             "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
-            "overview": asdict(build_overview(numbers, surface.area_m2 if surface else None)), "maps": maps,
+            "overview": overview, "maps": maps,
             "is_clipped": bool(options.boundary and surface),
         }  # fmt: skip
         pdf, pages = _typeset(content, tables, folder)

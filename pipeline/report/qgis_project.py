@@ -12,9 +12,11 @@ import pyarrow as pa
 from PIL import Image
 from pyarrow import csv
 
+from pipeline.engine.lengths import label_lengths
 from pipeline.exports.spreadsheets import escape_formulas
 from pipeline.exports.styles import height_renderer, quality_renderer, raster_renderer
 from pipeline.flight import numpy_columns
+from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
 from pipeline.report.map_layers import MapLayer
@@ -90,7 +92,8 @@ def write_qgis_project(run: RunData, folder: Path, title: str, rasters: Sequence
             title=title,
             folder=_DATA,
             crs="" if run.is_local else crs.to_wkt("WKT2_2019"),
-            layers=layers,
+            has_unit=has_unit(points.crs),
+            layers=label_lengths(layers, has_unit=has_unit(points.crs)),
             lower=corners.min(axis=0).tolist(),
             upper=corners.max(axis=0).tolist(),
         ),

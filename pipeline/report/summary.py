@@ -289,6 +289,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
         "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
+        "has_unit": run.recorded.ingest.has_unit,
         "accuracy": describe_accuracy_by_topic(run.recorded, delivered_checkpoints(run)),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}

@@ -11,6 +11,7 @@ import typer
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
+from pipeline.engine.lengths import check_unit
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder, write_json
 from pipeline.engine.verdict import Judgement, join_judgements, verdict_fields, warn_of_verdict
@@ -51,6 +52,8 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     from pipeline.report.change_report import render_change_report  # noqa: PLC0415
 
     runs = RunFolder(before), RunFolder(after)
+    for run in runs:
+        check_unit(run.facts.ingest, "a comparison", run.root)
     provenance = Provenance(runs[1], digest_json([*map(digest_results, runs), source_digest()]))
     _check_out(out, provenance)
     _check_heights(before, after)

@@ -96,6 +96,7 @@ def export_product(
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
     request = check_request(run, to, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless)
+    request.check_unit(RunFolder(run).facts.ingest)
     if strict:
         refuse_unusable(RunFolder(run).judgement, run)
     with open_exporter(run, jobs, scheduler) as exporter:
@@ -135,7 +136,7 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
 
 
 def check_export_crs(requests: list[ExportRequest], configuration: Configuration, ingested: Mapping[str, Any]) -> None:
-    """Raises an error if the map cannot be converted to the CRS of a file; needs only the facts of ingest."""
+    """Raises an error if the map lacks the unit or the CRS of a file; needs only the facts of ingest."""
     from pipeline.engine.facts import IngestFacts  # noqa: PLC0415 - as above
     from pipeline.geodesy.enu import LOCAL_WORLD  # noqa: PLC0415
     from pipeline.geodesy.map_datum import map_geoid  # noqa: PLC0415
@@ -143,6 +144,8 @@ def check_export_crs(requests: list[ExportRequest], configuration: Configuration
     from pipeline.points.reprojection import run_transform  # noqa: PLC0415
 
     facts, own = IngestFacts.of(ingested), configuration.value("ingest.crs")
+    for request in requests:
+        request.check_unit(facts)
     if not any(one.crs for one in requests) or (facts.origin is None and facts.world != LOCAL_WORLD):
         return
     facts = with_expected_datum(configuration.value, facts)

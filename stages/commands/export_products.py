@@ -17,6 +17,7 @@ from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor, local_executor
 from pipeline.engine.export_settings import Product
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
@@ -98,7 +99,7 @@ class Exporter:
         self._read_area = cache(read_area)
         self.measure = cache(measure_run)
         self._terrains: dict[tuple[object, ...], TerrainModel] = {}
-        self._verdict = self._folder.judgement
+        self._verdict, self._has_unit = self._folder.judgement, self._folder.facts.ingest.has_unit
 
     def write(
         self, request: ExportRequest, *, overwrite: bool, renews: bool = False, same_crs: Collection[Path] = ()
@@ -112,7 +113,7 @@ class Exporter:
         else:
             others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.REPORT: export_report}
             write = self._model if request.is_model else others.get(request.product, self._map)
-            summary = write(request, provenance, overwrite=overwrite)
+            summary = label_lengths(write(request, provenance, overwrite=overwrite), has_unit=self._has_unit)
             Destination(request.to, request.format, overwrite, provenance).describe(summary)
         return Export(request.to, request.product, summary, self._verdict)
 
@@ -158,7 +159,9 @@ class Exporter:
         if not job.points.is_dense and has_dense_points(self._run):
             say("note: writing the sparse points; for the dense ones, add --product dense")
         is_ground = None
-        if job.format.has_classes:
+        if job.format.has_classes and not self._has_unit:
+            say("note: the points have no classes, because the search for the ground needs a map with a unit")
+        elif job.format.has_classes:
             try:
                 is_ground = self._terrain_model(job).is_ground
             except EmptyResultError:

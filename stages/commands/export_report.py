@@ -45,7 +45,9 @@ def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: 
     boundary = _place(request.area, points) if request.area else []
     outlines = _place(Path(config.outlines), points) if config.outlines else boundary
     volumes: list[Volume | SkippedOutline] = []
-    if config.volumes and not config.outlines and _is_site_boundary(boundary, points):
+    if config.volumes and outlines and not folder.facts.ingest.has_unit:
+        say("warning: the PDF has no volumes, because the map has no unit")
+    elif config.volumes and not config.outlines and _is_site_boundary(boundary, points):
         say("note: no volumes, because the area looks like the boundary of the site; name piles in report.outlines")
     elif config.volumes and (named := config.outlines or request.area):
         volumes = _measure(folder.root, Path(named))

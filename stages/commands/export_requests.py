@@ -7,12 +7,15 @@ from pathlib import Path
 
 from pipeline.engine.errors import UsageError
 from pipeline.engine.export_settings import ContourInterval, Product, VolumeBase, parse_base
+from pipeline.engine.facts import IngestFacts
+from pipeline.engine.lengths import check_unit
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import output_name
 from pipeline.engine.verdict import Judgement
 from pipeline.exports.formats import ExportFormat, FormatKind, find_format
 
 _SMALLEST_CELL_M, _LARGEST_CELL_M = 1e-6, 1e3
+_WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, Product.CAMERA, Product.REPORT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +46,13 @@ class ExportRequest:
     def is_model(self) -> bool:
         """Whether it is a folder with a COLMAP model."""
         return self.format.kind is FormatKind.MODEL
+
+    def check_unit(self, facts: IngestFacts) -> None:
+        """Raises an error if the file needs metres, and the map has no unit. A GIS would measure a raster in metres."""
+        if self.product not in _WITHOUT_UNIT:
+            check_unit(facts, f"the export of the {self.product}", self.to)
+        if self.crs and self.crs.strip().lower() not in ("auto", "local"):
+            check_unit(facts, "--crs", self.to)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from pipeline.engine.errors import UsageError
 from pipeline.engine.export_settings import GroundBase, VolumeBase
+from pipeline.engine.lengths import check_unit
 from pipeline.engine.progress import ProgressReporter, run_counted, say
 from pipeline.engine.run_folder import RunFolder
 from stages.runs.results import check_same_results, check_unchanged, open_points
@@ -45,8 +46,9 @@ def measure_run(
     from pipeline.points.selection import select_quality  # noqa: PLC0415
     from pipeline.readers.text.outlines import read_outlines  # noqa: PLC0415
 
-    outlines, unread = read_outlines(area)
     folder = RunFolder(run)
+    check_unit(folder.facts.ingest, "a volume", run)
+    outlines, unread = read_outlines(area)
     check_unchanged(folder, "relative_poses", "refined_cameras")
     points = _open_points_like(run, base) if isinstance(base, Path) else open_points(run, crs, dense=None)
     points = select_quality(points, max_quality)

@@ -28,6 +28,11 @@ class Crop:
     box_px: tuple[int, int, int, int]  # First column and row, width and height
     jpeg: bytes
 
+    @classmethod
+    def whole(cls, photo: PosedPhoto) -> Crop:
+        """All of a photo, without its pixels."""
+        return cls((0, 0, photo.camera.width, photo.camera.height), b"")
+
 
 @dataclass(frozen=True, slots=True)
 class CloseUpRequest:

@@ -1,16 +1,54 @@
-"""The text of a gcp_list.txt with the given and the certain marks."""
+"""The text of a gcp_list.txt with the given and the certain marks, and the points in it that have none yet."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 import numpy as np
+from pyproj import CRS
 
+from pipeline.engine.limits import CONTROL_BYTES
+from pipeline.engine.text_encodings import decode_text
 from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PointView
-from pipeline.readers.text.control_points import ControlPoint
-from pipeline.readers.text.survey_points import Survey
+from pipeline.readers.files import read_source
+from pipeline.readers.text.control_points import ControlPoint, parse_control_points
+from pipeline.readers.text.survey_points import Survey, load_survey
 
+_WRITTEN = (MarkState.GIVEN, MarkState.CERTAIN)
 _HEADER = "# x\ty\tz\tcolumn\trow\timage\tname\tsigma_horizontal_m\tsigma_vertical_m"
+
+# Rows without a mark are comments, so that other programs skip them. People leave out the `#`, or put the name first.
+UNMARKED = "# not marked:"
+_NUMBER, _GAP = r"[-+]?\d+(?:\.\d*)?", r"[ \t]+"
+_XYZ = _GAP.join(f"(?P<{axis}>{_NUMBER})" for axis in "xyz")
+_SIGMAS = r"(?:\t(?P<across>[^\t]+)\t(?P<up>[^\t]+))?"
+_UNMARKED_ROWS = (
+    re.compile(rf"{UNMARKED}\s+{_XYZ}\t(?P<name>[^\t]+){_SIGMAS}"),
+    re.compile(rf"{_XYZ}{_GAP}(?P<name>\S+)"),
+    re.compile(rf"(?P<name>[^#\s]\S*){_GAP}{_XYZ}"),
+)
+_MARK_ROW = re.compile(rf"^\s*(?:{_NUMBER}{_GAP}){{5}}\S+\.[A-Za-z]{{3,4}}\b", re.MULTILINE)
+
+
+def load_points(location: str, crs: CRS | None = None) -> Survey:
+    """As `load_survey`; a gcp_list.txt may also have rows with only the coordinates and the name of a point."""
+    text = decode_text(read_source(location, CONTROL_BYTES.most + 1))
+    lines = text.splitlines()
+    rows = [next(filter(None, (one.fullmatch(line.strip()) for one in _UNMARKED_ROWS)), None) for line in lines]
+    if not any(rows) or not (UNMARKED in text or _MARK_ROW.search(text)):
+        return load_survey(location, crs)
+    listed = parse_control_points(
+        "".join("\n" if row else f"{line}\n" for line, row in zip(lines, rows, strict=True)).encode(), location
+    )
+    more = {}
+    for row in filter(None, rows):
+        stated = (row.groupdict().get(key) or "" for key in ("across", "up"))
+        sigmas = (float(one) if re.fullmatch(_NUMBER, one) else None for one in stated)
+        xyz = float(row["x"]), float(row["y"]), float(row["z"])
+        if all(row["name"] != one.name and xyz != one.xyz for one in listed.points):
+            more[xyz] = ControlPoint(row["name"], xyz, *sigmas)
+    return Survey(location, crs or listed.crs, (*listed.points, *more.values()), listed.image_points, listed.losses)
 
 
 def format_head(survey: Survey) -> list[str]:
@@ -47,7 +85,10 @@ def format_gcp_list(marked: MarkedSurvey, images: Mapping[str, str]) -> str:
         _format_row(one.point, images[view.photo.frame_id], *rounded_pixel(view))
         for one in marked.points
         for view in one.views
-        if view.state in (MarkState.GIVEN, MarkState.CERTAIN)
+        if view.state in _WRITTEN
     ]
     rows += [_format_row(marked.survey.points[m.point_index], m.image, m.u_px, m.v_px) for m in marked.other_marks]
+    if marked.browsed and rows:
+        unmarked = (one.point for one in marked.points if not any(view.state in _WRITTEN for view in one.views))
+        rows += ["\t".join([UNMARKED, *format_position(one), one.name, *format_sigmas(one)]) for one in unmarked]
     return "\n".join([*format_head(marked.survey), *rows, ""])

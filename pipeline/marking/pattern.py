@@ -125,6 +125,9 @@ def _list_choices(
         scores = [weights[one.kind] * one.score for one in square.candidates]
         looks = [(score / _USUAL_SCORE) ** _SCORE_POWER for score in scores]
         for number, one in enumerate(() if point in known else square.candidates):
+            # The target of a marked point cannot be that of its neighbour.
+            if any(math.dist(one.place_m, place) < one.size_m for place in known.values()):
+                continue
             weight = square.area_m2 * looks[number] / (sum(looks) + 1.0)
             rows.append((point, number, *(one.place_m - surveyed_m[point]), scores[number], math.log(weight)))
     table = np.reshape(rows, (-1, 7))

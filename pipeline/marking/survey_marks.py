@@ -3,6 +3,8 @@
 1. Search around each point, as far as the map may be off.
 2. Pick the candidates that have the pattern of the survey; search again where it puts the missing ones.
 3. Carry each into all its photos. A mark is certain if its point is, its photo matches, and its ray meets the others.
+
+A loose map is first moved onto the points that have marks. Until three have, people browse the photos for them.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from itertools import compress
+from itertools import combinations, compress
 
 import numpy as np
 from pyproj import CRS
@@ -33,8 +35,9 @@ from pipeline.marking.carrying import (
     stack_close_ups,
 )
 from pipeline.marking.ground_views import GroundSquare, MappedGround, PosedPhoto, choose_photos, intersect_marks
+from pipeline.marking.loose_maps import FEWEST_MARKED, fit_survey
 from pipeline.marking.pattern import MOST_SIGMAS, OffsetModel, TargetPattern, match_pattern
-from pipeline.marking.survey_places import ON_MAP_M, place_by_crs, place_site_grid
+from pipeline.marking.survey_places import ON_MAP_M, place_by_crs, place_site_grid, place_without_map
 from pipeline.marking.targets import TargetKind, centre_target, weigh_kinds
 from pipeline.readers.files import ImageNames
 from pipeline.readers.text.control_points import ControlPoint, GcpImagePoint
@@ -47,6 +50,8 @@ _SEARCHED_PHOTOS, _FEWEST_PHOTOS, _MOST_PHOTOS = 4, 4, 18  # Of each point
 _MOST_POINTS = 500
 _SURVEY_SIGMA_M = 0.02
 MOST_RESIDUAL_PX = 3.0
+_WRONG_MARK_PX = 30.0  # Marks by hand that miss each other by more show different things
+_LOOSE_SIGMAS = 10.0  # Of its positions; a loose map is no further off
 _PROPOSED_CORRELATION = 0.4  # With less, a proposal would only mislead
 _NATURAL_SIZE_PX = 24.0  # What is matched around a given mark
 _NATURAL_CORRELATION = 0.8  # It need not be flat, and has no centre that would confirm the match
@@ -93,6 +98,10 @@ class MarkedSurvey:
     shift_m: Floats | None  # (2,) the map minus the survey, east and north; None if it was not found, or has no meaning
     other_marks: Sequence[GcpImagePoint]  # Given marks that no view has
     outside: Sequence[str]  # Names of the points that do not lie on the map
+    browsed: PosedMap | None = (
+        None  # The map, if it is loose: a crop may then miss its point, so people need all photos
+    )
+    is_searched: bool = True  # False while nothing says where the points lie; the views are then the given marks
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,10 +110,11 @@ class PosedMap:
 
     photos: Sequence[PosedPhoto]
     ground: MappedGround
-    frame: EnuFrame
+    frame: EnuFrame | None  # None without a place on earth
     crs: CRS
     sigma_m: float  # Of the horizontal position of its photos, per axis
     names: ImageNames
+    is_loose: bool = False  # Whether its place, size or heading may be far off; its lengths need not be metres
 
 
 _Given = Mapping[str, Floats]  # The marks (2,) that the survey has for a point, by frame_id
@@ -114,25 +124,36 @@ def mark_survey(survey: Survey, site: PosedMap, work: Work) -> MarkedSurvey:
     """Finds the targets of surveyed points. Marks that the survey has stay, and are carried into other photos."""
     given, used = _find_given(survey, site)
     known = {k: _locate(marks, site) for k, marks in enumerate(given) if marks}
-    is_site_grid = survey.crs is not None and is_engineering(survey.crs)
-    if is_site_grid:
+    is_site_grid, least_m = survey.crs is not None and is_engineering(survey.crs), np.zeros((len(given), 2))
+    browsed = site if site.is_loose or site.frame is None else None
+    if browsed or site.frame is None:
+        if site.frame and not is_site_grid:
+            reach_m = ON_MAP_M + _LOOSE_SIGMAS * site.sigma_m
+            survey, _ = place_by_crs(survey, site.crs, site.frame, site.ground, work, reach_m)
+        surveyed_m, known = place_without_map(survey), _drop_ambiguous(survey, known, given, site, work)
+        if not (fit := len(known) >= FEWEST_MARKED and fit_survey(surveyed_m, known, site.photos)):
+            if len(known) >= FEWEST_MARKED:
+                work.warn("the marked points do not lie as surveyed; check their names, and that east is before north")
+            _check_count(survey, len(given))
+            return _leave_to_browse(survey, surveyed_m, given, used, site)
+        moved, least_m = fit.survey_from_map.points, fit.sigmas_m
+        ground, sigma_m = MappedGround(moved(site.ground.points_m)), float(np.median(least_m[:, 0]))
+        site = replace(site, photos=fit.move(site.photos), ground=ground, sigma_m=sigma_m, is_loose=True)
+        known = {k: moved(place) for k, place in known.items()}
+    elif is_site_grid:
         survey, surveyed_m = place_site_grid(survey, known, site.photos, site.ground, work)
     else:
         survey, surveyed_m = place_by_crs(survey, site.crs, site.frame, site.ground, work)
     rows = [k for k, away in enumerate(site.ground.distance_m(surveyed_m)) if away < ON_MAP_M]
-    if len(rows) > _MOST_POINTS:
-        raise InputError(
-            "E-MARKS-07", "too many surveyed points", where=survey.where, found=f"{len(rows)} on the map",
-            expected=f"at most {_MOST_POINTS}", hint="keep only the control points and checkpoints in the table",
-        )  # fmt: skip
+    _check_count(survey, len(rows))
     # Whatever the height datum is, most points lie on the ground.
     surveyed_m[:, 2] += np.median((site.ground.drop(surveyed_m) - surveyed_m)[rows, 2])
     search = _Search(
         site, work, [survey.points[k] for k in rows], surveyed_m[rows], [given[k] for k in rows],
-        {number: known[k] for number, k in enumerate(rows) if k in known}, survey.where,
+        {number: known[k] for number, k in enumerate(rows) if k in known}, least_m[rows], survey.where,
     )  # fmt: skip
     pattern = search.find_pattern()
-    has_shift = pattern.offsets_m and not is_site_grid
+    has_shift = pattern.offsets_m and not (is_site_grid or site.is_loose)
     return MarkedSurvey(
         survey,
         search.mark_points(pattern),
@@ -140,7 +161,30 @@ def mark_survey(survey: Survey, site: PosedMap, work: Work) -> MarkedSurvey:
         np.median(list(pattern.offsets_m.values()), axis=0)[:2] if has_shift else None,
         [mark for mark in survey.marks if mark not in used or mark.point_index not in rows],
         [survey.points[k].name for k in sorted(set(range(len(given))) - set(rows))],
+        browsed,
     )
+
+
+def _check_count(survey: Survey, count: int) -> None:
+    if count > _MOST_POINTS:
+        raise InputError(
+            "E-MARKS-07", "too many surveyed points", where=survey.where, found=f"{count} on the map",
+            expected=f"at most {_MOST_POINTS}", hint="keep only the control points and checkpoints in the table",
+        )  # fmt: skip
+
+
+def _leave_to_browse(
+    survey: Survey, surveyed_m: Floats, given: Sequence[_Given], used: set[GcpImagePoint], site: PosedMap
+) -> MarkedSurvey:
+    """All points, with only their given marks."""
+    points, nowhere = [], GroundSquare(np.zeros(3), np.zeros(2), 1.0, 0)
+    for point, place, marks in zip(survey.points, surveyed_m, given, strict=True):
+        photos = [one for one in site.photos if one.frame_id in marks]
+        views = [PointView(one, Crop.whole(one), marks[one.frame_id], MarkState.GIVEN) for one in photos]
+        note = pluralize(len(marks), "mark") + " given" if marks else "not searched yet"
+        points.append(MarkedPoint(point, place, nowhere, views, note))
+    model, others = OffsetModel(np.eye(0), np.eye(0)), [mark for mark in survey.marks if mark not in used]
+    return MarkedSurvey(survey, points, model, None, others, (), site, is_searched=False)
 
 
 def _find_given(survey: Survey, site: PosedMap) -> tuple[Sequence[_Given], set[GcpImagePoint]]:
@@ -159,10 +203,36 @@ def _find_given(survey: Survey, site: PosedMap) -> tuple[Sequence[_Given], set[G
 
 
 def _locate(marks: _Given, site: PosedMap) -> Floats:
-    """The place that given marks show."""
+    """The place that given marks show; one wrong mark among three or more is left out."""
     photos = [photo for photo in site.photos if photo.frame_id in marks]
+    place, miss_px = _intersect(marks, photos, site)
+    if miss_px > _WRONG_MARK_PX and len(photos) > 2:
+        tries = (_intersect(marks, some, site) for some in combinations(photos, len(photos) - 1))
+        place, _ = min(tries, key=lambda one: one[1])
+    return place
+
+
+def _intersect(marks: _Given, photos: Sequence[PosedPhoto], site: PosedMap) -> tuple[Floats, float]:
+    """Where the marks in these photos meet, and the largest residual."""
     pixels = np.array([marks[photo.frame_id] for photo in photos])
-    return intersect_marks(photos, pixels, site.ground.meet(photos[0].pose.centre, photos[0].direction(pixels[0])))[0]
+    near = site.ground.meet(photos[0].pose.centre, photos[0].direction(pixels[0]))
+    place, residuals = intersect_marks(photos, pixels, near)
+    return place, float(residuals.max())
+
+
+def _drop_ambiguous(
+    survey: Survey, known: Mapping[int, Floats], given: Sequence[_Given], site: PosedMap, work: Work
+) -> dict[int, Floats]:
+    """The places that most marks of their point show; warns of the other marks."""
+    kept = {}
+    for k, place in known.items():
+        marks = [(one, given[k][one.frame_id]) for one in site.photos if one.frame_id in given[k]]
+        wrong = [one.frame_id for one, pixel in marks if not math.dist(one.project(place), pixel) < _WRONG_MARK_PX]
+        if wrong:
+            work.warn(f"the marks of {survey.points[k].name} show different places; check {', '.join(wrong)}")
+        if 2 * len(wrong) < len(marks):
+            kept[k] = place
+    return kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +244,7 @@ class _Plan:
     given: _Given
     is_found: bool  # Whether the square shows a target or a given mark
     doubt: str  # Why this is not certainly the point
-    reach_m: float  # How far from the square the point may be
+    reach_m: float  # How far from the square the crops show the ground
 
 
 class _Search:
@@ -188,10 +258,13 @@ class _Search:
         surveyed_m: Floats,
         given: Sequence[_Given],
         known_m: Mapping[int, Floats],
+        least_sigmas_m: Floats,
         where: str,
     ) -> None:
         self._site, self._work, self._points = site, work, points
         self._surveyed_m, self._given, self._known_m = surveyed_m, given, known_m
+        stated = [(point.sigma_horizontal_m, point.sigma_vertical_m) for point in points]
+        self._sigmas_m = np.maximum([[sigma or _SURVEY_SIGMA_M for sigma in both] for both in stated], least_sigmas_m)
         self._searched = [SearchedSquare()] * len(points)
         self._weights = weigh_kinds(())
         self._shift_sigma_m = math.hypot(site.sigma_m, _DATUM_SIGMA_M)
@@ -234,10 +307,8 @@ class _Search:
         return self._match(sigma_m)
 
     def _match(self, shift_sigma_m: float) -> TargetPattern:
-        stated = [(point.sigma_horizontal_m, point.sigma_vertical_m) for point in self._points]
-        sigmas_m = np.array([[sigma or _SURVEY_SIGMA_M for sigma in both] for both in stated])
         return match_pattern(
-            self._surveyed_m, sigmas_m, self._searched, self._known_m, shift_sigma_m, self._pixel_m, self._weights
+            self._surveyed_m, self._sigmas_m, self._searched, self._known_m, shift_sigma_m, self._pixel_m, self._weights
         )
 
     def _expect(self, pattern: TargetPattern) -> tuple[Floats, Floats, Floats]:
@@ -266,7 +337,7 @@ class _Search:
         for k, chosen in enumerate(choose_photos(self._site.photos, places, _MOST_PHOTOS)):
             off_m = places[k] - expected[k]
             is_settled = k in self._known_m or k in pattern.certain
-            reach_m = 0.0 if is_settled else math.hypot(*off_m[:2]) + 3.0 * sigmas[k, 0]
+            reach_m = 0.0 if is_settled or self._site.is_loose else math.hypot(*off_m[:2]) + 3.0 * sigmas[k, 0]
             given = [one for one in self._site.photos if one.frame_id in self._given[k]]
             first = [found[k].photo] if k in found else given
             crop_bytes = _BYTES_PER_PX * (2.0 * (reach_m / self._pixel_m + _CROP_MARGIN_PX)) ** 2

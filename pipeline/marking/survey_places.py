@@ -14,7 +14,7 @@ from scipy.stats import binom
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError
 from pipeline.engine.work import Work
-from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.enu import EnuFrame, is_engineering
 from pipeline.geodesy.units import horizontal_part
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.marking.candidates import search_squares
@@ -32,14 +32,14 @@ _MOST_CHANCE = 0.01
 
 
 def place_by_crs(
-    survey: Survey, map_crs: CRS, frame: EnuFrame, ground: MappedGround, work: Work
+    survey: Survey, map_crs: CRS, frame: EnuFrame, ground: MappedGround, work: Work, reach_m: float = ON_MAP_M
 ) -> tuple[Survey, Floats]:
     """The survey with its CRS and with x east, and its places (n, 3) in ENU; their heights have an unknown shift."""
     horizontal = horizontal_part(map_crs)
     crs = survey.crs or CRS.from_user_input(":".join(horizontal.to_authority() or ()) or horizontal)
     for reading in (survey, _swap_axes(survey)):
         places = _places_in_enu(reading, crs, frame)
-        if (ground.distance_m(places) < ON_MAP_M).any():
+        if (ground.distance_m(places) < reach_m).any():
             if survey.crs is None:
                 work.warn(f"the survey names no CRS, and is taken to be in that of the map, {crs.name}; else add --crs")
             if reading is not survey:
@@ -49,14 +49,34 @@ def place_by_crs(
     found = f"{survey.points[0].name} at x = {x:.10g}, y = {y:.10g}"
     expected = f"points near latitude {frame.latitude_deg:.4f}, longitude {frame.longitude_deg:.4f}"
     if survey.crs is None:
-        raise MissingInformationError(
-            "E-MARKS-04", "the CRS of the surveyed points is unknown", where=survey.where, found=found,
-            expected=expected, hint="ask the surveyor, and add --crs EPSG:N; for a site grid in metres, --crs local",
-        )  # fmt: skip
+        raise _unknown_crs_error(survey, found, expected)
     raise InputError(
         "E-MARKS-05", "no surveyed point lies on the map", where=survey.where, found=f"{found} in {crs.name}",
         expected=expected, hint="check the CRS, its zone and its unit; for a site grid in metres, use --crs local",
     )  # fmt: skip
+
+
+def _unknown_crs_error(survey: Survey, found: str, expected: str) -> MissingInformationError:
+    return MissingInformationError(
+        "E-MARKS-04", "the CRS of the surveyed points is unknown", where=survey.where, found=found,
+        expected=expected, hint="ask the surveyor, and add --crs EPSG:N; for a site grid in metres, --crs local",
+    )  # fmt: skip
+
+
+def place_without_map(survey: Survey) -> Floats:
+    """The places (n, 3) of the points, in metres east, north and up of their middle."""
+    if survey.crs is None:
+        raise _unknown_crs_error(survey, "a table without a CRS, and a map without one", "the CRS of the table")
+    horizontal_m, vertical_m = coordinate_units_m(survey.crs)
+    xyz = np.array([point.xyz for point in survey.points]) * (1.0, 1.0, vertical_m)
+    if is_engineering(survey.crs):
+        places = xyz * (horizontal_m, horizontal_m, 1.0)
+    else:
+        on_earth = survey.crs.is_geocentric
+        rows = geodetic_from_crs(survey.crs, xyz, PositionSettings(), survey.where, ellipsoidal=on_earth, axes=False)
+        geodetic = rows.latitude_deg, rows.longitude_deg, rows.height_m
+        places = EnuFrame(*(float(values[0]) for values in geodetic)).enu_from_geodetic(*geodetic)
+    return np.asarray(places - np.median(places, axis=0))
 
 
 def _swap_axes(survey: Survey) -> Survey:

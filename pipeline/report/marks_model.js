@@ -3,9 +3,15 @@
 const CHECKPOINT = /^CHK-/i;
 const GROUND_SIGMA_M = 1;  // Of a point's height above the map, until two marks give it
 
+// In an album, every point has every photo.
+const album = data.album;
+const given = data.points.map(point => new Map(point.views.map(view => [view.image, view.mark])));
+if (album) for (const point of data.points) Object.assign(point, { views: album.photos, slope: [0, 0] });
+const firstMarks = p => data.points[p].views.map(view => given[p].get(view.image) ?? null);
+
 // All that the user can change.
 let state = {
-  marks: data.points.map(point => point.views.map(view => view.mark)),
+  marks: data.points.map((_, p) => firstMarks(p)),
   checkpoints: data.points.map(point => CHECKPOINT.test(point.name)),
   otherRows: data.otherRows,  // Rows of a list that have no crop here; they are saved as they came
 };
@@ -15,6 +21,7 @@ const sum = values => values.reduce((a, b) => a + b, 0);
 const dot = (a, b) => sum(a.map((value, i) => value * b[i]));
 const minus = (a, b) => a.map((value, i) => value - b[i]);
 const plus = (a, b) => a.map((value, i) => value + b[i]);
+const times = (a, factor) => a.map(value => value * factor);
 const distance = (a, b) => Math.hypot(...minus(a, b));
 
 // Gauss-Jordan; the matrices here are positive definite.
@@ -31,9 +38,11 @@ function invert(matrix) {
   return rows.map(row => row.slice(matrix.length));
 }
 
+const inCamera = (view, place) => view.axes.map(axis => dot(axis, minus(place, view.centre)));
+
 // The pixel of a place (east, north, up) in a photo.
 function project(view, place) {
-  const [x, y, z] = view.axes.map(axis => dot(axis, minus(place, view.centre)));
+  const [x, y, z] = inCamera(view, place);
   const terms = data.powers.map(([i, j]) => (x / z - view.middle[0]) ** i * (y / z - view.middle[1]) ** j);
   return view.lens.map(row => dot(row, terms));
 }
@@ -51,6 +60,7 @@ const groundHeight = (point, place) => point.place[2] + dot(point.slope, minus(p
 function intersect(p) {
   const point = data.points[p], marks = state.marks[p];
   if (!marks.some(counts)) return null;
+  if (album) point.place = guessPlace(p);
   let place = point.place;
   for (let step = 0; step < 6; step++) {
     const rise = [-point.slope[0], -point.slope[1], 1].map(value => value / GROUND_SIGMA_M);
@@ -79,6 +89,18 @@ function krige(covariance, known, values) {
   });
 }
 
+// For each point, where the known ones put it and the sigmas of that; null if no other point is known.
+function predictByOffsets(found, known) {
+  const offsets = known.map(p => minus(found[p], data.points[p].surveyed));
+  const axes = [data.covariance.across, data.covariance.across, data.covariance.up].map(
+    (covariance, axis) => krige(covariance, known, offsets.map(offset => offset[axis])));
+  return data.points.map((point, p) => {
+    const expected = plus(point.surveyed, axes.map(axis => axis[p][0])), sigmas = axes.map(axis => axis[p][1]);
+    const place = sigmas[2] > GROUND_SIGMA_M ? [expected[0], expected[1], groundHeight(point, expected)] : expected;
+    return { place, sigmas, metres: 1, expected: known.some(other => other !== p) ? expected : null };
+  });
+}
+
 // For each point: its place, the residuals of its marks, and how far it lies from where the control points put it.
 function solve() {
   const found = data.points.map((_, p) => intersect(p));
@@ -88,18 +110,12 @@ function solve() {
       (view, v) => count > 1 && counts(marks[v]) ? distance(marks[v].pixel, project(view, found[p])) : null);
     return { count, residuals, agree: residuals.every(px => px < data.mostResidualPx) };
   });
-  let known = fits.flatMap((fit, p) => fit.count && fit.agree && !state.checkpoints[p] ? [p] : []);
+  let known = fits.flatMap((fit, p) => fit.agree && (album ? fit.count > 1 : fit.count && !state.checkpoints[p]) ? [p] : []);
   for (;;) {
-    const offsets = known.map(p => minus(found[p], data.points[p].surveyed));
-    const axes = [data.covariance.across, data.covariance.across, data.covariance.up].map(
-      (covariance, axis) => krige(covariance, known, offsets.map(offset => offset[axis])));
-    fits.forEach((fit, p) => {
-      const point = data.points[p], expected = plus(point.surveyed, axes.map(axis => axis[p][0]));
-      fit.sigmas = axes.map(axis => axis[p][1]);
-      fit.off = found[p] && known.some(other => other !== p) ? minus(found[p], expected) : null;
-      fit.offSigmas = fit.off ? Math.max(...fit.off.map((off, axis) => Math.abs(off) / fit.sigmas[axis])) : 0;
-      if (fit.sigmas[2] > GROUND_SIGMA_M) expected[2] = groundHeight(point, expected);
-      fit.place = found[p] || expected;
+    (album ? predictBySimilarity : predictByOffsets)(found, known).forEach(({ place, sigmas, metres, expected }, p) => {
+      const off = found[p] && expected && minus(found[p], expected);
+      const offSigmas = off ? Math.max(...off.map((value, axis) => Math.abs(value) / sigmas[axis])) : 0;
+      Object.assign(fits[p], { place: found[p] || place, sigmas, off: off && times(off, metres), offSigmas });
     });
     // One wrong point must not make its neighbours look wrong.
     const worst = known.reduce((a, b) => fits[a].offSigmas > fits[b].offSigmas ? a : b, known[0]);
@@ -131,14 +147,16 @@ function formatList() {
     const p = findPoint(row.position);
     return p < 0 ? format(row, row.name, row.image, row.pixel) : format(data.points[p], pointName(p), row.image, row.pixel);
   });
-  return [...data.head, ...rows, ...others, ""].join("\n");
+  const unmarked = data.points.flatMap((point, p) => album && rows.length + others.length && !state.marks[p].some(counts)
+    ? [[album.unmarked, ...point.position, pointName(p), ...point.sigmas].join("\t")] : []);
+  return [...data.head, ...rows, ...others, ...unmarked, ""].join("\n");
 }
 
 // The state that a gcp_list.txt with the usual columns gives; throws an Error if it does not belong to this survey.
 function parseList(text) {
   const unquote = cell => /^".*"$/.test(cell) ? cell.slice(1, -1).replaceAll('""', '"') : cell;
   const ends = path => "/" + path.replaceAll("\\", "/").replace(/\.[^./]*$/, "").toLowerCase();
-  const marks = data.points.map(point => point.views.map(view => counts(view.mark) ? null : view.mark));
+  const marks = data.points.map((_, p) => firstMarks(p).map(mark => counts(mark) ? null : mark));
   const next = { marks, checkpoints: [...state.checkpoints], otherRows: [] };
   const lines = text.split(/\r\n|\r|\n/).map((line, k) => [line.trim(), k + 1]).filter(([line]) => /^[^#]/.test(line));
   let ours = 0;

@@ -2,11 +2,13 @@
 
 const COLOURS = { mark: "#ff2fb8", proposal: "#ffa51f", prediction: "#35d6ff" };
 const CLOSE_PX = 60;  // Pixels of a photo across a tile, once the point is known
+const FIRST_MARK_SHARE = 0.12;  // Of a whole photo across a tile, while the map only guesses the depth of a mark
 const STORAGE = "epitransfer marks " + data.key;
 const byId = id => document.getElementById(id);
 
 const earlier = [];
 let fits, tiles = [], point = 0, active = 0, spanPx = CLOSE_PX, showsSigns = true, savedText = formatList();
+let opened = null, browsed = 0;  // In an album: the photo that is shown alone, and the last such one
 
 function element(tag, className, ...children) {
   const made = document.createElement(tag);
@@ -31,11 +33,14 @@ function remember() {
 
 function change(edit) {
   earlier.push(JSON.stringify(state));
-  const hadMarks = fits[point].count > 0;
+  const before = fits[point].count;
   edit();
   tell("");
   fits = solve();
-  if (!hadMarks && fits[point].count) frame();
+  // A first mark says which other photos show the point, and a second one where exactly.
+  const isCleared = !state.marks[point].some(Boolean) && opened === null;
+  if (album && (isCleared || (fits[point].count > before && before < 2))) return show(point);
+  if (!before && fits[point].count) frame();
   // A crop with a mark stays where it is, so that the mark can be corrected.
   for (const tile of tiles) if (!counts(state.marks[point][tile.v])) aim(tile);
   update();
@@ -62,27 +67,43 @@ function formatLength(metres) {
   return Math.abs(metres) < 1 ? `${Math.round(100 * metres)} cm` : `${metres.toFixed(1)} m`;
 }
 
-function show(p) {
+function show(p, photo = null) {
   point = (p + data.points.length) % data.points.length;
-  active = 0;
-  tiles = data.points[point].views.map(makeTile);
+  const views = data.points[point].views, best = album ? bestPhotos(point, fits[point].place) : [...views.keys()];
+  opened = photo ?? (album && !best.length ? browsed : null);
+  browsed = opened ?? browsed;
+  tiles = (opened === null ? best : [opened]).map(v => makeTile(views[v], v));
+  active = tiles[0]?.v;
   byId("views").replaceChildren(...tiles.map(tile => tile.figure));
   arrange();
   frame();
   update();
   byId("points").children[point].scrollIntoView({ block: "center" });
+  byId("strip").children[active]?.scrollIntoView({ block: "nearest", inline: "center" });
 }
 
 // The number of columns that gives the largest squares.
 function arrange() {
   const { clientWidth, clientHeight } = byId("views");
   const side = columns => Math.min(clientWidth / columns, clientHeight / Math.ceil(tiles.length / columns) - 24);
-  byId("views").style.gridTemplateColumns = `repeat(${[2, 3, 4, 5, 6].reduce((a, b) => side(b) > side(a) ? b : a)}, 1fr)`;
+  byId("views").style.gridTemplateColumns = `repeat(${opened === null ? [2, 3, 4, 5, 6].reduce((a, b) => side(b) > side(a) ? b : a) : 1}, 1fr)`;
 }
 
 // Zooms to what is known of the point.
 function frame() {
   const fit = fits[point], marks = state.marks[point];
+  if (opened !== null) {
+    const { view, canvas } = tiles[0], [width, height] = view.box.slice(2), sides = [canvas.clientWidth, canvas.clientHeight];
+    spanPx = Math.min(...sides) * Math.max(width / sides[0], height / sides[1]);
+    tiles[0].middle = [width / 2, height / 2];
+    return;
+  }
+  if (album) {
+    const fromSigmas = tiles.map(({ view, place }) => place && fit.sigmas ? 5 * fit.sigmas[0] * Math.hypot(...slopes(view, place)[0]) : 0);
+    const width = tiles[0].view.box[2], unmarked = marks.some(Boolean) ? 0 : Math.min(Math.max(...fromSigmas), width);
+    spanPx = Math.max(CLOSE_PX, fit.count > 1 ? 0 : FIRST_MARK_SHARE * width, fit.count ? 0 : unmarked);
+    return tiles.forEach(aim);
+  }
   const gaps = tiles.flatMap(({ view, v }) => marks[v] ? [distance(marks[v].pixel, project(view, fit.place))] : []);
   const spans = tiles.map(({ view }) => Math.min(5 * fit.sigmas[0] * Math.hypot(...slopes(view, fit.place)[0]), view.box[2]));
   // A proposal is shown together with the prediction.
@@ -92,14 +113,17 @@ function frame() {
 
 function aim(tile) {
   const mark = state.marks[point][tile.v], [left, top, width, height] = tile.view.box;
-  const [u, v] = mark && (counts(mark) || !fits[point].count) ? mark.pixel : project(tile.view, fits[point].place);
+  if (opened !== null || (album && !mark && !shows(tile.view, fits[point].place))) return;
+  const [u, v] = mark && (album || counts(mark) || !fits[point].count) ? mark.pixel : project(tile.view, fits[point].place);
   tile.middle = [Math.min(Math.max(u, left), left + width), Math.min(Math.max(v, top), top + height)];
 }
 
 // From pixels of the photo to those of the screen: with north up, or upright if the photo is oblique.
 function placement(tile) {
   const { clientWidth, clientHeight } = tile.canvas, isOblique = tile.view.axes[2][2] > -0.85;
-  const [u, v] = slopes(tile.view, data.points[point].place)[isOblique ? 2 : 1];
+  // A whole photo stays as it was taken.
+  const place = album ? opened === null && tile.place : data.points[point].place;
+  const [u, v] = place ? slopes(tile.view, place)[isOblique ? 2 : 1] : [0, -1];
   return new DOMMatrix().translate(clientWidth / 2, clientHeight / 2).scale(Math.min(clientWidth, clientHeight) / spanPx)
     .rotate(-90 - Math.atan2(v, u) * 180 / Math.PI).translate(-tile.middle[0], -tile.middle[1]);
 }
@@ -113,9 +137,9 @@ function pixelAt(tile, event) {
 function makeTile(view, v) {
   const canvas = element("canvas", ""), status = element("span", ""), picture = new Image();
   const figure = element("figure", "", canvas, element("figcaption", "", element("span", "name grow", view.image), status));
-  const tile = { view, v, canvas, status, picture, figure };
+  const tile = { view, v, canvas, status, picture, figure, place: shows(view, fits[point].place) && fits[point].place };
   picture.onload = () => tiles.includes(tile) && draw(tile);
-  picture.src = "data:image/jpeg;base64," + view.jpeg;
+  picture.src = album ? view.files[1] : "data:image/jpeg;base64," + view.jpeg;
   let grip = null;
   canvas.onpointerdown = event => {
     if (event.button) return;
@@ -147,8 +171,17 @@ function makeTile(view, v) {
 }
 
 function zoom(factor) {
-  spanPx = Math.min(Math.max(spanPx * factor, 12), 4000);
+  spanPx = Math.min(Math.max(spanPx * factor, 12), Math.max(4000, ...tiles.map(tile => tile.view.box[2])));
   tiles.forEach(draw);
+}
+
+// The preview of a whole photo, until the zoom needs all its pixels and these are loaded.
+function sharpest(tile, scale) {
+  if (!tile.full && scale * Math.max(...tile.view.box) > album.previewPx) {
+    tile.full = Object.assign(new Image(), { onload: tile.picture.onload, src: tile.view.files[0] });
+    tile.full.onerror = () => tell(`${tile.view.files[0]} is missing. Keep this page in its folder.`);
+  }
+  return tile.full?.complete && tile.full.naturalWidth ? tile.full : tile.picture;
 }
 
 function draw(tile) {
@@ -158,17 +191,25 @@ function draw(tile) {
   pen.setTransform(screen.multiply(matrix));
   pen.imageSmoothingQuality = "high";
   // Pixel (0, 0) is the centre of the top-left pixel.
-  if (tile.picture.complete) pen.drawImage(tile.picture, left - 0.5, top - 0.5, width, height);
+  const picture = album ? sharpest(tile, ratio * Math.hypot(matrix.a, matrix.b)) : tile.picture;
+  if (picture.complete && picture.naturalWidth) pen.drawImage(picture, left - 0.5, top - 0.5, width, height);
   if (!showsSigns) return;
   pen.setTransform(screen);
   const at = ([x, y]) => matrix.transformPoint({ x, y });
   const stroke = (colour, path) => {
     for ([pen.strokeStyle, pen.lineWidth] of [["#0006", 3], [colour, 1.5]]) pen.stroke(new Path2D(path));
   };
-  const fit = fits[point], mark = state.marks[point][tile.v], predicted = at(project(view, fit.place));
+  const fit = fits[point], mark = state.marks[point][tile.v], isShown = !album || shows(view, fit.place);
+  if (album && isShown && fit.count === 1 && !mark) {
+    // The point lies on this line, also if the depth of its one mark is wrong.
+    const ends = sightLine(point, fit.place).filter(place => shows(view, place)).map(place => at(project(view, place)));
+    pen.setLineDash([2, 9]);
+    stroke(COLOURS.prediction, ends.map(({ x, y }, k) => `${k ? "L" : "M"}${x} ${y}`).join(""));
+    pen.setLineDash([]);
+  }
   // Signs keep off the target, and a prediction that agrees with the mark says nothing new.
-  if (!counts(mark) || fit.residuals[tile.v] > data.mostResidualPx / 2) {
-    const east = at(project(view, plus(fit.place, [0.01, 0, 0])));
+  if (isShown && (!counts(mark) || fit.residuals[tile.v] > data.mostResidualPx / 2)) {
+    const predicted = at(project(view, fit.place)), east = at(project(view, plus(fit.place, [0.01, 0, 0])));
     const r = Math.max(fit.count ? 0 : 200 * fit.sigmas[0] * Math.hypot(east.x - predicted.x, east.y - predicted.y), 30);
     stroke(COLOURS.prediction, `M${predicted.x - r} ${predicted.y} a${r} ${r} 0 0 0 ${2 * r} 0 a${r} ${r} 0 0 0 ${-2 * r} 0`);
   }
@@ -196,11 +237,12 @@ function update() {
     row.onclick = () => show(p);
     return row;
   }));
-  const isAsFound = JSON.stringify(marks) === JSON.stringify(data.points[point].views.map(view => view.mark));
-  const start = marks.some(Boolean) ? "accept it, or click the point" : "click the point in one photo";
+  const isAsFound = JSON.stringify(marks) === JSON.stringify(firstMarks(point));
+  const look = album && !fit.place ? "find the point in the photos, zoom in and click it" : "click the point in one photo";
+  const start = marks.some(Boolean) ? "accept it, or click the point" : look;
   const advice = !fit.agree ? "the marks do not show the same place" : [start, "mark it in a second photo"][fit.count];
   byId("name").textContent = pointName(point);
-  byId("note").textContent = [isAsFound ? data.points[point].note : "changed by you", tiles.length && advice].filter(Boolean).join(" · ");
+  byId("note").textContent = [isAsFound ? data.points[point].note : "changed by you", tiles.length && advice, album && describePlacing()].filter(Boolean).join(" · ");
   byId("residual").className = fit.offSigmas > data.mostSigmas ? "serious" : "soft";
   byId("residual").textContent = fit.off ? `off by ${formatLength(Math.hypot(fit.off[0], fit.off[1]))} across, ${formatLength(fit.off[2])} up` : "";
   byId("checkpoint").checked = state.checkpoints[point];
@@ -214,11 +256,28 @@ function update() {
     tile.status.textContent = (mark ? { certain: "found" }[mark.state] || mark.state : "no mark") + (px === null ? "" : ` · ${px.toFixed(1)} px`);
     draw(tile);
   }
+  if (album) updateStrip();
   remember();
 }
 
+function describePlacing() {
+  const missing = album.fewestMarked - fits.filter(fit => fit.count > 1 && fit.agree).length;
+  if (missing > 0) return `mark ${missing} more ${missing > 1 ? "points" : "point"} in two photos, and the others are predicted`;
+  if (!fits.every(fit => fit.sigmas)) return "the marked points do not lie as surveyed: check their names, and that east is before north";
+  return opened !== null && !bestPhotos(point, fits[point].place).length && "by the survey, no photo shows it";
+}
+
+function updateStrip() {
+  const place = fits[point].place;
+  [...byId("strip").children].forEach((button, v) => {
+    button.className = counts(state.marks[point][v]) ? "marked" : shows(album.photos[v], place) ? "shows" : "soft";
+    button.setAttribute("aria-current", tiles.some(tile => tile.v === v));
+  });
+  byId("best").disabled = opened === null || !bestPhotos(point, place).length;
+}
+
 function setMark(v, pixel) {
-  const [left, top, width, height] = tiles[v].view.box, [u, w] = minus(pixel, [left - 0.5, top - 0.5]);
+  const [left, top, width, height] = data.points[point].views[v].box, [u, w] = minus(pixel, [left - 0.5, top - 0.5]);
   if (u < 0 || w < 0 || u > width || w > height) return;
   active = v;
   change(() => state.marks[point][v] = { pixel: pixel.map(value => Number(value.toFixed(2))), state: "marked" });
@@ -234,9 +293,11 @@ function reject(views) {
 }
 
 function step(by) {
-  if (active + by < 0 || active + by >= tiles.length) return show(point + by);
-  active += by;
-  tiles[active].figure.scrollIntoView({ block: "nearest" });
+  if (opened !== null) return show(point, (opened + by + album.photos.length) % album.photos.length);
+  const next = tiles[tiles.findIndex(tile => tile.v === active) + by];
+  if (!next) return show(point + by);
+  active = next.v;
+  next.figure.scrollIntoView({ block: "nearest" });
   update();
 }
 
@@ -268,7 +329,7 @@ async function openList(file) {
   byId("file").value = "";
 }
 
-const allViews = () => tiles.map(tile => tile.v);
+const allViews = () => [...data.points[point].views.keys()];
 const toggleCheckpoint = () => change(() => state.checkpoints[point] = !state.checkpoints[point]);
 const KEYS = {
   a: all => { accept(all ? allViews() : [active]); if (!all) step(1); },
@@ -293,6 +354,11 @@ byId("undo").onclick = undo;
 byId("save").onclick = save;
 byId("open").onclick = () => byId("file").click();
 byId("file").onchange = event => openList(event.target.files[0]);
+byId("best").onclick = () => show(point);
+byId("strip").hidden = byId("best").hidden = !album;
+byId("strip").replaceChildren(...(album?.photos ?? []).map((view, v) => Object.assign(
+  element("button", "", Object.assign(new Image(), { loading: "lazy", alt: "", src: view.files[1] }), view.image),
+  { title: view.image, onclick: () => show(point, v) })));
 new ResizeObserver(() => { arrange(); tiles.forEach(draw); }).observe(byId("views"));
 
 try {

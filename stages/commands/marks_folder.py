@@ -11,6 +11,8 @@ from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
 from pipeline.engine.executors import local_executor
+from pipeline.engine.facts import PlacedBy
+from pipeline.engine.findings import find_loose_placement
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
@@ -21,8 +23,9 @@ from pipeline.flight import Flight, numpy_column, numpy_columns
 from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import frame_at, with_map_datum
 from pipeline.images.image_files import image_files
-from pipeline.marking.gcp_file import format_gcp_list
+from pipeline.marking.gcp_file import format_gcp_list, load_points
 from pipeline.marking.ground_views import MappedGround, PosedPhoto
+from pipeline.marking.loose_maps import FEWEST_MARKED, copy_photos
 from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PosedMap, mark_survey
 from pipeline.marking.survey_places import SITE_GRID
 from pipeline.points.geoparquet import coordinates
@@ -30,7 +33,6 @@ from pipeline.points.reprojection import points_transform
 from pipeline.rasters.ortho.views import sample_points
 from pipeline.readers.files import ImageNames
 from pipeline.readers.text.positions_crs import CRS_FORMS, parse_crs_line
-from pipeline.readers.text.survey_points import load_survey
 from pipeline.report.marks_page import render_marks_page
 from stages.runs.archived_runs import check_photos
 from stages.runs.results import open_points
@@ -48,19 +50,22 @@ class _Marking(Work):
 def mark_run(run: Path, points: str, out: Path, *, crs: str | None = None, jobs: int = 1) -> dict[str, Any]:
     """Writes index.html and gcp_list.txt into a new folder; returns what was found."""
     _check_vacant(out)
-    survey = load_survey(points, None if crs is None else _parse_crs(crs))
+    survey = load_points(points, None if crs is None else _parse_crs(crs))
     site, images = _load_map(run)
     for text in survey.losses:
         say(f"warning: {text}")
     with local_executor(jobs) as executor:
-        marked = mark_survey(survey, site, _Marking(executor, ProgressReporter()))
-    judgement, found = RunFolder(run).judgement, _summarize(marked)
-    page = render_marks_page(marked, images, run.absolute(), judgement)
-    with new_folder(out) as folder:
-        (folder / "index.html").write_bytes(page.encode())
-        (folder / "gcp_list.txt").write_bytes(format_gcp_list(marked, images).encode())
-        # The search may take long.
-        _check_vacant(out)
+        work = _Marking(executor, ProgressReporter())
+        marked = mark_survey(survey, site, work)
+        judgement, found = RunFolder(run).judgement, _summarize(marked)
+        page = render_marks_page(marked, images, run.absolute(), judgement)
+        with new_folder(out) as folder:
+            if marked.browsed:
+                copy_photos(site.photos, folder, work)
+            (folder / "index.html").write_bytes(page.encode())
+            (folder / "gcp_list.txt").write_bytes(format_gcp_list(marked, images).encode())
+            # The search may take long.
+            _check_vacant(out)
     _tell(marked, found, run, out)
     return verdict_fields(judgement) | found
 
@@ -87,7 +92,8 @@ def _load_map(run: Path) -> tuple[PosedMap, dict[str, str]]:
     """The map, and the shortest unique name of each photo by frame_id."""
     points, folder = open_points(run), RunFolder(run)
     facts = folder.facts
-    if facts.ingest.world == LOCAL_WORLD:
+    placement = facts.ingest.placement
+    if facts.ingest.world == LOCAL_WORLD and (placement is None or placement.by is PlacedBy.POSITIONS):
         raise MissingInformationError(
             "E-CONTROL-12", "control points cannot be used: this flight has no GNSS positions", where=str(run),
             expected="photos or a log with latitude and longitude",
@@ -105,13 +111,14 @@ def _load_map(run: Path) -> tuple[PosedMap, dict[str, str]]:
     photos = [PosedPhoto(name, files[name], flight.cameras[name], flight.refined_poses[name]) for name in frames]
     transform = points_transform(points, stored_configuration(folder).value("ingest.geoid"), facts)
     ground = MappedGround(transform.enu_from_crs(coordinates(sample_points(points, (), _GROUND_POINTS))))
-    frame = frame_at(with_map_datum(facts.ingest, facts.refine.map_datum).origin)
+    origin = facts.ingest.origin and with_map_datum(facts.ingest, facts.refine.map_datum).origin
+    frame = None if origin is None else frame_at(origin)
     sigma_m = float(np.median(numpy_columns(refined, ("sigma_east_m", "sigma_north_m"))))
     paths = dict(zip(*(tables["frames"].column(name).to_pylist() for name in ("frame_id", "image")), strict=True))
     names = ImageNames(paths)
     short = {name: posixpath.basename(path) for name, path in paths.items()}
     images = {name: one if names.find_frames(one) == (name,) else paths[name] for name, one in short.items()}
-    return PosedMap(photos, ground, frame, points.crs, sigma_m, names), images
+    return PosedMap(photos, ground, frame, points.crs, sigma_m, names, bool(find_loose_placement(facts))), images
 
 
 def _summarize(marked: MarkedSurvey) -> dict[str, Any]:
@@ -139,6 +146,13 @@ def _tell(marked: MarkedSurvey, found: dict[str, Any], run: Path, out: Path) -> 
             f"warning: the page cannot show {pluralize(len(marked.other_marks), 'given mark')}, such as that of line "
             f"{first.line} in {first.image}; gcp_list.txt keeps them"
         )
+    if not marked.is_searched:
+        say(
+            f"note: the map does not show where the points lie. Mark {FEWEST_MARKED} of them in {out / 'index.html'}, "
+            "each in two photos; it then predicts the others. To search for their targets, save the list, then: "
+            f"epitransfer marks {quote(run)} --points gcp_list.txt --out NEW_FOLDER"
+        )
+        return
     if not found["marks"]:
         say(f"warning: no target was found for certain; mark the points in {out / 'index.html'}")
         return

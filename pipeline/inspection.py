@@ -29,6 +29,7 @@ from pipeline.georeferencing.log_streams import LogStreams, clock_problem, selec
 from pipeline.georeferencing.photo_heights import AUTO, choose_heights
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
+from pipeline.orientation.oriented_tables import admit_without_position
 from pipeline.orientation.video_timing import align_videos
 from pipeline.readers.bags.bag_parts import group_parts, is_bag
 from pipeline.readers.files import (
@@ -57,7 +58,10 @@ _LEAST_PHOTOS = 2
 _LEAST_TO_ORIENT = 3
 # Photos closer together than this share of their height give no depth. Without a height: on earth, in a local frame.
 _HOVER_SHARE, _HOVER_M, _LOCAL_HOVER_M = 0.04, 1.0, 0.01
-_NO_POSITIONS = "missing: positions of the {}. Add the log of the flight: --logs FILE"
+_NO_POSITIONS = (
+    "note: the {} have no positions, so the map gets no unit and no place. For these, add the log of the flight "
+    "(--logs FILE), control points (refine.control_points) or a known length (refine.distances)"
+)
 _FOCAL_QUESTION = "whether they give the focal length (if not, add --camera FILE)"
 PhotoReader = Callable[[str], PhotoRecord]
 
@@ -198,7 +202,7 @@ def _describe_file(describe_one: Callable[[str], dict[str, Any]], file: str, *, 
 def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, Any]:
     """Describes a set of photos."""
     records, left_out = select_best_bands(records)
-    records = _accept_missing_attitudes(unify_cameras(complete_hemispheres(records)))
+    records = _accept_missing_poses(unify_cameras(complete_hemispheres(records)))
     usable = [record for record in records if not record.problem]
     heights = choose_heights(usable, AUTO, None)
     positions = [record.position for record in usable if record.position]
@@ -218,7 +222,7 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
         "usable": len(usable),
         "megapixels": round(sum(record.width * record.height for record in records) / len(records) / 1e6, 1),
         "without_position": sum(not r.image_problem and r.position is None for r in records),
-        "without_attitude": sum(not r.image_problem and r.position is not None and r.attitude is None for r in records),
+        "without_attitude": sum(not r.image_problem and r.attitude is None for r in records),
         "time": _time_range(record.time for record in usable if record.time),
         "clock": _counts(record.time_source or "no time" for record in usable),
         "cameras": [dict(zip(keys, (*camera, count), strict=True)) for camera, count in sorted(cameras.items())],
@@ -237,10 +241,11 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
     }
 
 
-def _accept_missing_attitudes(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:
-    """Makes photos with only a position usable, if there are enough to find the attitudes from them."""
-    enough = sum(not r.image_problem and r.position is not None for r in records) >= _LEAST_TO_ORIENT
-    return [replace(r, pose_problem="") if enough and r.position and r.attitude is None else r for r in records]
+def _accept_missing_poses(records: Sequence[PhotoRecord], *, positions: bool = True) -> list[PhotoRecord]:
+    """Makes photos without an attitude usable, and those without a position, if there are enough to orient them."""
+    if sum(not r.image_problem for r in records) < _LEAST_TO_ORIENT:
+        return list(records)
+    return [replace(r, pose_problem="") if (r.attitude is None if r.position else positions) else r for r in records]
 
 
 def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> list[str]:
@@ -259,12 +264,11 @@ def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -
         return (
             [f"missing: photos. Add their folder: epitransfer run --photos FOLDER {options} --out RUN"] if logs else []
         )
-    notes: list[str] = []
     try:
         if videos or bags:
             obstacle, unknown, notes = _check_recordings(videos, bags, taken["logs"])
         else:
-            obstacle, unknown = _check_photos(photos, logs, read)
+            obstacle, unknown, notes = _check_photos(photos, logs, read)
     except EpiTransferError as error:
         return ["not ready: " + "; ".join(filter(None, (error.message, error.found, error.hint)))]
     questions = "; ".join(["whether the images overlap and show enough detail", *unknown])
@@ -283,50 +287,58 @@ def _check_recordings(
     sources = align_videos(
         work, read_sources(work, logs, bags, sorted(videos), frozenset(), select_streams, None, None)
     )
-    has_track = any(source.streams.track for source in sources if not source.video)
-    lacking = not has_track and any(source.images and not source.streams.track for source in sources)
-    unknown = ["whether the camera moved while its positions were logged"]
+    has_track = any(source.streams.track for source in sources)
+    has_log = any(source.streams.track for source in sources if not source.video)
+    lacking = has_track and not has_log and any(source.images and not source.streams.track for source in sources)
+    unknown = ["whether the camera moved" + " while its positions were logged" * has_track]
     if not any(s.streams.log.cameras or (s.recording and not s.recording.camera_at(0, None).is_guess) for s in sources):
         unknown.append(_FOCAL_QUESTION)
     notes = [f"note: {s.streams.log.location}: {text}" for s in sources if s.images for text in s.streams.log.losses]
-    return _NO_POSITIONS.format("images") if lacking else "", unknown, notes
+    obstacle = "missing: positions of some images. Add the log of the flight: --logs FILE" if lacking else ""
+    return obstacle, unknown, notes + [_NO_POSITIONS.format("images")] * (not has_track)
 
 
-def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str]]:
-    """Does the steps of ingest that need no matches; returns what stops the run, and what they leave open."""
+def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str], list[str]]:
+    """Does the steps of ingest that need no matches; returns as `_check_recordings`."""
     files = sorted({file for source in sources for file in find_files(source, IMAGE_SUFFIXES)})
     streams = [select_streams(read_log(name)) for name in logs]
     records, _ = select_best_bands([read(file) for file in files])
     records = mark_copies(unify_cameras(complete_hemispheres(records)))
     marks, _ = read_exposure_marks(files)
     assignment = assign_marks(records, marks)
-    records = _accept_missing_attitudes(georeference(records, streams, {}, marks=assignment.mark_by_photo).records)
-    frames = build_tables(records, marks, root="", height_datum=AUTO, geoid=None, assignment=assignment).frames
+    records = georeference(records, streams, {}, marks=assignment.mark_by_photo).records
+    records = _accept_missing_poses(records, positions=False)
+    found = build_tables(records, marks, root="", height_datum=AUTO, geoid=None, assignment=assignment)
+    frames = found.frames
+    if sum(not record.image_problem for record in records) >= _LEAST_TO_ORIENT:
+        frames = admit_without_position(frames, found.records, has_log=any(line.track for line in streams))
     usable = list(compress(records, frames.column("usable").to_pylist()))
     if len(usable) < max(_LEAST_PHOTOS, (1.0 - MAX_FAILED_SHARE) * len(records)):
-        return _explain_too_few(records, frames, has_logs=bool(logs)), []
+        return _explain_too_few(records, frames, has_logs=bool(logs)), [], []
     frames = frames.filter(frames.column("usable"))
-    extent_m = float(np.linalg.norm(np.ptp(numpy_columns(frames, ("east_m", "north_m", "up_m")), axis=0)))
+    centres_m = numpy_columns(frames, ("east_m", "north_m", "up_m"))
+    has_position = np.isfinite(centres_m).all(axis=1)
+    # NaN unless all have a position.
+    extent_m = float(np.linalg.norm(np.ptp(centres_m, axis=0)))
     height_m = float(np.median(np.nan_to_num(numpy_column(frames, "above_takeoff_m"))))
     if extent_m < (_LOCAL_HOVER_M if usable[0].local_m else max(_HOVER_M, _HOVER_SHARE * height_m)):
-        return (
-            f"missing: photos from different places. All were taken within {extent_m:.1f} m, which gives no depth",
-            [],
-        )
+        hover = f"All were taken within {extent_m:.1f} m, which gives no depth"
+        return f"missing: photos from different places. {hover}", [], []
     unknown = ["whether they give the missing attitudes"] if any(r.attitude is None for r in usable) else []
+    unknown += [] if has_position.all() else ["whether they give the missing positions"]
     if any(r.camera and r.camera.is_guess for r in usable) and not any(line.log.cameras for line in streams):
         if len(usable) < _LEAST_TO_ORIENT:
-            return "missing: the focal length. Add more photos, or a calibration file: --camera FILE", []
+            return "missing: the focal length. Add more photos, or a calibration file: --camera FILE", [], []
         unknown.append(_FOCAL_QUESTION)
-    return "", unknown
+    return "", unknown, [] if has_position.sum() > 1 else [_NO_POSITIONS.format("photos")]
 
 
 def _explain_too_few(records: Sequence[PhotoRecord], frames: pa.Table, *, has_logs: bool) -> str:
     readable = [record for record in records if not record.image_problem]
     if len(readable) < _LEAST_PHOTOS:
         return f"missing: at least {_LEAST_PHOTOS} usable photos"
-    if not has_logs and 2 * sum(record.position is None for record in readable) > len(readable):
-        return _NO_POSITIONS.format("photos")
+    if len(readable) < _LEAST_TO_ORIENT and not has_logs and any(record.position is None for record in readable):
+        return f"missing: positions of the photos, or at least {_LEAST_TO_ORIENT} photos to find them from"
     if len(readable) < _LEAST_TO_ORIENT and any(record.position and not record.attitude for record in readable):
         return f"missing: attitudes of the photos, or at least {_LEAST_TO_ORIENT} photos to find them from"
     problems = Counter(row["problem"] for row in frames.select(["usable", "problem"]).to_pylist() if not row["usable"])

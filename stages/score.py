@@ -31,7 +31,6 @@ from pipeline.evaluation.scoring import (
     summarize_scores,
     to_json,
 )
-from pipeline.geodesy.enu import EARTH
 from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
@@ -219,8 +218,6 @@ def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping
     """Checks that baselines, matcher, reference and control points are available and fit the flight."""
     geoid, ingested = setting("ingest.geoid"), IngestFacts.of(facts)
     check_unit(ingested, "a comparison with a reference", "[score]")
-    # Photos without positions have no frame until they are oriented; then this check runs again.
-    has_frame = ingested.origin is not None or ingested.world != EARTH
 
     def check_networks() -> None:
         BaselineOptions.resolve(config.baselines, config.models, setting("match.device"))
@@ -240,4 +237,4 @@ def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping
             expected = with_expected_datum(setting, ingested)
             load_surveyed_points(config.control_points, config.control_height_datum, expected, geoid, "score")
 
-    run_checks(check_networks, *([check_reference, check_control] if has_frame else []))
+    run_checks(check_networks, check_reference, check_control)

@@ -14,7 +14,7 @@ from pipeline.georeferencing.bag_topics import select_topics, split_topics
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.bags.bag_parts import group_parts, is_bag, read_parts
 from pipeline.readers.files import BAG_SUFFIXES, LOG_SUFFIXES, find_subtitles, is_url
-from pipeline.readers.flight_log import FlightLog, ImageStream
+from pipeline.readers.flight_log import FlightLog, ImageStream, TimeBase
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.logs.dji_srt import Subtitles
 from pipeline.readers.video_recording import VideoFile, VideoRecording, join_videos, read_video_file
@@ -62,8 +62,7 @@ def read_sources(
             unread.append(found)
             context.warn(f"{name} is skipped: {found.message} ({found.found})")
     sources = [s for kind in ("log", "bag") for s in _join_logs(select, pose_topic, image_topic, kind, files[kind])]
-    filmed = join_videos(files["video"])
-    sources += [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in filmed]
+    sources += _join_videos(select, files["video"], has_track=any(source.streams.track for source in sources))
     if unread and not sources:
         raise unread[0]
     read_logs = [source.streams.log for source in sources]
@@ -93,6 +92,17 @@ def _read_source(
         return read_video_file(name) if kind == "video" else reader(name)
     except InputError as error:
         return error
+
+
+def _join_videos(
+    select: Callable[..., LogStreams], files: Sequence[tuple[VideoFile, Subtitles | None]], *, has_track: bool
+) -> list[LogSource]:
+    """One source per recording. A video needs subtitles if anything else has positions: only they give its time."""
+    if has_track or any(subtitles for _, subtitles in files):
+        return [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in join_videos(files)]
+    loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
+    logs = ((FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss,)), file) for file, _ in files)
+    return [LogSource(select(log, None), file.frames, file.location) for log, file in logs]
 
 
 def _join_logs(

@@ -8,12 +8,13 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Ints
 from pipeline.georeferencing.camera_clock import format_time_span, no_overlap_hint
 from pipeline.georeferencing.camera_pose import camera_poses, sensor_poses
 from pipeline.georeferencing.lidar_sweeps import shift_clock, write_sweeps
@@ -24,8 +25,9 @@ from pipeline.images.cache import store_copies
 from pipeline.images.image_files import RUN_IMAGES
 from pipeline.readers.bags.bag_sensor_data import read_images, read_sweeps
 from pipeline.readers.files import frame_ids
-from pipeline.readers.flight_log import FlightLog, ImageStream
+from pipeline.readers.flight_log import NS_PER_S, FlightLog, ImageStream
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
+from pipeline.readers.photos.image_decoding import decode_image
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from pipeline.readers.photos.video import read_frames
 
@@ -35,6 +37,9 @@ _IMAGES = 200
 _NOISE_SHARE = 0.1
 # Least straight-line distance between two frames, as a share of the spacing; noise at hover stays below it.
 _STRAIGHT_SHARE = 0.5
+# Without positions: images that are looked at per second, their longer side, and the share of it that the scene moves.
+_LOOKS_HZ, _LOOK_PX, _MOTION_SHARE = 4, 480, 0.08
+_CORNERS, _FEWEST_CORNERS = 200, 10
 _Job = tuple[int, LogSource, ImageStream, str, Ints]  # With the number of the source, a prefix, and the chosen images
 
 
@@ -52,7 +57,11 @@ def extract_stream_images(
     filmed = [(number, source, source.images) for number, source in enumerate(sources) if source.images is not None]
     prefixes = frame_ids([source.video or source.streams.log.location for _, source, _ in filmed])
     for (number, source, stream), prefix in zip(filmed, prefixes, strict=True):
-        chosen = _select_images(source.streams, stream, [other.streams for other in sources], spacing_m, clock_offset_s)
+        logs = [other.streams for other in sources]
+        if any(streams.track for streams in logs):
+            chosen = _select_images(source.streams, stream, logs, spacing_m, clock_offset_s)
+        else:
+            chosen = _select_by_motion(source, stream)
         if source.recording:
             zooming = source.recording.is_zooming(stream.time_ns[chosen])
             if zooming.any() and not zooming.all():
@@ -100,6 +109,41 @@ def select_by_spacing(positions_enu_m: Floats, spacing_m: float) -> Ints:
         elif step_m >= _NOISE_SHARE * spacing_m:
             corner, way_m = point, way_m + step_m
     return np.array(chosen, np.int64)
+
+
+def _select_by_motion(source: LogSource, stream: ImageStream) -> Ints:
+    """Selects an image whenever the scene has moved far enough since the last one, or half of it is gone."""
+    _, looks = np.unique((stream.time_ns - stream.time_ns[:1]) * _LOOKS_HZ // NS_PER_S, return_index=True)
+    numbers = dict(zip(stream.time_ns[looks].tolist(), looks.tolist(), strict=True))
+    chosen: list[int] = []
+    before: Bytes | None = None
+    # Each corner of the last chosen image: where it was there, and where it is now.
+    tracks: AnyArray = np.empty((0, 2, 2), np.float32)
+    fewest = 1
+    for time_ns, data, _ in _read_images(source, stream, looks):
+        if (picture := _shrink(data)) is None:
+            continue
+        if before is not None and len(tracks) and before.shape == picture.shape:
+            now, found, _ = cv2.calcOpticalFlowPyrLK(before, picture, tracks[:, 1].copy(), np.empty(0), maxLevel=4)
+            tracks = np.stack([tracks[:, 0], now], axis=1)[found[:, 0] > 0]
+        before, moved_px = picture, np.linalg.norm(tracks[:, 1] - tracks[:, 0], axis=1)
+        if len(tracks) < fewest or np.median(moved_px) > _MOTION_SHARE * _LOOK_PX:
+            corners = cv2.goodFeaturesToTrack(picture, _CORNERS, 0.01, 8.0)
+            if corners is not None and len(corners) >= _FEWEST_CORNERS:
+                chosen.append(numbers[time_ns])
+                tracks, fewest = np.repeat(corners, 2, axis=1), len(corners) // 2
+    # Without any detail, the later steps say what is wrong with the first image.
+    return np.unique(np.array(chosen or looks[:1], np.int64))
+
+
+def _shrink(data: bytes) -> Bytes | None:
+    """A small grey picture of an image file; None if it is damaged."""
+    try:
+        picture = decode_image(data, colour=False)
+    except ValueError:
+        return None
+    scale = _LOOK_PX / max(picture.shape)
+    return np.asarray(cv2.resize(picture, None, fx=scale, fy=scale, interpolation=cv2.INTER_AREA), np.uint8)
 
 
 def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: ImageStream) -> MissingInformationError:

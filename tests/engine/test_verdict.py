@@ -53,7 +53,12 @@ def _checkpoints(*up_m: float, sigma_m: float = 3.0) -> dict[str, Any]:
     return {"checkpoints": {"n": len(points), "rmse_h_m": 0.0, "rmse_v_m": 1.0, "points": points}}
 
 
+def _placed(by: str, **more: Any) -> dict[str, Any]:
+    return {"placement": {"by": by, **more}} | ({} if by in ("positions", "control points") else {"origin": None})
+
+
 _TIED = _control(0.0, 0.0, 0.0, 0.0)
+_NOISY = _placed("positions", scale_sigma=0.14, tilt_sigma_deg=3.8, noise_m=[12.0, 33.0])
 _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
 
 
@@ -61,6 +66,16 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
     ("changes", "verdict", "doubts"),
     [
         ({}, "good", []),
+        ({"ingest": _placed("nothing")}, "check", ["no unit", "assumed vertical"]),
+        ({"ingest": _placed("nothing", is_tilt_logged=True), **_RIG}, "check", ["no unit", "one strip"]),
+        ({"ingest": _placed("distances")}, "check", ["assumed vertical"]),
+        ({"ingest": _placed("distances", is_tilt_logged=True)}, "good", []),
+        ({"ingest": _placed("control points", tilt_sigma_deg=2.0), "refine": _TIED}, "good", []),
+        ({"ingest": _placed("positions", scale_sigma=0.009, tilt_sigma_deg=0.5)}, "good", []),
+        ({"ingest": _placed("positions", scale_sigma=0.011)}, "check", ["noisy positions"]),
+        ({"ingest": _placed("positions", tilt_sigma_deg=0.6)}, "check", ["noisy positions"]),
+        ({"ingest": _NOISY, "refine": _checkpoints(-6.0, -4.0, 0.0, 4.0, 6.0)}, "check", ["noisy positions"]),
+        ({"ingest": _NOISY, "refine": _TIED}, "good", []),
         ({"refine": {"settled": False}, "depth": _STRIP}, "unusable", ["not converged", "one strip"]),
         ({"refine": {"median_epipolar_residual_after_px": 2.4}}, "good", []),
         ({"refine": {"median_epipolar_residual_after_px": 2.6}}, "unusable", ["large residual"]),
@@ -155,3 +170,9 @@ def test_two_maps_have_the_worse_verdict() -> None:
     fields = verdict_fields(join_judgements({"first flight": _judge(), "second flight": _judge(depth=_STRIP)}))
     assert fields["verdict"] == "check"
     assert fields["verdict_reasons"][0].startswith("one strip: in the second flight, most photos")
+
+
+def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
+    text = describe_accuracy(_records(ingest=_NOISY))
+    assert all(words in text for words in ("35 m off", "14.0 %", "3.8 degrees", "Apart from the size and the tilt"))
+    assert "refine.reference" not in text

@@ -301,7 +301,7 @@ def test_inspect_ends_with_the_next_command(small_flight: Path) -> None:
     said = {
         (photos,): f"ready: epitransfer run --photos {photos} --out RUN",
         (bare, log): f"ready: epitransfer run --photos {bare} --logs {log} --out RUN",
-        (bare,): "missing: positions of the photos. Add the log of the flight: --logs FILE",
+        (bare,): f"ready: epitransfer run --photos {bare} --out RUN",
         (log,): f"missing: photos. Add their folder: epitransfer run --photos FOLDER --logs {log} --out RUN",
         (f"{photos}/DJI_0001.JPG",): "missing: at least 2 usable photos",
     }

@@ -332,9 +332,9 @@ def test_a_flight_table_without_a_gimbal(video: Path, tmp_path: Path) -> None:
 # --- what stops ---
 
 
-def test_no_subtitles(video: Path, tmp_path: Path) -> None:
+def test_a_log_needs_the_time_of_the_subtitles(video: Path, tmp_path: Path) -> None:
     with pytest.raises(MissingInformationError, match="E-VIDEO-10") as error:
-        ingest(tmp_path, videos=str(video))
+        ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv")))
     assert str(video) in error.value.where
     assert "copy the .SRT" in error.value.hint
 
@@ -541,15 +541,13 @@ def test_a_video_of_the_example_flight_is_paired_and_matched(small_flight: Path,
 
 @pytest.mark.parametrize(
     ("broken", "code", "said"),
-    [("no subtitles", 4, "E-VIDEO-10"), ("cut", 3, "E-VIDEO-01"), ("empty subtitles", 3, "DJI_0007.SRT")],
+    [("cut", 3, "E-VIDEO-01"), ("empty subtitles", 3, "DJI_0007.SRT")],
 )
 def test_what_stops_the_command(
     video: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], broken: str, code: int, said: str
 ) -> None:
     srt = subtitles(video, rtk_cue, 1.0)
-    if broken == "no subtitles":
-        srt.unlink()
-    elif broken == "cut":
+    if broken == "cut":
         video.write_bytes(video.read_bytes()[:-1000])
     else:
         srt.write_bytes(b"")

@@ -10,13 +10,14 @@ import numpy as np
 import pytest
 
 from pipeline.engine.work import Work
-from pipeline.marking.gcp_file import format_gcp_list
+from pipeline.marking.gcp_file import format_gcp_list, load_points
+from pipeline.marking.loose_maps import copy_photos
 from pipeline.marking.survey_marks import mark_survey
 from pipeline.readers.text.control_points import load_control_points, parse_control_points
 from pipeline.report.marks_page import render_marks_page
 from tests.support.browser import chromium, opened
 from tests.support.flights import epitransfer, run_flight, write_small_flight
-from tests.support.scenes.target_scenes import write_target_scene
+from tests.support.scenes.target_scenes import loosen, write_target_scene
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(chromium() is None, reason="needs Chromium")]
 MARKUP = '</script><img src=x onerror="document.title=1">'
@@ -160,3 +161,43 @@ def test_proposals_lists_and_names(page, tmp_path):
     assert "was not opened" in page.text("message")
     page.press("u")
     assert MARKUP in {name for name, _ in marks_of(parse_control_points(page.save()))}
+
+
+def test_three_points_in_whole_photos_predict_the_others(page, tmp_path):
+    scene = write_target_scene(tmp_path / "taken", [("cross", 20)] * 6, seed=4)
+    site = loosen(scene.site)
+    photos = {photo.frame_id: photo for photo in scene.true_photos}
+    images = {name: f"{name}.jpg" for name in photos}
+
+    def load(marked):
+        (tmp_path / "index.html").write_text(render_marks_page(marked, images, Path("run")), encoding="utf-8")
+        page.load(tmp_path / "index.html")
+
+    def true_pixels(point):
+        return np.array([photos[Path(image).stem].project(scene.places_m[point]) for image in page.images()])
+
+    copy_photos(site.photos, tmp_path, Work())
+    load(mark_survey(scene.survey, site, Work()))
+    for point in (0, 2, 4):
+        assert "the others are predicted" in page.text("note")
+        while np.any(np.abs(true_pixels(point)[0] - (500, 375)) > 350):
+            page.press("ArrowRight")
+        page.click(0, true_pixels(point)[0])
+        # One mark brings up the other photos, each with the point near its middle.
+        assert len(page.images()) > 2
+        assert page.tab.value("tiles.map(tile => tile.middle)") == pytest.approx(true_pixels(point), abs=4.0)
+        page.click(1, true_pixels(point)[1])
+        page.press("ArrowDown", "ArrowDown")
+    for point in (1, 3, 5):
+        page.press("ArrowDown")
+        assert page.text("name") == f"p{point}"
+        assert page.tab.value("tiles.map(tile => tile.middle)") == pytest.approx(true_pixels(point), abs=5.0)
+        page.press("ArrowDown")
+    page.tab.wait_for("tiles.every(tile => tile.full?.naturalWidth === 1000)")
+
+    page.save()
+    marked = mark_survey(load_points(str(page.downloads / "gcp_list.txt")), site, Work())
+    assert all(len(errors) > 1 for name, errors in scene.errors_px(marked).items() if name in ("p1", "p3", "p5"))
+    load(marked)
+    assert page.text("summary").startswith("6 of 6 points marked")
+    assert page.tab.value("Math.max(...fits.map(fit => Math.hypot(...fit.off)))") < 0.3

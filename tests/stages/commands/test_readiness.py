@@ -35,7 +35,9 @@ def advice(*sources: Path) -> list[str]:
         ([0], {}, "missing: at least 2"),
         ([0, 0.3, 0.1], {}, "missing: photos from different places"),
         ([0, 2, 1], {"xmp": {**GIMBAL, "RelativeAltitude": "100"}}, "missing: photos from different places"),
-        ([0, 10, None, None, None], {}, "missing: positions"),
+        ([0, 10, None, None, None], {}, "ready:"),
+        ([None, None, None], {"xmp": None}, "ready:"),
+        ([None, None], {}, "missing: positions"),
         ([0, 10, 900_000, 900_010], {}, "not ready: the photos come from places"),
     ],
 )

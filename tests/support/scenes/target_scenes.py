@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.rotations import enu_from_cam
+from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
 from pipeline.images.image_files import ImageFile
 from pipeline.marking.ground_views import MappedGround, PosedPhoto
 from pipeline.marking.survey_marks import MarkedSurvey, MarkState, PosedMap
@@ -184,3 +184,16 @@ def _survey(places_m: Floats, shift_m: Sequence[float], rng: np.random.Generator
     latitude, longitude, height = _FRAME.geodetic_from_enu(true_m)
     xyz = np.column_stack([*Transformer.from_crs(4326, _CRS).transform(latitude, longitude), height]).round(3)
     return Survey("survey.csv", _CRS, tuple(ControlPoint(f"p{k}", tuple(row)) for k, row in enumerate(xyz.tolist())))
+
+
+def loosen(site: PosedMap, *, has_place: bool = False) -> PosedMap:
+    """A map with another size, heading and place, tilted by 3°; without `has_place`, it is nowhere on earth."""
+    rotation = rotation_from_vector(np.array([0.0, 0.0, 0.2 if has_place else 2.0]))
+    rotation, scale = rotation @ rotation_from_vector(np.array([0.05, 0.0, 0.0])), 1.15 if has_place else 2.8
+
+    def move(places_m: Floats) -> Floats:
+        return scale * places_m @ rotation.T + (45.0, -50.0, 20.0)
+
+    photos = [replace(one, pose=CameraPose(rotation @ one.pose.rotation, move(one.pose.centre))) for one in site.photos]
+    ground, frame = MappedGround(move(site.ground.points_m)), site.frame if has_place else None
+    return replace(site, photos=photos, ground=ground, frame=frame, sigma_m=20.0, is_loose=True)

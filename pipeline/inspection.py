@@ -207,7 +207,7 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
     heights = choose_heights(usable, AUTO, None)
     positions = [record.position for record in usable if record.position]
     attitudes = [record.attitude for record in usable if record.attitude]
-    sigmas = [r.sigmas(heights.datum) for r in usable]
+    sigmas = [r.sigmas(heights.datum) for r in usable if r.position]
     largest = np.max([(*s.position_m, *s.attitude_deg) for s in sigmas], axis=0).tolist() if sigmas else []
     cameras = Counter(
         (r.model, lens.width, lens.height, round(lens.focal_px, 2), lens.model, r.camera.source)

@@ -132,7 +132,7 @@ def build_map_layers(
     sigmas = (
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
-    )
+    )[: 2 if run.has_place else 1]
     surface = _shaded_surface(site, drape, points, sample, resample(fill_gaps(of_points)[0], extent, grid))
     return (
         *([photo] if photo else []),

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import RunFacts
+from pipeline.engine.facts import PlacedBy, RunFacts
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
 from pipeline.engine.verdict import Judgement, judge_run
@@ -143,6 +143,12 @@ class RunData:
         """Whether the run has a local frame without a position on earth."""
         return self.recorded.ingest.world == LOCAL_WORLD
 
+    @property
+    def has_place(self) -> bool:
+        """Whether the origin and the heading of the frame mean anything; if not, neither does the error of a place."""
+        placement = self.recorded.ingest.placement
+        return placement is None or placement.by not in (PlacedBy.NOTHING, PlacedBy.DISTANCES)
+
     def setting(self, stage: str, key: str) -> Any:
         """The value of a setting in the last run of a stage; None if there is none."""
         return self.records.get(stage, {}).get("config", {}).get(key, {}).get("value")
@@ -230,7 +236,9 @@ def covered_area_m2(run: RunData) -> float:
     points = run.points
     if points is None:
         return 0.0
-    cell = (ROOM_CELL_M if run.is_local else CELL_M) / metres_per_unit(points.crs)[0]
+    cell = (ROOM_CELL_M if run.is_local and not run.recorded.ingest.placement else CELL_M) / metres_per_unit(
+        points.crs
+    )[0]
     cells: set[int] = set()
     for table in [run.point_sample] if run.point_sample.num_rows == points.rows else points.within(None, ()):
         column, row = (np.floor(numpy_column(table, axis) / cell).astype(np.int64) for axis in "xy")
@@ -329,7 +337,7 @@ def map_frame(run: RunData) -> MapFrame:
     """The CRS of the points as map frame; the local frame for a local run or without points."""
     points = None if run.is_local else run.points
     if points is None:
-        return MapFrame(None, _LOCAL_AXES)
+        return MapFrame(None, _LOCAL_AXES if run.has_place else ("x (m)", "y (m)", _LOCAL_AXES[2]))
     facts, crs = with_map_datum(run.recorded.ingest, run.recorded.fuse.map_datum), points.crs
     transform = CrsTransform(
         crs,

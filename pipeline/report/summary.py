@@ -88,7 +88,7 @@ def headline(numbers: Numbers) -> list[Card]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
     unusable, density = is_unusable(numbers.get("judgement")), f"{format_number(points['per_m2'], 2)} per m²"
-    if not unusable:
+    if _states_sigmas(numbers):
         density += f", height sigma {_format_metres(points['sigma_z_m'])}"
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
@@ -116,6 +116,11 @@ def headline(numbers: Numbers) -> list[Card]:
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %"
     return [*cards, Card(one, "of errors within one sigma", detail)]
+
+
+def _states_sigmas(numbers: Numbers) -> bool:
+    """The sigmas of the points include the error of the map's place."""
+    return bool(numbers.get("has_place", True)) and not is_unusable(numbers.get("judgement"))
 
 
 def flight_lines(numbers: Numbers) -> Iterator[Line]:
@@ -165,7 +170,7 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
     density = format_number(points["per_m2"], 2)
     yield "Points", f"{points['n']:,} over {format_area(points['area_m2'])}, {density} per m²"
-    sigmas = () if is_unusable(numbers.get("judgement")) else (("horizontal", "sigma_h_m"), ("height", "sigma_z_m"))
+    sigmas = (("horizontal", "sigma_h_m"), ("height", "sigma_z_m")) if _states_sigmas(numbers) else ()
     for name, key in sigmas:
         text = f"{_format_metres(points[key])} (median), 95 % of the points below {_format_metres(points[key], 'p95')}"
         yield f"Predicted {name} error (sigma)", text
@@ -289,7 +294,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
         "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
-        "has_unit": run.recorded.ingest.has_unit,
+        "has_unit": run.recorded.ingest.has_unit, "has_place": run.has_place,
         "accuracy": describe_accuracy_by_topic(run.recorded, delivered_checkpoints(run)),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}

@@ -116,9 +116,12 @@ def _noisy_positions(facts: RunFacts) -> str | None:
 
 
 def _assumed_vertical(facts: RunFacts) -> str | None:
-    loose = find_loose_placement(facts)
-    if loose is None or loose.by is PlacedBy.POSITIONS or loose.is_tilt_logged:
+    placement, loose, control = facts.ingest.placement, find_loose_placement(facts), facts.refine.control_points
+    if placement is None or placement.by is PlacedBy.POSITIONS or placement.is_tilt_logged:
         return None
+    if loose is None:
+        row = "the control points lie in a row, so only the cameras and the ground level the map across it"
+        return row if control and control.in_row and not facts.refine.reference else None
     return f"only the cameras and the ground level the map, to about {loose.tilt_sigma_deg:.1f} degrees"
 
 
@@ -322,7 +325,7 @@ FINDINGS = {
     ),
     Doubt.ASSUMED_VERTICAL: Finding(
         "Nothing measured the vertical, so the map may be tilted.",
-        "For true slopes and heights, add three or more control points.",
+        "For true slopes and heights, use three or more control points that are not in a row.",
         _assumed_vertical,
     ),
     Doubt.FEW_PHOTOS_MAPPED: Finding(

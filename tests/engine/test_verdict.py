@@ -75,6 +75,7 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"ingest": _placed("positions", scale_sigma=0.011)}, "check", ["noisy positions"]),
         ({"ingest": _placed("positions", tilt_sigma_deg=0.6)}, "check", ["noisy positions"]),
         ({"ingest": _NOISY, "refine": _checkpoints(-6.0, -4.0, 0.0, 4.0, 6.0)}, "check", ["noisy positions"]),
+        ({"ingest": _placed("control points"), "refine": _control(0.0, in_row=True)}, "check", ["assumed vertical"]),
         ({"ingest": _NOISY, "refine": _TIED}, "good", []),
         ({"refine": {"settled": False}, "depth": _STRIP}, "unusable", ["not converged", "one strip"]),
         ({"refine": {"median_epipolar_residual_after_px": 2.4}}, "good", []),

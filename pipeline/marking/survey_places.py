@@ -75,7 +75,8 @@ def place_without_map(survey: Survey) -> Floats:
         on_earth = survey.crs.is_geocentric
         rows = geodetic_from_crs(survey.crs, xyz, PositionSettings(), survey.where, ellipsoidal=on_earth, axes=False)
         geodetic = rows.latitude_deg, rows.longitude_deg, rows.height_m
-        places = EnuFrame(*(float(values[0]) for values in geodetic)).enu_from_geodetic(*geodetic)
+        latitude_deg, longitude_deg, height_m = (float(values[0]) for values in geodetic)
+        places = EnuFrame(latitude_deg, longitude_deg, height_m).enu_from_geodetic(*geodetic)
     return np.asarray(places - np.median(places, axis=0))
 
 

@@ -349,8 +349,8 @@ def test_subtitles_that_tell_nothing(video: Path, tmp_path: Path, text: str) -> 
 
 def test_subtitles_without_a_fix(video: Path, tmp_path: Path) -> None:
     subtitles(video, lambda _: "[iso : 100] [latitude: 0.000000] [longitude: 0.000000] [altitude: 0.000000]", 0.1)
-    with pytest.raises(MissingInformationError, match="the positions of the images are unknown"):
-        ingest(tmp_path, videos=str(video))
+    frames = ingest(tmp_path, videos=str(video)).rows("frames")
+    assert {row["latitude_deg"] for row in frames} == {None}
 
 
 def test_a_truncated_video(video: Path, tmp_path: Path) -> None:

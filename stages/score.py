@@ -10,6 +10,7 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, run_checks
 from pipeline.engine.facts import BaselineModel, HeightErrors, IngestFacts, RefineFacts, ScoreFacts
+from pipeline.engine.lengths import check_unit
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.baseline_models import BaselineOptions
@@ -216,6 +217,7 @@ def _find_blind_frames(context: Context, views: Sequence[FrameView], found: Scor
 def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:
     """Checks that baselines, matcher, reference and control points are available and fit the flight."""
     geoid, ingested = setting("ingest.geoid"), IngestFacts.of(facts)
+    check_unit(ingested, "a comparison with a reference", "[score]")
 
     def check_networks() -> None:
         BaselineOptions.resolve(config.baselines, config.models, setting("match.device"))

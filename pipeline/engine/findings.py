@@ -54,9 +54,11 @@ class Doubt(StrEnum):
     FOCAL_LENGTH = "uncertain focal length"
     LARGE_ERROR = "large error"
     CONTROL_POINTS = "control points do not fit"
+    FEW_CONTROL_POINTS = "few control points"
     CONTROL_SHIFT = "control points contradict the log"
     REFERENCE = "reference hardly fits"
     CHECKPOINTS = "checkpoints are off"
+    LENGTHS = "known lengths are off"
     SIGMAS = "sigmas too small"
 
 
@@ -227,7 +229,25 @@ def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
     control = facts.refine.control_points or ControlFit()
     points = [error.model_copy(update={"name": name}) for name, error in control.left_out.items()]
     off = _find_misfits(facts, points, unusable=unusable)
-    return _list_points(off, control.rejected) if off or (control.rejected and not unusable) else None
+    found = [_list_points(off, control.rejected)] if off or (control.rejected and not unusable) else []
+    if control.noise_m and not unusable:
+        level, up = map(format_length, control.noise_m)
+        found.append(f"most are far worse than stated, so they count as {level} off horizontally and {up} in height")
+    return "; ".join(found) or None
+
+
+def _few_control_points(facts: RunFacts) -> str | None:
+    if (placement := facts.ingest.placement) is None or placement.by is not PlacedBy.CONTROL_POINTS:
+        return None
+    if placement.in_row:
+        return "they lie in a row and no log helps them, so the map may be tilted about it"
+    is_checked = placement.points >= _FEWEST_CONTROL_POINTS or facts.refine.checkpoints
+    return None if is_checked else f"only {placement.points} place the map, and nothing checks them"
+
+
+def _lengths(facts: RunFacts) -> str | None:
+    lengths = facts.refine.distances.lengths if facts.refine.distances else ()
+    return _list_points([(abs(one.error_m), one.name) for one in lengths if one.is_off], ()) or None
 
 
 def _control_shift(facts: RunFacts) -> str | None:
@@ -296,6 +316,16 @@ FINDINGS = {
         "Check their marks, names and coordinates. If these come from a map, raise refine.control_sigma_m.",
         _control_points,
         lambda facts: _control_points(facts, unusable=True),
+    ),
+    Doubt.FEW_CONTROL_POINTS: Finding(
+        "Too few control points place the map to be sure of its size and its vertical.",
+        f"Use at least {_FEWEST_CONTROL_POINTS} control points all over the site.",
+        _few_control_points,
+    ),
+    Doubt.LENGTHS: Finding(
+        "Some measured lengths differ from those in the map.",
+        "Check their numbers, units and marks. If these are right, the map is wrong: add control points.",
+        _lengths,
     ),
     Doubt.CONTROL_SHIFT: Finding(
         "The control points and the drone disagree on where the site is.",

@@ -236,7 +236,7 @@ def run_stage(
     failure.unlink(missing_ok=True)
     try:
         with MemoryWatch() as memory:
-            summary = stage.run(configuration.sections[stage.name], context)
+            summary = context.label(stage.run(configuration.sections[stage.name], context))
     except EpiTransferError as error:
         with suppress(OSError):
             write_text(failure, f"{error}\n")

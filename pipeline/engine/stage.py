@@ -15,6 +15,7 @@ from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_fiel
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
 from pipeline.engine.facts import IngestFacts, StageFacts
+from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, finished_file, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
@@ -188,8 +189,14 @@ class Context(Work):
         """Prints one line on stderr."""
         self.reporter.print_message(text)
 
+    def label(self, text: str) -> str:
+        """A text with its lengths in the unit of the map."""
+        facts = self.recorded_facts if self.stage.name == "ingest" else self.folder.facts.ingest
+        return label_lengths(text, has_unit=IngestFacts.of(facts).has_unit)
+
     def warn(self, text: str) -> None:
         """Prints a warning on stderr and stores it in the manifest."""
+        text = self.label(text)
         self.warnings.append(text)
         self.reporter.print_message(f"warning: {text}")
 

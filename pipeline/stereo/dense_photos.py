@@ -17,6 +17,7 @@ from pipeline.engine.run_folder import finished_file
 from pipeline.flight import Flight, select
 from pipeline.fusion.tile_fusion import grade_quality
 from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.enu import has_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.matches import SeenLens
 from pipeline.images.fixed_pattern import hidden_pixels
@@ -125,7 +126,7 @@ class DenseJob:
         checked = replace(checked, is_best=checked.is_best & np.isfinite(shared))
         bands = whole.resample(view, shared)
         with finished_file(depth_map_path(self.maps, plan.frame_id), self.scratch) as path:
-            write_depth_map(path, *bands)
+            write_depth_map(path, *bands, has_unit=has_unit(self.transform.crs))
         points = self._make_points(name, checked, cell[checked.is_best[kept]], anchors, errors)
         tones = ((self.views[other], self._load(other, "tones")) for other in plan.neighbours)
         colour = balance_colours(view, self._load(name, "colour"), inverse, self._load(name, "tones"), tones)

@@ -30,14 +30,14 @@ def round_bits(values: AnyArray, bits: int) -> Singles:
     return words.view(np.float32)
 
 
-def write_depth_map(path: Path, depth_m: Singles, sigma_depth_m: Singles) -> None:
+def write_depth_map(path: Path, depth_m: Singles, sigma_depth_m: Singles, *, has_unit: bool = True) -> None:
     """Writes two arrays (height, width) with NaN where the depth is unknown."""
     height, width = depth_m.shape
     layout = {"compress": "deflate", "zlevel": 1, "interleave": "band", "blockysize": 64}
     # GDAL does not always report a full disk, so Python writes the file.
     with warnings.catch_warnings(action="ignore", category=NotGeoreferencedWarning), rasterio.MemoryFile() as memory:
         with memory.open("GTiff", width, height, len(BANDS), dtype="float32", nodata=np.nan, **layout) as file:
-            file.descriptions, file.units = BANDS, ("m", "m")
+            file.descriptions, file.units = BANDS, ("m" if has_unit else "",) * 2
             file.write(round_bits(depth_m, DEPTH_BITS), 1)
             file.write(round_bits(sigma_depth_m, SIGMA_BITS), 2)
         path.write_bytes(memory.read())

@@ -46,7 +46,7 @@ def test_no_text_has_metres_or_a_place(run):
     # Figures and their data stay; programs and styles go.
     page = re.sub(r"<script>.*?</script>|<style>.*?</style>", "", page, flags=re.DOTALL)
     assert not re.search("Predicted horizontal|position sigma|north of the", page)
-    for text in (status["accuracy"], page, (run / "report" / "map.qgs").read_text(encoding="utf-8")):
+    for text in (json.dumps(status), page, (run / "report" / "map.qgs").read_text(encoding="utf-8")):
         assert not METRES.findall(text)
 
 

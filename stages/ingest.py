@@ -105,9 +105,8 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         if CONVERSION in line.log.metadata:
             facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
     _check_before_orientation(context, facts)
-    problems = [
-        own.pose_problem or record.pose_problem for own, record in zip(found.records, placed.records, strict=True)
-    ]
+    both = zip(placed.records, found.records, strict=True)
+    problems = ["; ".join(dict.fromkeys(filter(None, (one.pose_problem for one in pair)))) for pair in both]
     files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
     frames = admit_without_position(found.frames, found.records, has_log=any(line.track for line in lines))
     frames, fixed = find_fixed_content(context, frames, files(frames), extracted, options)

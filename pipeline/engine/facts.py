@@ -414,6 +414,7 @@ class FuseFacts(PointFacts):
     looked_through: int = 0
     seen_too_seldom: int = 0
     thinned: int = 0
+    drifting: int = 0
     accuracy: MapAccuracy | None = None
 
 

@@ -16,6 +16,7 @@ _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too larg
 _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
 _LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
 _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
+_FEWEST_DRIFTING = 100  # points; fewer cover too little ground to matter
 _FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
 _LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
 # See `measure_control_gap`: points at both ends of a strip leave 1/2, and one more in its middle 1/4.
@@ -48,6 +49,7 @@ class Doubt(StrEnum):
     ASSUMED_VERTICAL = "assumed vertical"
     FEW_PHOTOS_MAPPED = "few photos mapped"
     SEPARATE_PARTS = "separate parts"
+    DRIFT = "drifting surface"
     ONE_STRIP = "one strip"
     SMALL_FLIGHT = "small flight"
     EARLIER_VERSION = "earlier version"
@@ -138,6 +140,12 @@ def _separate_parts(facts: RunFacts) -> str | None:
     if not (parts := facts.depth.parts) or parts[0] >= _LEAST_JOINED_SHARE * sum(parts):
         return None
     return f"{sum(parts[1:])} photos are not joined to the largest part, so the map may have steps"
+
+
+def _drift(facts: RunFacts) -> str | None:
+    if (count := facts.fuse.drifting) < _FEWEST_DRIFTING:
+        return None
+    return f"two directions of flight put {count:,} points at different heights; these have quality 4"
 
 
 def _weak_layout(facts: RunFacts) -> Doubt | None:
@@ -367,6 +375,11 @@ FINDINGS = {
         "The map has separate parts, with possible steps between them.",
         "Add photos between the parts, or control points in each.",
         _separate_parts,
+    ),
+    Doubt.DRIFT: Finding(
+        "A part of the site moved during the flight, such as foam on a river. Its heights are wrong.",
+        "Cut the water out of the dense points and of all that is made of them: export with --area.",
+        _drift,
     ),
     Doubt.EARLIER_VERSION: Finding(
         "The software that made this map did not test whether it is level.",

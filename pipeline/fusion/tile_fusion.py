@@ -287,6 +287,7 @@ class FusionCounts:
     looked_through: int = 0  # Points that more frames look through than observe
     seen_too_seldom: int = 0  # Points from too few pairs
     thinned: int = 0  # Points removed by `voxel_m`
+    drifting: int = 0  # Points that stay with quality 4, on a surface that drifts
 
     @classmethod
     def sum(cls, parts: Iterable[FusionCounts]) -> FusionCounts:
@@ -350,7 +351,8 @@ def _fuse_strip(
     rows = np.flatnonzero(left)
     doubtful = _is_doubtful(joined.observed, merged.best, merged.n_pairs)
     if limits.drift and len(rows):
-        doubtful |= _is_drifting(joined, merged, scene, limits.drift)
+        doubtful |= (drifting := _is_drifting(joined, merged, scene, limits.drift))
+        counts["drifting"] = int(drifting[rows].sum())
     points = _table(scene, joined.observed, merged, rows, doubtful[rows], tile)
     return points, _observations_table(scene, joined, rows, tile, first), FusionCounts(**counts)
 

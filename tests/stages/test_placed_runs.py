@@ -14,7 +14,9 @@ from pyproj import Transformer
 from scipy.spatial.transform import Rotation
 
 from pipeline.engine.facts import PlacedBy, RunFacts, require
+from pipeline.engine.findings import Doubt
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import judge_run
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import rotation_from_vector
@@ -159,6 +161,7 @@ def test_rough_points_get_the_noise_that_they_show_and_do_not_bend_the_map(bare:
     listed = write_gcp_list(tmp_path / "gcp_list.txt", COMPOUND_CRS, POINTS, GRID_M + errors_m)
     facts, said = run(bare, tmp_path / "run", f"control_points={listed}")
     assert "the noise that they show" in said
+    assert Doubt.CONTROL_POINTS in {one.doubt for one in require(judge_run(facts)).reasons}
     assert require(facts.refine.control_points).noise_m == pytest.approx([2.0, 2.0], rel=0.4)
     assert require(facts.refine.median_epipolar_residual_after_px) < 0.1
     values = read_points(tmp_path / "run", "x", "y", "z", "sigma_z_m")
@@ -181,6 +184,7 @@ def test_points_in_a_row_leave_the_tilt_to_the_cameras_and_say_so(bare: Path, tm
     facts, said = run(bare, tmp_path / "run", f"control_points={listed}")
     assert facts.refine.settled
     assert "across it the map is levelled by the cameras" in said
+    assert Doubt.FEW_CONTROL_POINTS in {one.doubt for one in require(judge_run(facts)).reasons}
     values = read_points(tmp_path / "run", "x", "y", "z", "sigma_z_m")
     assert height_error_m(enu_from_grid(values[:, :3])) < 2.0 * np.median(values[:, 3]) < 5.0
 

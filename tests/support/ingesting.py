@@ -25,6 +25,9 @@ class Recorder:
         self.items = (0, 0)
         self.folder = tempfile.TemporaryDirectory()
 
+    def setting(self, key: str) -> None:
+        """No setting of another stage is given."""
+
     def write(self, name: str, table: pa.Table) -> None:
         TABLES[name].check(table)
         self.tables[name] = table

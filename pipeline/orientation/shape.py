@@ -193,5 +193,7 @@ def _fit_differences(ends: Ints, differences: Floats, weights: Floats) -> Floats
     incidence = csr_matrix((np.tile([-1.0, 1.0], len(ends)), ends.ravel(), np.arange(0, ends.size + 1, 2)))
     weighted = csr_matrix(incidence.T.multiply(weights / np.median(weights)))
     laplacian = weighted @ incidence + 1e-10 * identity(incidence.shape[1])
-    values = splu(laplacian.tocsc(), "MMD_AT_PLUS_A", 0.0).solve(weighted @ differences)
+    values = splu(laplacian.tocsc(), "MMD_AT_PLUS_A", 0.0, options={"SymmetricMode": True}).solve(
+        weighted @ differences
+    )
     return np.asarray(values - values.mean(axis=0))

@@ -174,6 +174,7 @@ def test_drifting_water_has_the_worst_quality_for_any_tiles_and_jobs(shared: Pat
     if not photos.is_dir():
         pytest.skip(f"{photos} is missing")
     assert epitransfer("run", "--photos", photos, "--out", run, "--to", "fuse", "--jobs", 1).returncode == 0
+    assert "drifting surface" in epitransfer("status", run).stdout.lower()
     whole, tiled = points_of(run), fused_again(run, f"fuse.tile_m={SMALL_TILE_M}", jobs=2)
     for table, share in ((whole, 0.99), (tiled, 0.95)):
         water, worst = np.abs(coordinates(table)[:, 2] - 599.0) > 2.5, table.column("quality").to_numpy() == 4

@@ -333,9 +333,6 @@ SUITE = Suite(
             "the solar park",
             {"a rendered solar park": ["tie points twice too far"], "that park without poses": ["shape error %"]},
         ),
-        "agreeing_share": Evidence(
-            "no data: a majority", {"that park without poses": ["photos linked", "shape error %"]}
-        ),
         "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["shape error %", "rotation error deg"]}),
         "false_link_sigmas": Evidence(
             _UNKNOWN, {"false links": ["rotation error deg", "error between neighbours deg"]}

@@ -13,6 +13,7 @@ from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import PoseSigmas
+from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import look_straight_down
 from pipeline.orientation.links import Link, pixel_size
 from pipeline.orientation.options import OrientationOptions
@@ -65,6 +66,12 @@ def is_nadir(first: Floats, logged: Floats) -> bool:
     return look_straight_down(first) or (look_straight_down(logged) and bool(np.median(-first[:, 2, 2]) > DOWNWARD))
 
 
+def _look_one_way(first: Floats, logged: Floats) -> bool:
+    """As `is_nadir`, in any direction; poor positions may have tilted all cameras (n, 3, 3) together."""
+    turn = best_rotation(first[:, :, 2].sum(axis=0, keepdims=True), np.array([[0.0, 0.0, -1.0]]))
+    return is_nadir(first, logged) or look_straight_down(turn @ first)
+
+
 def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) -> tuple[AdjustmentState, Floats]:
     """Adjusts with the given focal lengths, then frees those that are guessed or that the photos determine.
 
@@ -94,7 +101,7 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
     sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))
     is_free = (given >= GUESSED_FOCAL_SIGMA) | (not options.hold_focal_length)
     own = lenses.of_frame == np.arange(len(given))[:, None]
-    if np.any(is_open := ~is_free & [not is_nadir(state.placed.rotation[rows], logged[rows]) for rows in own]):
+    if np.any(is_open := ~is_free & [not _look_one_way(state.placed.rotation[rows], logged[rows]) for rows in own]):
         free = free_focals(is_free | is_open)
         of_matches = free.linearise_matches(state, ROBUST_SCALE)
         # A given focal length is as uncertain as the step that the photos ask for.

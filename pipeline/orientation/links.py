@@ -191,9 +191,13 @@ def link_photos(
     return [link for link in links if link is not None]
 
 
-def refit_links(jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]]) -> list[Link]:
+def refit_links(
+    jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]], options: OrientationOptions = ALL_RULES
+) -> list[Link]:
     """Fits the poses of links again, with other lenses of ref and src."""
-    found = (fit_link(ref, src, link.ref_px.astype(float), link.src_px.astype(float)) for ref, src, link in jobs)
+    found = (
+        fit_link(ref, src, link.ref_px.astype(float), link.src_px.astype(float), options) for ref, src, link in jobs
+    )
     return [replace(new or link, n_matches=link.n_matches) for new, (_, _, link) in zip(found, jobs, strict=True)]
 
 
@@ -265,8 +269,8 @@ def fit_link(
     if counts[best] < FEWEST_MATCHES:
         return None
     good = np.flatnonzero(fits[best][1] < limit)
-    plane = _fit_plane(unit_vectors(one[good]), fits[best][0][good])
-    good = good[~(options.behind_plane * fits[best][0][good] < unit_vectors(one[good]) @ plane) | (not plane.any())]
+    if (plane := _fit_plane(unit_vectors(one[good]), fits[best][0][good])).any():
+        good = good[fits[best][0][good] >= unit_vectors(one[good]) @ plane / options.behind_plane]
     pixels, rays = (
         (ref_px[some[good]].astype(np.float32), src_px[some[good]].astype(np.float32)),
         unit_vectors(one[good]),
@@ -286,10 +290,10 @@ def fit_link(
     return link
 
 
-def _fit_plane(rays: Floats, nearness: Floats) -> Floats:
+def _fit_plane(rays: Floats, inverse_range: Floats) -> Floats:
     """(3,) whose product with unit rays (n, 3) is their inverse range (n,); zero unless the scene is about flat."""
-    plane = fit_most(rays, nearness, geman_mcclure, 5)
-    return plane * (np.median(np.abs(rays @ plane - nearness)) < _FLAT_SHARE * np.median(nearness))
+    plane = fit_most(rays, inverse_range, geman_mcclure, 5)
+    return plane * (np.median(np.abs(rays @ plane - inverse_range)) < _FLAT_SHARE * np.median(inverse_range))
 
 
 def _move_like_neighbours(ref_px: Floats, src_px: Floats, fewest: int) -> Bools:

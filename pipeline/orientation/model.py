@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import numpy as np
 
@@ -84,7 +85,14 @@ def _fit_with_first_lenses(
     # Where two poses explain flat ground, the one near the first poses wins.
     photos = ViewGraph.of(context, replace(better, logged_poses=before.flight.start_poses())).photos
     jobs = [(photos[link.ref], photos[link.src], link) for link in links]
-    refitted = [link for some in context.map(refit_links, jobs, shard=_SHARD, label="overlaps") for link in some]
+    refitted = [
+        link
+        for some in context.map(partial(refit_links, options=options), jobs, shard=_SHARD, label="overlaps")
+        for link in some
+    ]
+    if before.loose and not all(pose.replaced[2] for pose in before.flight.first_poses.values()):
+        # Positions that wander slowly fit each link. Only the adjustment has shown that they cannot hold the photos.
+        options = replace(options, loose_share=0.0)
     found = fit_model(context, better, refitted, options)
     # The second fit may hold a focal length that the first has determined.
     sigmas = {name: min(sigma, before.focal_sigmas.get(name, np.inf)) for name, sigma in found.focal_sigmas.items()}

@@ -38,8 +38,6 @@ class OrientationOptions:
     full_vote_matches: float = rule(100, off=1)
     # A link with less than this share of the say of others at its photos is not trusted against them.
     weak_share: float = rule(0.1, off=0.0)
-    # Without positions, weak links join two groups of photos only if this share of them agrees around their loops.
-    agreeing_share: float = rule(0.5, off=0.0)
     # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
     loose_share: float = rule(0.06, off=inf)
     # A link that misses the coarse poses by more sigmas is false.

@@ -109,9 +109,10 @@ def place_parts(
 
 def _is_loose(poses: Mapping[str, FirstPose], fit: PlacementFit, options: OrientationOptions) -> bool:
     """Whether the positions of a placed part are too few or too noisy to hold its photos."""
-    distance_m = np.median([pose.distance_m for pose in poses.values()])
+    # Twice the limit for neighbours: over a whole part, weak photos have errors of their own.
+    limit_m = 2.0 * options.loose_share * np.median([pose.distance_m for pose in poses.values()])
     is_held = np.mean([not pose.replaced[2] for pose in poses.values()]) >= 0.5
-    return bool(np.isinf(fit.scale_sigma) or not is_held or fit.noise_m.max() > options.loose_share * distance_m)
+    return bool(np.isinf(fit.scale_sigma) or not is_held or fit.noise_m.max() > limit_m)
 
 
 def _place_freely(first: Mapping[str, FirstPose], part: _Part) -> PlacementFit:

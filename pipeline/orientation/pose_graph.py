@@ -84,10 +84,13 @@ def fit_coarse_poses(
     length_m = np.linalg.norm(baseline, axis=1)
     excess_m = np.linalg.norm(baseline - length_m[:, None] * graph.ways(held), axis=1) - _OFF_SHARE * length_m
     contradicting = round(len(links) * float(np.mean(excess_m[strong] > _OFF_SIGMAS * sigma_m)))
-    if not noise_m < options.loose_share * distance_m:
+    fitting = errors < options.false_link_sigmas
+    # Positions may overrule a few links, but not many that agree with each other.
+    is_torn = contradicting > options.other_flight_share * len(links) and np.any(strong & shape.fitting & ~fitting)
+    if is_torn or not noise_m < options.loose_share * distance_m:
         return replace(free, n_contradicting=contradicting)
     misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < _MISPLACED_SIGMAS * noise_m)
-    return CoarsePoses(held, errors < options.false_link_sigmas, misplaced, contradicting, distance_m, noise_m)
+    return CoarsePoses(held, fitting, misplaced, contradicting, distance_m, noise_m)
 
 
 def _rotate(rotations: Floats, vectors: Floats) -> Floats:

@@ -72,21 +72,8 @@ def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) ->
     baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ref], [link.direction for link in links])
     sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
     centre, shifted = average_differences(ends, baseline, sigma, votes)
-    errors = np.hypot(turned, shifted)
-    fitting = _agree_in_groups(ends, count_votes(links, options), errors < options.false_link_sigmas, options)
+    fitting = np.hypot(turned, shifted) < options.false_link_sigmas
     return Shape(CameraPose(rotation, centre), length, votes, fitting & rigid)
-
-
-def _agree_in_groups(ends: Ints, votes: Floats, fitting: Bools, options: OrientationOptions) -> Bools:
-    """(m,) fitting links, without the weak ones between two groups of photos if most of these do not fit.
-
-    Among many false links, some agree by chance.
-    """
-    group = label_components(ends[votes >= options.weak_share], int(ends.max()) + 1)
-    one, other = np.sort(group[ends], axis=1).T
-    between = np.unique(one * len(group) + other, return_inverse=True)[1]
-    share = np.bincount(between, fitting) / np.bincount(between)
-    return np.asarray(fitting & ((one == other) | (share[between] >= options.agreeing_share)))
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.poses import CameraPose
 from pipeline.orientation.link_checks import choose_twins, drop_doubtful_links
@@ -63,16 +62,6 @@ def test_a_link_that_is_one_row_off_does_not_close_its_loops():
     found = fit_shape(links)
     assert np.flatnonzero(~found.fitting).tolist() == [len(links) - 1]
     assert steps(found.poses.centre) == pytest.approx(np.ones(7), abs=0.01)
-
-
-def test_weak_links_that_mostly_disagree_do_not_join_two_groups():
-    centres, points = line(6.0 * np.arange(8)), ground(1.0)
-    strong = [link(centres, k, k - 1, points) for k in (1, 2, 3, 5, 6, 7)]
-    true = replace(link(centres, 4, 3, points), n_matches=20)
-    turns = Rotation.from_euler("z", [[40.0], [-70.0], [120.0]], degrees=True).as_matrix()
-    false = [replace(true, ref=5 + k, src=k, ref_from_src=turn) for k, turn in enumerate(turns)]
-    assert fit_shape([*strong, true]).fitting.all()
-    assert not fit_shape([*strong, true, *false]).fitting[len(strong) :].any()
 
 
 def test_a_near_view_with_few_matches_is_doubtful_and_a_far_one_is_not():

@@ -281,7 +281,7 @@ def fit_link(
         nearness = (inverse_range[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
         scene = float(np.median(inverse_range)), nearness, -unit_vectors(_fit_plane(rays, inverse_range))
         total = round(len(good) * len(rows) / len(some))
-        return Link(ref.index, src.index, *pixels, total, pose.rotation, pose.centre, *scene)
+        return Link(ref.index, src.index, pixels[0], pixels[1], total, pose.rotation, pose.centre, *scene)
 
     link = build(poses[best], fits[best][0][good])
     rivals = np.where([pose.centre @ link.direction < _OTHER_DIRECTION for pose in poses], costs, np.inf)

@@ -34,7 +34,7 @@ from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_P
 
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
 # The facts of ingest that change if nothing places the model.
-_LOCAL_FACTS: Mapping[str, Any] = {
+_LOCAL_FACTS: dict[str, Any] = {
     "world": LOCAL_WORLD,
     "origin": None,
     "map_datum": None,

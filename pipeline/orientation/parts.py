@@ -72,7 +72,7 @@ def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -
             replace(link, ref=ref, src=src)
             for link, (ref, src) in zip(part.links, part.rows[ends].tolist(), strict=True)
         ]
-        kept += compress(in_flight, np.isin(ends, posed).all(axis=1))
+        kept += compress(in_flight, np.isin(ends[:, 0], posed) & np.isin(ends[:, 1], posed))
         fitting += compress(in_flight, found.fitting)
         for k in posed.tolist():
             name, replaced = part.names[k], (True, True, bool(found.misplaced[k]))
@@ -93,8 +93,9 @@ def place_parts(
     ]
     kept = {k: fit for k, fit in enumerate(fits) if fit.scale_sigma < options.largest_scale_sigma}
     is_posed = has_pose(stack_poses(model.logged_poses)) & (not is_log_wrong)
-    for k in kept:
-        is_posed[parts[k].rows] = True
+    for k, part in enumerate(parts):
+        # Positions that show no movement at all, as those of an old fix, give no pose.
+        is_posed[part.rows] = (is_posed[part.rows] & (fits[k].scale_sigma < 1.0)) | (k in kept)
     gains = [np.count_nonzero(~is_posed[part.rows]) for part in parts]
     why = "the photos that it overlaps have no positions, or these are too close together"
     if max(gains, default=0) > np.count_nonzero(is_posed):

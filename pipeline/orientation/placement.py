@@ -22,6 +22,8 @@ _MISTAKE = 4.0
 # Sigma of a compass, rad, and the largest cost of one that is wrong.
 _COMPASS_RAD, _COMPASS_COST = np.radians(10.0), 4.0
 _ROUNDS = 4
+# Information that keeps the sigmas of what is open finite.
+_FLOOR = 1e-2
 _UP = np.array([0.0, 0.0, 1.0])
 
 
@@ -86,7 +88,7 @@ def fit_placement(
     # The clues may be wrong, and positions on a line or with much noise may suggest any tilt. So each is a start.
     weight = 10.0 * np.linalg.norm(ours) * np.linalg.norm(theirs)
     starts = best_rotation(ours, theirs), best_rotation(np.vstack([ours, up]), np.vstack([theirs, weight * _UP]))
-    scale = float(np.linalg.norm(theirs) / max(np.linalg.norm(ours), 1e-12))
+    scale = float(np.linalg.norm(theirs) / (np.linalg.norm(ours) + 1e-12))
     return min((problem.solve(scale, rotation, usual) for rotation in starts), key=lambda found: found[0])[1]
 
 
@@ -102,9 +104,13 @@ class _Problem:
         """The placement by the clues and the compass alone."""
         turns = self._headings(rotation)
         rotation = rotation_from_vector(np.angle(np.exp(1j * turns).sum()) * _UP) @ rotation
-        found = least_squares(lambda turn: self._clue_residuals(rotation_from_vector(turn) @ rotation), np.zeros(3))
+
+        def residuals(turn: Floats) -> Floats:
+            return self._clue_residuals(rotation_from_vector(turn) @ rotation)
+
+        found = least_squares(residuals, np.zeros(3))
         placed = Similarity(1.0, rotation_from_vector(found.x) @ rotation, np.zeros(3))
-        return PlacementFit(placed, np.linalg.inv(found.jac.T @ found.jac + np.eye(3)), np.inf, np.zeros(3))
+        return PlacementFit(placed, _invert(np.asarray(found.jac)), np.inf, np.zeros(3))
 
     def solve(self, scale: float, rotation: Floats, usual: Bools) -> tuple[float, PlacementFit]:
         """The nearest placement, after its cost. Each round finds the mistakes and the noise of the positions anew."""
@@ -118,21 +124,19 @@ class _Problem:
             of_positions = errors_m(usual, scale * (1.0 + step[3]), turned)[usual] / sigma_m
             return np.append(of_positions, self._clue_residuals(turned))
 
-        information = np.eye(4)
+        covariance: Floats = np.eye(4)
         for _ in range(_ROUNDS):
             noise_m, sigma_m = self._measure_noise(errors_m(usual, scale, rotation)[usual])
             found = least_squares(residuals, np.zeros(4), ftol=1e-4)
             scale, rotation = scale * (1.0 + found.x[3]), rotation_from_vector(found.x[:3]) @ rotation
-            units = np.array([1.0, 1.0, 1.0, 1.0 + found.x[3]])
-            information = found.jac.T @ found.jac * np.outer(units, units)
+            covariance = _invert(np.asarray(found.jac) * (1.0, 1.0, 1.0, 1.0 + found.x[3]))
             off_m = np.linalg.norm(errors_m(usual, scale, rotation), axis=1)
             usual = off_m <= _MISTAKE * max(float(np.median(off_m)), self.least_m)
         noise_m, _ = self._measure_noise(errors_m(usual, scale, rotation)[usual])
         cost = _INDEPENDENT * np.sum(np.log(noise_m**2 + self.least_m**2)) + np.sum(self._clue_residuals(rotation) ** 2)
         shift_m = np.mean((self.positions_m - scale * self.points @ rotation.T)[usual], axis=0)
-        covariance = np.linalg.inv(information + 1e-2 * np.eye(4))
         scale_sigma = float(np.sqrt(covariance[3, 3])) if scale > 0.0 else np.inf
-        misfit = float(np.linalg.norm(noise_m) / max(np.linalg.norm(self.positions_m[usual].std(axis=0)), 1e-9))
+        misfit = float(np.linalg.norm(noise_m) / (np.linalg.norm(self.positions_m[usual].std(axis=0)) + 1e-9))
         return cost, PlacementFit(
             Similarity(scale, rotation, shift_m), covariance[:3, :3], scale_sigma, noise_m, misfit
         )
@@ -156,3 +160,8 @@ class _Problem:
     def _clue_residuals(self, rotation: Floats) -> Floats:
         off = self._headings(rotation) / _COMPASS_RAD
         return np.append(self.clues.residuals(rotation[2]), off / np.sqrt((1.0 + off**2 / _COMPASS_COST) * len(off)))
+
+
+def _invert(jacobian: Floats) -> Floats:
+    """The covariance of the unknowns from the derivatives of residuals in sigmas."""
+    return np.asarray(np.linalg.inv(jacobian.T @ jacobian + _FLOOR * np.eye(jacobian.shape[1])), np.float64)

@@ -131,7 +131,7 @@ def _tabulate_nearness(seen: Sequence[tuple[Singles, Singles]], is_flat: Sequenc
     at_matches, on_planes = np.full((len(seen), len(features) + 1), np.nan), np.full((len(seen), _PLANE_PIXELS), np.nan)
     row = np.repeat(np.arange(len(seen)), [len(values) for _, values in seen])
     at_matches[row, column] = np.concatenate([values for _, values in seen])
-    for k in np.flatnonzero(is_flat):
+    for k in np.flatnonzero(is_flat).tolist():
         some = features[np.linspace(0, len(features) - 1, _PLANE_PIXELS).astype(np.int64)]
         plane = fit_most(
             np.column_stack([seen[k][0], np.ones(len(seen[k][0]))]), seen[k][1].astype(np.float64), huber, 2
@@ -151,7 +151,7 @@ def _find_rigid(ends: Ints, pairs: Ints, sigmas: Floats) -> Bools:
     outer = four[np.count_nonzero(four[:, :, None] == four[:, None], axis=2) == 1].reshape(-1, 2)
     is_tied = (sigmas < _GUESSED_SIGMA) | np.isin(outer @ (count, 1), np.sort(ends, axis=1) @ (count, 1))
     label = label_components(pairs[is_tied], len(ends))
-    return np.isin(ends, ends[label == np.argmax(np.bincount(label))]).all(axis=1)
+    return np.asarray(np.isin(ends, ends[label == np.argmax(np.bincount(label))]).all(axis=1))
 
 
 def _schedule() -> Iterator[bool]:

@@ -48,8 +48,10 @@ class VerticalClues:
         up = np.einsum("nij,nj->ni", poses.rotation, logged[:, 2])
         normals = np.array([poses.rotation[link.ref] @ link.normal for link in links]).reshape(-1, 3)
         _, spread, axes = np.linalg.svd(poses.centre - poses.centre.mean(axis=0), full_matrices=False)
-        some = (rows[:: 1 + len(rows) // _MOST] for rows in (poses.rotation, up[np.isfinite(up[:, 0])], normals))
-        return cls(*some, unit_vectors(spread)[:, None] * axes)
+        rotations, up, normals = (
+            rows[:: 1 + len(rows) // _MOST] for rows in (poses.rotation, up[np.isfinite(up[:, 0])], normals)
+        )
+        return cls(rotations, up, normals, unit_vectors(spread)[:, None] * axes)
 
     def residuals(self, up: Floats) -> Floats:
         """(..., r) residuals in sigmas, if the unit vectors (..., 3) point up."""

@@ -145,7 +145,9 @@ class ViewGraph:
         """Tries photos that look alike; returns them as `_neighbours` does, with a rank in place of the distance."""
         readable = {photo.index: photo for photo in self.photos if photo.index not in self.undecoded}
         descriptors = [
-            SMALL_FEATURES.read(readable[k], self.context.cache).descriptors[:_VOTERS] if k in readable else np.empty(0)
+            SMALL_FEATURES.read(readable[k], self.context.cache).descriptors[:_VOTERS]
+            if k in readable
+            else np.empty(0, np.uint8)
             for k in range(len(self.photos))
         ]
         ranked = rank_similar(descriptors, _AMONG)
@@ -179,7 +181,7 @@ class ViewGraph:
         places, count = centres[known, :2], range(1, min(_AMONG, len(known)) + 1)
         apart_m, rows = (np.asarray(found) for found in cKDTree(places).query(places, list(count)))
         if np.isfinite(distance_m := scene_distance(self.links.values(), centres)):
-            axes = np.array([self.photos[k].logged.rotation[:, 2] for k in known])
+            axes = np.array([self.photos[k].logged.rotation[:, 2] for k in known.tolist()])
             turns = np.nan_to_num(np.linalg.norm(axes[rows] - axes[:, None], axis=2))
             apart_m = np.hypot(apart_m, distance_m * turns)
         for k, others, some_m in zip(known.tolist(), known[rows], apart_m, strict=True):

@@ -128,6 +128,16 @@ def test_positions_that_are_metres_off_place_the_model_but_do_not_bend_it(survey
     assert abs(scale - 1.0) < 2.5 * placement["scale_sigma"] < 0.4
 
 
+def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path):
+    def repeat_fix(_, photo):
+        photo.set_position(ORIGIN.latitude_deg, ORIGIN.longitude_deg)
+        photo.change_xmp("RelativeAltitude", lambda _: 80.0)
+
+    assert run(edited(survey, tmp_path / "photos", repeat_fix), tmp_path / "run") == 0
+    assert facts(tmp_path / "run")["placement"]["by"] == "nothing"
+    scale_of(centres(tmp_path / "run"), survey[1])
+
+
 def test_a_list_of_other_photos_is_refused(survey, bare, tmp_path, capsys):
     listed = write_list(survey, noisy_places(survey, 0.1)[[*SHUFFLED]], tmp_path / "list.csv")
     assert run(bare, tmp_path / "run", "--logs", listed) == 4

@@ -14,7 +14,7 @@ override CLONES := $(value CLONES)
 override SEASON := $(value SEASON)
 export WORKFLOW OUT CLONES SEASON
 
-.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-bare bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -34,6 +34,7 @@ help:
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
 	@echo "make bench-limits            try large inputs, below and beyond each limit"
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
+	@echo "make bench-bare              map the public flights without their positions and attitudes"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
 	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/method.md"
@@ -141,6 +142,11 @@ bench-accuracy: $(READY)
 	! test -d "$${OUT:-runs/flights}/swindale" || $(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
 
+# Takes the runs with a log from bench-flights, and makes those that are missing.
+bench-bare: $(READY)
+	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t chia lewis sheffield seneca swindale kitti euroc)'
+	$(BIN)/python -m benchmarks.flights.without_positions $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/bare}" $(OPTIONS)
+
 bench-damaged: $(READY)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'
 	$(BIN)/python -m benchmarks.flights.damaged_tags $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
@@ -174,10 +180,11 @@ room/workflow.toml: | $(READY)
 # Also opens the report in Chromium, if it is installed.
 results: $(READY) example room/workflow.toml
 	$(BIN)/epitransfer run room/workflow.toml --out runs/room --jobs $(JOBS)
-	$(MAKE) data FLIGHTS=kitti
+	$(MAKE) data FLIGHTS='kitti euroc'
 	$(BIN)/python -m benchmarks.flights.real_depths "$${OUT:-runs/results}" $(OPTIONS)
+	$(BIN)/python -m benchmarks.flights.euroc_table "$${OUT:-runs/results}" --page docs/results/paper.md
 	$(BIN)/python docs/results.py docs/results "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
 clean:
-	rm -rf example room $(addprefix runs/,example room logs careless flights damaged truth rules results windows coverage) $(VENV)
+	rm -rf example room $(addprefix runs/,example room logs careless flights bare strip damaged truth rules results windows coverage) $(VENV)

@@ -51,7 +51,7 @@ _STAGES = (
     ),
     Stage(
         "pair",
-        8,
+        9,
         settings.PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),
@@ -61,7 +61,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        14,
+        15,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -144,7 +144,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        14,
+        15,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),

@@ -60,9 +60,9 @@ def revise_lenses(
             guessed or (doubtful and _differ(by_height_px, row["fx"], options.doubtful_focal_factor))
         ):
             focal_px, sigma, source = by_height_px, DOUBTFUL_FOCAL_SIGMA, "the height above take-off"
-        elif guessed:
-            raise _unknown_focal_error(own[0])
         else:
+            if guessed:
+                _leave_out_guessed(frames, camera_id)
             continue
         row.update(fx=focal_px, fy=focal_px * row["fy"] / row["fx"], sigma_focal=sigma, source=source)
         changed.append(f"the {'unknown ' * guessed}focal length of {camera_id} (about {focal_px:.0f} px from {source})")
@@ -110,6 +110,16 @@ def _focal_by_height(frames: Sequence[Row], found: Orientation) -> float | None:
         if (name := frame["frame_id"]) in points and (height_m := frame["above_takeoff_m"] or 0.0) > 0.0
     ]
     return float(np.median(focals_px)) if focals_px else None
+
+
+def _leave_out_guessed(frames: Sequence[Row], camera_id: str) -> None:
+    """Raises an error for a camera with an open focal length, unless it only adds photos without positions."""
+    own = [frame for frame in frames if frame["usable"] and frame["camera_id"] == camera_id]
+    others = sum(frame["usable"] for frame in frames) - len(own)
+    if not others or any(frame["east_m"] is not None for frame in own):
+        raise _unknown_focal_error(own[0])
+    for frame in own:
+        frame.update(usable=False, problem="its focal length is unknown, and the photos do not show it")
 
 
 def _unknown_focal_error(frame: Row) -> MissingInformationError:

@@ -110,8 +110,8 @@ def orient_tables(
         found = orient_rows()
     # The model of a lens is settled before its focal length.
     for _ in range(2):
-        if changed := revise_lenses(rows, lenses, found, options):
-            overruled += changed
+        overruled += (changed := revise_lenses(rows, lenses, found, options))
+        if changed or sum(row["usable"] for row in rows) < len(found.flight.logged_poses):
             found = orient_rows()
     check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)

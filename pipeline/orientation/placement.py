@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.optimize import least_squares
 
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.poses import CameraPose
@@ -108,9 +107,9 @@ class _Problem:
         def residuals(turn: Floats) -> Floats:
             return self._clue_residuals(rotation_from_vector(turn) @ rotation)
 
-        found = least_squares(residuals, np.zeros(3))
-        placed = Similarity(1.0, rotation_from_vector(found.x) @ rotation, np.zeros(3))
-        return PlacementFit(placed, _invert(np.asarray(found.jac)), np.inf, np.zeros(3))
+        turn, jacobian = _minimise(residuals, 3)
+        placed = Similarity(1.0, rotation_from_vector(turn) @ rotation, np.zeros(3))
+        return PlacementFit(placed, _invert(jacobian), np.inf, np.zeros(3))
 
     def solve(self, scale: float, rotation: Floats, usual: Bools) -> tuple[float, PlacementFit]:
         """The nearest placement, after its cost. Each round finds the mistakes and the noise of the positions anew."""
@@ -127,9 +126,9 @@ class _Problem:
         covariance: Floats = np.eye(4)
         for _ in range(_ROUNDS):
             noise_m, sigma_m = self._measure_noise(errors_m(usual, scale, rotation)[usual])
-            found = least_squares(residuals, np.zeros(4), ftol=1e-4)
-            scale, rotation = scale * (1.0 + found.x[3]), rotation_from_vector(found.x[:3]) @ rotation
-            covariance = _invert(np.asarray(found.jac) * (1.0, 1.0, 1.0, 1.0 + found.x[3]))
+            step, jacobian = _minimise(residuals, 4)
+            scale, rotation = scale * (1.0 + step[3]), rotation_from_vector(step[:3]) @ rotation
+            covariance = _invert(jacobian * (1.0, 1.0, 1.0, 1.0 + step[3]))
             off_m = np.linalg.norm(errors_m(usual, scale, rotation), axis=1)
             usual = off_m <= _MISTAKE * max(float(np.median(off_m)), self.least_m)
         noise_m, _ = self._measure_noise(errors_m(usual, scale, rotation)[usual])
@@ -160,6 +159,14 @@ class _Problem:
     def _clue_residuals(self, rotation: Floats) -> Floats:
         off = self._headings(rotation) / _COMPASS_RAD
         return np.append(self.clues.residuals(rotation[2]), off / np.sqrt((1.0 + off**2 / _COMPASS_COST) * len(off)))
+
+
+def _minimise(residuals: Callable[[Floats], Floats], count: int) -> tuple[Floats, Floats]:
+    """The unknowns (count,) near zero with the least squares, and the derivatives of the residuals there."""
+    from scipy.optimize import least_squares  # noqa: PLC0415 - slow to import, and a confirmed log needs none
+
+    found = least_squares(residuals, np.zeros(count), ftol=1e-4)
+    return found.x, np.asarray(found.jac, np.float64)
 
 
 def _invert(jacobian: Floats) -> Floats:

@@ -24,7 +24,7 @@ from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_vector
 from pipeline.geometry.transfer import VirtualView
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight
-from pipeline.refinement.flight.refined_flight import covisible_pairs
+from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.pair.refined_pair import keep_logged_pose
 from pipeline.refinement.pair.relative_pose import refine_pair
 from tests.support.scenes.pixel_noise import drawn, slanted
@@ -183,13 +183,15 @@ def _matches(
 
 def depth_errors(drawn_flight: Redraw, mode: str) -> tuple[Floats, Floats]:
     """Errors of all depths (n,) in one mode of refinement, and their sigmas."""
+    flight = refined_flight(drawn_flight.log, drawn_flight.matches) if mode == "flight" else None
+    return compare_depths(drawn_flight, flight, mode)
+
+
+def compare_depths(drawn_flight: Redraw, flight: RefinedFlight | None, mode: str = "flight") -> tuple[Floats, Floats]:
+    """As `depth_errors`, with the adjusted flight if the mode has one."""
     log = drawn_flight.log
-    near = covisible_pairs(log)
-    cameras, lens_errors = log.cameras, logged_flight(log, near).lens_errors
-    flight = None
-    if mode == "flight":
-        flight = refined_flight(log, drawn_flight.matches)
-        cameras, lens_errors = flight.cameras, dict(flight.lens_errors)
+    final = flight or logged_flight(log, covisible_pairs(log))
+    cameras, lens_errors = final.cameras, final.lens_errors
     velocities, errors, sigmas = log.velocities(), [], []
     for some, true in zip(drawn_flight.matches, drawn_flight.depths, strict=True):
         ref, src = (SeenLens(cameras[f], lens_errors[f].main, velocities[f]) for f in (some.pair.ref, some.pair.src))

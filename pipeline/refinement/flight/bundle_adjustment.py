@@ -22,10 +22,12 @@ from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, ROBUST_SCALE, 
 from pipeline.refinement.flight.cross_validation import compare_control, leave_out_control
 from pipeline.refinement.flight.error_model import (
     FlightErrors,
+    choose_inflation,
     find_error_modes,
     find_open_focal_lengths,
-    measure_common_inflation,
     scale_mode,
+    tilt_modes,
+    with_possible_drift,
 )
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.noise_levels import estimate_noise
@@ -41,6 +43,8 @@ from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 _WIDEST = 200.0
 # Most rounds that only estimate weights.
 _ROUGH_ROUNDS = 3
+# Most estimates of the log's noise in one round; each is one linear step.
+_NOISE_STEPS = 3
 # The weights have settled if no sigma changes by a larger share.
 _SETTLED = 0.1
 # A rough round ends when a step lowers the cost by less than this per frame. The noise of a pose costs about 3.
@@ -58,13 +62,14 @@ def refine_flight(
     control: Sequence[GroundControlPoint] = (),
     run: Map = map,
     scale_sigma: float = 0.0,
+    tilt_sigma_rad: float = 0.0,
     reference: ReferenceSurface | None = None,
     options: AdjustmentOptions = DEFAULT_OPTIONS,
 ) -> RefinedFlight:
     """Refines all frames and their lenses together.
 
     `near` (m, 2) lists the frames whose covariance is needed. `scale_sigma` is that of the scale of all logged
-    positions, as a share.
+    positions, as a share, and `tilt_sigma_rad` that of their vertical.
     """
     tracks = [shard for shard in tracks if shard.frames]
     if not tracks and not control and not reference:
@@ -73,14 +78,17 @@ def refine_flight(
     problem = BundleProblem.from_flight(log, tracks, control, run, options)
     fit: ReferenceFit | None = None
     try:
-        noise, state, of_matches, covariances = _solve_problem(problem)
+        noise, state, of_matches = _solve_problem(problem)
         if reference:
-            del of_matches, covariances
+            del of_matches
             surface = ReferenceControl(reference, PairPoints.from_tracks(tracks, state.placed.centre, noise.set_aside))
             noise, state, fit = surface.tie(noise, state)
-            noise, state, of_matches, covariances = _solve_rounds(surface.with_planes(noise, state), state)
+            noise, state, of_matches = _solve_rounds(surface.with_planes(noise, state), state)
             problem, fit = replace(problem, shared=noise.shared), fit | surface.measure_fit(noise, state)
-        modes = find_error_modes(noise, state, of_matches, covariances) + scale_mode(noise, state, scale_sigma)
+        left_out = leave_out_control(noise, state, noise.covariances(state, of_matches)) if control else []
+        covariances = with_possible_drift(noise).covariances(state, of_matches)
+        modes = find_error_modes(noise, state, of_matches, covariances)
+        modes += scale_mode(noise, state, scale_sigma) + tilt_modes(noise, state, tilt_sigma_rad)
     except np.linalg.LinAlgError as error:
         raise EmptyResultError(
             "E-REFINE-01",
@@ -89,7 +97,7 @@ def refine_flight(
             hint="refine each pair alone, without control points: --set refine.mode=pair",
         ) from error
     wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
-    lenses, left_out = noise.lenses, leave_out_control(noise, state, covariances)
+    lenses = noise.lenses
     check = SelfCheck(control=compare_control(left_out) if options.control_check else None)
     model = FlightErrors(noise, covariances, modes, check.factor)
     lens_covariance = model.of_lenses()
@@ -129,11 +137,11 @@ def refine_flight(
     )
 
 
-def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, LinearSystem, Covariances]:
-    """The problem with the noise that it shows, its minimum, the cost of the matches there, and the covariances."""
+def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, LinearSystem]:
+    """The problem with the noise that it shows, its minimum, and the cost of the matches there."""
     terms = np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
     problem, state = problem.with_residual_terms(problem.start(), terms)
-    usual = replace(problem, inflation=problem.options.first_inflation)
+    usual = replace(problem, inflation=max(choose_inflation(problem), problem.options.least_inflation))
     held = find_open_focal_lengths(usual, state, usual.linearise_matches(state, _WIDEST))
     # From logged poses, the matches need their whole weight to pull a wrong position back.
     return _solve_rounds(replace(usual if problem.first else problem, held=held), state, _WIDEST)
@@ -141,7 +149,7 @@ def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentSta
 
 def _solve_rounds(
     problem: BundleProblem, state: AdjustmentState, scale: float = ROBUST_SCALE
-) -> tuple[BundleProblem, AdjustmentState, LinearSystem, Covariances]:
+) -> tuple[BundleProblem, AdjustmentState, LinearSystem]:
     """As `_solve_problem`, from a state whose matches are within `scale` sigmas.
 
     How accurate log, matches and lens are shows only in the residuals. So each rough round solves with the weights
@@ -152,38 +160,36 @@ def _solve_rounds(
         before = problem
         of_matches = problem.solve(state, scale, known=of_matches, least_gain=_ROUGH_GAIN * problem.n_frames)
         scale = ROBUST_SCALE
-        problem = _weigh_matches(problem, state, of_matches)
+        problem = replace(problem, inflation=choose_inflation(problem))
         problem = replace(problem, held=find_open_focal_lengths(problem, state, of_matches))
-        problem, change = _weigh_priors(problem, state, problem.covariances(state, of_matches))
+        problem, change = _weigh_priors(problem, state, of_matches)
         problem = replace(problem, set_aside=problem.wrong_pairs(state))
         if problem.set_aside != before.set_aside:
             of_matches = None
         elif state.converged and change < _SETTLED and _has_same_weights(problem, before):
             break
     of_matches = problem.solve(state, ROBUST_SCALE, known=of_matches, least_gain=_LAST_GAIN * problem.n_frames)
-    return problem, state, of_matches, problem.covariances(state, of_matches)
-
-
-def _weigh_matches(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> BundleProblem:
-    """The matches lose weight for the error of the lens model that all photos share."""
-    whole = replace(problem, inflation=1.0)
-    return replace(problem, inflation=measure_common_inflation(whole, state, whole.covariances(state, of_matches)))
+    return problem, state, of_matches
 
 
 def _weigh_priors(
-    problem: BundleProblem, state: AdjustmentState, covariances: Covariances
+    problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem
 ) -> tuple[BundleProblem, float]:
-    """Log and lenses get the sigmas that their residuals show; also returns the largest change, as a logarithm."""
-    lenses, options = problem.lenses, problem.options
+    """Log and lenses get the sigmas that their residuals show; also returns the last change, as a logarithm."""
+    lenses, options, change = problem.lenses, problem.options, 0.0
+    for _ in range(_NOISE_STEPS):
+        step, covariances = problem.step_with_covariances(state, of_matches)
+        if options.log_noise:
+            problem, change = estimate_noise(problem, state, covariances, step)
+        if change < _SETTLED:
+            break
     wider = lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens), options.wrong_lens_sigmas)
-    problem, change = estimate_noise(problem, state, covariances) if options.log_noise else (problem, 0.0)
     return replace(problem, lenses=replace(lenses, sigma=lenses.sigma * wider)), max(change, np.log(wider.max()))
 
 
 def _has_same_weights(problem: BundleProblem, before: BundleProblem) -> bool:
-    """Whether the matches have about the same sigma, and the same focal lengths are held."""
-    change = 0.5 * abs(np.log(problem.inflation / before.inflation))
-    return change < _SETTLED and np.array_equal(problem.held, before.held)
+    """Whether the matches have the same weight, and the same focal lengths are held."""
+    return problem.inflation == before.inflation and np.array_equal(problem.held, before.held)
 
 
 def logged_flight(log: Flight, near: Ints) -> RefinedFlight:

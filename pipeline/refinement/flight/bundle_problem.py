@@ -12,7 +12,7 @@ from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
-from pipeline.geometry.lens_residual import RESIDUAL_TERMS
+from pipeline.geometry.lens_residual import ADJUSTED_TERMS
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
@@ -21,7 +21,7 @@ from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.surface_ties import SurfaceTies
-from pipeline.refinement.flight.systematic_errors import DRIFTS, SystematicErrors, model_systematic_errors
+from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS, SystematicErrors, model_systematic_errors
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
@@ -44,15 +44,16 @@ _ACROSS_DAMPING = 1e-4
 _ROUNDING = 1e-10
 # The cost jumps by up to this share where the depths of tracks with a wrong match change sides.
 _COST_NOISE = 0.002
-# Attitudes that come from the photos are no second measurement. Together they have this sigma, which holds the rotation
-# about a single strip.
-_REPLACED_SIGMA_RAD = np.radians(4.0)
+# Attitudes that come from the photos are no second measurement. Together they have their stated common sigma, which
+# holds the rotation about a single strip; but at least this one, so that they never bend the shape.
+_LEAST_REPLACED_RAD = np.radians(2.0)
 # Largest last step, in sigmas of the log.
 DONE = 1e-2
 FAR_SIGMAS = DEFAULT_OPTIONS.wrong_pose_sigmas
 # Median length of three independent errors, in sigmas.
 _USUAL_SIGMAS = 1.54
 _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
+_LEAST_DRIFT = np.where(np.isin(DRIFTS, ("place", "start height")), _LEAST_M, _LEAST_RAD)
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
 # A held lens parameter has this share of its sigma in the normal equations.
@@ -76,6 +77,7 @@ class AdjustmentState:
     costs: Floats = field(default_factory=lambda: np.zeros(0))  # Of the matches, at the robust scales of a search
     pair_residuals: Mapping[tuple[int, int], float] = field(default_factory=dict)  # Medians by ref and src, in sigmas
     last_step: tuple[Mapping[int, Floats], float] | None = None  # By key, with its gain, if the next may continue it
+    walk_m: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (n, 3) the receiver's walk at each frame
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +105,9 @@ class BundleProblem:
     held: Bools | bool = False  # (u,) which of the unknown lens parameters stay as given
     ties: SurfaceTies | None = None  # Points that must lie on a reference surface
     options: AdjustmentOptions = DEFAULT_OPTIONS
+    walk_factors: Floats = field(default_factory=lambda: np.ones(3))  # (3,) size of the walk over the usual one
+    jump_factors: Floats | float = 1.0  # (n - 1, 1) by which single steps of the walk are larger
+    clock_factor: float = 1.0  # Sigma of the clock over the usual one
 
     @classmethod
     def from_flight(
@@ -116,7 +121,8 @@ class BundleProblem:
         """The problem with the accuracies of the log."""
         names, poses, time_s = list(log.priors), list(log.priors.values()), log.time_s
         first_m = np.array([pose.centre for pose in log.start_poses().values()])
-        shared = model_systematic_errors(poses, np.array([time_s[name] for name in names]), first_m, options)
+        times = np.array([time_s[name] for name in names])
+        shared = model_systematic_errors(poses, times, first_m, options, _find_measured(log))
         turn_sigma_rad = options.shutter_turn_share * _attitude_noise_of_rolling(log)
         own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
         own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
@@ -147,15 +153,15 @@ class BundleProblem:
         lens = np.zeros((len(self.lenses.cameras), len(LENS_PARAMETERS)))
         for k, pose in dict(zip(self.lenses.of_frame[rows].tolist(), poses, strict=True)).items():
             lens[k] = lens_change(self.lenses.cameras[k], pose.camera)
-        measured = np.ones((self.n_frames, 6), np.bool_)
-        measured[rows] = ~np.repeat([pose.replaced for pose in poses], (1, 2, 3), axis=1)
+        measured = _find_measured(log)
         problem = replace(self, first=(CameraPose(rotation, centre), lens.ravel() * (self.lenses.sigma > 0.0)))
         errors, sigma = problem.own_errors(problem.start()) * self.own_sigma, self.own_sigma.copy()
         by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
         steps = np.array([np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
         noise = self.options.first_noise_share * steps
-        replaced_rad = _REPLACED_SIGMA_RAD * np.sqrt(self.n_frames)
+        common_rad = np.array([pose.common.gimbal_rad for pose in log.priors.values()])
+        replaced_rad = np.fmax(common_rad, _LEAST_REPLACED_RAD) * np.sqrt(self.n_frames)
         sigma[:, :3] = np.where(measured[:, :3], np.maximum(sigma[:, :3], noise[:3]), replaced_rad)
         sigma[:, 3:] = np.where(sigma[:, 3:] < RTK_M, sigma[:, 3:], np.maximum(sigma[:, 3:], noise[3:]))
         yaw_drift_rad = max(
@@ -165,13 +171,13 @@ class BundleProblem:
 
     def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
         """Problem and state with the residual distortion as further unknowns; `sigma` (c,) is by camera."""
-        added = np.repeat(sigma, RESIDUAL_TERMS)
+        added = np.repeat(sigma, ADJUSTED_TERMS)
         lenses = replace(self.lenses, sigma=np.append(self.lenses.sigma, added))
         return replace(self, lenses=lenses), replace(state, lens=np.append(state.lens, 0.0 * added))
 
     def _elimination_order(self) -> list[Ints]:
         seen = [*(frames for shard in self.tracks for frames in shard.frames), *self.control_frames]
-        costs = [*map(np.array, map(self._keys, seen)), *self.log_keys()]
+        costs = [*map(np.array, map(self._keys, seen)), *self.log_keys(), *(self.key_of_walk + self.shared.walk.steps)]
         return elimination_order(np.array(sorted(self._units())), costs, self.key_of_constant)
 
     def start(self) -> AdjustmentState:
@@ -185,6 +191,7 @@ class BundleProblem:
             lens=lens,
             tracks=[TrackState() for _ in self.tracks],
             points=[one.surveyed_m for one in self.control],
+            walk_m=np.zeros((self.n_frames, 3)),
         )
 
     def deviation_from_log(self, state: AdjustmentState) -> Floats:
@@ -205,6 +212,7 @@ class BundleProblem:
         """(n, 6) deviations that the systematic errors explain."""
         shared = self.shared
         out: Floats = shared.jacobian @ state.constant
+        out[:, 3:] += state.walk_m
         share = shared.knot_weight[:, None]
         before, after = state.drift[shared.knot_index], state.drift[shared.knot_index + 1]
         return out + np.einsum("nid,nd->ni", shared.drift_jacobian, (1.0 - share) * before + share * after)
@@ -294,6 +302,17 @@ class BundleProblem:
             system.damp(_ROUNDING)
             return system.solve()
 
+    def step_with_covariances(
+        self, state: AdjustmentState, of_matches: LinearSystem
+    ) -> tuple[dict[int, Floats], Covariances]:
+        """The results of `linear_step` and `covariances`, for the time of one."""
+        system = self._system(state, of_matches, ROBUST_SCALE)
+        try:
+            return system.solve_with_covariances(1.0)
+        except np.linalg.LinAlgError:
+            system.damp(_ROUNDING)
+            return system.solve_with_covariances(1.0)
+
     def wrong_pairs(self, state: AdjustmentState) -> frozenset[tuple[int, int]]:
         """Indices of ref and src, both ways, of the pairs whose matches contradict the rest of the flight."""
         left = {pair: sigmas for pair, sigmas in state.pair_residuals.items() if pair not in self.set_aside}
@@ -311,25 +330,13 @@ class BundleProblem:
             system.damp(_ROUNDING)
             return system.covariances()
 
-    def offset_effects(self, state: AdjustmentState, covariances: Covariances) -> Floats:
-        """(2 cells, u) change of the lens parameters if all matches in a cell of the image are off by 1 px."""
-        unknown = len(self.lenses.unknown)
-        if not unknown or not self.tracks:
-            return np.zeros((0, unknown))
-        with_lens = covariances.with_key(self.key_of_lens)
-        gains = [
-            [np.hstack([with_lens[key] for key in self._keys(frames)]) for frames in s.frames] for s in self.tracks
-        ]
-        work = self._eliminator(state, ROBUST_SCALE).offset_effects
-        moved = np.sum([*self.run(work, zip(self.tracks, state.tracks, gains, strict=True))], axis=0)
-        return moved.reshape(-1, unknown) / self.inflation
-
     def log_derivatives(self) -> Floats:
-        """(n, 6, 6 + c + 2 d) derivatives of `own_errors` by the frame, the constant errors and its two knots."""
+        """(n, 6, 9 + c + 2 d) derivatives of `own_errors` by the unknowns of `log_keys`."""
         n, shared = self.n_frames, self.shared
         drift, share = shared.drift_jacobian, shared.knot_weight[:, None, None]
         own = np.broadcast_to(np.eye(6), (n, 6, 6))
-        return self._whitening() @ np.dstack([own, -shared.jacobian, (share - 1.0) * drift, -share * drift])
+        by_errors = [shared.jacobian, (1.0 - share) * drift, share * drift, own[:, :, 3:]]
+        return self._whitening() @ np.dstack([own, -np.dstack(by_errors)])
 
     # Keys of the unknowns: the n frames from 0, how their cameras turned from n, then the following.
 
@@ -344,9 +351,14 @@ class BundleProblem:
         return 2 * self.n_frames
 
     @property
+    def key_of_walk(self) -> int:
+        """First key of the receiver's walk."""
+        return self.key_of_knots + len(self.shared.knot_s)
+
+    @property
     def key_of_constant(self) -> int:
         """Key of the constant systematic errors."""
-        return self.key_of_knots + len(self.shared.knot_s)
+        return self.key_of_walk + self.n_frames
 
     @property
     def key_of_lens(self) -> int:
@@ -360,9 +372,10 @@ class BundleProblem:
         return [*keys, *turns, self.key_of_lens]
 
     def log_keys(self) -> Ints:
-        """(n, 4) keys that the logged pose of each frame depends on: frame, constant errors and two knots."""
-        knot = self.key_of_knots + self.shared.knot_index
-        return np.column_stack([np.arange(self.n_frames), np.full(self.n_frames, self.key_of_constant), knot, knot + 1])
+        """(n, 5) keys that the logged pose of each frame depends on: frame, constant errors, two knots and walk."""
+        frame, knot = np.arange(self.n_frames), self.key_of_knots + self.shared.knot_index
+        constant = np.full_like(frame, self.key_of_constant)
+        return np.column_stack([frame, constant, knot, knot + 1, self.key_of_walk + frame])
 
     def _eliminator(self, state: AdjustmentState, scale: float, *, last: bool = False) -> TrackEliminator:
         turned = state.turned if self.turning else None
@@ -447,6 +460,7 @@ class BundleProblem:
             units |= {n + i: np.full(3, sigma) for i, sigma in enumerate(self._turn_limits())}
         bias = self.drift_sigmas()
         units |= {self.key_of_knots + knot: bias for knot in range(len(shared.knot_s))}
+        units |= dict.fromkeys(range(self.key_of_walk, self.key_of_constant), self.walk_sigmas())
         lens_sigma = self.lenses.sigma[self.lenses.unknown]
         return units | {self.key_of_constant: shared.sigma, self.key_of_lens: lens_sigma}
 
@@ -461,28 +475,31 @@ class BundleProblem:
         return np.minimum(1.0, limit / np.maximum(far, _NONE)) ** 2
 
     def drift_sigmas(self) -> Floats:
-        """(d,) sigmas of the DRIFTS. A receiver with more noise also drifts more; RTK does not drift."""
-        shared = self.shared
-        per_noise = self.options.drift_per_noise * np.array([1.0, 1.0, 2.0])
-        by_noise_m = per_noise * np.median(self.own_sigma[:, 3:], axis=0) * (shared.drift_sigma_m > 0.0)
-        given = [*np.maximum(shared.drift_sigma_m, by_noise_m), self.yaw_drift_rad, *shared.further_sigma]
-        least = np.where(shared.drift_jacobian[0, 3:].any(axis=0), _LEAST_M, _LEAST_RAD)
-        return np.maximum(given, least) * self.drift_factors
+        """(d,) sigmas of the DRIFTS."""
+        return np.maximum([self.yaw_drift_rad, *self.shared.further_sigma], _LEAST_DRIFT) * self.drift_factors
+
+    def walk_sigmas(self) -> Floats:
+        """(3,) sigmas of the receiver's walk, m; RTK has none."""
+        return np.maximum(self.shared.drift_sigma_m, _LEAST_M) * self.walk_factors
 
     def _priors(self, state: AdjustmentState, log_weights: Floats) -> Iterator[tuple[Ints, Floats, Floats]]:
         """Keys (m, k), derivatives (m, r, s) and residuals (m, r) in sigmas, of the log and each other prior."""
-        shared, unknown = self.shared, self.lenses.unknown
+        unknown = self.lenses.unknown
         weight = np.repeat(np.sqrt(log_weights), 3, axis=1)
         rows = weight[:, :, None] * self.log_derivatives()
         yield self.log_keys(), rows, weight * self.own_errors(state)
         if self.turning:
             yield self.turn_prior(state)
-        for key, value, sigma in (
-            (self.key_of_constant, state.constant, shared.sigma),
-            (self.key_of_lens, state.lens[unknown], self.lenses.sigma[unknown] * np.where(self.held, _HELD, 1.0)),
-        ):
-            yield np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]
+        sigma = self.lenses.sigma[unknown] * np.where(self.held, _HELD, 1.0)
+        yield _zero_prior(self.key_of_lens, state.lens[unknown], sigma)
+        yield self.constant_prior(state)
         yield from self.drift_priors(state)
+        yield from self.walk_priors(state)
+
+    def constant_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
+        """As `_priors`, of the constant errors."""
+        factors = [self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names]
+        return _zero_prior(self.key_of_constant, state.constant, self.shared.sigma * factors)
 
     def turn_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
         """As `_priors`, of the rotation of each camera while it is read."""
@@ -491,13 +508,18 @@ class BundleProblem:
 
     def drift_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
         """As `_priors`, of the DRIFTS at the first knot, and of their steps to each further one."""
-        shared, sigma = self.shared, self.drift_sigmas()
-        knots, holds = self.key_of_knots + np.arange(len(shared.knot_s)), shared.drift_correlation[:, :, None]
-        yield knots[:1, None], np.diag(1.0 / sigma)[None], state.drift[:1] / sigma
-        step = np.diag(1.0 / sigma) / np.sqrt(1.0 - holds**2)
-        rows = np.concatenate([-holds * step, step], axis=2)
-        both = np.hstack([state.drift[:-1], state.drift[1:]])
-        yield np.column_stack([knots[:-1], knots[1:]]), rows, np.einsum("mrs,ms->mr", rows, both)
+        sigma, knot = self.drift_sigmas(), np.arange(len(state.drift))
+        yield _zero_prior(self.key_of_knots, state.drift[0], sigma)
+        steps = np.column_stack([knot[:-1], knot[1:]])
+        yield _step_prior(self.key_of_knots + steps, state.drift[steps], sigma, self.shared.drift_correlation)
+
+    def walk_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
+        """As `drift_priors`, of the receiver's walk."""
+        sigma, walk = self.walk_sigmas(), self.shared.walk
+        yield _zero_prior(self.key_of_walk + walk.first, state.walk_m[walk.first], sigma)
+        if len(walk.steps):
+            keys, values = self.key_of_walk + walk.steps, state.walk_m[walk.steps]
+            yield _step_prior(keys, values, sigma * self.jump_factors, walk.correlation[:, None])
 
     def _step(
         self, state: AdjustmentState, system: LinearSystem, damping: float, *, carry: bool = False
@@ -536,12 +558,31 @@ class BundleProblem:
             turned=state.turned + steps(n, n) if self.turning else state.turned,
             constant=state.constant + share * found[self.key_of_constant],
             drift=state.drift + steps(self.key_of_knots, len(state.drift)),
+            walk_m=state.walk_m + steps(self.key_of_walk, n),
             lens=lens,
             points=list(state.points),
             last_step=(found, max(system.predicted_gain(found), _NONE)) if carry else None,
         )
         size = np.linalg.norm(np.einsum("nij,nj->ni", self._whitening(), steps(0, n)), axis=1).max() / share
         return moved, max(float(size), float(farthest)), gain
+
+
+def _zero_prior(key: int, value: Floats, sigma: Floats) -> tuple[Ints, Floats, Floats]:
+    """As `BundleProblem._priors`, of one unknown whose mean is zero."""
+    return np.array([[key]]), np.diag(1.0 / sigma)[None], (value / sigma)[None]
+
+
+def _step_prior(keys: Ints, values: Floats, sigma: Floats, correlation: Floats) -> tuple[Ints, Floats, Floats]:
+    """As `BundleProblem._priors`, of the steps of a Gauss-Markov process between keys (m, 2) with values (m, 2, d)."""
+    step = np.eye(values.shape[2]) / (sigma * np.sqrt(1.0 - correlation**2))[:, :, None]
+    rows = np.dstack([-correlation[:, :, None] * step, step])
+    return keys, rows, np.einsum("mrs,ms->mr", rows, values.reshape(len(keys), -1))
+
+
+def _find_measured(log: Flight) -> Bools:
+    """(n, 6) which values of the log are measurements, and no copies of first poses."""
+    replaced = [log.first_poses[name].replaced if name in log.first_poses else (False,) * 3 for name in log.priors]
+    return ~np.repeat(replaced, (1, 2, 3), axis=1)
 
 
 def measure_spread(lengths: Floats) -> Floats:

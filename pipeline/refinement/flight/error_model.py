@@ -14,14 +14,12 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
-from pipeline.images.cache import WORKING_PX
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
-from pipeline.refinement.flight.systematic_errors import DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
-# In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
-_MOST_DISTRUST = 10.0
+# In another plausible model, no drift is larger than usual by more than this factor. So RTK stays RTK.
+_MOST_DISTRUST = 25.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,19 +40,15 @@ def count_surplus(problem: BundleProblem) -> float:
     return max(1.0, photos / problem.options.most_lens_photos) if len(lenses.unknown) else 1.0
 
 
-def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
-    """The factor by which the information of the matches is too large because all photos are distorted alike.
+def choose_inflation(problem: BundleProblem) -> float:
+    """The factor by which the information of the matches is too large; 1 if all lenses are exact.
 
-    No lens is exactly as its model. What is left moves the lens parameters, and the factor makes their sigmas cover
-    that. It stops growing with the photos: their poses relative to each other keep their accuracy.
+    It stops growing with the photos: their poses relative to each other keep their accuracy.
     """
-    if not (unknown := len(problem.lenses.unknown)):
-        return 1.0
-    side_px = max(max(camera.width, camera.height) for camera in problem.lenses.cameras)
-    error_px = problem.options.lens_model_error_px * max(1.0, side_px / WORKING_PX)
-    moved = problem.offset_effects(state, covariances) * error_px
-    excess = np.linalg.solve(covariances.block(problem.key_of_lens), moved.T @ moved)
-    return 1.0 + float(np.trace(excess)) / unknown / count_surplus(problem)
+    options, photos = problem.options, problem.n_frames / len(problem.lenses.cameras)
+    return (
+        float(np.clip(photos, options.least_inflation, options.most_inflation)) if problem.lenses.sigma.any() else 1.0
+    )
 
 
 def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> Bools:
@@ -69,15 +63,34 @@ def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_m
     # So a strong flight can still contradict a calibration file.
     sigma[unknown[is_focal]] = np.maximum(sigma[unknown[is_focal]], TAG_SIGMA)
     free = replace(problem, lenses=replace(problem.lenses, sigma=sigma), held=False)
+    # Errors that all photos share move an open focal length more than anything else.
+    free = replace(free, inflation=problem.options.most_inflation)
     variance = np.diag(free.covariances(state, of_matches).block(free.key_of_lens)) * count_surplus(problem)
     return is_focal & ~is_determined(np.sqrt(variance), sigma[unknown], problem.options.open_focal_share)
+
+
+def with_possible_drift(problem: BundleProblem) -> BundleProblem:
+    """The problem whose errors a run states: with the walk and the delay that the flight cannot rule out.
+
+    Along a strip, a slow drift looks like a scale or a tilt, and no residual shows it.
+    """
+    if not problem.options.usual_drift:
+        return problem
+    return replace(_with_walk(problem, problem.shared.drift_sigma_m), clock_factor=1.0)
+
+
+def _with_walk(problem: BundleProblem, least_m: Floats) -> BundleProblem:
+    """The problem whose walk has at least these sigmas (3,); its jumps keep about their size."""
+    more = np.maximum(least_m / problem.walk_sigmas(), 1.0)
+    jumps = np.maximum(problem.jump_factors / more.min(), 1.0)
+    return replace(problem, walk_factors=problem.walk_factors * more, jump_factors=jumps)
 
 
 def find_error_modes(
     problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem, covariances: Covariances
 ) -> ErrorModes:
     """The errors that the normal equations at the minimum leave out."""
-    return _lens_modes(problem, covariances) + _model_differences(problem, state, of_matches)
+    return _lens_modes(problem, covariances) + _model_difference(problem, state, of_matches)
 
 
 def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
@@ -94,27 +107,16 @@ def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
     return ErrorModes(poses, scale[:, None] * in_sigmas)
 
 
-def _model_differences(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> ErrorModes:
-    """Where plausible models give different maps, that difference is error. Each is one linear step away.
+def _model_difference(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> ErrorModes:
+    """The difference to a map whose logged heights may drift much further; it is one linear step away.
 
-    If photos and log disagree, the adjustment blames the drift of the log. The last model blames the photos.
+    If heights and gimbal disagree along a strip, nothing tells which of them is right.
     """
-
-    def step(model: BundleProblem) -> ErrorModes:
-        found = model.linear_step(state, of_matches)
-        poses = np.stack([found[frame] for frame in range(problem.n_frames)])
-        return ErrorModes(poses[..., None], found[problem.key_of_lens][:, None])
-
-    def drifting(sigma: float, *names: str) -> BundleProblem:
-        factors = np.clip(sigma * np.isin(DRIFTS, names) / problem.drift_sigmas(), 1.0, _MOST_DISTRUST)
-        return replace(problem, drift_factors=problem.drift_factors * factors)
-
-    options, own = problem.options, step(problem)
-    others = step(drifting(np.radians(options.other_gimbal_drift_deg), "tilt", "horizon"))
-    others += step(drifting(options.other_height_drift_m, "height"))
-    if options.other_match_weight:
-        others += step(replace(problem, inflation=problem.inflation * _MOST_DISTRUST, drift_factors=1.0))
-    return ErrorModes(others.poses - own.poses, others.lens - own.lens)
+    height_m = min(problem.options.other_height_drift_m, _MOST_DISTRUST * problem.shared.drift_sigma_m[2])
+    other = _with_walk(with_possible_drift(problem), np.array([0.0, 0.0, height_m]))
+    own, found = (model.linear_step(state, of_matches) for model in (problem, other))
+    poses = np.stack([found[frame] - own[frame] for frame in range(problem.n_frames)])
+    return ErrorModes(poses[..., None], (found[problem.key_of_lens] - own[problem.key_of_lens])[:, None])
 
 
 def scale_mode(problem: BundleProblem, state: AdjustmentState, sigma: float) -> ErrorModes:
@@ -122,6 +124,13 @@ def scale_mode(problem: BundleProblem, state: AdjustmentState, sigma: float) -> 
     poses = np.zeros((problem.n_frames, 6, 1))
     poses[:, 3:, 0] = sigma * (state.placed.centre - state.placed.centre.mean(axis=0))
     return ErrorModes(poses, np.zeros((len(problem.lenses.unknown), 1)))
+
+
+def tilt_modes(problem: BundleProblem, state: AdjustmentState, sigma_rad: float) -> ErrorModes:
+    """The errors of the vertical: the whole map tilts about east and about north through its middle."""
+    turns = np.broadcast_to(sigma_rad * np.eye(3)[:2], (problem.n_frames, 2, 3))
+    shifts = np.cross(turns, (state.placed.centre - state.placed.centre.mean(axis=0))[:, None])
+    return ErrorModes(np.dstack([turns, shifts]).swapaxes(1, 2), np.zeros((len(problem.lenses.unknown), 2)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,61 +6,143 @@ short flight stays near it.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.flight.bundle_problem import RTK_M, AdjustmentState, BundleProblem
-from pipeline.refinement.flight.systematic_errors import DRIFTS
+from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances
 
 # The usual value of a noise level counts like this number of residuals. It is small, because real logs differ tenfold.
 _USUAL_COUNT = 2.0
+# The same for the errors that a log may not have at all: the walk of its positions, and a delay of its clock.
+_OPTIONAL_COUNT = 0.5
+# These keep this share of their usual sigma, so that they can grow again.
+_LEAST_FACTOR = 0.02
+_SAME_WALK = np.array([[1.0, 1.0, 0.0], [1.0, 1.0, 0.0], [0.0, 0.0, 1.0]])
+
+
+class _Residuals(NamedTuple):
+    """The m costs of one kind at the minimum, with r rows each."""
+
+    square: Floats  # (m, r) in squared sigmas
+    redundancy: Floats  # (m, r) what the square is on average if the sigma is right
 
 
 def estimate_noise(
-    problem: BundleProblem, state: AdjustmentState, covariances: Covariances
+    problem: BundleProblem, state: AdjustmentState, covariances: Covariances, step: Mapping[int, Floats] | None = None
 ) -> tuple[BundleProblem, float]:
-    """The problem with the noise that its residuals show, and the largest change of a sigma, as a logarithm."""
-    priors = [*problem.drift_priors(state), *([problem.turn_prior(state)] if problem.turning else [])]
-    # All at once: they need the same parts of the inverse.
-    log_rows = problem.log_keys(), problem.log_derivatives()
-    of_log, *variances = covariances.of_rows(log_rows, *((keys, rows) for keys, rows, _ in priors))
-    own, residuals = _own_factors(problem, state, of_log), [values for _, _, values in priors]
-    drift = _drift_factors(problem, np.vstack(residuals[:2]), np.vstack(variances[:2]))
-    turn = _turn_factor(problem, residuals[2], variances[2]) if problem.turning else 1.0
-    change = float(np.abs(np.log([*own.ravel(), *(drift / problem.drift_factors), turn])).max())
-    sigmas = problem.own_sigma * own, problem.turn_sigma_rad * turn
-    return replace(problem, own_sigma=sigmas[0], turn_sigma_rad=sigmas[1], drift_factors=drift), change
+    """The problem with the noise that its residuals show, and the largest change of a sigma, as a logarithm.
 
-
-def _own_factors(problem: BundleProblem, state: AdjustmentState, variances: Floats) -> Floats:
-    """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK.
-
-    `variances` (n, 6) are those that the independent errors still have, in squared sigmas.
+    `step` leads from the state to the minimum, if it is not there.
     """
+    of_log, of_constants, of_drift, of_walk, *of_turns = _find_residuals(problem, state, covariances, step)
+    own, drift = _noise_factors(problem, state, of_log), _drift_factors(problem, of_drift)
+    walk, jumps = _walk_factors(problem, of_walk)
+    clock = _clock_factor(problem, of_constants)
+    turn = _turn_factor(problem, *of_turns) if of_turns else 1.0
+    # An error of the clock also moves the frames whose velocity is uncertain.
+    sigma, shift_m = problem.own_sigma * own, problem.shared.clock_shift_sigma_m * own[:, 3:]
+    later = clock / problem.clock_factor
+    sigma[:, 3:] = np.sqrt(sigma[:, 3:] ** 2 + (later**2 - 1.0) * shift_m**2)
+    changes = own, drift / problem.drift_factors, walk / problem.walk_factors, later, turn
+    found = replace(
+        problem,
+        own_sigma=sigma,
+        turn_sigma_rad=problem.turn_sigma_rad * turn,
+        shared=replace(problem.shared, clock_shift_sigma_m=shift_m * later),
+        drift_factors=drift,
+        walk_factors=walk,
+        jump_factors=jumps,
+        clock_factor=clock,
+    )
+    return found, max(float(np.abs(np.log(some)).max()) for some in changes)
+
+
+def _find_residuals(
+    problem: BundleProblem, state: AdjustmentState, covariances: Covariances, step: Mapping[int, Floats] | None
+) -> list[_Residuals]:
+    """Those of the log, the constant errors, the drifts, the walk, and the turns if there are any."""
+    kinds = [
+        [(problem.log_keys(), problem.log_derivatives(), problem.own_errors(state))],
+        [problem.constant_prior(state)],
+        [*problem.drift_priors(state)],
+        [*problem.walk_priors(state)],
+        *([[problem.turn_prior(state)]] if problem.turning else []),
+    ]
+    # All at once: they need the same parts of the inverse.
+    variances = iter(covariances.of_rows(*((keys, rows) for kind in kinds for keys, rows, _ in kind)))
+    found = []
+    for kind in kinds:
+        residuals = np.vstack([values for *_, values in kind])
+        if step:
+            residuals += np.vstack([_follow_step(keys, rows, step) for keys, rows, _ in kind])
+        found.append(_Residuals(residuals**2, np.maximum(1.0 - np.vstack([next(variances) for _ in kind]), 0.0)))
+    return found
+
+
+def _follow_step(keys: Ints, rows: Floats, step: Mapping[int, Floats]) -> Floats:
+    """(m, r) what a step adds to residuals with the keys (m, k) and the derivatives (m, r, s)."""
+    return np.einsum("mrs,ms->mr", rows, np.hstack([[step[key] for key in column] for column in keys.T.tolist()]))
+
+
+def _noise_factors(problem: BundleProblem, state: AdjustmentState, residuals: _Residuals) -> Floats:
+    """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK."""
     # A single wrong position must not count as noise of all.
     weight = np.repeat(problem.log_weights(state), 3, axis=1) ** 2 * problem.measured
     kind = np.where(np.median(problem.own_sigma[:, 3:], axis=1) < RTK_M, 5, 3)
     groups = np.column_stack([np.tile([0, 1, 2], (len(kind), 1)), kind, kind, kind + 1])
-    square, redundancy = (
-        np.bincount(groups.ravel(), (weight * values).ravel(), 7) + _USUAL_COUNT
-        for values in (problem.own_errors(state) ** 2, np.maximum(1.0 - variances, 0.0))
-    )
+    square, redundancy = (np.bincount(groups.ravel(), (weight * some).ravel(), 7) + _USUAL_COUNT for some in residuals)
     return np.where(problem.measured, np.sqrt(square / redundancy)[groups], 1.0)
 
 
-def _drift_factors(problem: BundleProblem, residuals: Floats, variances: Floats) -> Floats:
+def _own_factors(problem: BundleProblem, state: AdjustmentState, variances: Floats) -> Floats:
+    """As `_noise_factors`, from the variances (n, 6) that the independent errors still have; for a released name."""
+    return _noise_factors(problem, state, _Residuals(problem.own_errors(state) ** 2, np.maximum(1.0 - variances, 0.0)))
+
+
+def _drift_factors(problem: BundleProblem, steps: _Residuals) -> Floats:
     """(d,) new `drift_factors`, from the steps (k, d) between the knots. A flight is too short to show less drift."""
-    square, redundancy = np.sum(residuals**2, axis=0), np.maximum(np.sum(1.0 - variances, axis=0), 0.0)
+    square, redundancy = np.sum(steps, axis=1)
     same = np.equal.outer(DRIFTS, DRIFTS)
     found = (same @ (square * problem.drift_factors**2) + _USUAL_COUNT) / (same @ redundancy + _USUAL_COUNT)
     return np.sqrt(np.maximum(found, 1.0))
 
 
-def _turn_factor(problem: BundleProblem, residuals: Floats, variances: Floats) -> float:
+def _walk_factors(problem: BundleProblem, steps: _Residuals) -> tuple[Floats, Floats]:
+    """New `walk_factors` and `jump_factors`, from the start of the walk and its steps (n, 3).
+
+    Each step is a variance component of its own, which the usual step holds like `jump_degrees` residuals.
+    """
+    walk = _optional_factors(problem, problem.walk_factors, *(np.sum(steps, axis=1) @ _SAME_WALK))
+    # Logged heights always drift, and a short flight cannot tell that from a tilt.
+    walk[2] = max(walk[2], 1.0)
+    square, redundancy = np.sum(steps, axis=2, keepdims=True)[:, 1:]
+    excess = (square * problem.jump_factors**2 - redundancy) / (redundancy + problem.options.jump_degrees)
+    return walk, np.sqrt(1.0 + np.maximum(excess, 0.0) * (problem.shared.walk.correlation[:, None] > 0.0))
+
+
+def _clock_factor(problem: BundleProblem, constants: _Residuals) -> float:
+    """The new `clock_factor`; at most 1."""
+    if CLOCK not in problem.shared.names:
+        return 1.0
+    square, redundancy = np.array(constants)[:, 0, problem.shared.names.index(CLOCK)]
+    return min(float(_optional_factors(problem, problem.clock_factor, square, redundancy)), 1.0)
+
+
+def _optional_factors(problem: BundleProblem, factors: Floats | float, square: Floats, redundancy: Floats) -> Floats:
+    """New factors for the sigmas of errors that a log may not have. An unknown that only fits noise costs accuracy."""
+    by_chance = problem.options.chance_squares * np.minimum(redundancy, 1.0)
+    ratio = (square + _OPTIONAL_COUNT) / (redundancy + by_chance + _OPTIONAL_COUNT)
+    # Towards zero, Förstner's steps are too short. These are twice as long.
+    return np.maximum(factors * np.minimum(ratio, np.sqrt(ratio)), _LEAST_FACTOR)
+
+
+def _turn_factor(problem: BundleProblem, turns: _Residuals) -> float:
     """The factor for `turn_sigma_rad`. A camera without a gimbal turns ten times as much as one with it."""
-    turning = problem.turn_sigma_rad > 0.0
-    square, redundancy = np.sum(residuals[turning] ** 2), np.sum(np.maximum(1.0 - variances[turning], 0.0))
-    return float(np.sqrt((square + _USUAL_COUNT) / (redundancy + _USUAL_COUNT)))
+    square, redundancy = (np.sum(some[problem.turn_sigma_rad > 0.0]) + _USUAL_COUNT for some in turns)
+    return float(np.sqrt(square / redundancy))

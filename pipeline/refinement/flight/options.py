@@ -32,8 +32,12 @@ class AdjustmentOptions:
     takeoff_pause_s: float = rule(120.0, off=np.inf)
     # If a delay explains this share of the variance of the positions' errors, the clock's sigma grows to that delay.
     delay_share: float = rule(0.25, off=np.inf)
-    # A noisy receiver drifts more: by at least this many sigmas of its noise, and by twice that in height.
-    drift_per_noise: float = rule(1.0, off=0.0)
+    # The error of a receiver or a barometer is a random walk from photo to photo, which fades over this time, s.
+    walk_holds_s: float = rule(360.0, off=60.0)
+    # The steps of that walk have heavy tails, so that a jump bends nothing: degrees of freedom of Student's t.
+    jump_degrees: float = rule(3.0, off=np.inf)
+    # A walk or a delay of the clock counts only by what it explains beyond chance: this many squared sigmas.
+    chance_squares: float = rule(4.0, off=0.0)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.
     shutter_turn_share: float = rule(0.2, off=0.0)
 
@@ -52,11 +56,12 @@ class AdjustmentOptions:
     first_noise_share: float = rule(0.5, off=0.0)
     # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
     log_noise: bool = rule(True, off=False)
-    # All photos share this error of the lens model in each part of the image, px at 1600 px. The matches lose
-    # weight until the sigmas of the lens cover it.
-    lens_model_error_px: float = rule(0.16, off=0.0)
-    # The first round divides the weight of the matches by this factor, which is about what real flights end with.
-    first_inflation: float = rule(20.0, off=1.0)
+    # The weight of the matches is divided by at least this factor. Neighbouring matches share errors, and a feature
+    # counts in the tracks of several photos.
+    least_inflation: float = rule(20.0, off=1.0)
+    # Errors that all photos share add up, so that factor is the number of photos, up to this one. The test for an open
+    # focal length always uses it.
+    most_inflation: float = rule(120.0, off=20.0)
     # A logged position or attitude that is off by more sigmas loses its weight.
     wrong_pose_sigmas: float = rule(5.0, off=np.inf)
     # A pair whose median residual has more sigmas is set aside.
@@ -66,13 +71,10 @@ class AdjustmentOptions:
 
     # More photos of a camera determine its lens no better: the errors of a lens model do not average out.
     most_lens_photos: float = rule(50.0, off=np.inf)
-    # The difference to a map whose gimbal may drift by this angle counts as one sigma, deg.
-    other_gimbal_drift_deg: float = rule(3.0, off=0.0)
-    # The difference to a map whose logged heights may drift by this distance counts as one sigma, m.
-    other_height_drift_m: float = rule(3.0, off=0.0)
-    # The difference to a map that blames the photos counts as one sigma: its log drifts only as usual, and its
-    # matches have a tenth of their weight.
-    other_match_weight: bool = rule(True, off=False)
+    # A flight is too short to rule out a slow drift. The stated errors assume at least the usual walk and clock.
+    usual_drift: bool = rule(True, off=False)
+    # The difference to a map whose logged heights may walk by this distance counts as one sigma, m.
+    other_height_drift_m: float = rule(7.0, off=0.0)
     # Each control point is left out in turn. If they are further off than their sigmas allow, all sigmas grow.
     control_check: bool = rule(True, off=False)
 

@@ -9,7 +9,7 @@ from itertools import compress
 import numpy as np
 from numpy.typing import ArrayLike
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, MeasuredPose, split_legs, velocities
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
@@ -26,15 +26,30 @@ _ONE_CAUSE = 0.5**0.5
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
 # How long the errors of a take-off hold: to its end.
 _TAKEOFF_HOLDS_S = 1e5
+# Photos without times count as taken in their order, at this interval. Times that are rounded to seconds may be equal.
+_USUAL_STEP_S, _LEAST_STEP_S = 2.0, 0.02
 _ENU = np.eye(3)
 _LEVEL, _UP = _ENU[:, :2], _ENU[:, 2:]
 
-_WITHIN_A_MINUTE = ("level", "level", "height", "yaw", "tilt", "tilt")
+_WITHIN_A_MINUTE = ("yaw", "tilt", "tilt")
 _WITH_EACH_TAKEOFF = ("horizon", "horizon", "mount", "mount", "mount", "place", "place", "start height")
 DRIFTS = _WITHIN_A_MINUTE + _WITH_EACH_TAKEOFF
 """The errors that change, and are estimated at the knots. Those with the same name are axes of one error."""
 _HOLDS_S = np.where(np.isin(DRIFTS, _WITHIN_A_MINUTE), DRIFT_HOLDS_S, _TAKEOFF_HOLDS_S)
 _NONE = 1e-9
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiverWalk:
+    """The error of the logged positions that wanders from photo to photo (a Gauss-Markov process)."""
+
+    steps: Ints  # (n - 1, 2) frames that follow each other, take-off by take-off
+    correlation: Floats  # (n - 1,) of the errors of both; 0 at a new take-off
+
+    @property
+    def first(self) -> int:
+        """The frame at which the walk starts."""
+        return int(self.steps[0, 0]) if len(self.steps) else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,14 +60,15 @@ class SystematicErrors:
     sigma: Floats  # (c,) of their priors; the means are zero
     jacobian: Floats  # (n, 6, c) their effect on each frame's rotation (rad) and shift (m), ENU
     knot_s: Floats  # (k,) times at which the DRIFTS are estimated, take-off by take-off
-    drift_sigma_m: Floats  # (3,) east, north, up
+    drift_sigma_m: Floats  # (3,) usual size of the `walk`: east, north, up
     knot_index: Ints  # (n,) knot before each frame
     knot_weight: Floats  # (n,) weight of the knot after it
     clock_shift_sigma_m: Floats  # (n, 3) shift by a clock error if the velocity is uncertain
     most_drift_m: Floats | float = 0.0  # (3,) only for a released function
-    further_sigma: Floats = field(default_factory=lambda: np.zeros(0))  # (d - 4,) of the DRIFTS after the yaw
+    further_sigma: Floats = field(default_factory=lambda: np.zeros(0))  # (d - 1,) of the DRIFTS after the yaw
     drift_jacobian: Floats = field(default_factory=lambda: np.zeros((0, 6, 0)))  # (n, 6, d) effect of the DRIFTS
     knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
+    walk: ReceiverWalk = field(default_factory=lambda: ReceiverWalk(np.zeros((0, 2), np.int64), np.zeros(0)))
 
     @property
     def drift_correlation(self) -> Floats:
@@ -86,10 +102,12 @@ def model_systematic_errors(
     time_s: Floats,
     first_m: Floats | None = None,
     options: AdjustmentOptions = DEFAULT_OPTIONS,
+    measured: Bools | bool = True,
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
-    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest.
+    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest. `measured` (n, 6)
+    says which values are measurements. Attitudes that are none share no error of the gimbal.
     """
     centre_m = np.stack([pose.centre for pose in poses])
     velocity, unsteady = velocities(centre_m, time_s)
@@ -99,8 +117,9 @@ def model_systematic_errors(
     takeoff = _number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
 
     # RTK positions are those of the exposures. Their common sigma is zero, and so are all that follow from it.
-    common_m = np.median([pose.common.position_m for pose in poses], axis=0)
-    common_rad = np.median([pose.common.gimbal_rad for pose in poses], axis=0)
+    measured = np.broadcast_to(measured, (len(poses), 6))
+    common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.common.position_m] for at in poses]), measured)
+    common_rad, common_m = common[:3], common[3:]
     most_m = _ONE_CAUSE * np.sqrt(np.mean(common_m[:2] ** 2))
     speed = np.sqrt(np.mean(np.sum(velocity**2, axis=1)))
     clock_s = min(_CLOCK_SIGMA_S, most_m / speed) if speed > 0.0 else 0.0
@@ -127,7 +146,6 @@ def model_systematic_errors(
         _Error(POSITION, offset_m, shifts=_ENU),
         _Error([BAROMETER], options.barometer_scale * heights_m.any(), shifts=_UP * heights_m[:, None, None]),
     ]
-    receiver = _Error(["level", "level", "height"], drift_m, shifts=_ENU)
     # Only the first poses show how much the compass drifts: see `BundleProblem.yaw_drift_rad`.
     compass = _Error(["yaw"], 0.0, turns=_UP)
     further = [
@@ -138,7 +156,11 @@ def model_systematic_errors(
     ]
 
     names, sigma, effect = _stack(constants, len(poses))
-    used = sigma > _NONE
+    drift_effect = _stack([compass, *further], len(poses))[2]
+    if not measured[:, :3].all():
+        kept = gimbal * measured[:, None, :3] @ np.linalg.pinv(gimbal)
+        effect[:, :3], drift_effect[:, :3] = kept @ effect[:, :3], kept @ drift_effect[:, :3]
+    used = (sigma > _NONE) & (np.abs(effect).max(axis=(0, 1)) > _NONE)
     knot_s, knot_takeoff, knot_index, knot_weight = _place_knots(time_s, takeoff)
     return SystematicErrors(
         names=tuple(compress(names, used)),
@@ -148,12 +170,25 @@ def model_systematic_errors(
         drift_sigma_m=drift_m,
         most_drift_m=DRIFT_SHARE * common_m,
         further_sigma=_stack(further, len(poses))[1],
-        drift_jacobian=_stack([receiver, compass, *further], len(poses))[2],
+        drift_jacobian=drift_effect,
         knot_s=knot_s,
         knot_takeoff=knot_takeoff,
         knot_index=knot_index,
         knot_weight=knot_weight,
+        walk=_model_walk(time_s, takeoff, options.walk_holds_s),
     )
+
+
+def _median_of_measured(values: Floats, measured: Bools) -> Floats:
+    """(6,) medians of the values (n, 6) that are measured; of all, where none is."""
+    return np.nanmedian(np.where(measured | ~measured.any(axis=0), values, np.nan), axis=0)
+
+
+def _model_walk(time_s: Floats, takeoff: Ints, holds_s: float) -> ReceiverWalk:
+    order = np.lexsort((time_s, takeoff))
+    apart_s = np.maximum(np.nan_to_num(np.diff(time_s[order]), nan=_USUAL_STEP_S), _LEAST_STEP_S)
+    correlation = np.exp(-apart_s / holds_s) * (np.diff(takeoff[order]) == 0)
+    return ReceiverWalk(np.column_stack([order[:-1], order[1:]]), correlation)
 
 
 def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None, least_climb_m: float) -> Floats:

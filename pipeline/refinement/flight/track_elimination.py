@@ -14,14 +14,13 @@ from pipeline.geometry.arrays import Floats, Ints, Singles, plain
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import CameraPose
 from pipeline.refinement.feature_tracks import FeatureTracks, TrackShard, load_stored
-from pipeline.refinement.flight.lens_calibration import N_CELLS, LensCalibration
+from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 from pipeline.refinement.track_kernels import (
     FramePoses,
     SightLines,
     TrackRays,
     eliminate_depths,
-    offset_gradients,
     triangulate_inverse_depths,
 )
 
@@ -130,22 +129,6 @@ class TrackEliminator:
             # An observation without a ray has no weight.
             rays.src_xy[wrong[one.frame_index]] = np.nan
             yield rays
-
-    def offset_effects(self, job: tuple[TrackShard, TrackState | Path, Sequence[Floats]]) -> Floats:
-        """(cells, 2, u) change of the u lens parameters if all positions in a cell of the image are off by 1 px.
-
-        `job` has the covariances (u, p) of the lens parameters with the unknowns of each ref frame's tracks.
-        """
-        tracks, state, gains = job[0].load(), load_stored(job[1]), job[2]
-        out = np.zeros((N_CELLS, 2, len(self.lenses.unknown)))
-        linearised = self._linearise(tracks, state.residuals)
-        for one, rays, depth, gain in zip(tracks, linearised, state.depths, gains, strict=True):
-            at, cells = self._poses(one.frames), np.zeros(len(depth), np.int64)
-            _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, self.scale, cells, 1)
-            cells = self.lenses.image_cells(one.src_frames, one.src_px)
-            root = one.sqrt_information
-            out += offset_gradients(rays, at, depth, self.scale, cross, of_depth, root, cells, N_CELLS) @ gain.T
-        return out
 
     def _poses(self, frames: Ints) -> FramePoses:
         return FramePoses(self.placed.rotation[frames], self.placed.centre[frames])

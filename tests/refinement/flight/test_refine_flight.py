@@ -534,7 +534,7 @@ def test_positions_by_rtk_have_no_clock_and_no_lever_arm() -> None:
     assert shared.names == ()
 
 
-def test_without_times_there_is_no_clock_and_one_bias() -> None:
+def test_without_times_there_is_no_clock_and_one_drift_of_the_gimbal() -> None:
     poses = list(logged(straight(4), Errors.none(4)).values())
     shared = model_systematic_errors(poses, np.full(4, np.nan))
     assert "clock_s" not in shared.names
@@ -572,7 +572,9 @@ def oracle(log: Flight, sets: Sequence[FeatureTracks]) -> tuple[Floats, Floats]:
     poses = list(log.logged_poses.values())
     shared = model_systematic_errors(poses, np.array(list(log.time_s.values())))
     n, c = len(poses), len(shared.sigma)
-    assert not shared.knot_weight.any(), "all frames at the first knot: one bias"
+    # Photos without times count as two seconds apart.
+    apart_s = 2.0 * np.abs(np.subtract.outer(np.arange(n), np.arange(n)))
+    walk_root = np.linalg.cholesky(np.exp(-apart_s / DEFAULT_OPTIONS.walk_holds_s))
     own = [frame_covariance(pose) - common_covariance(pose, pose) for pose in poses]
     white = [np.linalg.inv(np.linalg.cholesky(one)) for one in own]
     start = [
@@ -586,20 +588,21 @@ def oracle(log: Flight, sets: Sequence[FeatureTracks]) -> tuple[Floats, Floats]:
     sizes = np.cumsum([0, *map(len, start)])
 
     def rows(x: Floats) -> Floats:
-        change, constant, bias = x[: 6 * n].reshape(n, 6), x[6 * n : 6 * n + c], x[6 * n + c : 6 * n + c + 3]
+        change, constant, steps = x[: 6 * n].reshape(n, 6), x[6 * n : 6 * n + c], x[6 * n + c : 9 * n + c]
+        walk = walk_root @ steps.reshape(n, 3) * shared.drift_sigma_m
         placed = [CameraPose(pose.rotation, pose.centre).perturb(one) for pose, one in zip(poses, change, strict=True)]
-        out = [constant / shared.sigma, bias / shared.drift_sigma_m]
+        out = [constant / shared.sigma, steps]
         for i in range(n):
-            explained = shared.jacobian[i] @ constant + np.concatenate([np.zeros(3), bias])
+            explained = shared.jacobian[i] @ constant + np.concatenate([np.zeros(3), walk[i]])
             out.append(white[i] @ (change[i] - explained))
-        rho = np.exp(np.clip(x[6 * n + c + 3 :], -14.0, 3.0))
+        rho = np.exp(np.clip(x[9 * n + c :], -14.0, 3.0))
         for i, stars in enumerate(sets):
             r = whitened(stars, [placed[f] for f in stars.frames], rho[sizes[i] : sizes[i + 1]])
             size = np.maximum(np.linalg.norm(r, axis=1), 1e-9)
             out.append((r * (3.0 * np.sqrt(np.log1p(size**2 / 9.0)) / size)[:, None]).ravel())
         return np.concatenate(out)
 
-    x0 = np.concatenate([np.zeros(6 * n + c + 3), np.log(np.concatenate(start))])
+    x0 = np.concatenate([np.zeros(9 * n + c), np.log(np.concatenate(start))])
     found = least_squares(rows, x0, x_scale="jac", xtol=1e-12, ftol=1e-12, gtol=1e-12, max_nfev=60).x
     return found[: 6 * n].reshape(n, 6), found[6 * n : 6 * n + c]
 
@@ -1014,9 +1017,11 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
     refined = vertical_flight()
     assert refined.converged
     camera = refined.cameras["0_00"]
-    assert np.abs(lens_change(camera, RIGHT))[1] < 0.6 * np.abs(lens_change(GIVEN, RIGHT))[1]
     sigmas = np.sqrt(np.diag(refined.lens_errors["0_00"].covariance))
     assert np.all(np.abs(lens_change(camera, RIGHT)) <= 2.0 * sigmas)
+    # With a residual distortion, this flight leaves fy / fx at its prior sigma.
+    camera = vertical_flight(options=AdjustmentOptions(residual_distortion=0.0)).cameras["0_00"]
+    assert np.abs(lens_change(camera, RIGHT))[1] < 0.2 * np.abs(lens_change(GIVEN, RIGHT))[1]
 
 
 @pytest.mark.slow

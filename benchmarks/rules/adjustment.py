@@ -16,6 +16,7 @@ from benchmarks.flights.flight_data import CACHE, write_camera
 from benchmarks.flights.hidden_truth import PLAN, Case, judge, list_arguments, list_cases, list_photos, write_photos
 from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
+from benchmarks.simulated.gnss_draws import measure_draws
 from benchmarks.support.map_scores import stage_facts
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from tests.support.scenes import refinement_scenes as scenes
@@ -136,6 +137,11 @@ def _measure_wrong_pair(seed: str, options: AdjustmentOptions, _: Path) -> Figur
     return {"share set aside": wrong.pair_id in scenes.refined_flight(log, matches, options).wrong_pairs}
 
 
+def _measure_receiver(receiver: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    """Ten draws of the positions of rendered photos."""
+    return measure_draws("two legs", receiver, 10, folder.parents[1] / "two-legs", options)
+
+
 def _summarize(figures: Sequence[Figures]) -> Figures:
     """Errors differ a hundredfold between the cases, so their mean is the geometric one."""
     rows = pd.DataFrame([row for row in figures if row], columns=_COLUMNS)
@@ -168,7 +174,8 @@ def _choose(*flights: str, damage: str | None = None) -> Trial:
 # Rules were deleted by the cases with even numbers. The table quotes the others.
 _HALF = "half of the cases"
 _ALL = "all cases of `bench-truth`"
-_ERROR, _STATED = ("error m", "cases over twice"), ("error / stated", "cases over twice")
+_OTHER_HALF = "the other half of the cases"
+_ERROR, _SCALE = ("error m", "cases over twice"), ("scale / plain", "depth %")
 _TRIALS = {
     _HALF: _choose(),
     "`seneca`, `lewis`": _choose("seneca", "lewis"),
@@ -182,7 +189,10 @@ _TRIALS = {
     "one strip with a drifting barometer": Trial(["h20t-barometer"], _measure, _summarize),
     "a drifting compass": Trial(["h20t-compass", "chia-compass"], _measure, _summarize),
     "heights with a noise of 1 m": Trial(["h20t-gusts", "weedon-gusts"], _measure, _summarize),
-    "its failing cases": Trial(["seneca-0", "chia-0", "chia-5"], _measure, _summarize),
+    "`swindale` without control": Trial(["swindale-no-control"], _measure, _summarize),
+    "a receiver that walks": Trial(["walks"], _measure_receiver),
+    "a receiver that jumps": Trial(["jumps"], _measure_receiver),
+    "a receiver that is only noisy": Trial(["only noisy"], _measure_receiver),
     "wrong poses": Trial(["h20t-outliers", "chia-outliers"], _measure, _summarize),
     "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
     "all of `river`": Trial(["river"], _measure_flight),
@@ -201,21 +211,23 @@ SUITE = Suite(
         "least_climb_m": Evidence("not recorded", {"heights with a noise of 1 m": ["shift m"]}),
         "takeoff_pause_s": Evidence("the time to change a battery", {"two drones": _ERROR}),
         "delay_share": Evidence("not recorded", {"`weedon`": ["error m"]}),
-        "drift_per_noise": Evidence("nine real flights", {_HALF: _ERROR}),
+        "height_holds_s": Evidence("the whole flights of `bench-truth`", {"`swindale` without control": ["error m"]}),
+        "jump_degrees": Evidence("rendered photos", {"a receiver that jumps": _SCALE}),
+        "chance_squares": Evidence("rendered photos", {"a receiver that is only noisy": _SCALE}),
         "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),
         "residual_distortion": Evidence("not recorded", {_HALF: _ERROR}),
         "open_focal_share": Evidence(_ALL, {_HALF: ["focal length %", "error m"]}),
         "wrong_lens_sigmas": Evidence("not recorded", {"a focal length 8 % off": ["focal length %"]}),
         "first_noise_share": Evidence("not recorded", {"both halves of `swindale`": ["error m", "turn deg"]}),
         "log_noise": Evidence("no limit", {_HALF: _ERROR}),
-        "lens_model_error_px": Evidence("not recorded", {_HALF: _ERROR}),
-        "first_inflation": Evidence("not recorded", {"`h20t`": ["error m", "not converged", "CPU s"]}),
+        "least_inflation": Evidence(_OTHER_HALF, {"`h20t`": ["error m", "not converged", "CPU s"]}),
+        "most_inflation": Evidence(_OTHER_HALF, {"`swindale` without control": ["error m"]}),
         "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m"]}),
         "wrong_pair_sigmas": Evidence("not recorded", {"a generated pair that only fits itself": ["share set aside"]}),
         "most_lens_photos": Evidence("not recorded", {"all of `sheffield`": ["residual px", "stated m"]}),
-        "other_gimbal_drift_deg": Evidence(_ALL, {"its failing cases": ["largest error / stated", "cases over twice"]}),
+        "usual_drift": Evidence("no limit", {"a receiver that walks": ["within two sigma %"]}),
         "other_height_drift_m": Evidence(_ALL, {"one strip with a drifting barometer": ["error / stated"]}),
-        "other_match_weight": Evidence(_ALL, {_HALF: _STATED}),
+        "other_match_weight": Evidence(_ALL, {"`chia`": ["largest error / stated", "cases over twice"]}),
         "control_check": Evidence("no limit", {"control points 15 cm off": ["error / sigma"]}),
     },
 )

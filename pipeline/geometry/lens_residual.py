@@ -12,28 +12,20 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats
 
-RESIDUAL_TERMS = 9
-# An adjustment also estimates the seven cubic terms that these lack. They are too small to matter for a depth, so no
-# camera keeps them. But they add up along a strip, and would bend it.
-ADJUSTED_TERMS = 16
-_GRID, _POWERS = 32, 19
+RESIDUAL_TERMS = 16
+_GRID = 32
 
 
 def residual_terms(pixels: Floats, width: int, height: int) -> Floats:
-    """Shifts (..., 2, 9) of pixels (..., 2) by each term, px; their root mean square is half the image's diagonal."""
-    return adjusted_terms(pixels, width, height)[..., :RESIDUAL_TERMS]
-
-
-def adjusted_terms(pixels: Floats, width: int, height: int) -> Floats:
-    """As `residual_terms`, followed by the terms that only an adjustment has: (..., 2, 16)."""
-    powers = _powers(pixels, width, height, cubes=True)
-    return (powers @ _weights(width, height).reshape(powers.shape[-1], -1)).reshape(*pixels.shape, ADJUSTED_TERMS)
+    """Shifts (..., 2, 16) of pixels (..., 2) by each term, px; their root mean square is half the diagonal."""
+    powers = _powers(pixels, width, height)
+    return (powers @ _weights(width, height).reshape(powers.shape[-1], -1)).reshape(*pixels.shape, RESIDUAL_TERMS)
 
 
 @lru_cache(maxsize=32)
 def residual_polynomial(width: int, height: int, coefficients: tuple[float, ...]) -> Floats:
-    """(19, 2) factors of `_powers` in the shifts; empty without coefficients."""
-    return _weights(width, height)[:_POWERS, :, :RESIDUAL_TERMS] @ coefficients if coefficients else np.zeros((0, 2))
+    """(21, 2) factors of `_powers` in the shifts; empty without coefficients. Older runs have only the first nine."""
+    return _weights(width, height)[:, :, : len(coefficients)] @ coefficients if coefficients else np.zeros((0, 2))
 
 
 def _centred(pixels: Floats, width: int, height: int) -> Floats:
@@ -43,17 +35,16 @@ def _centred(pixels: Floats, width: int, height: int) -> Floats:
     return np.array(found) * (2.0 / np.hypot(width, height))
 
 
-def _powers(pixels: Floats, width: int, height: int, *, cubes: bool = False) -> Floats:
-    """(..., 19) the polynomials of which a camera's terms consist; with `cubes`, those of x and y follow."""
+def _powers(pixels: Floats, width: int, height: int) -> Floats:
+    """(..., 21) the polynomials of which all terms consist."""
     x, y = _centred(pixels, width, height)
-    out = np.empty((_POWERS + 2 * cubes, *x.shape))
+    out = np.empty((21, *x.shape))
     out[:4] = np.ones_like(x), x * x, x * y, y * y
     square = out[1] + out[3]
     out[4:7], out[7], out[8] = out[1:4] * square, x, y
-    for k in range(9, _POWERS, 2):
+    for k in range(9, 19, 2):
         out[k : k + 2] = out[k - 2 : k] * square
-    if cubes:
-        out[_POWERS:] = out[1] * x, out[3] * y
+    out[19:] = out[1] * x, out[3] * y
     return np.moveaxis(out, 0, -1)
 
 
@@ -82,9 +73,10 @@ def _weights(width: int, height: int) -> Floats:
     radial = [(x * r2**k, y * r2**k) for k in range(1, 6)]
     shear = [(y, x), (x * x, zero), (zero, y * y)]
     decentring = [(r2 * r2, zero), (zero, r2 * r2), (x * x * r2, x * y * r2), (x * y * r2, y * y * r2)]
+    # With these, every cubic shift has its terms. They add up along a strip, and would bend it.
     cubic = [(x * r2, zero), (y * r2, zero), (zero, x * r2), (x**3, zero), (y**3, zero), (zero, x**3), (zero, y**3)]
     fields = np.array([*usual, *radial, *shear, *decentring, *cubic]).T
     basis, upper = np.linalg.qr(fields.reshape(2 * len(x), -1))
-    terms = (basis * np.sign(np.diag(upper)))[:, -ADJUSTED_TERMS:] * _GRID * 0.5 * np.hypot(width, height)
-    found = np.linalg.lstsq(_powers(pixels, width, height, cubes=True), terms.reshape(len(x), -1), rcond=None)[0]
-    return np.asarray(found).reshape(-1, 2, ADJUSTED_TERMS)
+    terms = (basis * np.sign(np.diag(upper)))[:, -RESIDUAL_TERMS:] * _GRID * 0.5 * np.hypot(width, height)
+    found = np.linalg.lstsq(_powers(pixels, width, height), terms.reshape(len(x), -1), rcond=None)[0]
+    return np.asarray(found).reshape(-1, 2, RESIDUAL_TERMS)

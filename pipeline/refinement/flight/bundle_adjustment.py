@@ -176,8 +176,10 @@ def _weigh_priors(
     problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem
 ) -> tuple[BundleProblem, float]:
     """Log and lenses get the sigmas that their residuals show; also returns the last change, as a logarithm."""
-    lenses, options, change = problem.lenses, problem.options, 0.0
+    lenses, options, drift_factors, change = problem.lenses, problem.options, problem.drift_factors, 0.0
     for _ in range(_NOISE_STEPS):
+        # The drifts of the gimbal grow only once in a round. Any faster, they would follow wrong control points.
+        problem = replace(problem, drift_factors=drift_factors)
         step, covariances = problem.step_with_covariances(state, of_matches)
         if options.log_noise:
             problem, change = estimate_noise(problem, state, covariances, step)

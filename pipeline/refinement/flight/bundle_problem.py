@@ -12,7 +12,7 @@ from pipeline.engine.work import Map
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
-from pipeline.geometry.lens_residual import ADJUSTED_TERMS
+from pipeline.geometry.lens_residual import RESIDUAL_TERMS
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
@@ -53,7 +53,7 @@ FAR_SIGMAS = DEFAULT_OPTIONS.wrong_pose_sigmas
 # Median length of three independent errors, in sigmas.
 _USUAL_SIGMAS = 1.54
 _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
-_LEAST_DRIFT = np.where(np.isin(DRIFTS, ("place", "start height")), _LEAST_M, _LEAST_RAD)
+_LEAST_DRIFT = np.where(np.isin(DRIFTS, ("height", "place", "start height")), _LEAST_M, _LEAST_RAD)
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
 # A held lens parameter has this share of its sigma in the normal equations.
@@ -106,7 +106,8 @@ class BundleProblem:
     ties: SurfaceTies | None = None  # Points that must lie on a reference surface
     options: AdjustmentOptions = DEFAULT_OPTIONS
     walk_factors: Floats = field(default_factory=lambda: np.ones(3))  # (3,) size of the walk over the usual one
-    jump_factors: Floats | float = 1.0  # (n - 1, 1) by which single steps of the walk are larger
+    jump_factors: Floats | float = 1.0  # (n - 1, 3) by which single steps of the walk are larger
+    jumped_m: Floats | float = 0.0  # (n - 1, 3) sum of the jumps up to each step; the walk fades towards it
     clock_factor: float = 1.0  # Sigma of the clock over the usual one
 
     @classmethod
@@ -171,7 +172,7 @@ class BundleProblem:
 
     def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
         """Problem and state with the residual distortion as further unknowns; `sigma` (c,) is by camera."""
-        added = np.repeat(sigma, ADJUSTED_TERMS)
+        added = np.repeat(sigma, RESIDUAL_TERMS)
         lenses = replace(self.lenses, sigma=np.append(self.lenses.sigma, added))
         return replace(self, lenses=lenses), replace(state, lens=np.append(state.lens, 0.0 * added))
 
@@ -519,7 +520,8 @@ class BundleProblem:
         yield _zero_prior(self.key_of_walk + walk.first, state.walk_m[walk.first], sigma)
         if len(walk.steps):
             keys, values = self.key_of_walk + walk.steps, state.walk_m[walk.steps]
-            yield _step_prior(keys, values, sigma * self.jump_factors, walk.correlation[:, None])
+            values = values - np.broadcast_to(self.jumped_m, (len(keys), 3))[:, None]
+            yield _step_prior(keys, values, sigma * self.jump_factors, walk.correlation)
 
     def _step(
         self, state: AdjustmentState, system: LinearSystem, damping: float, *, carry: bool = False

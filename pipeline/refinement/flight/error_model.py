@@ -16,10 +16,11 @@ from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
+from pipeline.refinement.flight.systematic_errors import DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
-# In another plausible model, no drift is larger than usual by more than this factor. So RTK stays RTK.
-_MOST_DISTRUST = 25.0
+# In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
+_MOST_DISTRUST = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,21 +77,17 @@ def with_possible_drift(problem: BundleProblem) -> BundleProblem:
     """
     if not problem.options.usual_drift:
         return problem
-    return replace(_with_walk(problem, problem.shared.drift_sigma_m), clock_factor=1.0)
-
-
-def _with_walk(problem: BundleProblem, least_m: Floats) -> BundleProblem:
-    """The problem whose walk has at least these sigmas (3,); its jumps keep about their size."""
-    more = np.maximum(least_m / problem.walk_sigmas(), 1.0)
-    jumps = np.maximum(problem.jump_factors / more.min(), 1.0)
-    return replace(problem, walk_factors=problem.walk_factors * more, jump_factors=jumps)
+    more = np.maximum(1.0 / problem.walk_factors, 1.0)
+    # The jumps keep their size.
+    jumps = np.maximum(problem.jump_factors / more, 1.0)
+    return replace(problem, walk_factors=problem.walk_factors * more, jump_factors=jumps, clock_factor=1.0)
 
 
 def find_error_modes(
     problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem, covariances: Covariances
 ) -> ErrorModes:
     """The errors that the normal equations at the minimum leave out."""
-    return _lens_modes(problem, covariances) + _model_difference(problem, state, of_matches)
+    return _lens_modes(problem, covariances) + _model_differences(problem, state, of_matches)
 
 
 def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
@@ -107,16 +104,25 @@ def _lens_modes(problem: BundleProblem, covariances: Covariances) -> ErrorModes:
     return ErrorModes(poses, scale[:, None] * in_sigmas)
 
 
-def _model_difference(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> ErrorModes:
-    """The difference to a map whose logged heights may drift much further; it is one linear step away.
+def _model_differences(problem: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> ErrorModes:
+    """Where plausible models give different maps, that difference is error. Each is one linear step away.
 
-    If heights and gimbal disagree along a strip, nothing tells which of them is right.
+    If photos and log disagree along a strip, nothing tells which is right. One model blames the logged heights, the
+    other the photos.
     """
-    height_m = min(problem.options.other_height_drift_m, _MOST_DISTRUST * problem.shared.drift_sigma_m[2])
-    other = _with_walk(with_possible_drift(problem), np.array([0.0, 0.0, height_m]))
-    own, found = (model.linear_step(state, of_matches) for model in (problem, other))
-    poses = np.stack([found[frame] - own[frame] for frame in range(problem.n_frames)])
-    return ErrorModes(poses[..., None], (found[problem.key_of_lens] - own[problem.key_of_lens])[:, None])
+
+    def step(model: BundleProblem) -> ErrorModes:
+        found = model.linear_step(state, of_matches)
+        poses = np.stack([found[frame] for frame in range(problem.n_frames)])
+        return ErrorModes(poses[..., None], found[problem.key_of_lens][:, None])
+
+    options, own = problem.options, step(problem)
+    height_m = min(options.other_height_drift_m, _MOST_DISTRUST * problem.shared.drift_sigma_m[2])
+    factors = np.maximum(height_m * np.isin(DRIFTS, "height") / problem.drift_sigmas(), 1.0)
+    others = step(replace(problem, drift_factors=problem.drift_factors * factors))
+    if options.other_match_weight:
+        others += step(replace(problem, inflation=problem.inflation * _MOST_DISTRUST))
+    return ErrorModes(others.poses - own.poses, others.lens - own.lens)
 
 
 def scale_mode(problem: BundleProblem, state: AdjustmentState, sigma: float) -> ErrorModes:

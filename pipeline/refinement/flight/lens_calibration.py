@@ -20,7 +20,7 @@ from pipeline.geometry.cameras import (
     ray_derivatives,
 )
 from pipeline.geometry.lens_kernels import fill_turned
-from pipeline.geometry.lens_residual import ADJUSTED_TERMS, RESIDUAL_TERMS, adjusted_terms
+from pipeline.geometry.lens_residual import RESIDUAL_TERMS, residual_terms
 from pipeline.refinement.feature_tracks import FeatureTracks
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
@@ -86,13 +86,13 @@ class LensCalibration:
 
     def residual_places(self, camera: int) -> Ints:
         """Indices of the parameters of a camera's residual distortion."""
-        return self.n_usual + ADJUSTED_TERMS * camera + np.arange(ADJUSTED_TERMS)
+        return self.n_usual + RESIDUAL_TERMS * camera + np.arange(RESIDUAL_TERMS)
 
     def adjusted_cameras(self, change: Floats) -> tuple[Camera, ...]:
         """The cameras after changes of all parameters."""
         each = zip(self.cameras, change[: self.n_usual].reshape(-1, _SIZE), strict=True)
         cameras = [adjust_camera(camera, of_one) for camera, of_one in each]
-        for k, terms in enumerate(change[self.n_usual :].reshape(-1, ADJUSTED_TERMS)[:, :RESIDUAL_TERMS].tolist()):
+        for k, terms in enumerate(change[self.n_usual :].reshape(-1, RESIDUAL_TERMS).tolist()):
             cameras[k] = replace(cameras[k], residual_distortion=tuple(terms) if any(terms) else ())
         return tuple(cameras)
 
@@ -154,17 +154,11 @@ class LensCalibration:
     def _rays_of_camera(
         self, k: int, camera: Camera, frames: Ints, pixels: Floats, change: Floats, turned: Floats | None
     ) -> LensRays:
-        residual, unknown = self.residual_places(k), self.unknown
-        terms, shift_px = None, np.zeros(2)
-        if residual[0] in unknown:
-            terms, further = adjusted_terms(pixels, camera.width, camera.height), change[residual]
-            further[:RESIDUAL_TERMS] = 0.0
-            shift_px = (terms.reshape(-1, ADJUSTED_TERMS) @ further).reshape(-1, 2)
-        rays, rate, shares = camera.rays(pixels + shift_px), self.turn_rad_s.take(frames, 0), camera.row_shares(pixels)
+        rays, rate, shares = camera.rays(pixels), self.turn_rad_s.take(frames, 0), camera.row_shares(pixels)
         turn = camera.readout_s * rate + (0.0 if turned is None else turned.take(frames, 0))
         xy, by_readout = np.empty((2, len(rays), 2))
         fill_turned(rays, shares, turn, rate, xy, by_readout)
-        by_own, places = ray_derivatives(camera, rays), _SIZE * k + np.arange(_SIZE)
+        by_own, unknown, places = ray_derivatives(camera, rays), self.unknown, _SIZE * k + np.arange(_SIZE)
         # A product with ones and zeros is faster than indexing.
         chosen = (places[:, None] == unknown).astype(np.float64)
         # The changes are shares of the given focal lengths, not of the current ones.
@@ -172,10 +166,10 @@ class LensCalibration:
         by_lens = (by_own.reshape(-1, READOUT) @ chosen[:READOUT]).reshape(len(rays), 2, len(unknown))
         for place in np.flatnonzero(chosen[READOUT]):
             by_lens[:, :, place] = by_readout
-        if terms is not None:
+        for place in np.flatnonzero(unknown == self.residual_places(k)[0]):
             # Shifting a pixel is the opposite of shifting the principal point.
-            first = np.searchsorted(unknown, residual[0])
-            by_lens[:, :, first : first + ADJUSTED_TERMS] = multiply(-by_own[:, :, 2:4], terms)
+            terms = residual_terms(pixels, camera.width, camera.height)
+            by_lens[:, :, place : place + RESIDUAL_TERMS] = multiply(-by_own[:, :, 2:4], terms)
         moved = self.velocity_m_s.take(frames, 0) * shares[:, None]
         by_readouts = moved[:, :, None] * chosen[READOUT, self._readouts()]
         return LensRays(xy, moved * camera.readout_s, camera.pixel_jacobian(rays), by_lens, by_readouts, shares)

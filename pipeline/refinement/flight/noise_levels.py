@@ -23,6 +23,8 @@ _USUAL_COUNT = 2.0
 _OPTIONAL_COUNT = 0.5
 # These keep this share of their usual sigma, so that they can grow again.
 _LEAST_FACTOR = 0.02
+# With more photos, a walk or a clock whose sigma still falls hardly moves the map, and is not worth a further round.
+_SMALL_FLIGHT = 200
 _SAME_WALK = np.array([[1.0, 1.0, 0.0], [1.0, 1.0, 0.0], [0.0, 0.0, 1.0]])
 
 
@@ -49,7 +51,8 @@ def estimate_noise(
     sigma, shift_m = problem.own_sigma * own, problem.shared.clock_shift_sigma_m * own[:, 3:]
     later = clock / problem.clock_factor
     sigma[:, 3:] = np.sqrt(sigma[:, 3:] ** 2 + (later**2 - 1.0) * shift_m**2)
-    changes = own, drift / problem.drift_factors, walk / problem.walk_factors, later, turn
+    optional = np.maximum([*(walk / problem.walk_factors), later], problem.n_frames > _SMALL_FLIGHT)
+    changes = own, drift / problem.drift_factors, optional, turn
     found = replace(
         problem,
         own_sigma=sigma,
@@ -58,6 +61,7 @@ def estimate_noise(
         drift_factors=drift,
         walk_factors=walk,
         jump_factors=jumps,
+        jumped_m=_sum_jumps(problem, state, step, jumps),
         clock_factor=clock,
     )
     return found, max(float(np.abs(np.log(some)).max()) for some in changes)
@@ -121,9 +125,23 @@ def _walk_factors(problem: BundleProblem, steps: _Residuals) -> tuple[Floats, Fl
     walk = _optional_factors(problem, problem.walk_factors, *(np.sum(steps, axis=1) @ _SAME_WALK))
     # Logged heights always drift, and a short flight cannot tell that from a tilt.
     walk[2] = max(walk[2], 1.0)
-    square, redundancy = np.sum(steps, axis=2, keepdims=True)[:, 1:]
-    excess = (square * problem.jump_factors**2 - redundancy) / (redundancy + problem.options.jump_degrees)
-    return walk, np.sqrt(1.0 + np.maximum(excess, 0.0) * (problem.shared.walk.correlation[:, None] > 0.0))
+    square, redundancy = (steps.square[1:] * problem.jump_factors**2).sum(axis=1), steps.redundancy[1:].sum(axis=1)
+    is_step = problem.shared.walk.correlation.any(axis=1)
+    excess = is_step * np.maximum(square - redundancy, 0.0) / (redundancy + problem.options.jump_degrees)
+    # A clear jump keeps its size in metres when the walk changes.
+    kept = (problem.walk_factors / walk) ** (2.0 * excess / (1.0 + excess))[:, None]
+    return walk, np.sqrt(1.0 + excess[:, None] * kept)
+
+
+def _sum_jumps(
+    problem: BundleProblem, state: AdjustmentState, step: Mapping[int, Floats] | None, jump_factors: Floats
+) -> Floats:
+    """New `jumped_m`: of each step, the part that the usual walk does not explain. Each take-off starts at zero."""
+    walk, keys = problem.shared.walk, range(problem.key_of_walk, problem.key_of_constant)
+    walk_m = state.walk_m + (np.array([step[key] for key in keys]) if step else 0.0)
+    jumps_m = np.diff(walk_m[walk.steps], axis=1)[:, 0] * (1.0 - jump_factors**-2.0)
+    takeoffs = np.split(jumps_m, np.flatnonzero(~walk.correlation.any(axis=1)))
+    return np.vstack([np.cumsum(some, axis=0) for some in takeoffs])
 
 
 def _clock_factor(problem: BundleProblem, constants: _Residuals) -> float:

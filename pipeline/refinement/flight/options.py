@@ -32,8 +32,8 @@ class AdjustmentOptions:
     takeoff_pause_s: float = rule(120.0, off=np.inf)
     # If a delay explains this share of the variance of the positions' errors, the clock's sigma grows to that delay.
     delay_share: float = rule(0.25, off=np.inf)
-    # The error of a receiver or a barometer is a random walk from photo to photo, which fades over this time, s.
-    walk_holds_s: float = rule(360.0, off=60.0)
+    # The error of the positions walks from photo to photo. It fades within a minute, but in height over this time, s.
+    height_holds_s: float = rule(360.0, off=60.0)
     # The steps of that walk have heavy tails, so that a jump bends nothing: degrees of freedom of Student's t.
     jump_degrees: float = rule(3.0, off=np.inf)
     # A walk or a delay of the clock counts only by what it explains beyond chance: this many squared sigmas.
@@ -73,8 +73,10 @@ class AdjustmentOptions:
     most_lens_photos: float = rule(50.0, off=np.inf)
     # A flight is too short to rule out a slow drift. The stated errors assume at least the usual walk and clock.
     usual_drift: bool = rule(True, off=False)
-    # The difference to a map whose logged heights may walk by this distance counts as one sigma, m.
-    other_height_drift_m: float = rule(7.0, off=0.0)
+    # The difference to a map whose logged heights may drift by this distance counts as one sigma, m.
+    other_height_drift_m: float = rule(3.0, off=0.0)
+    # The difference to a map that blames the photos counts as one sigma: its matches have a tenth of their weight.
+    other_match_weight: bool = rule(True, off=False)
     # Each control point is left out in turn. If they are further off than their sigmas allow, all sigmas grow.
     control_check: bool = rule(True, off=False)
 

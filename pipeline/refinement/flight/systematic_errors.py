@@ -31,7 +31,7 @@ _USUAL_STEP_S, _LEAST_STEP_S = 2.0, 0.02
 _ENU = np.eye(3)
 _LEVEL, _UP = _ENU[:, :2], _ENU[:, 2:]
 
-_WITHIN_A_MINUTE = ("yaw", "tilt", "tilt")
+_WITHIN_A_MINUTE = ("yaw", "height", "tilt", "tilt")
 _WITH_EACH_TAKEOFF = ("horizon", "horizon", "mount", "mount", "mount", "place", "place", "start height")
 DRIFTS = _WITHIN_A_MINUTE + _WITH_EACH_TAKEOFF
 """The errors that change, and are estimated at the knots. Those with the same name are axes of one error."""
@@ -44,7 +44,7 @@ class ReceiverWalk:
     """The error of the logged positions that wanders from photo to photo (a Gauss-Markov process)."""
 
     steps: Ints  # (n - 1, 2) frames that follow each other, take-off by take-off
-    correlation: Floats  # (n - 1,) of the errors of both; 0 at a new take-off
+    correlation: Floats  # (n - 1, 3) of the errors of both; 0 at a new take-off
 
     @property
     def first(self) -> int:
@@ -68,7 +68,7 @@ class SystematicErrors:
     further_sigma: Floats = field(default_factory=lambda: np.zeros(0))  # (d - 1,) of the DRIFTS after the yaw
     drift_jacobian: Floats = field(default_factory=lambda: np.zeros((0, 6, 0)))  # (n, 6, d) effect of the DRIFTS
     knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
-    walk: ReceiverWalk = field(default_factory=lambda: ReceiverWalk(np.zeros((0, 2), np.int64), np.zeros(0)))
+    walk: ReceiverWalk = field(default_factory=lambda: ReceiverWalk(np.zeros((0, 2), np.int64), np.zeros((0, 3))))
 
     @property
     def drift_correlation(self) -> Floats:
@@ -106,11 +106,12 @@ def model_systematic_errors(
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
-    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest. `measured` (n, 6)
-    says which values are measurements. Attitudes that are none share no error of the gimbal.
+    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest.
+    `measured` (n, 6) says which values are measurements. Other attitudes share no error of the gimbal.
     """
     centre_m = np.stack([pose.centre for pose in poses])
-    velocity, unsteady = velocities(centre_m, time_s)
+    # In velocities from the log, its own noise and jumps would look like a delay of the clock.
+    velocity, unsteady = velocities(centre_m if first_m is None else first_m, time_s)
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
     heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
@@ -149,6 +150,8 @@ def model_systematic_errors(
     # Only the first poses show how much the compass drifts: see `BundleProblem.yaw_drift_rad`.
     compass = _Error(["yaw"], 0.0, turns=_UP)
     further = [
+        # A smooth drift beside the walk; only another plausible model has it: see `error_model`.
+        _Error(["height"], 0.0, shifts=_UP),
         _Error(["tilt"] * 2, tilt_rad, turns=gimbal[:, :, 1:]),
         _Error(["horizon"] * 2, horizon_rad, turns=_LEVEL),
         _Error(["mount"] * 3, of_takeoff * common_rad, turns=gimbal),
@@ -175,7 +178,7 @@ def model_systematic_errors(
         knot_takeoff=knot_takeoff,
         knot_index=knot_index,
         knot_weight=knot_weight,
-        walk=_model_walk(time_s, takeoff, options.walk_holds_s),
+        walk=_model_walk(time_s, takeoff, np.array([DRIFT_HOLDS_S, DRIFT_HOLDS_S, options.height_holds_s])),
     )
 
 
@@ -184,10 +187,10 @@ def _median_of_measured(values: Floats, measured: Bools) -> Floats:
     return np.nanmedian(np.where(measured | ~measured.any(axis=0), values, np.nan), axis=0)
 
 
-def _model_walk(time_s: Floats, takeoff: Ints, holds_s: float) -> ReceiverWalk:
+def _model_walk(time_s: Floats, takeoff: Ints, holds_s: Floats) -> ReceiverWalk:
     order = np.lexsort((time_s, takeoff))
     apart_s = np.maximum(np.nan_to_num(np.diff(time_s[order]), nan=_USUAL_STEP_S), _LEAST_STEP_S)
-    correlation = np.exp(-apart_s / holds_s) * (np.diff(takeoff[order]) == 0)
+    correlation = np.exp(-apart_s[:, None] / holds_s) * (np.diff(takeoff[order]) == 0)[:, None]
     return ReceiverWalk(np.column_stack([order[:-1], order[1:]]), correlation)
 
 

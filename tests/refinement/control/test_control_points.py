@@ -41,6 +41,7 @@ from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight import error_model
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.survey_checks import check_gcps
 from stages.runs.settings import RefineConfig
@@ -463,7 +464,7 @@ class Held:
         return float(np.mean([nees(e, self.found.frames[n].covariance) for e, n in zip(self.off(), self.truth)]))  # noqa: B905
 
 
-def held(seed: int, points: int, common: Floats | None = None, spoil: str = "") -> Held:
+def held(seed: int, points: int, common: Floats | None = None, spoil: str = "", *, drifts: bool = False) -> Held:
     """A redraw of everything: log, matches, survey and pixels; `common` plants what the log gets wrong alike."""
     rng = np.random.default_rng([seed, 7])
     truth = straight(5, seed=seed)
@@ -471,6 +472,10 @@ def held(seed: int, points: int, common: Floats | None = None, spoil: str = "") 
     errors = Errors.drawn(rng, len(truth), OWN, LOOSE)
     if common is not None:
         errors = replace(errors, common=common)
+    if drifts:
+        # The usual walk of a receiver, in steps of two seconds.
+        step_m = 0.3 * np.sqrt(4.0 / np.array([60.0, 60.0, DEFAULT_OPTIONS.height_holds_s]))
+        errors.own[:, 3:] += np.cumsum(np.random.default_rng([seed, 9]).normal(0.0, step_m, (len(truth), 3)), axis=0)
     # The horizon of the gimbal and its drift, which hardly changes in these seconds.
     lean = np.random.default_rng([seed, 8]).normal(0.0, np.sqrt(0.5) * LOOSE.gimbal_rad[1] * (common is None), 2)
     poses = {
@@ -556,7 +561,9 @@ def test_control_points_remove_what_all_frames_get_wrong_alike() -> None:
 
 
 @pytest.mark.slow
-def test_the_more_points_the_less_is_left_open() -> None:
+def test_the_more_points_the_less_is_left_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the other models, whose differences depend on the noise of this draw."""
+    monkeypatch.setattr(error_model, "_MOST_DISTRUST", 1.0)
     sigma = [np.sqrt(np.mean(held(1, points).sigmas()[:, 3:] ** 2)) for points in (0, 1, 2, 5)]
     assert 1.0 < sigma[0] < 2.5
     assert 0.3 < sigma[1] < 0.7 * sigma[0]
@@ -568,7 +575,7 @@ def test_the_more_points_the_less_is_left_open() -> None:
 def test_sigmas_are_honest_over_redraws(monkeypatch: pytest.MonkeyPatch) -> None:
     """These logs follow the model exactly, so no other model is plausible."""
     monkeypatch.setattr(error_model, "_MOST_DISTRUST", 1.0)
-    flights = [held(seed, 2) for seed in range(100, 116)]
+    flights = [held(seed, 2, drifts=True) for seed in range(100, 116)]
     assert 0.65 < np.mean([flight.nees() for flight in flights]) / 6.0 < 1.15
     shifts, sigmas = (np.array(rows)[..., 3:] for rows in zip(*((f.off(), f.sigmas()) for f in flights), strict=True))
     assert 0.75 < np.sqrt(np.mean(shifts**2) / np.mean(sigmas**2)) < 1.2

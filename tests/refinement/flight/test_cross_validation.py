@@ -50,15 +50,15 @@ def test_residual_terms_hold_nothing_that_the_lens_model_can_describe():
     radial = [(x * r2**power, y * r2**power) for power in (1, 2, 3)]
     tangential = [(2.0 * x * y, r2 + 2.0 * y * y), (r2 + 2.0 * x * x, 2.0 * x * y)]
     usual = np.array([(x, zero), (zero, y), (one, zero), (zero, one), *radial, *tangential]).T.reshape(-1, 9)
-    terms = residual_terms(PIXELS, 1600, 1200).reshape(-1, 9)
+    terms = residual_terms(PIXELS, 1600, 1200).reshape(-1, 16)
     explained = usual @ np.linalg.lstsq(usual, terms, rcond=None)[0]
     assert np.all(np.sum(explained**2, axis=0) < 0.02 * np.sum(terms**2, axis=0))
 
 
 def test_residual_distortion_has_an_inverse_and_survives_resizing():
-    camera = replace(TRUE, residual_distortion=(1e-4,) * 9)
+    camera = replace(TRUE, residual_distortion=(1e-4,) * 16)
     rays = camera.rays(PIXELS)
-    assert np.sqrt(np.mean(np.sum((TRUE.project(rays) - PIXELS) ** 2, axis=1))) == pytest.approx(0.3, rel=0.1)
+    assert np.sqrt(np.mean(np.sum((TRUE.project(rays) - PIXELS) ** 2, axis=1))) == pytest.approx(0.4, rel=0.1)
     np.testing.assert_allclose(camera.project(rays), PIXELS, atol=0.02)
     np.testing.assert_allclose(camera.resize(800, 600).rays((PIXELS + 0.5) / 2.0 - 0.5), rays, atol=1e-8)
 

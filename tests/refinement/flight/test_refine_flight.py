@@ -574,7 +574,7 @@ def oracle(log: Flight, sets: Sequence[FeatureTracks]) -> tuple[Floats, Floats]:
     n, c = len(poses), len(shared.sigma)
     # Photos without times count as two seconds apart.
     apart_s = 2.0 * np.abs(np.subtract.outer(np.arange(n), np.arange(n)))
-    walk_root = np.linalg.cholesky(np.exp(-apart_s / DEFAULT_OPTIONS.walk_holds_s))
+    roots = [np.linalg.cholesky(np.exp(-apart_s / holds_s)) for holds_s in (60.0, 60.0, DEFAULT_OPTIONS.height_holds_s)]
     own = [frame_covariance(pose) - common_covariance(pose, pose) for pose in poses]
     white = [np.linalg.inv(np.linalg.cholesky(one)) for one in own]
     start = [
@@ -589,7 +589,7 @@ def oracle(log: Flight, sets: Sequence[FeatureTracks]) -> tuple[Floats, Floats]:
 
     def rows(x: Floats) -> Floats:
         change, constant, steps = x[: 6 * n].reshape(n, 6), x[6 * n : 6 * n + c], x[6 * n + c : 9 * n + c]
-        walk = walk_root @ steps.reshape(n, 3) * shared.drift_sigma_m
+        walk = np.einsum("aij,ja->ia", roots, steps.reshape(n, 3)) * shared.drift_sigma_m
         placed = [CameraPose(pose.rotation, pose.centre).perturb(one) for pose, one in zip(poses, change, strict=True)]
         out = [constant / shared.sigma, steps]
         for i in range(n):
@@ -1027,7 +1027,7 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
 @pytest.mark.slow
 def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain() -> None:
     """No lens model is exact, however many photos there are; but each photo's own matches stay as good as they are."""
-    options = AdjustmentOptions(most_lens_photos=16)
+    options = AdjustmentOptions(most_lens_photos=16, most_inflation=20.0, other_match_weight=False)
     one, many = vertical_flight(1, options), vertical_flight(6, options)
     assert many.scatter == pytest.approx(one.scatter, rel=0.1)
     found = []

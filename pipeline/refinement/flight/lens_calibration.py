@@ -33,8 +33,6 @@ LENS_ERRORS = 6
 _STEP_SIGMAS = 3.0
 # Places of k1, k2, k3, p1 and p2, and the powers of the focal length with which they keep the distortion in pixels.
 _COEFFICIENTS, _POWERS = np.arange(4, READOUT), np.array([2, 4, 6, 1, 1])
-_CELLS = (8, 6)
-N_CELLS = _CELLS[0] * _CELLS[1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +49,7 @@ class LensCalibration:
 
     cameras: tuple[Camera, ...]  # As given
     of_frame: Ints  # (n,) camera index of every frame
-    # (10 c,) of the parameters of all cameras; zero for known ones. Those (9 c,) of the residual distortion may follow.
+    # (10 c,) of the parameters of all cameras; zero for known ones. The residual distortion (16 c,) may follow.
     sigma: Floats
     velocity_m_s: Floats  # (n, 3) of every frame, ENU; a rolling shutter reads each image row at another place
     turn_rad_s: Floats  # (n, 3) logged rotation of every frame's camera, on its own axes
@@ -214,12 +212,6 @@ class LensCalibration:
                 turned is not None,
                 readouts,
             )
-
-    def image_cells(self, frames: Ints, pixels: Floats) -> Ints:
-        """(m,) cell of the image in which each pixel (m, 2) lies."""
-        size = np.array([(camera.width, camera.height) for camera in self.cameras])[self.of_frame[frames]]
-        column, row = np.clip(((pixels + 0.5) / size * _CELLS).astype(np.int64), 0, np.array(_CELLS) - 1).T
-        return column * _CELLS[1] + row
 
     def main_errors(self, covariance: Floats) -> tuple[Floats, Floats]:
         """Summarises the errors of the unknown lens parameters by the six that change rays most.

@@ -141,6 +141,7 @@ bench-accuracy: $(READY)
 	$(BIN)/python -m benchmarks.flights.flight_accuracy "$${OUT:-runs/flights}"
 	! test -d "$${OUT:-runs/flights}/swindale" || $(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
+	$(BIN)/python -m benchmarks.simulated.gnss_draws "$${OUT:-runs/flights}/draws"
 
 # Takes the runs with a log from bench-flights, and makes those that are missing.
 bench-bare: $(READY)

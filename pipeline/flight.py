@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import TypeVar
@@ -26,6 +25,7 @@ from pipeline.geometry.poses import (
 )
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation, rotation_from_quaternion
 from pipeline.images.image_files import ImageFile
+from pipeline.readers.files import numbered
 from schemas import PAIRS, POSE_COVARIANCES, POSES
 
 _POSITION = ("east_m", "north_m", "up_m")
@@ -229,10 +229,8 @@ def frames_of_pairs(pairs: Iterable[FramePair]) -> list[str]:
 def capture_order(frames: pa.Table) -> Ints:
     """The rows of `frames` by time, and else by name; 9 comes before 10."""
     times, names = frames.column("time").cast(pa.int64()).to_pylist(), frames.column("frame_id").to_pylist()
-    padded = [re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name) for name in names]
-    return np.array(
-        sorted(range(len(names)), key=lambda k: (times[k] is None, times[k], padded[k], names[k])), np.int64
-    )
+    keys = [(time is None, time, numbered(name)) for time, name in zip(times, names, strict=True)]
+    return np.array(sorted(range(len(keys)), key=keys.__getitem__), np.int64)
 
 
 def numpy_column(table: pa.Table, name: str) -> AnyArray:

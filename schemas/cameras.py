@@ -52,7 +52,7 @@ REFINED_CAMERAS = TableSchema(
         Column(
             "residual_distortion",
             pa.list_(pa.float64()),
-            "Nine terms for what the lens model leaves, each as its root mean square shift in half image diagonals; "
+            "16 terms for what the lens model leaves, each as its root mean square shift in half image diagonals; "
             "empty or null if the flight shows none.",
             "1",
             nullable=True,

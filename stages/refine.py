@@ -163,7 +163,11 @@ def _adjust_to_survey(
         # The first poses gave only a rough scale.
         scale, sigma = _measure_lengths(survey.lengths, adjust(log)).fit_scale()
         log, survey = scale_flight(log, scale), replace(survey, scale_sigma=sigma)
-    flight = adjust(log, control=survey.control, scale_sigma=survey.scale_sigma, reference=survey.surface)
+    # One control point only shifts such a model.
+    tilt_rad = float(np.radians(placement.tilt_sigma_deg)) if placement and by is PlacedBy.POSITIONS else 0.0
+    flight = adjust(
+        log, control=survey.control, scale_sigma=survey.scale_sigma, tilt_sigma_rad=tilt_rad, reference=survey.surface
+    )
     return replace(survey, log=log), flight
 
 

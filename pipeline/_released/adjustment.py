@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from pipeline._released.lens_offsets import measure_common_inflation
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import (
@@ -17,7 +18,7 @@ from pipeline.refinement.control.gcp_solver import PixelRays
 from pipeline.refinement.feature_tracks import load_stored
 from pipeline.refinement.flight.bundle_problem import _LEAST_DAMPING, ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import _rms
-from pipeline.refinement.flight.error_model import count_surplus, measure_common_inflation
+from pipeline.refinement.flight.error_model import count_surplus
 from pipeline.refinement.flight.noise_levels import _own_factors
 from pipeline.refinement.flight.self_check import Difference, SelfCheck
 from pipeline.refinement.flight.systematic_errors import BAROMETER, POSITION, SystematicErrors

@@ -91,10 +91,7 @@ def _not_refined(facts: RunFacts) -> str | None:
 
 
 def find_loose_placement(facts: RunFacts) -> ModelPlacement | None:
-    """How the map was placed, if neither good positions nor surveyed points hold it.
-
-    The sigmas of its points do not include the errors of its scale and its tilt.
-    """
+    """How the map was placed, if neither good positions nor surveyed points hold it."""
     placement, control = facts.ingest.placement, facts.refine.control_points
     is_held = facts.refine.reference or (control and control.points >= _LEVELLING_POINTS and not control.in_row)
     return None if placement is None or placement.by is PlacedBy.CONTROL_POINTS or is_held else placement
@@ -197,6 +194,9 @@ def _uncertain_focal_length(facts: RunFacts) -> str | None:
 
 def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
     expected, measured, distance_m = facts.fuse.accuracy, facts.score.heights, _distance_m(facts)
+    if not measured and _noisy_positions(facts):
+        # Nearly all of the predicted error is then the tilt of a good shape, which that reason names.
+        return None
     error_m = measured.sigma_m if measured else expected.within_m if expected else 0.0
     found = f"heights {verb} off by more than {100.0 * share:g} % of their distance from the camera"
     return found if distance_m and error_m > share * distance_m else None

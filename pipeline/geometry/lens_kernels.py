@@ -89,7 +89,7 @@ def _undistort(lens: Lens, u: float, v: float) -> tuple[float, float]:
 
 @inlined
 def _residual_shift(lens: Lens, w: Floats, axis: int, u: float, v: float) -> float:
-    """The residual distortion of a pixel along an axis; `w` (19, 2) comes from `residual_polynomial`."""
+    """The residual distortion of a pixel along an axis; `w` (21, 2) comes from `residual_polynomial`."""
     across, down = 0.5 * lens.width, 0.5 * lens.height
     scale = 1.0 / math.sqrt(across * across + down * down)
     x, y = min(max(u + 0.5 - across, -across), across) * scale, min(max(v + 0.5 - down, -down), down) * scale
@@ -98,7 +98,7 @@ def _residual_shift(lens: Lens, w: Floats, axis: int, u: float, v: float) -> flo
         odd = odd * r2 + x * w[17 - 2 * k, axis] + y * w[18 - 2 * k, axis]
     for k in range(2):
         even = even * r2 + x * x * w[4 - 3 * k, axis] + x * y * w[5 - 3 * k, axis] + y * y * w[6 - 3 * k, axis]
-    return w[0, axis] + even + odd
+    return w[0, axis] + even + odd + x * x * x * w[19, axis] + y * y * y * w[20, axis]
 
 
 @inlined

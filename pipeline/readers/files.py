@@ -74,10 +74,15 @@ def source_error(location: str, error: OSError) -> InputError | ResourceError:
     )
 
 
+def numbered(name: str) -> tuple[str, str]:
+    """A key that sorts names by their numbers: 9 comes before 10."""
+    return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name), name
+
+
 def find_images(photos: str | Sequence[str]) -> list[str]:
     """Sorted locations of all images in a path, folder (with subfolders), glob, URL, or list of these."""
     named = as_list(photos)
-    found = sorted({location for name in named for location in find_files(name, IMAGE_SUFFIXES)})
+    found = sorted({location for name in named for location in find_files(name, IMAGE_SUFFIXES)}, key=numbered)
     if not found:
         raise InputError(
             "E-PHOTOS-01", "no photos", where=", ".join(named) or "ingest.photos",

@@ -309,12 +309,20 @@ def reprojection_errors_px(flight: Flight, frames: Sequence[str], places_m: Floa
 
 
 def check_control_points(
-    seen: SurveyedFlight, before_px: Floats, shift_m: Floats, where: str, fewest: int = 0, *, is_held: bool = False
+    seen: SurveyedFlight,
+    before_px: Floats,
+    shift_m: Floats,
+    where: str,
+    fewest: int = 0,
+    *,
+    is_held: bool = False,
+    unheld: SurveyedFlight | None = None,
 ) -> tuple[list[GcpResiduals], list[str]]:
     """The errors at each point, and a warning about mistakes; raises an error if most pixels do not fit.
 
     `before_px` (m,) has the errors before the shift or refinement. At least `fewest` points must fit. If they hold
-    the flight, the sigmas of its poses excuse nothing: wrong points make them large.
+    the flight, the sigmas of its poses excuse nothing: wrong points make them large. They also twist the flight,
+    so the usual mistakes are tried on `unheld`, the flight as logged.
     """
     after, wrong = seen.errors_px(shift_m), seen.find_mistakes(shift_m)
     rows = [np.flatnonzero(seen.point == i) for i in range(len(seen.points))]
@@ -322,10 +330,11 @@ def check_control_points(
         GcpResiduals(point.name, before_px[of], after[of], wrong[of])
         for point, of in zip(seen.points, rows, strict=True)
     ]
-    allowed, plausible = (
-        max(_USUAL_PX, OUTLIER_SIGMAS * float(np.median(seen.expected_px(shift_m, with_poses=with_poses))))
-        for with_poses in (not is_held, True)
-    )
+
+    def limit_px(one: SurveyedFlight, *, with_poses: bool = True) -> float:
+        return max(_USUAL_PX, OUTLIER_SIGMAS * float(np.median(one.expected_px(shift_m, with_poses=with_poses))))
+
+    allowed = limit_px(seen, with_poses=not is_held)
     usual = float(np.median(after))
     fitting = sum(not one.wrong.all() for one in found)
     if usual > allowed or 3 * np.sum(wrong) > len(wrong) or fitting < fewest:
@@ -336,7 +345,8 @@ def check_control_points(
             + "; ".join(_describe(seen, i, after, shift_m) for i in worst),
             expected=f"a median error below {allowed:.0f} px, and at most a third of the rows wrong"
             + (f", with at least {fewest} correct points" if fewest else ""),
-            hint=_find_usual_mistake(seen, plausible)
+            hint=_find_usual_mistake(seen, limit_px(seen))
+            or (unheld and _find_usual_mistake(unheld, limit_px(unheld)))
             or "check photo, column, row and coordinates of these points, then the CRS and height datum; if the "
             "coordinates come from a map, increase control_sigma_m (their error in metres)",
         )  # fmt: skip

@@ -10,6 +10,7 @@ import numpy as np
 import shapely
 
 from pipeline.flight import Flight
+from pipeline.geometry.poses import PoseCovariances
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import (
     GcpError,
@@ -37,8 +38,10 @@ def check_gcps(
 ) -> tuple[dict[str, Any], list[str]]:
     """Statistics and warnings about the control points of a refined flight; raises an error if they do not fit."""
     logged, seen = log.priors, SurveyedFlight(points, with_refined_poses(log, refined))
-    before_px = reprojection_errors_px(replace(log, refined_poses=logged), seen.frames, seen.surveyed_m, seen.pixels)
-    residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where, is_held=True)
+    errors = PoseCovariances.from_measured_poses(logged, np.zeros((0, 2), np.int64))
+    unheld = SurveyedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
+    before_px = reprojection_errors_px(unheld.flight, seen.frames, seen.surveyed_m, seen.pixels)
+    residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where, is_held=True, unheld=unheld)
     moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)
     sigma = np.median([np.hypot(p.common.position_m, p.own.position_m) for p in logged.values()], axis=0)
     sigma = np.hypot(sigma, np.median([pose.datum_sigma_m for pose in logged.values()], axis=0))

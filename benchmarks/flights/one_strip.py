@@ -47,7 +47,8 @@ def height_errors(plan_m: Floats, off_m: Floats, strip_m: Floats) -> tuple[float
     return float(np.percentile(np.abs(off_m - np.median(off_m)), 68)), roll, pitch, float(np.percentile(left_m, 68))
 
 
-def _cells(run: Path) -> dict[str, str]:
+def score_strip(run: Path) -> dict[str, str]:
+    """The cells of a run; none if it has no points."""
     if not (run / "points").exists():
         return {}
     points = PointDataset(run / "points")
@@ -89,7 +90,7 @@ def main() -> None:
         if not options.score_only:
             command = [*options.program, "run", PROJECT / "workflows" / "aos.toml"]
             run_afresh([*command, f"--set=ingest.logs={_FLIGHT / log}.csv"], run, options.jobs)
-        print_row(_COLUMNS, {"log": log} | cost_cells(run) | _cells(run))
+        print_row(_COLUMNS, {"log": log} | cost_cells(run) | score_strip(run))
 
 
 if __name__ == "__main__":

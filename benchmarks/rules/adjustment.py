@@ -12,9 +12,10 @@ import pandas as pd
 from filelock import FileLock
 from scipy.spatial.transform import Rotation
 
-from benchmarks.flights.flight_data import CACHE, write_camera
+from benchmarks.flights.flight_data import CACHE, PROJECT, write_camera
 from benchmarks.flights.hidden_truth import PLAN, Case, judge, list_arguments, list_cases, list_photos, write_photos
 from benchmarks.flights.log_damages import DAMAGES
+from benchmarks.flights.one_strip import score_strip
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated.gnss_draws import measure_draws
 from benchmarks.support.map_scores import stage_facts
@@ -126,6 +127,13 @@ def _measure_flight(flight: str, options: AdjustmentOptions, folder: Path) -> Fi
     return {"residual px": refine["median_epipolar_residual_after_px"], "stated m": fuse["accuracy"]["within_m"]}
 
 
+def _measure_strip(_: str, options: AdjustmentOptions, folder: Path) -> Figures:
+    """`aos` against its terrain model."""
+    words = ["run", PROJECT / "workflows" / "aos.toml", "--out", folder / "run", "--to", "fuse"]
+    run_command([*words, *(["--from", "refine"] * (folder / "run").exists())], folder / "log", refine=options)
+    return {name: float(score_strip(folder / "run")[name]) for name in ("error m", "roll deg")}
+
+
 def _measure_wrong_pair(seed: str, options: AdjustmentOptions, _: Path) -> Figures:
     """The matches of one pair are those of a camera 0.4 m higher. Unless it is set aside, it gives wrong depths."""
     rng, truth = np.random.default_rng(int(seed)), scenes.straight(8, "sideways")
@@ -195,6 +203,7 @@ _TRIALS = {
     "a receiver that is only noisy": Trial(["only noisy"], _measure_receiver),
     "wrong poses": Trial(["h20t-outliers", "chia-outliers"], _measure, _summarize),
     "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
+    "`aos`": Trial(["aos"], _measure_strip),
     "all of `river`": Trial(["river"], _measure_flight),
     "all of `sheffield`": Trial(["sheffield"], _measure_flight),
     "control points 15 cm off": Trial(["0.15"], _measure_survey),
@@ -214,6 +223,7 @@ SUITE = Suite(
         "height_holds_s": Evidence("the whole flights of `bench-truth`", {"`swindale` without control": ["error m"]}),
         "jump_degrees": Evidence("rendered photos", {"a receiver that jumps": _SCALE}),
         "chance_squares": Evidence("rendered photos", {"a receiver that is only noisy": _SCALE}),
+        "open_tilt_deg": Evidence("the sigma of a gimbal", {"`aos`": ["error m", "roll deg"]}),
         "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),
         "residual_distortion": Evidence("not recorded", {_HALF: _ERROR}),
         "open_focal_share": Evidence(_ALL, {_HALF: ["focal length %", "error m"]}),

@@ -25,6 +25,7 @@ from pipeline.refinement.flight.error_model import (
     choose_inflation,
     find_error_modes,
     find_open_focal_lengths,
+    hold_open_tilt,
     scale_mode,
     tilt_modes,
     with_possible_drift,
@@ -76,6 +77,10 @@ def refine_flight(
         return logged_flight(log, near)
     names = list(log.priors)
     problem = BundleProblem.from_flight(log, tracks, control, run, options)
+    tilts_rad = tilt_sigma_rad * np.eye(3)[:2]
+    if not control and not reference:
+        problem, held_rad = hold_open_tilt(problem, log)
+        tilts_rad = np.vstack([tilts_rad, held_rad])
     fit: ReferenceFit | None = None
     try:
         noise, state, of_matches = _solve_problem(problem)
@@ -88,7 +93,7 @@ def refine_flight(
         left_out = leave_out_control(noise, state, noise.covariances(state, of_matches)) if control else []
         covariances = with_possible_drift(noise).covariances(state, of_matches)
         modes = find_error_modes(noise, state, of_matches, covariances)
-        modes += scale_mode(noise, state, scale_sigma) + tilt_modes(noise, state, tilt_sigma_rad)
+        modes += scale_mode(noise, state, scale_sigma) + tilt_modes(noise, state, tilts_rad)
     except np.linalg.LinAlgError as error:
         raise EmptyResultError(
             "E-REFINE-01",

@@ -21,6 +21,8 @@ from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
 # In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
 _MOST_DISTRUST = 10.0
+# Sigma of all attitudes together, where they hold a tilt. Each alone is then too weak to twist the shape.
+_HELD_TILT_RAD = np.radians(0.3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,11 +134,31 @@ def scale_mode(problem: BundleProblem, state: AdjustmentState, sigma: float) -> 
     return ErrorModes(poses, np.zeros((len(problem.lenses.unknown), 1)))
 
 
-def tilt_modes(problem: BundleProblem, state: AdjustmentState, sigma_rad: float) -> ErrorModes:
-    """The errors of the vertical: the whole map tilts about east and about north through its middle."""
-    turns = np.broadcast_to(sigma_rad * np.eye(3)[:2], (problem.n_frames, 2, 3))
+def hold_open_tilt(problem: BundleProblem, log: Flight) -> tuple[BundleProblem, Floats]:
+    """Holds the tilt of the first poses where the positions leave it open, as across one strip without attitudes.
+
+    The orientation has weighed these positions against how the camera hangs. Here, their smallest wiggles would decide.
+    Also returns the held rotations (k, 3) of one sigma, ENU rad.
+    """
+    measured, poses = np.broadcast_to(problem.measured, (problem.n_frames, 6)), log.priors.values()
+    sigmas = np.array([pose.common.gimbal_rad for pose in poses]) * (0.0, 1.0, 1.0)
+    is_open = sigmas > np.radians(problem.options.open_tilt_deg)
+    if measured[:, 1].any() or not measured[:, 3].any() or is_open.any(axis=1).mean() < 0.5:
+        return problem, np.zeros((0, 3))
+    turns = np.array([pose.error_axes for pose in poses]) * (sigmas * is_open)[:, None]
+    variances, axes = np.linalg.eigh(np.mean(turns @ turns.swapaxes(1, 2), axis=0))
+    own_sigma = problem.own_sigma.copy()
+    own_sigma[:, :3][is_open] = _HELD_TILT_RAD * np.sqrt(problem.n_frames)
+    return replace(problem, own_sigma=own_sigma), (axes * np.sqrt(np.abs(variances))).T
+
+
+def tilt_modes(problem: BundleProblem, state: AdjustmentState, turns_rad: Floats) -> ErrorModes:
+    """The errors of the vertical: the whole map turns through its middle by each rotation vector (k, 3), ENU."""
+    turns = np.broadcast_to(turns_rad, (problem.n_frames, *turns_rad.shape))
     shifts = np.cross(turns, (state.placed.centre - state.placed.centre.mean(axis=0))[:, None])
-    return ErrorModes(np.dstack([turns, shifts]).swapaxes(1, 2), np.zeros((len(problem.lenses.unknown), 2)))
+    return ErrorModes(
+        np.dstack([turns, shifts]).swapaxes(1, 2), np.zeros((len(problem.lenses.unknown), len(turns_rad)))
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,8 @@ class AdjustmentOptions:
     jump_degrees: float = rule(3.0, off=np.inf)
     # A walk or a delay of the clock counts only by what it explains beyond chance: this many squared sigmas.
     chance_squares: float = rule(4.0, off=0.0)
+    # A tilt from the photos stays as the orientation gave it if its sigma is larger, deg: the positions leave it open.
+    open_tilt_deg: float = rule(2.0, off=np.inf)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.
     shutter_turn_share: float = rule(0.2, off=0.0)
 

@@ -117,12 +117,9 @@ def _noisy_positions(facts: RunFacts) -> str | None:
 
 
 def _assumed_vertical(facts: RunFacts) -> str | None:
-    placement, loose, control = facts.ingest.placement, find_loose_placement(facts), facts.refine.control_points
-    if placement is None or placement.by is PlacedBy.POSITIONS or placement.is_tilt_logged:
+    loose = find_loose_placement(facts)
+    if loose is None or loose.by is PlacedBy.POSITIONS or loose.is_tilt_logged:
         return None
-    if loose is None:
-        row = "the control points lie in a row, so only the cameras and the ground level the map across it"
-        return row if control and control.in_row and not facts.refine.reference else None
     return f"only the cameras and the ground level the map, to about {loose.tilt_sigma_deg:.1f} degrees"
 
 

@@ -59,6 +59,7 @@ def _placed(by: str, **more: Any) -> dict[str, Any]:
 
 _TIED = _control(0.0, 0.0, 0.0, 0.0)
 _NOISY = _placed("positions", scale_sigma=0.14, tilt_sigma_deg=3.8, noise_m=[12.0, 33.0])
+_LONG = {"name": "A-B", "known_m": 10.0, "error_m": 0.5, "sigma_m": 0.02, "is_off": True}
 _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
 
 
@@ -70,12 +71,16 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"ingest": _placed("nothing", is_tilt_logged=True), **_RIG}, "check", ["no unit", "one strip"]),
         ({"ingest": _placed("distances")}, "check", ["assumed vertical"]),
         ({"ingest": _placed("distances", is_tilt_logged=True)}, "good", []),
-        ({"ingest": _placed("control points", tilt_sigma_deg=2.0), "refine": _TIED}, "good", []),
+        ({"ingest": _placed("control points", tilt_sigma_deg=2.0, points=4), "refine": _TIED}, "good", []),
         ({"ingest": _placed("positions", scale_sigma=0.009, tilt_sigma_deg=0.5)}, "good", []),
         ({"ingest": _placed("positions", scale_sigma=0.011)}, "check", ["noisy positions"]),
         ({"ingest": _placed("positions", tilt_sigma_deg=0.6)}, "check", ["noisy positions"]),
         ({"ingest": _NOISY, "refine": _checkpoints(-6.0, -4.0, 0.0, 4.0, 6.0)}, "check", ["noisy positions"]),
-        ({"ingest": _placed("control points"), "refine": _control(0.0, in_row=True)}, "check", ["assumed vertical"]),
+        ({"ingest": _placed("control points", points=5, in_row=True)}, "check", ["few control points"]),
+        ({"ingest": _placed("control points", points=3)}, "check", ["few control points"]),
+        ({"refine": {"distances": {"lengths": [_LONG]}}}, "check", ["known lengths are off"]),
+        ({"fuse": {"drifting": 99}}, "good", []),
+        ({"fuse": {"drifting": 100}}, "check", ["drifting surface"]),
         ({"ingest": _NOISY, "refine": _TIED}, "good", []),
         ({"refine": {"settled": False}, "depth": _STRIP}, "unusable", ["not converged", "one strip"]),
         ({"refine": {"median_epipolar_residual_after_px": 2.4}}, "good", []),

@@ -82,7 +82,7 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic 
     measured, loose = facts.score.heights, find_loose_placement(facts)
     has_place = loose is None or loose.by is PlacedBy.POSITIONS
     within_m = measured.sigma_m if measured else expected.within_m
-    how = "Apart from the size and the tilt of the map, heights" if loose else "Heights"
+    how = "Heights" if has_place else "Apart from the size and the tilt of the map, heights"
     how = "Compared with the reference, heights" if measured else how
     verb = "are" if measured else "should be"
     yield _Topic.MAP, f"{how} {verb} typically right to {format_length(within_m)} within the map."

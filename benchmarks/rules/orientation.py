@@ -339,7 +339,11 @@ SUITE = Suite(
         ),
         "link_error_px": Evidence(_UNKNOWN, {"false links": ["false links"]}),
         "misled_share": Evidence(
-            _UNKNOWN, {"parts of lewis": ["rotation error deg"], "lewis, chia": ["rotation error deg"]}
+            _UNKNOWN,
+            {
+                "parts of lewis": ["shape error %", "rotation error deg"],
+                "lewis, chia": ["error between neighbours deg", "rotation error deg"],
+            },
         ),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused", "photos off by 10 deg"]}),
         "largest_scale_sigma": Evidence(

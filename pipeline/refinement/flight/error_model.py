@@ -141,7 +141,11 @@ def hold_open_tilt(problem: BundleProblem, log: Flight) -> tuple[BundleProblem, 
     Also returns the held rotations (k, 3) of one sigma, ENU rad.
     """
     measured, poses = np.broadcast_to(problem.measured, (problem.n_frames, 6)), log.priors.values()
-    sigmas = np.array([pose.common.gimbal_rad for pose in poses]) * (0.0, 1.0, 1.0)
+    # An uncertain principal point tilts each camera, but not the map.
+    of_lenses = {name: lens.centre_px / log.cameras[name].fx for name, lens in log.lens_sigmas.items()}
+    of_lens = np.array([[of_lenses.get(name, 0.0)] for name in log.priors])
+    shared = np.array([pose.common.gimbal_rad for pose in poses])
+    sigmas = np.sqrt(np.maximum(shared**2 - of_lens**2, 0.0)) * (0.0, 1.0, 1.0)
     is_open = sigmas > np.radians(problem.options.open_tilt_deg)
     if measured[:, 1].any() or not measured[:, 3].any() or is_open.any(axis=1).mean() < 0.5:
         return problem, np.zeros((0, 3))

@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from pipeline.flight import FirstPose
+from pipeline.geometry.cameras import LensSigmas
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
@@ -70,6 +71,15 @@ def test_a_strip_without_attitudes_keeps_the_roll_of_its_first_poses_with_their_
     ]
     assert abs(scenes.off(frame.placed, TRUTH["f08"])[1]) < 0.2 * DEG
     assert np.sqrt(frame.covariance[1, 1]) == pytest.approx(3.0 * DEG, rel=0.1)
+
+
+def test_an_uncertain_principal_point_leaves_no_tilt_of_the_map_open(tracks):
+    log = log_with(0.0, common=PoseSigmas(COMMON.position_m, np.full(3, 3.0 * DEG)))
+    lenses = dict.fromkeys(TRUTH, LensSigmas(0.0, 0.0, 3.0 * DEG * CAMERA.fx, 0.0, 0.0))
+    flight = refine_flight(with_copies(replace(log, lens_sigmas=lenses), (True, True, False)), tracks, NEAR)
+    # The positions hold the slope of the strip. A tilt of 3 degrees would put its ends 3.9 m apart in height.
+    heights = flight.errors.joint("f00", "f15")[np.ix_([5, 11], [5, 11])]
+    assert np.sqrt([1.0, -1.0] @ heights @ [1.0, -1.0]) < 2.0
 
 
 @pytest.mark.parametrize("time_s", [None, dict.fromkeys(TRUTH, np.nan)])

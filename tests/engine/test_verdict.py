@@ -180,5 +180,7 @@ def test_two_maps_have_the_worse_verdict() -> None:
 
 def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
     text = describe_accuracy(_records(ingest=_NOISY))
-    assert all(words in text for words in ("35 m off", "14.0 %", "3.8 degrees", "Apart from the size and the tilt"))
+    assert all(words in text for words in ("35 m off", "14.0 %", "3.8 degrees"))
+    # The sigmas of such a map include its size and its tilt.
+    assert "Apart from" not in text
     assert "refine.reference" not in text

@@ -303,7 +303,7 @@ def test_hostile_names_stay_text(told: Mapping[str, Any]) -> None:
 def test_the_numbers_are_those_of_the_scores(small: RunData, told: Mapping[str, Any]) -> None:
     assert small.metrics is not None
     card = next(card for card in headline(told) if "AbsRel" in card.what)
-    assert card.value == f"{100.0 * small.metrics['methods']['epitransfer']['all']['abs_rel']:.2g} %"
+    assert card.value == f"{100.0 * small.metrics['methods']['epitransfer']['all']['abs_rel']:#.2g} %"
     assert told["came_out"]["points"]["n"] == small.records["fuse"]["outputs"]["points"]["rows"]
 
 

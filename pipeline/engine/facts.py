@@ -108,6 +108,30 @@ class OrientationCounts(Facts):
     overlaps: int | None = None
 
 
+class Cause(StrEnum):
+    """Why a source of control may differ from a map."""
+
+    PLACE = "place"
+    DATUM = "height datum"
+    UNIT = "unit of heights"
+    SAME_HEIGHT = "same height"
+    RELIEF = "relief"
+    SCALE = "scale"
+    TURN = "turn"
+    TILT = "tilt"
+    BEND = "bend"
+    ONE_POINT = "one point"
+
+
+class Contradiction(Facts):
+    """A difference that the accuracies of a map and a source of control do not explain; see `find_contradictions`."""
+
+    cause: Cause
+    moved_m: list[float]  # the source minus the map, where they differ most: east, north, up
+    ratio: float | None = None  # the source over the map, for units, reliefs and scales
+    name: str = ""  # of the one point
+
+
 class PlacedBy(StrEnum):
     """What gives a model its place or its size, if its photos have no positions that are good enough to hold them."""
 
@@ -131,6 +155,7 @@ class ModelPlacement(Facts):
     in_row: bool = False  # whether they leave the tilt about their line as it was
     shift_m: list[float] | None = None  # from the logged positions, if there are any: east, north, up
     contradicts_log: bool = False  # whether that is more than the noise of these positions allows
+    contradictions: Sequence[Contradiction] = ()  # with these positions
 
 
 class IngestFacts(StageFacts):
@@ -258,6 +283,7 @@ class ControlFit(Facts):
     in_corner: bool = False  # whether much of the map lies far outside them
     by_point: dict[str, PointResiduals] = Field(default_factory=dict)
     contradicts_log: bool = False  # whether they move the flight by more than its sigmas allow
+    contradictions: Sequence[Contradiction] = ()  # with the map that log and photos give without them
     noise_m: Sequence[float] = ()  # horizontal and vertical, if it replaces their sigmas; see `adjust_to_control`
 
 
@@ -292,6 +318,7 @@ class ReferenceFit(Facts):
     """How a map fits the surface that it is tied to; see `ReferenceControl`."""
 
     shift_m: Sequence[float] = ()  # from the map without it: east, north, up
+    contradictions: Sequence[Contradiction] | None = None  # with that map; None in runs of earlier versions
     bend_m: float = 0.0  # root mean square of the tilt and bend that it removed
     points: int = 0  # in the adjustment
     changed_share: float = 0.0  # of the ground and roofs

@@ -1,0 +1,142 @@
+"""The one test of all control: does it agree with the map that log and photos give without it, and if not, why?
+
+The differences at some places are weighed by their joint covariance. Each likely cause is a pattern of differences
+with a few unknowns. The cause that explains most is taken, until no other one is significant (Baarda's data snooping).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.engine.facts import Cause, Contradiction
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS
+
+_FOOT_M = 0.3048
+_MOST_GEOID_M = 110.0  # no two height datums are farther apart
+_PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared
+_NEAR_RATIO = 0.2  # a stretch within this share of the ratio of two units is that ratio
+_FEWEST_TO_OUTVOTE = 3  # places; of two that disagree, either may be wrong
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The same n places in a map and in a source of control, ENU m."""
+
+    ours_m: Floats  # (n, 3)
+    theirs_m: Floats  # (n, 3)
+    covariance: Floats  # (3 n, 3 n) of their differences
+    names: Sequence[str] = ()  # of surveyed points, each of which may be wrong; none for a surface, which may be bent
+
+    @classmethod
+    def of_shift(cls, shift_m: Floats, sigma_m: Floats) -> Comparison:
+        """A source that lies (3,) beside the map, where these sigmas (3,) are expected."""
+        return cls(np.zeros((1, 3)), np.array([shift_m], np.float64), np.diag(np.square(sigma_m)))
+
+
+@dataclass(frozen=True, slots=True)
+class Datums:
+    """What a map and a source claim to have in common."""
+
+    free: frozenset[Cause] = frozenset()  # what only the source gives, such as the zero of the heights
+    origin_height_m: float | None = None  # of the frame, if both count heights from near sea level
+
+
+@dataclass(frozen=True, slots=True)
+class _Pattern:
+    cause: Cause
+    moves: Floats  # (n, 3, k) how each unknown moves the places
+    name: str = ""
+
+
+def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradiction]:
+    """What the stated accuracies of a map and a source do not explain, the largest first."""
+    off_m, patterns = compared.theirs_m - compared.ours_m, list(_list_patterns(compared))
+    whiten = np.linalg.inv(np.linalg.cholesky(compared.covariance))
+    white = {id(one): whiten @ one.moves.reshape(off_m.size, -1) for one in patterns}
+
+    def fit(some: Sequence[_Pattern]) -> tuple[Floats, Floats, int]:
+        """The unknowns, the residuals in sigmas, and their redundancy."""
+        design = np.hstack([np.zeros((off_m.size, 0)), *(white[id(one)] for one in some)])
+        values, _, rank, _ = np.linalg.lstsq(design, whiten @ off_m.ravel())
+        return values, whiten @ off_m.ravel() - design @ values, off_m.size - int(rank)
+
+    def is_significant(one: _Pattern, others: Sequence[_Pattern]) -> bool:
+        (_, before, _), (_, after, redundancy) = fit(others), fit([*others, one])
+        # Rough marks, or a map that is more bent than it states, are no pattern. Neither moves all places together.
+        spread = (SIGMA_PER_MAD * np.median(np.abs(after))) ** 2 * off_m.size / max(redundancy, 1)
+        factor = 1.0 if one.cause in {Cause.PLACE, Cause.DATUM} else max(1.0, float(spread))
+        return bool(before @ before - after @ after > MISTAKE_SIGMAS**2 * factor)
+
+    def without(some: Sequence[_Pattern], *left_out: _Pattern) -> list[_Pattern]:
+        return [one for one in some if all(one is not other for other in left_out)]
+
+    taken = [one for one in patterns if one.cause in datums.free]
+    while rest := without(patterns, *taken):
+        best = min(rest, key=lambda one: np.sum(fit([*taken, one])[1] ** 2) + _PER_UNKNOWN * one.moves.shape[2])
+        if not is_significant(best, taken):
+            break
+        taken.append(best)
+    for one in taken[:]:
+        if one.cause not in datums.free and not is_significant(one, without(taken, one)):
+            taken = without(taken, one)
+    values = np.split(fit(taken)[0], np.cumsum([one.moves.shape[2] for one in taken]))
+    found = [_name_cause(one, some) for one, some in zip(taken, values, strict=False) if one.cause not in datums.free]
+    if not any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
+        found += _find_other_unit(compared, datums)
+    if any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
+        # Such heights have no datum to speak of.
+        found = [one for one in found if one.cause is not Cause.DATUM]
+    return sorted(found, key=lambda one: -float(np.linalg.norm(one.moved_m)))
+
+
+def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:
+    count, (east, north, up) = len(compared.ours_m), np.eye(3)
+    around = compared.ours_m - compared.ours_m.mean(axis=0)
+    x, y, z = around.T[:, :, None]
+    moves = {Cause.PLACE: [east + 0.0 * x, north + 0.0 * x], Cause.DATUM: [up + 0.0 * x]}
+    if count > 1:
+        moves |= {
+            Cause.RELIEF: [z * up],
+            Cause.SCALE: [around],
+            Cause.TURN: [np.cross(up, around)],
+            Cause.TILT: [np.cross(east, around), np.cross(north, around)],
+        }
+    if count > 1 and not compared.names:
+        moves[Cause.BEND] = [(term - term.mean()) * up for term in (x * x, x * y, y * y)]
+    for cause, columns in moves.items():
+        yield _Pattern(cause, np.stack(columns, axis=2))
+    for row, name in enumerate(compared.names if count >= _FEWEST_TO_OUTVOTE else ()):
+        yield _Pattern(Cause.ONE_POINT, np.eye(count)[row, :, None, None] * np.eye(3), name)
+
+
+def _name_cause(pattern: _Pattern, values: Floats) -> Contradiction:
+    moved_m, cause, ratio = pattern.moves @ values, pattern.cause, 1.0 + float(values[0])
+    if cause is Cause.RELIEF and abs(ratio) < _NEAR_RATIO * _FOOT_M:
+        cause = Cause.SAME_HEIGHT
+    elif cause is Cause.RELIEF and min(abs(ratio * _FOOT_M - 1.0), abs(ratio / _FOOT_M - 1.0)) < _NEAR_RATIO:
+        cause = Cause.UNIT
+    return Contradiction(
+        cause=cause,
+        moved_m=moved_m[np.argmax(np.linalg.norm(moved_m, axis=1))].round(3).tolist(),
+        ratio=round(ratio, 4) if pattern.cause in {Cause.RELIEF, Cause.SCALE} else None,
+        name=pattern.name,
+    )
+
+
+def _find_other_unit(compared: Comparison, datums: Datums) -> list[Contradiction]:
+    """On flat ground, feet show only in the height above the sea: no datum explains it, and the other unit does."""
+    if datums.origin_height_m is None:
+        return []
+    ours_m, theirs_m = (some[:, 2] + datums.origin_height_m for some in (compared.ours_m, compared.theirs_m))
+    up_m = float(np.median(theirs_m - ours_m))
+    for ratio in (_FOOT_M, 1.0 / _FOOT_M):
+        fits = abs(np.median(theirs_m - ratio * ours_m)) < min(abs(1.0 - ratio) * _MOST_GEOID_M, abs(up_m) / 2.0)
+        # A relief that is plainly the same in both rules it out.
+        is_same_relief = MISTAKE_SIGMAS * np.std(theirs_m - ours_m) < np.std(theirs_m - ratio * ours_m) > 1.0
+        if abs(up_m) > _MOST_GEOID_M and fits and not is_same_relief:
+            return [Contradiction(cause=Cause.UNIT, moved_m=[0.0, 0.0, round(up_m, 3)], ratio=round(ratio, 4))]
+    return []

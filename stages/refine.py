@@ -10,9 +10,12 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions, naming_causes
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import (
+    Cause,
     CheckpointErrors,
+    Contradiction,
     ControlFit,
     IngestFacts,
     LengthFit,
@@ -40,7 +43,8 @@ from pipeline.georeferencing.control_points import (
 )
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control.datum_shift import check_shift, measure_control_gap, shift_priors
+from pipeline.refinement.control.agreement import SAME_DATUMS, Datums, find_contradictions
+from pipeline.refinement.control.datum_shift import measure_control_gap, measure_shift, shift_priors
 from pipeline.refinement.control.length_scale import (
     MapLengths,
     MarkedLengths,
@@ -53,13 +57,14 @@ from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
-from pipeline.refinement.flight.control_noise import adjust_to_control, describe_noise, with_noise
+from pipeline.refinement.flight.control_noise import adjust_to_control, describe_noise, loosen_priors, with_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.survey_checks import (
     check_gcps,
     checkpoint_errors,
     warn_of_checkpoints,
+    warn_of_few_points,
     with_refined_poses,
 )
 from pipeline.refinement.flight_tracks import FlightTracks
@@ -89,6 +94,7 @@ class _Survey:
     lengths: MarkedLengths | None
     scale_sigma: float  # of all priors, as a share
     noise_m: Floats | None = None  # (2,) if it has replaced the sigmas of the points
+    contradictions: Sequence[Contradiction] | None = None  # of the control points, if they could be compared
 
 
 def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
@@ -102,7 +108,12 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options)
     survey, flight = _load_survey(context, config, log, partial(adjust, log)), None
+    datums = _find_datums(context) if survey.control or survey.surface else SAME_DATUMS
     if config.mode == FLIGHT:
+        if survey.control:
+            survey = replace(survey, contradictions=_compare_control(adjust, survey, ingested.placement, datums))
+        # With control points, the reference is compared with a map in their datum.
+        adjust = partial(adjust, datums=SAME_DATUMS if survey.control else datums)
         survey, flight = _adjust_to_survey(adjust, survey, ingested.placement)
         flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
@@ -115,8 +126,10 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     parameters = flight.systematic_errors if flight else ()
     warnings = warn_of_refinement(facts, parameters)
     if flight is not None and survey.control:
-        of_control, found_wrong = _control_facts(context, survey, flight, str(config.control_points))
+        of_control, found_wrong = _control_facts(context, survey, flight, datums, str(config.control_points))
         facts, warnings = facts | of_control, [*found_wrong, *warnings]
+    if facts.reference and (found := facts.reference.contradictions):
+        warnings.append(f"the reference contradicts the log and the photos: {describe_contradictions(found)}")
     if flight is not None and survey.checkpoints:
         facts |= _checkpoint_facts(survey.checkpoints, log, flight, config.control_sigma_m)
         warnings += warn_of_checkpoints(survey.checkpoints, log, flight)
@@ -163,32 +176,66 @@ def _adjust_to_survey(
         # The first poses gave only a rough scale.
         scale, sigma = _measure_lengths(survey.lengths, adjust(log)).fit_scale()
         log, survey = scale_flight(log, scale), replace(survey, scale_sigma=sigma)
-    # One control point only shifts such a model.
-    tilt_rad = float(np.radians(placement.tilt_sigma_deg)) if placement and by is PlacedBy.POSITIONS else 0.0
+    tilt_rad = _tilt_sigma_rad(placement)
     flight = adjust(
         log, control=survey.control, scale_sigma=survey.scale_sigma, tilt_sigma_rad=tilt_rad, reference=survey.surface
     )
     return replace(survey, log=log), flight
 
 
+def _find_datums(context: Context) -> Datums:
+    """What the log claims to have in common with the control points, or else with the reference."""
+    ingested, recorded = context.facts_of(IngestFacts), RefineFacts.of(context.recorded_facts)
+    if ingested.placement and ingested.placement.by is PlacedBy.CONTROL_POINTS:
+        return Datums(frozenset({Cause.PLACE, Cause.DATUM, Cause.TURN, Cause.TILT, Cause.SCALE}))
+    if recorded.site_grid:
+        return Datums(frozenset({Cause.PLACE, Cause.DATUM, Cause.TURN}))
+    is_same = MapDatum.from_facts(ingested).frame_heights == require(recorded.map_datum).frame_heights
+    height_m = None if ingested.height_datum == TAKEOFF else require(ingested.origin).height_m
+    return Datums(frozenset() if is_same else frozenset({Cause.DATUM}), height_m)
+
+
+def _compare_control(
+    adjust: Callable[..., RefinedFlight], survey: _Survey, placement: ModelPlacement | None, datums: Datums
+) -> list[Contradiction] | None:
+    """What the control points contradict in the map without them; None if the marks of none meet there."""
+    log, tilt_rad = survey.log, _tilt_sigma_rad(placement)
+    if placement and placement.by is PlacedBy.CONTROL_POINTS:
+        log = loosen_priors(log, float(np.max(placement.noise_m)))
+    free = adjust(log, scale_sigma=survey.scale_sigma, tilt_sigma_rad=tilt_rad, compared=survey.control)
+    return find_contradictions(free.compared, datums) if free.compared and free.converged else None
+
+
+def _tilt_sigma_rad(placement: ModelPlacement | None) -> float:
+    """That of a model which noisy positions have levelled; one control point only shifts it."""
+    return float(np.radians(placement.tilt_sigma_deg)) if placement and placement.by is PlacedBy.POSITIONS else 0.0
+
+
 def _control_facts(
-    context: Context, survey: _Survey, flight: RefinedFlight, where: str
+    context: Context, survey: _Survey, flight: RefinedFlight, datums: Datums, where: str
 ) -> tuple[RefineFacts, list[str]]:
     """How the control points fit the map and the log, and warnings."""
-    residuals, warnings = check_gcps(survey.control, survey.log, flight, where)
-    fit, placement = ControlFit.of(residuals), context.facts_of(IngestFacts).placement
+    found, placement = survey.contradictions, context.facts_of(IngestFacts).placement
+    with naming_causes("in the list", lambda: found or ()):
+        residuals, warnings = check_gcps(survey.control, survey.log, flight, where)
+    fit, held = ControlFit.of(residuals), {name: frame.placed for name, frame in flight.frames.items()}
     if placement and placement.by is PlacedBy.CONTROL_POINTS:
         # Ingest has compared them with the positions.
-        shift_m, contradicts = placement.shift_m, placement.contradicts_log
+        shift_m, found = placement.shift_m, [*placement.contradictions, *(found or ())]
     else:
-        shift, unexpected = _check_shift(context, survey.log, flight, where)
-        shift_m, contradicts, warnings = np.round(shift, 3).tolist(), bool(unexpected), [*warnings, *unexpected]
+        moved = measure_shift(survey.log, held, where)
+        shift_m = moved.theirs_m[0].round(3).tolist()
+        found = find_contradictions(moved, datums) if found is None else found
+    if found:
+        warnings.append(f"the control points contradict the log and the photos: {describe_contradictions(found)}")
+    if not survey.checkpoints:
+        warnings += warn_of_few_points(fit.points)
     if survey.noise_m is not None:
         fit |= ControlFit(noise_m=np.round(survey.noise_m, 3).tolist())
         warnings.append(describe_noise(survey.noise_m))
-    held = {name: frame.placed for name, frame in flight.frames.items()}
     gap_share = measure_control_gap(held, [point for point in survey.control if point.name not in fit.rejected])
-    fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=contradicts)
+    contradicts = any(one.cause not in OF_SINGLE_POINTS for one in found)
+    fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=contradicts, contradictions=found)
     return RefineFacts(control_points=fit, control_shift_m=shift_m), warnings
 
 
@@ -290,14 +337,6 @@ def _write_pairs(
 
     context.write_batches("relative_poses", rows())
     return pa.concat_tables(statistics), best_frame_poses(final.frames, pairs) if mode == PAIR else final.frames
-
-
-def _check_shift(context: Context, log: Flight, flight: RefinedFlight, where: str) -> tuple[Floats, list[str]]:
-    """How far the control points moved the flight from its log, and a warning if that is unexpected."""
-    logged = MapDatum.from_facts(context.facts_of(IngestFacts))
-    surveyed = require(RefineFacts.of(context.recorded_facts).map_datum)
-    poses = {name: frame.placed for name, frame in flight.frames.items()}
-    return check_shift(log, poses, where, same_heights=logged.frame_heights == surveyed.frame_heights)
 
 
 def preflight(config: RefineConfig, setting: Callable[[str], Any], facts: Mapping[str, Any]) -> None:

@@ -11,6 +11,7 @@ from pyproj import CRS
 
 from pipeline.engine.errors import InputError
 from pipeline.exports.colmap_model import write_colmap_model
+from pipeline.flight import Flight
 from pipeline.fusion.observations import FusionInputs
 from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
 from pipeline.geodesy.enu import EnuFrame
@@ -18,6 +19,7 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, is_orthometric
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import Camera, _slopes
 from pipeline.geometry.lens_residual import _powers, residual_polynomial
+from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import cross
 from pipeline.georeferencing.control_points import _places_in_enu
 from pipeline.georeferencing.log_streams import _fixed_pose
@@ -36,6 +38,8 @@ from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.text.control_points import GcpList
 from pipeline.readers.text.outlines import read_outlines
 from pipeline.readers.text.text_table import read_text
+from pipeline.refinement.control.datum_shift import measure_shift
+from pipeline.refinement.control.gcp_solver import warn_of_shift
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import Section, build_map_section, build_other_sections
 from pipeline.report.run_data import RunData
@@ -162,3 +166,12 @@ def read_values(image: ImageFile) -> AnyArray:
 def build_sections(run: RunData, layers: Sequence[MapLayer] = ()) -> list[Section]:
     """The sections beside the summary; empty ones are left out."""
     return [build_map_section(run, layers), *build_other_sections(run)]
+
+
+def check_shift(
+    log: Flight, refined: Mapping[str, CameraPose], where: str, *, same_heights: bool
+) -> tuple[Floats, list[str]]:
+    """How far (3,) the refined poses are from the unshifted log, ENU m, and a warning if that is unexpected."""
+    found = measure_shift(log, refined, where)
+    shift_m, sigma_m = found.theirs_m[0], found.covariance.diagonal() ** 0.5
+    return shift_m, warn_of_shift("flight", shift_m, sigma_m, heights=same_heights)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
+from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import Cause, Contradiction
 from pipeline.engine.progress import format_length
 
+OF_SINGLE_POINTS = frozenset({Cause.ONE_POINT, Cause.SAME_HEIGHT})
+"""The causes that lie in the rows of a list, and not in its CRS."""
 # Of the source, against the map without it.
 _WORDS = {
     Cause.PLACE: "all is {east:+.2f} m east and {north:+.2f} m north (probably another CRS, or another place)",
@@ -32,3 +36,14 @@ def describe_contradictions(found: Iterable[Contradiction]) -> str:
         return _WORDS[one.cause].format(east=east, north=north, size=size, way=way, ratio=one.ratio, name=one.name)
 
     return "; ".join(map(describe, found))
+
+
+@contextmanager
+def naming_causes(source: str, find: Callable[[], Sequence[Contradiction]]) -> Iterator[None]:
+    """Adds the likely causes to the error of a source that does not fit."""
+    try:
+        yield
+    except (EmptyResultError, InputError) as error:
+        if found := find():
+            error.found += f"; {source}, {describe_contradictions(found)}"
+        raise

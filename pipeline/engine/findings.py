@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from statistics import median
 
+from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import ControlFit, ModelPlacement, PlacedBy, RunFacts, SurveyError
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
@@ -58,6 +59,7 @@ class Doubt(StrEnum):
     CONTROL_POINTS = "control points do not fit"
     FEW_CONTROL_POINTS = "few control points"
     CONTROL_SHIFT = "control points contradict the log"
+    REFERENCE_SHIFT = "reference contradicts the log"
     REFERENCE = "reference hardly fits"
     CHECKPOINTS = "checkpoints are off"
     LENGTHS = "known lengths are off"
@@ -235,6 +237,10 @@ def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
     points = [error.model_copy(update={"name": name}) for name, error in control.left_out.items()]
     off = _find_misfits(facts, points, unusable=unusable)
     found = [_list_points(off, control.rejected)] if off or (control.rejected and not unusable) else []
+    named = {*control.rejected, *(name for _, name in off)}
+    single = [one for one in control.contradictions if one.cause in OF_SINGLE_POINTS and one.name not in named]
+    if single and not unusable:
+        found.append(describe_contradictions(single))
     if control.noise_m and not unusable:
         level, up = map(format_length, control.noise_m)
         found.append(f"most are far worse than stated, so they count as {level} off horizontally and {up} in height")
@@ -257,10 +263,18 @@ def _lengths(facts: RunFacts) -> str | None:
 
 def _control_shift(facts: RunFacts) -> str | None:
     control, shift_m = facts.refine.control_points, facts.refine.control_shift_m
-    if not (control and control.contradicts_log and shift_m):
+    if not (control and control.contradicts_log):
         return None
-    east, north, up = (f"{metres:+.2f} m" for metres in shift_m)
-    return f"they move the flight by {east} east, {north} north and {up} up, far more than its accuracy allows"
+    causes = describe_contradictions(one for one in control.contradictions if one.cause not in OF_SINGLE_POINTS)
+    found = [f"in the list, {causes}" if causes else "they are much further from it than its accuracy allows"]
+    if shift_m:
+        found.append("they move the flight by {:+.2f} m east, {:+.2f} m north and {:+.2f} m up".format(*shift_m))
+    return "; ".join(found)
+
+
+def _reference_shift(facts: RunFacts) -> str | None:
+    fit = facts.refine.reference
+    return f"in the reference, {describe_contradictions(fit.contradictions)}" if fit and fit.contradictions else None
 
 
 def _reference(facts: RunFacts) -> str | None:
@@ -268,7 +282,8 @@ def _reference(facts: RunFacts) -> str | None:
     fit, distance_m = facts.refine.reference, _distance_m(facts)
     if fit and fit.changed_share > _MOST_CHANGED:
         return f"{100.0 * fit.changed_share:.0f} % of the ground and roofs differ from the map"
-    if fit and distance_m and fit.bend_m > _LARGE_ERROR * distance_m:
+    # Earlier versions did not compare the bend with the sigmas of the map.
+    if fit and fit.contradictions is None and distance_m and fit.bend_m > _LARGE_ERROR * distance_m:
         return f"it tilts or bends the map by {format_length(fit.bend_m)}"
     return None
 
@@ -336,6 +351,12 @@ FINDINGS = {
         "The control points and the drone disagree on where the site is.",
         "Check the CRS, the height datum and the unit of both (refine.control_height_datum, ingest.height_datum).",
         _control_shift,
+    ),
+    Doubt.REFERENCE_SHIFT: Finding(
+        "The drone and the earlier survey that the map is tied to disagree on where the ground is.",
+        "Check the CRS, the height datum and the unit of both (refine.reference_crs, refine.reference_height_datum, "
+        "ingest.height_datum). If the reference is that rough, raise refine.reference_sigma_m.",
+        _reference_shift,
     ),
     Doubt.REFERENCE: Finding(
         "The map hardly fits the earlier survey that it is tied to.",

@@ -5,16 +5,20 @@ Surveyors call this a site calibration. Coordinates are then those of the site, 
 
 from __future__ import annotations
 
+import math
+import re
 from collections.abc import Sequence
 
 from pyproj import CRS
 
 from pipeline.geodesy.enu import SEMI_MAJOR_M, EnuFrame
-from pipeline.geodesy.units import horizontal_part, metres_per_unit, with_unit
+from pipeline.geodesy.units import compound_crs, horizontal_part, metres_per_unit, with_unit
 
 _CONVERSION = "Site calibration"
 # Of the line on which the projection is exact. Any serves a site, but PROJ loses digits near 0 and 90 degrees.
 _AZIMUTH_DEG = 45.0
+# Grids of one name that lie further apart, about 20 km, are those of two sites.
+_ONE_SITE_DEG = 0.2
 
 
 def place_site_grid(local: CRS, frame: EnuFrame, origin_m: Sequence[float], north_deg: float, height_m: float) -> CRS:
@@ -33,13 +37,33 @@ def place_site_grid(local: CRS, frame: EnuFrame, origin_m: Sequence[float], nort
 
 
 def is_site_grid(crs: CRS) -> bool:
-    """Whether `place_site_grid` made a CRS."""
+    """Whether `place_site_grid` made a CRS. Most files lose the name of its conversion, but not its azimuth."""
     conversion = horizontal_part(crs).coordinate_operation
-    return conversion is not None and conversion.name == _CONVERSION
+    if conversion is None or "oblique mercator" not in conversion.method_name.lower().replace("_", " "):
+        return False
+    return any("azimuth" in one.name.lower() and math.isclose(one.value, _AZIMUTH_DEG) for one in conversion.params)
 
 
 def is_same_site_grid(one: CRS, other: CRS) -> bool:
-    """Whether two maps have the coordinates of one site. Each flight places its grid a little differently on earth."""
+    """Whether two CRSs have the coordinates of one site. Each flight places its grid a little differently on earth."""
+    one, other = horizontal_part(one), horizontal_part(other)
     if not (is_site_grid(one) and is_site_grid(other)):
         return False
-    return one.name == other.name and bool((metres_per_unit(one) == metres_per_unit(other)).all())
+    # Esri's formats write underscores for spaces.
+    names = {re.sub(r"[\W_]", "", crs.name).lower() for crs in (one, other)}
+    if len(names) > 1 or not math.isclose(metres_per_unit(one)[0], metres_per_unit(other)[0]):
+        return False
+    return math.dist(*map(_find_centre, (one, other))) < _ONE_SITE_DEG
+
+
+def in_map_grid(crs: CRS, of_map: CRS) -> CRS:
+    """The CRS of a file as a map must read it: in the map's own site grid, if it names that grid. Heights stay."""
+    if not is_same_site_grid(crs, of_map):
+        return crs
+    return compound_crs(horizontal_part(of_map), crs.sub_crs_list[1]) if crs.is_compound else horizontal_part(of_map)
+
+
+def _find_centre(grid: CRS) -> list[float]:
+    """Latitude and longitude of the flight that placed a grid, degrees."""
+    values = grid.coordinate_operation.params if grid.coordinate_operation else []
+    return [next(one.value for one in values if name in one.name.lower()) for name in ("latitude", "longitude")]

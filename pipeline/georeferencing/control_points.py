@@ -171,14 +171,17 @@ def _places_in_enu(
     for point, away_m in enumerate(away.tolist()):
         if not away_m < _FARTHEST_M:
             line = next(sighting.line for sighting in listed.image_points if sighting.point_index == point)
-            x, y, _ = listed.points[point].xyz
+            x, y, z = listed.points[point].xyz
+            with np.errstate(invalid="ignore"):
+                is_swapped = np.linalg.norm(transform.enu_from_crs(np.array([y, x, z]))[:2]) < _FARTHEST_M
             raise InputError(
                 "E-CONTROL-11", "a control point is far from the flight", where=f"{listed.where}:{line}",
                 found=f"x = {x:g}, y = {y:g} in {crs.name}, "
                 + (f"{away_m / 1000.0:.0f} km from the flight" if np.isfinite(away_m) else "not a position on earth"),
                 expected="x east (or longitude) and y north (or latitude), in the CRS that the file names in its "
                 "first line",
-                hint="check the CRS, its zone, and the order of x and y",
+                hint="x and y are swapped: write east (or the longitude) first" if is_swapped
+                else "check the CRS, its zone, and the order of x and y",
             )  # fmt: skip
     return places, transform
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from pyproj import CRS
@@ -12,6 +13,7 @@ from pipeline.engine.errors import EpiTransferError, MissingInformationError
 from pipeline.engine.facts import IngestFacts, RecordedDatum
 from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.map_datum import MapDatum, frame_at
+from pipeline.geodesy.site_grid import in_map_grid, is_site_grid
 from pipeline.geodesy.vertical_datums import CONTROL
 from pipeline.readers.files import RASTER_SUFFIXES
 from pipeline.readers.lidar.height_rasters import read_raster_tile
@@ -30,6 +32,13 @@ def read_reference_tiles(paths: Iterable[Path], height_datum: str | None, crs: s
 def is_raster(path: Path) -> bool:
     """Whether a file of the reference is a GeoTIFF."""
     return path.suffix.lower() in RASTER_SUFFIXES
+
+
+def with_map_grid(tiles: tuple[LidarTile, ...], facts: IngestFacts) -> tuple[LidarTile, ...]:
+    """Tiles of an earlier flight keep their coordinates if the map has the same site grid."""
+    if (of_map := MapDatum.from_facts(facts).crs) == "auto" or not is_site_grid(grid := CRS.from_wkt(of_map)):
+        return tiles
+    return tuple(replace(one, crs_wkt=in_map_grid(CRS.from_wkt(one.crs_wkt), grid).to_wkt()) for one in tiles)
 
 
 def reference_datum(tile: LidarTile, facts: IngestFacts, geoid: float | str | None) -> RecordedDatum:

@@ -15,6 +15,7 @@ from pyproj.exceptions import ProjError
 
 from pipeline.engine.progress import say
 from pipeline.geodesy.enu import is_engineering
+from pipeline.geodesy.site_grid import in_map_grid
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.points.geoparquet import PointDataset
@@ -59,7 +60,9 @@ def place_outlines(
 
     @cache
     def transformer(source: str) -> Transformer:
-        return Transformer.from_crs(horizontal_part(CRS(source)), horizontal_part(crs), always_xy=True)
+        return Transformer.from_crs(
+            horizontal_part(in_map_grid(CRS(source), crs)), horizontal_part(crs), always_xy=True
+        )
 
     def place(outline: Outline) -> Area | str:
         rings = tuple(shapely.get_coordinates(ring)[:-1] for ring in shapely.get_rings(outline.polygon))

@@ -74,12 +74,14 @@ def measure_run(
 def _open_points_like(run: Path, raster: Path) -> PointDataset:
     """The points in the CRS of a raster. What it leaves open, such as the datum of its heights, is that of the map."""
     from pipeline.geodesy.enu import is_engineering  # noqa: PLC0415 - as above
+    from pipeline.geodesy.site_grid import in_map_grid  # noqa: PLC0415
     from pipeline.readers.lidar.height_rasters import read_raster_crs  # noqa: PLC0415
 
     crs = read_raster_crs(raster)
     if crs is None or len(crs.axis_info) < 3:
         say(f"note: {raster.name} names no datum of its heights; they are taken to be those of the map")
     own = open_points(run, dense=False, alone=True).crs
+    crs = crs and in_map_grid(crs, own)
     same = crs is None or is_engineering(crs) or crs.equals(own.to_2d(), ignore_axis_order=True)
     try:
         return open_points(run, None if same else crs, dense=None)

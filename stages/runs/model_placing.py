@@ -11,7 +11,16 @@ from dataclasses import asdict, replace
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import IngestFacts, MeasuredScene, ModelPlacement, Origin, PlacedBy, require
+from pipeline.engine.facts import (
+    Cause,
+    Contradiction,
+    IngestFacts,
+    MeasuredScene,
+    ModelPlacement,
+    Origin,
+    PlacedBy,
+    require,
+)
 from pipeline.engine.stage import Context
 from pipeline.flight import FirstPose, numpy_columns
 from pipeline.geodesy.enu import EARTH, is_engineering
@@ -33,7 +42,8 @@ from pipeline.orientation.placement import Similarity
 from pipeline.orientation.survey_placement import TooFewPointsError, fit_survey, too_few_points_error
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control.datum_shift import judge_shift
+from pipeline.refinement.control.agreement import SAME_DATUMS, Comparison, Datums, find_contradictions
+from pipeline.refinement.control.datum_shift import refuse_other_place
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 from pipeline.refinement.control.mark_intersection import FIRST_MISS_RAD
 from stages.runs.length_inputs import load_marked_lengths, read_length_lists
@@ -111,9 +121,7 @@ def _place_by_control(
     )
     if logged.origin:
         same_heights = MapDatum.from_facts(logged).frame_heights == require(datum).frame_heights
-        placement |= _compare_with_log(
-            context, tables["frames"], model, moved, before, named, same_heights=same_heights
-        )
+        placement |= _compare_with_log(tables["frames"], model, moved, before, named, same_heights=same_heights)
     origin, heights = frame_at(facts.origin) if facts.origin else None, datum.frame_heights if datum else LOCAL
     moved_tables = move_tables(tables, model, moved, origin, heights, fit.noise_m[[0, 0, 1]])
     return moved_tables, facts | IngestFacts(placement=placement)
@@ -133,7 +141,6 @@ def _keep_place(site_from_model: Similarity, model: Mapping[str, FirstPose], ori
 
 
 def _compare_with_log(
-    context: Context,
     frames: pa.Table,
     model: Mapping[str, FirstPose],
     moved: Similarity,
@@ -142,23 +149,20 @@ def _compare_with_log(
     *,
     same_heights: bool,
 ) -> ModelPlacement:
-    """How far the control points move a model from its positions; warns if the noise of these does not explain it."""
+    """How far the control points move a model from its positions, and what their noise does not explain."""
     usable, shift_m = frames.filter(frames["usable"]), moved.points(_middle(model)) - _middle(model)
     total, own = (
         numpy_columns(usable, tuple(f"{prefix}sigma_{axis}_m" for axis in ("east", "north", "up")))
         for prefix in ("", "own_")
     )
     sigma_m = np.sqrt(np.median(total**2 - own**2, axis=0))
-    warnings = judge_shift(shift_m, sigma_m, where, same_heights=same_heights)
+    refuse_other_place(shift_m, sigma_m, where)
+    datums = SAME_DATUMS if same_heights else Datums(frozenset({Cause.DATUM}))
+    found = find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums)
     if abs(np.log(moved.scale)) > MISTAKE_SIGMAS * max(before.scale_sigma, FIRST_MISS_RAD):
-        warnings.append(
-            f"the control points scale the flight by {moved.scale:.2f}, though its positions give the scale to "
-            f"{before.scale_sigma:.0%}. Check the unit of the control points"
-        )
-    for text in warnings:
-        context.warn(text)
+        found.append(Contradiction(cause=Cause.SCALE, moved_m=[0.0] * 3, ratio=round(moved.scale, 4)))
     shift = np.round(shift_m, 3).tolist()
-    return ModelPlacement(by=PlacedBy.CONTROL_POINTS, shift_m=shift, contradicts_log=bool(warnings))
+    return ModelPlacement(by=PlacedBy.CONTROL_POINTS, shift_m=shift, contradicts_log=bool(found), contradictions=found)
 
 
 def _move_scene(scene: MeasuredScene | None, moved: Similarity) -> MeasuredScene | None:

@@ -22,6 +22,7 @@ from pipeline.georeferencing.reference_tiles import (
     name_reference_keys,
     read_reference_tiles,
     reference_datum,
+    with_map_grid,
 )
 from pipeline.readers.files import find_reference_files
 from pipeline.readers.lidar.height_rasters import read_raster_cells
@@ -44,7 +45,8 @@ def check_reference(config: RefineConfig, facts: IngestFacts, geoid: GeoidSettin
 
 
 def _place_tiles(tiles: tuple[LidarTile, ...], facts: IngestFacts, geoid: GeoidSetting) -> LidarSurvey:
-    return LidarSurvey(tiles, frame_at(facts.origin), map_geoid(geoid, facts), MapDatum.from_facts(facts).frame_heights)
+    heights = MapDatum.from_facts(facts).frame_heights
+    return LidarSurvey(with_map_grid(tiles, facts), frame_at(facts.origin), map_geoid(geoid, facts), heights)
 
 
 def load_reference_surface(context: Context, config: RefineConfig, log: Flight) -> ReferenceSurface:
@@ -90,9 +92,12 @@ def _other_place_error(survey: LidarSurvey, reach_m: float) -> EmptyResultError:
     transforms = survey.transforms()
     middles = [transforms[one.crs_wkt].enu_from_crs(np.mean([one.minimum, one.maximum], 0)) for one in survey.tiles]
     away_m = np.min(np.nan_to_num(np.linalg.norm(middles, axis=1), nan=np.inf))
+    flights = [transforms[one.crs_wkt].crs_from_enu(np.zeros(3)) for one in survey.tiles]
+    is_swapped = any(one.overlaps(at[[1, 0, 2]], at[[1, 0, 2]]) for one, at in zip(survey.tiles, flights, strict=True))
     return EmptyResultError(
         "E-REFERENCE-01", "the reference is of another place: it does not cover the map", where="refine.reference",
         found=f"the middle of the nearest tile is {away_m / 1000.0:.1f} km from the flight",
         expected=f"heights within {reach_m:.0f} m of the cameras",
-        hint="give the tiles of this site, and check their CRS",
+        hint="x and y are swapped in it: write it again with east first" if is_swapped
+        else "give the tiles of this site, and check their CRS",
     )  # fmt: skip

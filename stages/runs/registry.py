@@ -72,7 +72,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        20,
+        21,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

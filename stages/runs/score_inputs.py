@@ -34,6 +34,7 @@ from pipeline.geodesy.map_datum import frame_at, map_geoid
 from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.transfer import VirtualView
 from pipeline.georeferencing.control_points import is_checkpoint, load_surveyed_points
+from pipeline.georeferencing.reference_tiles import with_map_grid
 from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
 from pipeline.matching.networks.weights import find_matcher_weights
@@ -176,7 +177,7 @@ def place_tiles(context: Context, tiles: tuple[LidarTile, ...], height_datum: st
     facts, control = load_map_facts(context), load_control_conversion(context)
     geoid = map_geoid(context.setting("ingest.geoid"), facts, context.setting("ingest.crs"))
     check_same_conversion(control, geoid)
-    survey = LidarSurvey(tiles, frame_at(facts.origin), geoid, height_datum)
+    survey = LidarSurvey(with_map_grid(tiles, facts), frame_at(facts.origin), geoid, height_datum)
     for transform in survey.transforms().values():
         if isinstance(transform, CrsTransform):
             for text in conversion_warnings(transform, rerun_command("score"), control):

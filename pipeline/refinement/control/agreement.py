@@ -6,6 +6,7 @@ with a few unknowns. The cause that explains most is taken, until no other one i
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -19,6 +20,7 @@ _FOOT_M = 0.3048
 _MOST_GEOID_M = 110.0  # no two height datums are farther apart
 _PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared
 _NEAR_RATIO = 0.2  # a stretch within this share of the ratio of two units is that ratio
+_LESSER = 0.2  # a cause that moves the map by less than this share of the largest is not named
 _FEWEST_TO_OUTVOTE = 3  # places; of two that disagree, either may be wrong
 
 
@@ -43,6 +45,9 @@ class Datums:
 
     free: frozenset[Cause] = frozenset()  # what only the source gives, such as the zero of the heights
     origin_height_m: float | None = None  # of the frame, if both count heights from near sea level
+
+
+SAME_DATUMS = Datums()
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,12 +90,18 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
             taken = without(taken, one)
     values = np.split(fit(taken)[0], np.cumsum([one.moves.shape[2] for one in taken]))
     found = [_name_cause(one, some) for one, some in zip(taken, values, strict=False) if one.cause not in datums.free]
-    if not any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
-        found += _find_other_unit(compared, datums)
-    if any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
+    return _keep_main_causes([*found, *_find_other_unit(compared, datums)])
+
+
+def _keep_main_causes(found: Sequence[Contradiction]) -> list[Contradiction]:
+    """The patterns are linear, so a large mistake leaves lesser ones."""
+    if of_heights := [one for one in found if one.cause in {Cause.UNIT, Cause.SAME_HEIGHT}]:
         # Such heights have no datum to speak of.
-        found = [one for one in found if one.cause is not Cause.DATUM]
-    return sorted(found, key=lambda one: -float(np.linalg.norm(one.moved_m)))
+        return of_heights[:1]
+    is_turned = any(one.cause is Cause.TURN for one in found)
+    sized = [(math.hypot(*one.moved_m), one) for one in found if not (is_turned and one.cause is Cause.SCALE)]
+    sized.sort(key=lambda some: -some[0])
+    return [one for size_m, one in sized if size_m >= _LESSER * sized[0][0] or one.cause is Cause.PLACE]
 
 
 def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:

@@ -17,7 +17,8 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseCovariances
 from pipeline.georeferencing.control_points import GroundControlPoint
-from pipeline.refinement.control.gcp_solver import SurveyedFlight, warn_of_shift
+from pipeline.refinement.control.agreement import Comparison
+from pipeline.refinement.control.gcp_solver import SurveyedFlight
 from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
 
 Pose = TypeVar("Pose", bound=CameraPose)
@@ -52,19 +53,15 @@ def shift_pose(pose: Pose, shift_m: Floats) -> Pose:
     return replace(pose, centre=pose.centre + shift_m + spread)
 
 
-def check_shift(
-    log: Flight, refined: Mapping[str, CameraPose], where: str, *, same_heights: bool
-) -> tuple[Floats, list[str]]:
-    """How far (3,) the refined poses are from the unshifted log, ENU m, and a warning if that is unexpected.
-
-    Heights count only with `same_heights`: if log and control points claim datums that can be converted.
-    """
+def measure_shift(log: Flight, refined: Mapping[str, CameraPose], where: str) -> Comparison:
+    """The refined poses as one place beside the unshifted log; raises an error if they are at another one."""
     shift = np.median([pose.centre - log.logged_poses[name].centre for name, pose in refined.items()], axis=0)
-    return shift, judge_shift(shift, _position_sigmas(log), where, same_heights=same_heights)
+    refuse_other_place(shift, _position_sigmas(log), where)
+    return Comparison.of_shift(shift, _position_sigmas(log))
 
 
-def judge_shift(shift: Floats, sigma: Floats, where: str, *, same_heights: bool) -> list[str]:
-    """A warning if control points move positions with these sigmas (3,) unexpectedly far (3,); or even an error."""
+def refuse_other_place(shift: Floats, sigma: Floats, where: str) -> None:
+    """Raises an error if control points move positions with these sigmas (3,) further (3,) than any datum explains."""
     most_m = _MOST_LEVEL_M + OUTLIER_SIGMAS * float(np.max(sigma[:2]))
     if np.linalg.norm(shift[:2]) > most_m:
         raise InputError(
@@ -73,7 +70,6 @@ def judge_shift(shift: Floats, sigma: Floats, where: str, *, same_heights: bool)
             expected=f"at most {most_m:.0f} m",
             hint="check the CRS in the first line of this file, above all its datum",
         )  # fmt: skip
-    return warn_of_shift("flight", shift, sigma, heights=same_heights)
 
 
 def measure_control_gap(poses: Mapping[str, CameraPose], control: Sequence[GroundControlPoint]) -> float:

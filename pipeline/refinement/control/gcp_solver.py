@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.facts import Cause
 from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
@@ -20,6 +21,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.geometry.rotations import skew
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 
@@ -402,7 +404,8 @@ def _find_usual_mistake(seen: SurveyedFlight, allowed_px: float) -> str:
 
 def warn_of_shift(what: str, shift_m: Floats, sigma_m: Floats, *, heights: bool = True) -> list[str]:
     """A warning if the control points shift something by more than the sigmas (3,) allow; up only with `heights`."""
-    if not np.any((np.abs(shift_m) > MISTAKE_SIGMAS * sigma_m)[: 3 if heights else 2]):
+    datums = Datums(frozenset() if heights else frozenset({Cause.DATUM}))
+    if not find_contradictions(Comparison.of_shift(shift_m, sigma_m), datums):
         return []
     moved = ", ".join(f"{m:+.2f} m {axis}" for m, axis in zip(shift_m, ("east", "north", "up"), strict=True))
     sigmas = ", ".join(f"{m:.2f}" for m in sigma_m)

@@ -8,3 +8,5 @@ ROW_WIDTH = 0.1
 """Points lie in a row if they scatter across it by less than this share of their length and of their distance."""
 FREE_M = 100.0
 """Sigma of a shift of the log's datum, if the log says nothing about it."""
+LEVEL_PER_VERTICAL = 3.0
+"""Airborne LiDAR is about three times as accurate in height as across."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from pipeline.engine.causes import naming_causes
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import ReferenceFit
 from pipeline.engine.work import Map
@@ -16,10 +17,11 @@ from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose, PoseCovariances, frame_covariance
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.agreement import SAME_DATUMS, Datums
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
-from pipeline.refinement.flight.cross_validation import compare_control, leave_out_control
+from pipeline.refinement.flight.cross_validation import compare_control, compare_points, leave_out_control
 from pipeline.refinement.flight.error_model import (
     FlightErrors,
     choose_inflation,
@@ -37,6 +39,7 @@ from pipeline.refinement.flight.reference_control import ReferenceControl
 from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
 from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.refinement.flight.surface_ties import PairPoints
+from pipeline.refinement.flight.untied_map import UntiedMap
 from pipeline.refinement.pair.refined_pair import RefinedFrame
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
@@ -66,11 +69,14 @@ def refine_flight(
     tilt_sigma_rad: float = 0.0,
     reference: ReferenceSurface | None = None,
     options: AdjustmentOptions = DEFAULT_OPTIONS,
+    datums: Datums = SAME_DATUMS,
+    compared: Sequence[GroundControlPoint] = (),
 ) -> RefinedFlight:
     """Refines all frames and their lenses together.
 
     `near` (m, 2) lists the frames whose covariance is needed. `scale_sigma` is that of the scale of all logged
-    positions, as a share, and `tilt_sigma_rad` that of their vertical.
+    positions, as a share, and `tilt_sigma_rad` that of their vertical. `datums` are those of the reference and the
+    map without it. The points in `compared` hold nothing.
     """
     tracks = [shard for shard in tracks if shard.frames]
     if not tracks and not control and not reference:
@@ -82,18 +88,26 @@ def refine_flight(
         problem, held_rad = hold_open_tilt(problem, log)
         tilts_rad = np.vstack([tilts_rad, held_rad])
     fit: ReferenceFit | None = None
+
+    def find_errors(solved: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> FlightErrors:
+        covariances = with_possible_drift(solved).covariances(state, of_matches)
+        modes = find_error_modes(solved, state, of_matches, covariances)
+        modes += scale_mode(solved, state, scale_sigma) + tilt_modes(solved, state, tilts_rad)
+        return FlightErrors(solved, covariances, modes, 1.0)
+
     try:
         noise, state, of_matches = _solve_problem(problem)
         if reference:
-            del of_matches
             surface = ReferenceControl(reference, PairPoints.from_tracks(tracks, state.placed.centre, noise.set_aside))
-            noise, state, fit = surface.tie(noise, state)
-            noise, state, of_matches = _solve_rounds(surface.with_planes(noise, state), state)
-            problem, fit = replace(problem, shared=noise.shared), fit | surface.measure_fit(noise, state)
+            untied = UntiedMap.of(surface, find_errors(noise, state, of_matches), state, datums)
+            del of_matches
+            with naming_causes("in the reference", untied.explain_misfit):
+                noise, state, fit = surface.tie(noise, state)
+                noise, state, of_matches = _solve_rounds(surface.with_planes(noise, state), state)
+                problem, fit = replace(problem, shared=noise.shared), fit | surface.measure_fit(noise, state)
+            fit |= untied.compare(noise, state)
         left_out = leave_out_control(noise, state, noise.covariances(state, of_matches)) if control else []
-        covariances = with_possible_drift(noise).covariances(state, of_matches)
-        modes = find_error_modes(noise, state, of_matches, covariances)
-        modes += scale_mode(noise, state, scale_sigma) + tilt_modes(noise, state, tilts_rad)
+        model = find_errors(noise, state, of_matches)
     except np.linalg.LinAlgError as error:
         raise EmptyResultError(
             "E-REFINE-01",
@@ -104,7 +118,7 @@ def refine_flight(
     wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
     lenses = noise.lenses
     check = SelfCheck(control=compare_control(left_out) if options.control_check else None)
-    model = FlightErrors(noise, covariances, modes, check.factor)
+    model = replace(model, factor=check.factor)
     lens_covariance = model.of_lenses()
     main, weights = lenses.main_errors(lens_covariance)
     errors = model.of_poses(log, near, weights)
@@ -128,7 +142,7 @@ def refine_flight(
         frames,
         errors,
         cameras,
-        _estimates(problem, state, covariances, lens_covariance, np.atleast_1d(noise.held)),
+        _estimates(problem, state, model.covariances, lens_covariance, np.atleast_1d(noise.held)),
         noise.inflation,
         _count_components(tracks, len(names), noise.set_aside),
         state.converged,
@@ -139,6 +153,7 @@ def refine_flight(
         check=check,
         left_out=tuple(left_out),
         reference=fit,
+        compared=compare_points(model, state, {name: one.placed for name, one in frames.items()}, cameras, compared),
     )
 
 

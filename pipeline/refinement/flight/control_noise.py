@@ -47,7 +47,7 @@ def adjust_to_control(
     def attempt(noise_m: Floats) -> tuple[Flight, RefinedFlight]:
         points = with_noise(control, noise_m)
         held_m = _WEAKER * float(np.median([point.sigmas_m.max() for point in points]) / np.sqrt(len(points)))
-        loose = _loosen_priors(log, max(held_m, placement.in_row * _TILT_RAD * distance_m))
+        loose = loosen_priors(log, max(held_m, placement.in_row * _TILT_RAD * distance_m))
         return loose, adjust(loose, control=points)
 
     stated_m, noise_m = np.median([point.sigmas_m[1:] for point in control], axis=0), np.array(placement.noise_m)
@@ -83,7 +83,7 @@ def describe_noise(noise_m: Floats) -> str:
     )
 
 
-def _loosen_priors(log: Flight, together_m: float) -> Flight:
+def loosen_priors(log: Flight, together_m: float) -> Flight:
     """The flight whose positions only steady the search: all together have at least this sigma."""
     own_m, priors = together_m * np.sqrt(len(log.priors)), {}
     for name, pose in log.priors.items():

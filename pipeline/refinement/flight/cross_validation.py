@@ -1,13 +1,21 @@
-"""Lets a flight check its own adjustment: each control point against the rest, one linear step from the minimum."""
+"""Compares control points with maps that lack them: each against the rest, and all against log and photos."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import compress
 
 import numpy as np
+from scipy.linalg import block_diag
 
 from pipeline.geometry.arrays import Floats
-from pipeline.refinement.control.gcp_solver import GcpError, point_gain
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.poses import CameraPose
+from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.agreement import Comparison
+from pipeline.refinement.control.gcp_solver import GcpError, point_gain, triangulate
+from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD, intersect_marks
 from pipeline.refinement.flight.bundle_problem import (
     FAR_SIGMAS,
     ROBUST_SCALE,
@@ -15,12 +23,13 @@ from pipeline.refinement.flight.bundle_problem import (
     BundleProblem,
     measure_spread,
 )
+from pipeline.refinement.flight.error_model import FlightErrors
 from pipeline.refinement.flight.self_check import Difference
 from pipeline.refinement.sparse_cholesky import Covariances
 
 
 def leave_out_control(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> list[GcpError]:
-    """The error of the map at each control point if that point is left out.
+    """The error of the map at each control point if that point is left out, one linear step from the minimum.
 
     `covariances` are the inverse of the normal equations as they are. Points that the rest cannot check are missing.
     """
@@ -38,6 +47,34 @@ def leave_out_control(problem: BundleProblem, state: AdjustmentState, covariance
             error_m = sigma * (inverse @ ((position - point.surveyed_m) / sigma))
             errors.append(GcpError(point.name, error_m, sigma * np.sqrt(np.diag(inverse)), len(frames), sigma))
     return errors
+
+
+def compare_points(
+    errors: FlightErrors,
+    state: AdjustmentState,
+    frames: Mapping[str, CameraPose],
+    cameras: Mapping[str, Camera],
+    points: Sequence[GroundControlPoint],
+) -> Comparison | None:
+    """Surveyed points beside the places where their marks meet in a map without them; None if no marks meet."""
+    met, index = [], {name: i for i, name in enumerate(frames)}
+    for point in points:
+        if (place := intersect_marks(point, frames, cameras, REFINED_MISS_RAD)) is not None:
+            right = replace(point, frames=tuple(compress(point.frames, place.used)), pixels=point.pixels[place.used])
+            met.append((right, place))
+    if not met:
+        return None
+    seen = [np.array([index[frame] for frame in point.frames]) for point, _ in met]
+    free = [replace(point, sigma_m=np.inf, sigma_vertical_m=None) for point, _ in met]
+    ours_m, gains, own = [], [], []
+    each = zip(replace(errors.problem, control=free, control_frames=seen).control_rays(state), met, strict=True)
+    for (loose, rays, by_lens), (point, place) in each:
+        # These rays know the rolling shutter.
+        ours_m.append(triangulate(loose, rays, place.position)[0])
+        gains.append(point_gain(loose, rays, by_lens, ours_m[-1], np.inf)[0])
+        own.append(place.covariance + np.diag(point.sigmas_m**2))
+    theirs_m, names = np.array([point.surveyed_m for point, _ in met]), [point.name for point, _ in met]
+    return Comparison(np.array(ours_m), theirs_m, errors.of_points(seen, gains) + block_diag(*own), names)
 
 
 def compare_control(errors: Sequence[GcpError]) -> Difference | None:

@@ -6,6 +6,7 @@ docs/method.md has the figure that each correction earns.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -177,6 +178,15 @@ class FlightErrors:
     def of_lenses(self) -> Floats:
         """(u, u) covariance of the unknown lens parameters."""
         return self.factor**2 * self.covariances.block(self.problem.key_of_lens) + self.modes.lens @ self.modes.lens.T
+
+    def of_points(self, frames: Sequence[Ints], gains: Sequence[Floats]) -> Floats:
+        """(3 p, 3 p) covariance of p points, each with derivatives (6 m + u, 3) by its m frames and the lenses."""
+        sums, by_modes = [], []
+        for some, gain in zip(frames, gains, strict=True):
+            keys, ends = [*some.tolist(), self.problem.key_of_lens], 6 * np.arange(1, len(some) + 1)
+            sums += [dict(zip(keys, np.split(row, ends), strict=True)) for row in gain.T]
+            by_modes.append(gain.T @ np.vstack([*self.modes.poses[some], self.modes.lens]))
+        return self.factor**2 * self.covariances.of_sums(sums) + np.vstack(by_modes) @ np.vstack(by_modes).T
 
     def of_poses(self, log: Flight, near: Ints, weights: Floats) -> PoseCovariances:
         """Covariances of the frames, between those in `near` (m, 2), and with the main lens errors.

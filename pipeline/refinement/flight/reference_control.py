@@ -11,7 +11,7 @@ from pipeline.engine.facts import ReferenceFit
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.datum_shift import measure_gap
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS as FEWEST_CONTROL_POINTS
-from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
+from pipeline.refinement.control.limits import FREE_M, LEVEL_PER_VERTICAL, OUTLIER_SIGMAS
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
     LOOSE_M,
@@ -28,7 +28,6 @@ KEY = "refine.reference"
 _AXES = ("east", "north", "up")
 _SAME_M = 0.001  # sigma of the log's datum across, where it is taken for that of the reference
 _BETTER = 2.0  # that datum is free across if the relief fixes the position twice as well as the log
-_LEVEL_PER_VERTICAL = 3.0  # airborne LiDAR is about three times as accurate in height as across
 _DONE = 0.1  # largest last step of a round, in sigmas of the log
 _MOST_FACTOR = 2.0  # points that fit may scatter twice as much as expected
 _LEAST_UNCHANGED = 0.5  # share of the even ground that must fit
@@ -115,7 +114,7 @@ class ReferenceControl:
         shared = replace(
             shared,
             names=(*shared.names, *(f"{what}_{axis}_m" for what in ("datum", "reference") for axis in _AXES)),
-            sigma=np.append(shared.sigma, [level_m, level_m, FREE_M, *[_LEVEL_PER_VERTICAL * survey_m] * 2, survey_m]),
+            sigma=np.append(shared.sigma, [level_m, level_m, FREE_M, *[LEVEL_PER_VERTICAL * survey_m] * 2, survey_m]),
             jacobian=np.dstack([shared.jacobian, effect]),
         )
         moved_m = shift_m * (is_free, is_free, True)

@@ -24,6 +24,7 @@ from pipeline.geometry.poses import (
     relative_pose_with_covariance,
 )
 from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.refinement.control.agreement import Comparison
 from pipeline.refinement.control.gcp_solver import GcpError
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.flight.lens_calibration import LensErrors
@@ -64,6 +65,7 @@ class RefinedFlight:
     check: SelfCheck = field(default_factory=SelfCheck)
     left_out: tuple[GcpError, ...] = ()  # Errors at the control points if each is left out
     reference: ReferenceFit | None = None  # How it fits the surface that it is tied to
+    compared: Comparison | None = None  # With surveyed points that it did not use
 
     def subset(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""

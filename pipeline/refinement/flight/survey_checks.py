@@ -9,17 +9,18 @@ from typing import Any
 import numpy as np
 import shapely
 
+from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.poses import PoseCovariances
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import (
+    FEWEST_POINTS,
     GcpError,
     SurveyedFlight,
     check_control_points,
     describe_mistakes,
     gcp_statistics,
     reprojection_errors_px,
-    warn_of_shift,
 )
 from pipeline.refinement.control.limits import ROW_WIDTH
 from pipeline.refinement.flight.refined_flight import RefinedFlight
@@ -42,9 +43,6 @@ def check_gcps(
     unheld = SurveyedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
     before_px = reprojection_errors_px(unheld.flight, seen.frames, seen.surveyed_m, seen.pixels)
     residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where, is_held=True, unheld=unheld)
-    moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)
-    sigma = np.median([np.hypot(p.common.position_m, p.own.position_m) for p in logged.values()], axis=0)
-    sigma = np.hypot(sigma, np.median([pose.datum_sigma_m for pose in logged.values()], axis=0))
     left_out = {
         one.name: {"error_m": one.error_m.tolist(), "sigma_m": one.sigma_m.tolist()} for one in refined.left_out
     }
@@ -59,7 +57,7 @@ def check_gcps(
         }
     layout = _judge_layout(seen, statistics["rejected"])
     warnings += [text for key, text in _LAYOUT_WARNINGS.items() if layout[key]]
-    return statistics | layout | {"left_out": left_out}, warnings + warn_of_shift("flight", moved, sigma)
+    return statistics | layout | {"left_out": left_out}, warnings
 
 
 def _judge_layout(seen: SurveyedFlight, rejected: Sequence[str]) -> dict[str, bool]:
@@ -78,6 +76,12 @@ def _judge_layout(seen: SurveyedFlight, rejected: Sequence[str]) -> dict[str, bo
         "in_row": bool(across <= ROW_WIDTH * min(along, distance_m)),
         "in_corner": bool(outside_m.max() > _FARTHEST_OUTSIDE * size_m),
     }
+
+
+def warn_of_few_points(count: int) -> list[str]:
+    """A warning if this number of control points cannot check each other."""
+    text = "too few to check each other, so a mistake shows only if the log and the photos rule it out"
+    return [] if count > FEWEST_POINTS else [f"{pluralize(count, 'control point')}: {text}. Add more, or checkpoints"]
 
 
 def checkpoint_errors(points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight) -> list[GcpError]:

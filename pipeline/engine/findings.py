@@ -360,7 +360,7 @@ FINDINGS = {
     ),
     Doubt.REFERENCE: Finding(
         "The map hardly fits the earlier survey that it is tied to.",
-        "Check that refine.reference shows this site as it is now, or add checkpoints.",
+        "Check that refine.reference shows this site as it is now, and cut the changed parts out of it.",
         _reference,
     ),
     Doubt.CHECKPOINTS: Finding(
@@ -386,7 +386,8 @@ FINDINGS = {
     ),
     Doubt.FEW_PHOTOS_MAPPED: Finding(
         "Many photos are missing from the map, so it may not cover the whole site.",
-        "Check that the map covers your site; the report marks the photos left out, and says why.",
+        "The report marks the photos left out, and says why. Add photos that overlap them, or remove them if the map "
+        "covers your site.",
         _few_photos_mapped,
     ),
     Doubt.SEPARATE_PARTS: Finding(
@@ -430,7 +431,8 @@ FINDINGS = {
     ),
     Doubt.SIGMAS: Finding(
         "The measured errors are larger than the predicted ones.",
-        "Rely on the measured errors, not on the sigmas.",
+        "Check the CRS, the height datum and the date of score.lidar. If these are right, rely on the measured errors, "
+        "not on the sigmas.",
         _small_sigmas,
     ),
 }

@@ -59,7 +59,7 @@ def try_control(flight, folder, seed, *, is_spoiled=True, smaller=1.0):
         source = f"{len(xyz)} points"
         setting = f"refine.control_points={write_list(folder / 'list.txt', _spoil(xyz, spoil, size, rng), marks)}"
     else:
-        xyz = _returns(flight)
+        xyz = read_returns(flight)
         xyz = xyz[rng.random(len(xyz)) < 0.3] + rng.normal(0.0, (0.1, 0.1, 0.03))
         write = write_tile if source == "tiles" else write_raster
         file = write(folder / ("tile.laz" if source == "tiles" else "dsm.tif"), _spoil(xyz, spoil, size, rng))
@@ -134,7 +134,7 @@ def _measure_error(flight, run):
 
 
 @cache
-def _returns(flight):
+def read_returns(flight):
     tiles = [laspy.read(path) for path in sorted(Path(flight).glob("lidar/*.laz"))]
     return np.concatenate([tile.xyz[~np.isin(tile.classification, (7, 18))] for tile in tiles])
 

@@ -1,4 +1,4 @@
-"""Writes the pages of the documentation that come from the code: settings, tables, errors and remedies."""
+"""Writes the pages of the documentation that come from the code: settings, tables and errors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from contextlib import redirect_stdout
 from io import StringIO
 from pathlib import Path
 
-from pipeline.engine.findings import FINDINGS
 from schemas import TABLES
 from stages.commands.app import _OS_ERRORS
 from stages.commands.schema import config
@@ -21,7 +20,7 @@ PROJECT = Path(__file__).resolve().parents[1]
 def write_reference(folder: Path) -> None:
     """Writes the pages into a folder."""
     folder.mkdir(exist_ok=True)
-    for name, lines in (("settings", settings()), ("tables", tables()), ("errors", errors()), ("remedies", remedies())):
+    for name, lines in (("settings", settings()), ("tables", tables()), ("errors", errors())):
         (folder / f"{name}.md").write_text("\n".join(lines) + "\n", encoding="utf-8")
 
 
@@ -68,18 +67,6 @@ def errors() -> Iterator[str]:
             # Without fixed words, the text depends on what was found.
             told = _cell(hint) if re.search("[a-z]", hint) else "see the last line of the message"
             yield f"| `{code}` | {_cell(message)} | {told} |"
-
-
-def remedies() -> Iterator[str]:
-    """What each reason of the verdict means and what to do."""
-    yield "# Reasons and remedies\n"
-    yield "[The verdict](../accuracy.md#the-verdict) has the limit of each reason. [Settings](../settings.md) shows"
-    yield "how to change a key; `epitransfer run --out RUN` then repeats the stages that depend on it.\n"
-    yield "| reason | verdict | meaning | what to do |\n|---|---|---|---|"
-    for doubt, finding in FINDINGS.items():
-        verdicts = " or ".join(f"`{name}`" for name in ("check", "unusable") if getattr(finding, name))
-        remedy = re.sub(r'\b\w+\.\w+(?: = "\w+")?|epitransfer [^)]*', r"`\g<0>`", finding.remedy)
-        yield f"| `{doubt}` | {verdicts} | {_cell(finding.meaning)} | {_cell(remedy)} |"
 
 
 def _text(node: ast.expr) -> str:

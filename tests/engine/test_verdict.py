@@ -38,7 +38,7 @@ def _focal(correction: float, sigma: float, prior: float, label: str = "focal le
     return {"shared_errors": {label: error | more}}
 
 
-def _reference(**more: float) -> dict[str, Any]:
+def _reference(**more: Any) -> dict[str, Any]:
     return {"reference": {"gap_share": 0.2, "changed_share": 0.1, "bend_m": 0.5, **more}}
 
 
@@ -60,6 +60,8 @@ def _placed(by: str, **more: Any) -> dict[str, Any]:
 _TIED = _control(0.0, 0.0, 0.0, 0.0)
 _NOISY = _placed("positions", scale_sigma=0.14, tilt_sigma_deg=3.8, noise_m=[12.0, 33.0])
 _LONG = {"name": "A-B", "known_m": 10.0, "error_m": 0.5, "sigma_m": 0.02, "is_off": True}
+_ELSEWHERE = {"cause": "place", "moved_m": [20.0, 0.0, 0.0]}
+_ONE_POINT = {"cause": "one point", "moved_m": [0.0, 0.0, 1.8], "name": "P0"}
 _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
 
 
@@ -102,6 +104,9 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"refine": _reference(changed_share=0.29, bend_m=1.5)}, "good", []),
         ({"refine": _reference(changed_share=0.31)}, "check", ["reference hardly fits"]),
         ({"refine": _reference(bend_m=1.7)}, "check", ["reference hardly fits"]),
+        ({"refine": _reference(bend_m=1.7, contradictions=[])}, "good", []),
+        ({"refine": _reference(contradictions=[_ELSEWHERE])}, "check", ["reference contradicts the log"]),
+        ({"refine": _control(0.0, contradictions=[_ONE_POINT])}, "check", ["control points do not fit"]),
         (_RIG, "check", ["one strip"]),
         (_RIG | {"pair": {"forward_motion": True}}, "good", []),
         (_RIG | {"ingest": {"origin": None}}, "good", []),

@@ -14,9 +14,10 @@ import pyarrow.parquet as pq
 import pyproj
 import pytest
 
+from pipeline.engine.causes import describe_contradictions
 from pipeline.engine.config import resolve_configuration
 from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
-from pipeline.engine.facts import IngestFacts
+from pipeline.engine.facts import Cause, IngestFacts
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.stage import Context
 from pipeline.geometry.arrays import Floats
@@ -24,7 +25,8 @@ from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.georeferencing.control_points import GroundControlPoint, control_datum, load_surveyed_points
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import run_transform
-from pipeline.refinement.control.datum_shift import check_shift, shift_pose, shift_priors
+from pipeline.refinement.control.agreement import Datums, find_contradictions
+from pipeline.refinement.control.datum_shift import measure_shift, shift_pose, shift_priors
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
@@ -120,7 +122,8 @@ def adjust(
     _, shifted = shift_priors(log, control, dict(list(log.logged_poses.items())[:-1]), log.cameras)
     found = refine_flight(shifted, [tracks], covisible_pairs(log), control=control)
     refined = {name: frame.placed for name, frame in found.frames.items()}
-    warnings = check_gcps(control, shifted, found, "")[1] + check_shift(log, refined, "", same_heights=False)[1]
+    far = find_contradictions(measure_shift(log, refined, ""), Datums(frozenset({Cause.DATUM})))
+    warnings = check_gcps(control, shifted, found, "")[1] + [describe_contradictions([one]) for one in far]
     return np.array([refined[name].centre - pose.centre for name, pose in truth.items()]), warnings
 
 
@@ -136,7 +139,7 @@ def test_a_height_offset_changes_nothing(up_m: float) -> None:
 def test_a_level_offset_of_rtk_is_removed_and_reported() -> None:
     errors_m, (warning,) = adjust((4.7, -2.0, 50.0), RTK)
     assert np.abs(errors_m).max() < 0.1
-    assert "shift the flight by -4." in warning
+    assert "all is -4." in warning
 
 
 def test_rtk_keeps_the_shape_far_from_the_control_points() -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import laspy
 import pytest
 
-from pipeline.engine.findings import Doubt
+from pipeline.engine.findings import FINDINGS, Doubt
 from tests.support.flights import epitransfer
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -60,9 +60,9 @@ def test_pages_that_the_sources_name_exist() -> None:
 
 
 def test_each_reason_of_the_verdict_has_its_limit_and_a_remedy_with_real_settings_and_commands() -> None:
-    page = "\n".join(runpy.run_path(str(DOCS / "reference.py"))["remedies"]())
-    for text in (page, (DOCS / "accuracy.md").read_text("utf-8")):
-        assert [doubt for doubt in Doubt if f"\n| `{doubt}` |" not in text] == []
+    page = (DOCS / "remedies.md").read_text("utf-8")
+    rows = dict(re.findall(r"\n\| `(.*?)` \|.*\| (.*) \|", page))
+    assert {doubt: rows[doubt].replace("`", "") for doubt in Doubt} == {d: one.remedy for d, one in FINDINGS.items()}
     settings = json.loads(epitransfer("config", "--json").stdout)
     keys = re.findall(r"`(\w+)\.(\w+)", page)
     assert ("refine", "mode") in keys

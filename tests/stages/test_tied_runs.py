@@ -6,14 +6,18 @@ import re
 import laspy
 import numpy as np
 import pandas as pd
+import pyogrio
 import pytest
 import rasterio
+import shapely
 from pyproj import CRS, Transformer
 from scipy.interpolate import griddata
 
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.geodesy.site_grid import is_same_site_grid, place_site_grid
+from pipeline.geodesy.site_grid import in_map_grid, is_same_site_grid, place_site_grid
+from pipeline.measuring.areas import place_outlines
 from pipeline.points.geoparquet import PointDataset
+from pipeline.readers.text.outlines import read_outlines
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import copied, epitransfer
 from tests.support.truth.flight_truth import facts
@@ -65,6 +69,9 @@ def test_tiles_give_a_map_their_heights_and_score_it_only_where_they_did_not_tie
     assert 0.1 < metrics["n_with_reference"] / whole["n_with_reference"] < 0.4
     assert metrics["held_out_block_m"] == pytest.approx(facts(run, "refine")["reference"]["block_m"])
     assert "only in the blocks that refine.reference did not use" in done.stdout + done.stderr
+    # The stated shift is the one that the points get.
+    moved_m = [pd.read_parquet(one / "poses.parquet")[["east_m", "north_m"]].mean() for one in (run, small_run)]
+    assert facts(run, "refine")["reference"]["shift_m"][:2] == pytest.approx([*(moved_m[0] - moved_m[1])], abs=0.3)
     assert "Tie to the reference" in (run / "report" / "index.html").read_text()
 
 
@@ -132,6 +139,34 @@ def test_flights_share_a_site_grid_by_its_name_and_unit():
     assert is_same_site_grid(first, placed(("metre", 1), 23.4))
     assert not is_same_site_grid(first, placed(("foot", 0.3048), 23.0))
     assert not is_same_site_grid(CRS(32632), CRS(32632))
+
+
+@pytest.mark.parametrize("driver", ["GPKG", "ESRI Shapefile", "GTiff"])
+def test_a_file_in_the_site_grid_of_an_earlier_flight_keeps_its_coordinates(tmp_path, driver):
+    def placed(latitude_deg, origin_m):
+        return place_site_grid(CRS(LOCAL.format("metre", 1)), EnuFrame(latitude_deg, 8.0, 0.0), origin_m, 23.0, 0.0)
+
+    may, june, elsewhere = placed(47.0, (900.0, 500.0)), placed(47.001, (950.0, 600.0)), placed(48.0, (900.0, 500.0))
+    pile = shapely.box(1000.0, 500.0, 1010.0, 510.0)
+    if driver == "GTiff":
+        with rasterio.open(tmp_path / "a.tif", "w", driver, 1, 1, 1, may, rasterio.Affine.scale(2.0), "uint8"):
+            pass
+        with rasterio.open(tmp_path / "a.tif") as file:
+            stored = CRS(file.crs)
+    else:
+        file = tmp_path / ("a.gpkg" if driver == "GPKG" else "a.shp")
+        pyogrio.raw.write(file, np.array([pile.wkb]), [], [], driver=driver, geometry_type="Polygon", crs=may.to_wkt())
+        (area,), _ = place_outlines(read_outlines(file)[0], june)
+        assert area.polygon.bounds == pytest.approx(pile.bounds, abs=1e-6)
+        stored = CRS(pyogrio.read_info(file)["crs"])
+    assert in_map_grid(stored, june) == june
+    assert in_map_grid(stored, elsewhere) == stored
+
+
+def test_swapped_axes_of_a_reference_are_named(run, returns, tmp_path):
+    done = again(run, f"refine.reference={write_tile(tmp_path / 'swapped.laz', returns[::50, [1, 0, 2]])}")
+    assert done.returncode == 5
+    assert "x and y are swapped" in done.stderr
 
 
 def write_site_list(flight, file, to_site, unit=("metre", 1)):

@@ -13,12 +13,13 @@ from dataclasses import dataclass
 import numpy as np
 
 from pipeline.engine.facts import Cause, Contradiction
-from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
+from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 
 _FOOT_M = 0.3048
 _MOST_GEOID_M = 110.0  # no two height datums are farther apart
 _PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared
+_UPPER_QUARTILE = 1.15  # of the sizes of normal errors, in sigmas; among few, it is steadier than their median
 _NEAR_RATIO = 0.2  # a stretch within this share of the ratio of two units is that ratio
 _LESSER = 0.2  # a cause that moves the map by less than this share of the largest is not named
 _FEWEST_TO_OUTVOTE = 3  # places; of two that disagree, either may be wrong
@@ -72,7 +73,7 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
     def is_significant(one: _Pattern, others: Sequence[_Pattern]) -> bool:
         (_, before, _), (_, after, redundancy) = fit(others), fit([*others, one])
         # Rough marks, or a map that is more bent than it states, are no pattern. Neither moves all places together.
-        spread = (SIGMA_PER_MAD * np.median(np.abs(after))) ** 2 * off_m.size / max(redundancy, 1)
+        spread = (np.quantile(np.abs(after), 0.75) / _UPPER_QUARTILE) ** 2 * off_m.size / max(redundancy, 1)
         factor = 1.0 if one.cause in {Cause.PLACE, Cause.DATUM} else max(1.0, float(spread))
         return bool(before @ before - after @ after > MISTAKE_SIGMAS**2 * factor)
 

@@ -64,22 +64,18 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
 
     bare = {"ingest.photos": write_bare_copy(flight, out / "bare") / "photos", "ingest.height_datum": None}
     poses = pd.read_csv(flight / "truth" / "poses.csv")
-    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (1e-4, 1e-4, 10.0), (len(poses), 3))
+    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (3e-5, 3e-5, 5.0), (len(poses), 3))
     noisy.set_axis(poses.frame_id + ".JPG").to_csv(
         out / "noisy.csv", header=["latitude", "longitude", "ellipsoidal_m"], index_label="image"
     )
     grey = change_photos(flight / "photos", out / "grey", prefix="x", picture=lambda one: Image.new("RGB", one.size))
     survey = sorted(write_survey(out / "survey", frames=16)[0].iterdir())
     whole, line = {"ingest.photos": out / "survey"}, some_photos("line", survey[:8])
-    (out / "untagged").mkdir()
-    for file in survey:
-        with Image.open(file) as image:
-            exif = image.getexif()
-            exif.get_ifd(0x8769).clear()
-            image.save(out / "untagged" / file.name, quality="keep", exif=exif)
+    cropped = change_photos(out / "survey", out / "cropped", picture=lambda one: one.crop((40, 68, 440, 292)))
+    unlevelled = change_photos(out / "line", out / "unlevelled", packet=lambda _: "")
     is_changed = np.sin(returns[:, 0] / 4.0) > 0.3
-    one_off, right = xyz + np.outer(np.arange(8) == 2, up), control("right", xyz)
-    wrong_lens = lens("wrong", fx=2.0 * SMALL.fx, fy=1.2 * SMALL.fy, distortion=(0.9, 0.0, 0.0, 0.0, 0.0))
+    one_off, right = xyz + np.outer(np.arange(8) == 2, 3.0 * up), control("right", xyz)
+    wrong_lens = lens("wrong", fx=0.5 * SMALL.fx, cx=0.5 * SMALL.cx, distortion=(0.9, 0.0, 0.1, 0.1, 0.0))
     return {
         Doubt.NOT_CONVERGED: (wrong_lens, lens("true")),
         Doubt.LARGE_RESIDUAL: (wrong_lens | {"refine.mode": "pair"}, lens("true")),
@@ -117,8 +113,11 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
         Doubt.EARLIER_VERSION: ({}, {}),
         Doubt.ONE_STRIP: (line, whole),
         Doubt.SMALL_FLIGHT: (some_photos("few", survey[4:12]), whole),
-        Doubt.FOCAL_LENGTH: ({"ingest.photos": out / "untagged"}, lens("true")),
-        Doubt.LARGE_ERROR: (some_photos("three", photos[:3]), {"ingest.photos": flight / "photos"}),
+        Doubt.FOCAL_LENGTH: (
+            {"ingest.photos": cropped},
+            lens("crop", width=400, height=224, cx=SMALL.cx - 40, cy=SMALL.cy - 68),
+        ),
+        Doubt.LARGE_ERROR: ({"ingest.photos": unlevelled}, whole),
         Doubt.SIGMAS: (
             {"score.lidar": tile("high", returns + 3.0 * up)},
             {"score.lidar": tile("true", returns)},

@@ -13,15 +13,18 @@ from dataclasses import dataclass
 import numpy as np
 
 from pipeline.engine.facts import Cause, Contradiction
+from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geometry.arrays import Floats
-from pipeline.refinement.control.limits import MISTAKE_SIGMAS
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 
 _FOOT_M = 0.3048
 _MOST_GEOID_M = 110.0  # no two height datums are farther apart
+_SAME_M = 0.005  # heights within this range were not measured one by one
 _PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared
 _UPPER_QUARTILE = 1.15  # of the sizes of normal errors, in sigmas; among few, it is steadier than their median
 _NEAR_RATIO = 0.2  # a stretch within this share of the ratio of two units is that ratio
 _LESSER = 0.2  # a cause that moves the map by less than this share of the largest is not named
+_SMOOTH = frozenset({Cause.SCALE, Cause.TURN, Cause.TILT, Cause.BEND})  # as the errors of a lens or a log are
 _FEWEST_TO_OUTVOTE = 3  # places; of two that disagree, either may be wrong
 
 
@@ -75,7 +78,9 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
         # Rough marks, or a map that is more bent than it states, are no pattern. Neither moves all places together.
         spread = (np.quantile(np.abs(after), 0.75) / _UPPER_QUARTILE) ** 2 * off_m.size / max(redundancy, 1)
         factor = 1.0 if one.cause in {Cause.PLACE, Cause.DATUM} else max(1.0, float(spread))
-        return bool(before @ before - after @ after > MISTAKE_SIGMAS**2 * factor)
+        # The noise of n heights is part of their relief too, so a stretch may explain all of it.
+        limit = MISTAKE_SIGMAS**2 + len(off_m) * (one.cause in {Cause.RELIEF, Cause.SAME_HEIGHT})
+        return bool(before @ before - after @ after > limit * factor)
 
     def without(some: Sequence[_Pattern], *left_out: _Pattern) -> list[_Pattern]:
         return [one for one in some if all(one is not other for other in left_out)]
@@ -90,8 +95,22 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
         if one.cause not in datums.free and not is_significant(one, without(taken, one)):
             taken = without(taken, one)
     values = np.split(fit(taken)[0], np.cumsum([one.moves.shape[2] for one in taken]))
-    found = [_name_cause(one, some) for one, some in zip(taken, values, strict=False) if one.cause not in datums.free]
+    found = [
+        _name_cause(one, some)
+        for one, some in zip(taken, values, strict=False)
+        if one.cause not in datums.free and (one.cause not in _SMOOTH or _exceeds_sigmas(one.moves @ some, compared))
+    ]
     return _keep_main_causes([*found, *_find_other_unit(compared, datums)])
+
+
+def _exceeds_sigmas(moved_m: Floats, compared: Comparison) -> bool:
+    """Whether a place moves (n, 3) by more than its sigma within the map allows.
+
+    A weak flight states how far its shape may be off, but not reliably in which way.
+    """
+    within = np.kron(np.eye(len(moved_m)) - 1.0 / len(moved_m), np.eye(3))
+    variance = np.sum(within @ compared.covariance * within, axis=1)
+    return bool(np.any(moved_m.ravel() ** 2 > OUTLIER_SIGMAS**2 * variance))
 
 
 def _keep_main_causes(found: Sequence[Contradiction]) -> list[Contradiction]:
@@ -109,14 +128,17 @@ def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:
     count, (east, north, up) = len(compared.ours_m), np.eye(3)
     around = compared.ours_m - compared.ours_m.mean(axis=0)
     x, y, z = around.T[:, :, None]
+    # The source has the better relief, unless it has none. In the local frame, a level surface falls away.
+    theirs_m = compared.theirs_m[:, 2:] + np.sum(compared.theirs_m[:, :2] ** 2, axis=1)[:, None] / (2.0 * SEMI_MAJOR_M)
+    is_level = np.ptp(theirs_m) < _SAME_M
     moves = {Cause.PLACE: [east + 0.0 * x, north + 0.0 * x], Cause.DATUM: [up + 0.0 * x]}
     if count > 1:
         moves |= {
-            Cause.RELIEF: [z * up],
             Cause.SCALE: [around],
             Cause.TURN: [np.cross(up, around)],
             Cause.TILT: [np.cross(east, around), np.cross(north, around)],
         }
+        moves[Cause.SAME_HEIGHT if is_level else Cause.RELIEF] = [(z if is_level else theirs_m - theirs_m.mean()) * up]
     if count > 1 and not compared.names:
         moves[Cause.BEND] = [(term - term.mean()) * up for term in (x * x, x * y, y * y)]
     for cause, columns in moves.items():
@@ -127,10 +149,9 @@ def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:
 
 def _name_cause(pattern: _Pattern, values: Floats) -> Contradiction:
     moved_m, cause, ratio = pattern.moves @ values, pattern.cause, 1.0 + float(values[0])
-    if cause is Cause.RELIEF and abs(ratio) < _NEAR_RATIO * _FOOT_M:
-        cause = Cause.SAME_HEIGHT
-    elif cause is Cause.RELIEF and min(abs(ratio * _FOOT_M - 1.0), abs(ratio / _FOOT_M - 1.0)) < _NEAR_RATIO:
-        cause = Cause.UNIT
+    if cause is Cause.RELIEF:
+        ratio = 1.0 / (1.0 - float(values[0]))
+        cause = Cause.UNIT if min(abs(ratio * _FOOT_M - 1.0), abs(ratio / _FOOT_M - 1.0)) < _NEAR_RATIO else cause
     return Contradiction(
         cause=cause,
         moved_m=moved_m[np.argmax(np.linalg.norm(moved_m, axis=1))].round(3).tolist(),

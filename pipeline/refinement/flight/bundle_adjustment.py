@@ -82,17 +82,16 @@ def refine_flight(
     if not tracks and not control and not reference:
         return logged_flight(log, near)
     names = list(log.priors)
-    problem = BundleProblem.from_flight(log, tracks, control, run, options)
-    tilts_rad = tilt_sigma_rad * np.eye(3)[:2]
-    if not control and not reference:
-        problem, held_rad = hold_open_tilt(problem, log)
-        tilts_rad = np.vstack([tilts_rad, held_rad])
+    loose = BundleProblem.from_flight(log, tracks, control, run, options)
+    problem, held_rad = (loose, np.zeros((0, 3))) if control else hold_open_tilt(loose, log)
     fit: ReferenceFit | None = None
 
     def find_errors(solved: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> FlightErrors:
         covariances = with_possible_drift(solved).covariances(state, of_matches)
         modes = find_error_modes(solved, state, of_matches, covariances)
-        modes += scale_mode(solved, state, scale_sigma) + tilt_modes(solved, state, tilts_rad)
+        modes += scale_mode(solved, state, scale_sigma) + tilt_modes(
+            solved, state, np.vstack([tilt_sigma_rad * np.eye(3)[:2], held_rad])
+        )
         return FlightErrors(solved, covariances, modes, 1.0)
 
     try:
@@ -101,6 +100,9 @@ def refine_flight(
             surface = ReferenceControl(reference, PairPoints.from_tracks(tracks, state.placed.centre, noise.set_aside))
             untied = UntiedMap.of(surface, find_errors(noise, state, of_matches), state, datums)
             del of_matches
+            # From here on, the reference holds the tilt.
+            own_sigma = np.where(problem.own_sigma == loose.own_sigma, noise.own_sigma, loose.own_sigma)
+            problem, noise, held_rad = loose, replace(noise, own_sigma=own_sigma), held_rad[:0]
             with naming_causes("in the reference", untied.explain_misfit):
                 noise, state, fit = surface.tie(noise, state)
                 noise, state, of_matches = _solve_rounds(surface.with_planes(noise, state), state)

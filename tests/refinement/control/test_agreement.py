@@ -58,6 +58,11 @@ def test_errors_that_are_all_larger_than_stated_have_no_cause():
     assert sum(bool(find_contradictions(compared(seed, noise=5.0), SAME_DATUMS)) for seed in range(30)) <= 1
 
 
+def test_the_noise_of_many_places_on_flat_ground_is_no_relief():
+    for relief_m in (0.0, 0.02):
+        assert not find_contradictions(compared(1, count=60, relief_m=relief_m), SAME_DATUMS)
+
+
 def test_a_blunder_does_not_hide_a_shift():
     found = find_contradictions(compared(1, lambda p: p + 9.0 + np.outer(np.arange(8) == 0, UP) * 30.0), OTHER_ZERO)
     assert [(one.cause, one.name) for one in found] == [(Cause.ONE_POINT, "p0"), (Cause.PLACE, "")]

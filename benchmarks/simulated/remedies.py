@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import cv2
 import numpy as np
 import pandas as pd
 from PIL import Image
@@ -64,21 +65,31 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
 
     bare = {"ingest.photos": write_bare_copy(flight, out / "bare") / "photos", "ingest.height_datum": None}
     poses = pd.read_csv(flight / "truth" / "poses.csv")
-    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (3e-5, 3e-5, 5.0), (len(poses), 3))
+    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (6e-5, 6e-5, 6.0), (len(poses), 3))
     noisy.set_axis(poses.frame_id + ".JPG").to_csv(
         out / "noisy.csv", header=["latitude", "longitude", "ellipsoidal_m"], index_label="image"
     )
     grey = change_photos(flight / "photos", out / "grey", prefix="x", picture=lambda one: Image.new("RGB", one.size))
     survey = sorted(write_survey(out / "survey", frames=16)[0].iterdir())
     whole, line = {"ingest.photos": out / "survey"}, some_photos("line", survey[:8])
-    cropped = change_photos(out / "survey", out / "cropped", picture=lambda one: one.crop((40, 68, 440, 292)))
     unlevelled = change_photos(out / "line", out / "unlevelled", packet=lambda _: "")
+    cropped = change_photos(
+        out / "line",
+        out / "cropped",
+        picture=lambda one: one.crop((40, 68, 440, 292)),
+        packet=lambda text: text.replace("RelativeAltitude", "Other"),
+    )
+
+    def wobble(photo: Image.Image) -> Image.Image:
+        rows, columns = np.indices((SMALL.height, SMALL.width), np.float32)
+        down, right = (6.0 * np.sin(at / 40.0 + rng.uniform(0.0, 7.0)) for at in (columns, rows))
+        return Image.fromarray(cv2.remap(np.asarray(photo), columns + right, rows + down, cv2.INTER_LINEAR))
+
+    wobbly = {"ingest.photos": change_photos(flight / "photos", out / "wobbly", picture=wobble)}
     is_changed = np.sin(returns[:, 0] / 4.0) > 0.3
     one_off, right = xyz + np.outer(np.arange(8) == 2, 3.0 * up), control("right", xyz)
-    wrong_lens = lens("wrong", fx=0.5 * SMALL.fx, cx=0.5 * SMALL.cx, distortion=(0.9, 0.0, 0.1, 0.1, 0.0))
     return {
-        Doubt.NOT_CONVERGED: (wrong_lens, lens("true")),
-        Doubt.LARGE_RESIDUAL: (wrong_lens | {"refine.mode": "pair"}, lens("true")),
+        Doubt.LARGE_RESIDUAL: (wobbly, {"ingest.photos": flight / "photos"}),
         Doubt.NOT_REFINED: ({"refine.mode": "none"}, {"refine.mode": "flight"}),
         Doubt.CONTROL_POINTS: (
             control("rough", xyz + rng.normal(0.0, 0.5, xyz.shape)),

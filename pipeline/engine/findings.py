@@ -323,7 +323,7 @@ FINDINGS = {
     ),
     Doubt.LARGE_RESIDUAL: Finding(
         "The photos do not fit together.",
-        "Check that the log and the calibration belong to these photos.",
+        "Use the original photos, without stabilisation. Check that the log and the calibration belong to them.",
         unusable=_large_residual,
     ),
     Doubt.NOT_REFINED: Finding(

@@ -1,4 +1,4 @@
-"""Reads outlines from GeoJSON, KML, KMZ, Shapefiles (also zipped) and GeoPackages."""
+"""Reads outlines from GeoJSON, KML, KMZ, DXF, Shapefiles (also zipped) and GeoPackages."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ import math
 import re
 import warnings
 import zlib
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from io import StringIO
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
+from xml.sax import ContentHandler, SAXException
 from zipfile import BadZipFile, ZipFile
 
 import numpy as np
 import shapely
-from defusedxml.ElementTree import ParseError, iterparse
+from defusedxml.sax import parseString
 from pyproj import CRS
 from shapely.errors import ShapelyError
 from shapely.geometry import shape
@@ -26,13 +27,14 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.limits import NESTING, OUTLINE_BYTES, OUTLINE_CORNERS, OUTLINES, check_limit
 from pipeline.engine.text_encodings import decode_text
 
-FORMATS = "polygons as GeoJSON, KML, KMZ, Shapefile or GeoPackage"
+FORMATS = "polygons as GeoJSON, KML, KMZ, DXF, Shapefile or GeoPackage"
 _NAME_FIELDS = ("label", "title", "id")
 _SHAPEFILE_PARTS = (".shp", ".shx", ".dbf", ".prj", ".cpg")
 _SHAPEFILE, _GEOPACKAGE, _ZIP = b"\x00\x00\x27\x0a", b"SQLite format 3", b"PK"
+_DXF = re.compile(r"(999 *\n.*\n *)*0\s+SECTION")
 _MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, ShapelyError)
 # GDAL and PROJ raise kinds of RuntimeError; pyogrio an UnboundLocalError for a .prj file that is not UTF-8.
-_UNREADABLE = (*_MALFORMED, OSError, RuntimeError, UnboundLocalError, EOFError, ParseError, BadZipFile, zlib.error)
+_UNREADABLE = (*_MALFORMED, OSError, RuntimeError, UnboundLocalError, EOFError, SAXException, BadZipFile, zlib.error)
 # Crossings that change the area by less than this share come from a double click.
 _SLIVER = 1e-3
 _LARGEST_COORDINATE = 1e10
@@ -95,7 +97,7 @@ def read_outlines(path: Path) -> tuple[list[Outline], list[SkippedOutline]]:
 
 def outline_files(path: Path) -> list[Path]:
     """The files that hold the outlines: a Shapefile has several, and an open GeoPackage keeps edits beside it."""
-    parts = [path, Path(f"{path}-wal")]
+    parts = [path, path.with_suffix(".prj") if path.suffix.lower() == ".dxf" else Path(f"{path}-wal")]
     if path.suffix.lower() in _SHAPEFILE_PARTS:
         parts = [path.with_suffix(end) for part in _SHAPEFILE_PARTS for end in (part, part.upper())]
     return [part for part in parts if part.is_file() and part.stat().st_size]
@@ -124,13 +126,17 @@ def _features(path: Path, scratch: Path, where: str, *, unzip: bool = True) -> I
         yield from _layer_features(_clean_kml(text, scratch / "clean.kml", where))
     elif text.startswith("{"):
         yield from _geojson_features(text, where)
+    elif _DXF.match(text):
+        yield from _dxf_features(path, scratch)
+    elif text.startswith(("AC10", "AutoCAD Binary DXF")):
+        raise ValueError("a DWG or a binary DXF; save the drawing as ASCII DXF")
     else:
         raise ValueError("another format" if text else "an empty file")
 
 
 def _extract(path: Path, folder: Path, where: str) -> list[Path]:
     """Unpacks the files with outlines from an archive."""
-    main = (".kml", ".shp", ".gpkg", ".geojson")
+    main = (".kml", ".shp", ".gpkg", ".geojson", ".dxf")
     with ZipFile(path) as archive:
         members = [
             one
@@ -143,21 +149,45 @@ def _extract(path: Path, folder: Path, where: str) -> list[Path]:
     return [file for file in files if file.suffix.lower() in main]
 
 
+class _KmlCheck(ContentHandler):
+    """Checks the limits. It ignores namespaces, because Google Earth uses prefixes that it does not declare."""
+
+    def __init__(self, where: str) -> None:
+        super().__init__()
+        self._where, self._depth, self._placemarks = where, 0, 0
+
+    def startElement(self, name: str, attrs: object) -> None:  # noqa: N802, ARG002 - of the base class
+        tag = name.rpartition(":")[2]
+        if not self._depth and tag != "kml":
+            raise ValueError(f"XML with <{tag}>, not KML")
+        self._depth += 1
+        self._placemarks += tag == "Placemark"
+        check_limit(NESTING, self._depth, self._where)
+        check_limit(OUTLINES, self._placemarks, self._where)
+
+    def endElement(self, name: str) -> None:  # noqa: N802, ARG002
+        self._depth -= 1
+
+
 def _clean_kml(text: str, path: Path, where: str) -> Path:
     """Checks KML and writes it as UTF-8."""
-    text = re.sub(r"^<\?xml[^>]*>", "", text)
-    depth = placemarks = 0
-    for event, element in iterparse(StringIO(text), ("start", "end")):
-        tag = element.tag.rpartition("}")[2]
-        if not depth and tag != "kml":
-            raise ValueError(f"XML with <{tag}>, not KML")
-        depth += 1 if event == "start" else -1
-        placemarks += event == "start" and tag == "Placemark"
-        check_limit(NESTING, depth, where)
-        check_limit(OUTLINES, placemarks, where)
-        element.clear()
-    path.write_text(text, encoding="utf-8")
+    data = re.sub(r"^<\?xml[^>]*>", "", text).encode()
+    parseString(data, _KmlCheck(where))
+    path.write_bytes(data)
     return path
+
+
+def _dxf_features(path: Path, scratch: Path) -> Iterator[_Feature]:
+    """The entities of a drawing, named after their layers. Its CRS is that of a .prj file beside it."""
+    beside = path.with_suffix(".prj")
+    crs = CRS.from_user_input(decode_text(beside.read_bytes())) if beside.is_file() else None
+    # GDAL needs the suffix, and takes spaces at the end of a line for a part of the value.
+    (scratch / "clean.dxf").write_bytes(b"".join(line.rstrip() + b"\n" for line in path.read_bytes().splitlines()))
+    entities = list(_layer_features(scratch / "clean.dxf"))
+    in_layer, counted = Counter(fields["Layer"] for fields, _, _ in entities), Counter[str]()
+    for fields, geometry, _ in entities:
+        counted[layer := fields["Layer"]] += 1
+        yield {"name": f"{layer} {counted[layer]}" if in_layer[layer] > 1 else layer}, geometry, crs
 
 
 def _layer_features(path: Path) -> Iterator[_Feature]:

@@ -87,6 +87,26 @@ def test_formats(tmp_path: Path, suffix: str) -> None:
     assert not problems_beside_the_square(write(tmp_path / f"a.{suffix}"))
 
 
+def dxf(*entities: str) -> str:
+    return "\r\n".join(f"999 drawn 0 SECTION 2 ENTITIES {' '.join(entities)} 0 ENDSEC 0 EOF".split()) + "\r\n"
+
+
+def test_closed_lines_of_a_drawing_are_outlines_named_after_their_layers(tmp_path):
+    square = "90 4 70 {} " + " ".join(f"10 {x} 20 {y}" for x, y in SQUARE.exterior.coords[:4])
+    circle = "0 CIRCLE 8 pile 10 738650 20 4153750 30 5 40 10"
+    text = dxf(f"0 LWPOLYLINE 8 pile {square.format(1)}", circle, f"0 LWPOLYLINE 8 fence {square.format(0)}")
+    (tmp_path / "a.dxf").write_bytes(text.encode())
+    outlines, (fence,) = read_outlines(tmp_path / "a.dxf")
+    areas, _ = place_outlines(outlines, MAP, BOUNDS)
+    assert {one.name: one.polygon.area for one in areas} == {"pile 1": 400.0, "pile 2": pytest.approx(314.16, 2e-3)}
+    assert (fence.name, outlines[0].crs) == ("fence", None)
+    (tmp_path / "a.prj").write_text(CRS(2284).to_wkt("WKT1_ESRI"))
+    assert read_outlines(tmp_path / "a.dxf")[0][0].crs.to_epsg() == 2284
+    (tmp_path / "a.dwg").write_bytes(b"AC1032" + bytes(range(200)))
+    with pytest.raises(InputError, match="ASCII DXF"):
+        read_outlines(tmp_path / "a.dwg")
+
+
 SAME = {
     "open ring": geojson(feature([RING[:-1]])),
     "closed line": geojson(feature(RING, "LineString")),
@@ -95,6 +115,7 @@ SAME = {
     "other field": geojson(feature([RING], id=3, Pile_Name=NAME)),
     "grid of the map": geojson(feature([corners(32617)])),
     "open KML": kml(RING[:-1]),
+    "undeclared prefix": kml().replace("<Document>", '<Document xsi:schemaLocation="a b">'),
     "spaces in KML": kml(comma=", "),
 }
 

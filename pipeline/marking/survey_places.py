@@ -24,7 +24,7 @@ from pipeline.readers.text.survey_points import Survey
 
 SITE_GRID = 'LOCAL_CS["Site grid",LOCAL_DATUM["Site",0],UNIT["metre",1],AXIS["Easting",EAST],AXIS["Northing",NORTH]]'
 ON_MAP_M = 30.0  # Largest distance from a point of the map
-_TILE_HALF_PX, _TILE_OVERLAP_PX = 500, 40
+_TILE_HALF_PX, _TILE_OVERLAP = 500, 0.08
 _FIT_PX = 50.0  # How well a site grid must fit the targets in a map without control points
 _MOST_SCALE_ERROR = 0.03
 _ANCHORS, _ANCHOR_POINTS = 30, 60  # The best targets, and the points, of which pairs are tried
@@ -42,7 +42,9 @@ def place_by_crs(
         if (ground.distance_m(places) < reach_m).any():
             if survey.crs is None:
                 work.warn(f"the survey names no CRS, and is taken to be in that of the map, {crs.name}; else add --crs")
-            if reading is not survey:
+            if reading is not survey and crs.is_geographic:
+                work.warn("the survey lies on the map only with latitude and longitude swapped, and is read so")
+            elif reading is not survey:
                 work.warn("the survey has north before east; gcp_list.txt has east first")
             return replace(reading, crs=crs), places
     x, y, _ = survey.points[0].xyz
@@ -130,9 +132,13 @@ def _find_all_targets(
     spread = ground.points_m[:: len(ground.points_m) // 50 + 1]
     best = zip(spread, choose_photos(photos, spread, 1), strict=True)
     pixel_m = max(float(np.median([photo.pixel_m(place) for place, some in best for photo in some] or [1.0])), 0.01)
-    step_m = 2.0 * (_TILE_HALF_PX - _TILE_OVERLAP_PX) * pixel_m
-    centres = ground.drop((np.unique(np.floor(ground.points_m[:, :2] / step_m), axis=0) + 0.5) * step_m)
-    squares = search_squares(centres, _TILE_HALF_PX * pixel_m, choose_photos(photos, centres, 1), ground, work)
+    # One photo must show most of a square: the one that best shows the middle of its part of the map.
+    half_px = min(_TILE_HALF_PX, min(min(photo.camera.width, photo.camera.height) for photo in photos) / 3.0)
+    step_m = 2.0 * half_px * (1.0 - _TILE_OVERLAP) * pixel_m
+    cells, cell = np.unique(np.floor(ground.points_m[:, :2] / step_m), axis=0, return_inverse=True)
+    middles = np.column_stack([np.bincount(cell.ravel(), axis) for axis in ground.points_m.T[:2]])
+    showing = choose_photos(photos, ground.drop(middles / np.bincount(cell.ravel())[:, None]), 1)
+    squares = search_squares(ground.drop((cells + 0.5) * step_m), half_px * pixel_m, showing, ground, work)
     fit_m = _FIT_PX * pixel_m
     targets: list[complex] = []
     for one in sorted((one for square in squares for one in square.candidates), key=lambda one: -one.score):

@@ -7,8 +7,9 @@ from pyproj import CRS
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
 from pipeline.engine.work import Work
 from pipeline.marking.gcp_file import format_gcp_list
+from pipeline.marking.ground_views import MappedGround
 from pipeline.marking.survey_marks import MarkState, mark_survey
-from pipeline.marking.survey_places import SITE_GRID
+from pipeline.marking.survey_places import SITE_GRID, place_site_grid
 from pipeline.readers.text.control_points import GcpImagePoint, parse_control_points
 from tests.support.scenes.target_scenes import SHIFT_M, write_target_scene
 
@@ -107,6 +108,16 @@ def test_a_site_grid_is_placed_by_its_targets_or_by_two_marks(scene, marked_poin
     marked = mark_survey(survey, scene.site, Work())
     assert found_points(scene, marked) == ["p0", "p1", "p2", "p3", "p4"]
     assert marked.survey.points == survey.points
+
+
+@pytest.mark.slow
+def test_a_site_grid_is_found_wherever_the_edges_of_a_small_map_lie(scene):
+    by_m = np.array([17.0, 17.0, 0.0])
+    photos = [replace(one, pose=replace(one.pose, centre=one.pose.centre + by_m)) for one in scene.site.photos]
+    _, places_m = place_site_grid(
+        in_site_grid(scene), {}, photos, MappedGround(scene.site.ground.points_m + by_m), Work()
+    )
+    assert places_m[:, :2] == pytest.approx((scene.places_m + by_m)[:, :2], abs=0.3)
 
 
 @pytest.mark.slow

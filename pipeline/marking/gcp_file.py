@@ -41,14 +41,20 @@ def load_points(location: str, crs: CRS | None = None) -> Survey:
     listed = parse_control_points(
         "".join("\n" if row else f"{line}\n" for line, row in zip(lines, rows, strict=True)).encode(), location
     )
-    more = {}
+    more: dict[tuple[float, float, float], ControlPoint] = {}
+    losses = list(listed.losses)
     for row in filter(None, rows):
         stated = (row.groupdict().get(key) or "" for key in ("across", "up"))
         sigmas = (float(one) if re.fullmatch(_NUMBER, one) else None for one in stated)
         xyz = float(row["x"]), float(row["y"]), float(row["z"])
-        if all(row["name"] != one.name and xyz != one.xyz for one in listed.points):
+        known = next(
+            (one for one in (*listed.points, *more.values()) if row["name"] == one.name or xyz == one.xyz), None
+        )
+        if known is None:
             more[xyz] = ControlPoint(row["name"], xyz, *sigmas)
-    return Survey(location, crs or listed.crs, (*listed.points, *more.values()), listed.image_points, listed.losses)
+        elif (known.name, known.xyz) != (row["name"], xyz):
+            losses.append(f"a row of {row['name']} without a mark contradicts point {known.name}, and was left out")
+    return Survey(location, crs or listed.crs, (*listed.points, *more.values()), listed.image_points, tuple(losses))
 
 
 def format_head(survey: Survey) -> list[str]:

@@ -52,6 +52,8 @@ def mark_run(run: Path, points: str, out: Path, *, crs: str | None = None, jobs:
     _check_vacant(out)
     survey = load_points(points, None if crs is None else _parse_crs(crs))
     site, images = _load_map(run)
+    if survey.reading:
+        say(f"note: the survey is {survey.reading}")
     for text in survey.losses:
         say(f"warning: {text}")
     with local_executor(jobs) as executor:

@@ -62,7 +62,7 @@ POSE_COLUMNS: ColumnPatterns = {
 CONTROL_COLUMNS: ColumnPatterns = {
     "x": (f"{_X}|e|{_LONGITUDE}",),
     "y": (f"{_Y}|n|{_LATITUDE}",),
-    "z": (_Z,),
+    "z": (_Z, POSE_COLUMNS["amsl"][1], POSE_COLUMNS["ellipsoidal"][1]),
     "column": (_any_order("im|img|image|pixel|pix|px|p", "x") + "|(u|col|column)(px)?",),
     "row": (_any_order("im|img|image|pixel|pix|px|p", "y") + "|(v|row)(px)?",),
     "image": (_IMAGE,),

@@ -22,6 +22,7 @@ from pipeline.readers.text.column_names import (
     match_columns,
     unit_factor,
 )
+from pipeline.readers.text.coordinate_sets import choose_coordinates
 from pipeline.readers.text.positions_crs import (
     CRS_FORMS,
     coordinate_units_m,
@@ -33,6 +34,7 @@ from pipeline.readers.text.text_table import (
     SPACES,
     Line,
     describe_error_cells,
+    describe_hidden_rows,
     filled_lines,
     find_table,
     is_comment,
@@ -126,8 +128,11 @@ def parse_control_points(data: bytes, where: str = "") -> GcpList:
         for n, line in lines[len(title) :]
         if not is_comment(line)
     }
+    chosen = choose_coordinates(header, list(rows.values()), crs, where)
+    columns |= chosen.columns
     used = {column.index for column in columns.values()}
     losses = describe_unused([name for index, name in enumerate(header) if index not in used])
+    losses += [*chosen.doubts, *describe_hidden_rows(text)]
     last = text.count("\n") + 1
     if len(rows) > 1 and last in rows and _is_cut(rows[last], next(iter(rows.values())), columns):
         del rows[last]

@@ -20,6 +20,7 @@ from pipeline.readers.text.positions_crs import is_crs_line
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     SPACES,
+    describe_hidden_rows,
     filled_lines,
     is_comment,
     is_image_name,
@@ -129,7 +130,7 @@ def parse_lengths(data: bytes, where: str = "") -> LengthList:
     if not (lengths or marks):
         raise _invalid_row_error(where, "no length and no mark")
     points = tuple(ControlPoint(name, (0.0, 0.0, 0.0)) for name in names)
-    losses = tuple(f"line {number} is read as a title" for number in titles[:5])
+    losses = (*(f"line {number} is read as a title" for number in titles[:5]), *describe_hidden_rows(text))
     listed = GcpList(where, CRS.from_wkt(LOCAL_CRS_WKT), points, tuple(marks), losses)
     return LengthList(tuple(lengths), listed, len(places) > 1)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -14,6 +15,7 @@ from pyproj import CRS
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import CONTROL_BYTES, CONTROL_MARKS, check_limit
 from pipeline.engine.text_encodings import decode_text
+from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.readers.files import read_source
 from pipeline.readers.text.column_names import (
     CONTROL_COLUMNS,
@@ -21,35 +23,45 @@ from pipeline.readers.text.column_names import (
     ColumnPatterns,
     NamedColumn,
     choose_columns,
+    describe_unused,
     match_columns,
     unit_factor,
 )
 from pipeline.readers.text.control_points import ControlPoint, GcpImagePoint, parse_control_points
+from pipeline.readers.text.coordinate_sets import COORDINATE_COLUMNS, HEIGHT_KEYS, choose_coordinates
 from pipeline.readers.text.positions_crs import (
     coordinate_units_m,
     is_crs_line,
     read_crs_line,
+    stated_height_datum,
 )
 from pipeline.readers.text.text_table import (
     SEPARATORS,
     TextColumn,
     TextRows,
     TextTable,
+    describe_error_cells,
+    describe_hidden_rows,
     filled_lines,
     find_table,
     is_image_name,
     is_impossible_height,
     split_cells,
+    split_header,
     trim_cells,
 )
-from pipeline.readers.text.typed_text import LENGTHS, is_number, parse_degrees
+from pipeline.readers.text.typed_text import LENGTHS, is_number, parse_degrees, parse_number, plain_name
 
 _SIGMAS = ("sigma_horizontal", "sigma_vertical")
 _COLUMNS: ColumnPatterns = {
     "name": (*CONTROL_COLUMNS["name"], "(gcp|point|pt|p|station)?(name|id|no|nr|num|number)|pt|p|station"),
-    **{key: POSE_COLUMNS[key] for key in ("x", "y", "z", "latitude", "longitude", "amsl", "ellipsoidal", *_SIGMAS)},
+    **COORDINATE_COLUMNS,
+    **{key: POSE_COLUMNS[key] for key in _SIGMAS},
 }
-_HEIGHTS = ("z", "amsl", "ellipsoidal")
+# Numbers are degrees if they have this many decimals, and differ by less than a site is wide.
+_DEGREE_DECIMALS, _SITE_DEG = 5, 0.1
+# Without a header, larger numbers after the height are no accuracies.
+_MOST_SIGMA = 20.0
 _ROW = "name, easting, northing, height"
 
 
@@ -62,6 +74,7 @@ class Survey:
     points: tuple[ControlPoint, ...]  # In the units of the CRS; without one, as typed or in metres
     marks: tuple[GcpImagePoint, ...] = ()
     losses: tuple[str, ...] = ()  # Warnings about rows that are not used
+    reading: str = ""  # The columns that are used, and the datum of the heights
 
 
 def load_survey(location: str, crs: CRS | None = None) -> Survey:
@@ -76,28 +89,57 @@ def load_survey(location: str, crs: CRS | None = None) -> Survey:
         return Survey(location, crs or listed.crs, listed.points, listed.image_points, listed.losses)
     if table is None or not table.sample:
         raise _invalid_survey_error(location, next((line[:120] for _, line in filled_lines(text)), "an empty file"))
-    if not table.header:
-        table = replace(table, header=_usual_header(table), ragged=True)
-    crs = crs or _stated_crs(table, location)
-    columns = choose_columns(table.header, _COLUMNS, location)
-    columns["z"] = next(columns[key] for key in _HEIGHTS if key in columns)
-    has_grid = {"x", "y"} <= columns.keys() and any(
-        is_number(cell) for row in table.sample for cell in row[columns["x"].index :][:1]
-    )
-    if {"latitude", "longitude"} <= columns.keys() and (not has_grid or (crs and crs.is_geographic)):
-        crs, columns = crs or CRS.from_epsg(4326), columns | {"x": columns["longitude"], "y": columns["latitude"]}
+    crs, has_header = crs or _stated_crs(table, location), bool(table.header)
+    if not has_header:
+        table = replace(table, header=_usual_header(table, crs, location), ragged=True)
+    chosen = choose_coordinates(table.header, table.sample, crs, location)
+    named = choose_columns(table.header, _COLUMNS, location)
+    columns = {key: named[key] for key in ("name", *_SIGMAS) if key in named} | chosen.columns
+    if crs is None and (chosen.in_degrees or _are_degrees(table, columns["x"].index, columns["y"].index)):
+        crs = CRS.from_epsg(4979 if chosen.datum == ELLIPSOIDAL else 4326)
     rows = _read_rows(replace(table, ragged=True), columns, crs, location)
+    _check_one_header(table, rows, location)
     problems = [f"line {line} ({rows.problems[line]})" for line in sorted(rows.problems)]
-    if len(problems) >= len(rows.line):
-        raise _invalid_survey_error(location, f"{len(problems)} invalid rows, such as {problems[0]}")
-    losses = [f"rows that were left out: {', '.join(problems)[:400]}"] if problems else []
-    return Survey(location, crs, _collect_points(rows, location, losses), (), tuple(losses))
+    if not len(rows.line) or len(problems) >= len(rows.line):
+        raise _invalid_survey_error(location, f"{len(problems)} invalid rows, such as {''.join(problems[:1])}")
+    losses = [f"{len(problems)} of the rows left out: {', '.join(problems)[:400]}"] if problems else []
+    losses += [*chosen.doubts, *describe_hidden_rows(text), *_describe_lost_columns(table, columns, named=has_header)]
+    losses += describe_error_cells({n: cell for n, cell in rows.error_cells.items() if n not in rows.problems})
+    points = _collect_points(rows, location, losses)
+    return Survey(location, crs, points, (), tuple(losses), _describe_reading(table.header, columns, crs, chosen.datum))
+
+
+def _describe_reading(header: Sequence[str], columns: Mapping[str, NamedColumn], crs: CRS | None, datum: str) -> str:
+    names = ", ".join(header[index][:40] for index in sorted(column.index for column in columns.values()))
+    if crs and stated_height_datum(crs):
+        return f"read as {names}, in {crs.name}; heights: {stated_height_datum(crs)}"
+    return f"read as {names}; heights: {f'{datum}, which the CRS does not state' if datum else 'no datum is stated'}"
+
+
+def _describe_lost_columns(table: TextTable, columns: Mapping[str, NamedColumn], *, named: bool) -> list[str]:
+    """The warning about columns that may be accuracies: by their names, or without a header by their numbers."""
+    if all(key in columns for key in _SIGMAS):
+        return []
+    used = {column.index for column in columns.values()}
+    return describe_unused([
+        name
+        for index, name in enumerate(table.header)
+        if index not in used and any(is_number(cell) for row in table.sample for cell in row[index:][:1])
+        if not named or re.search("sigma|acc|std|sd|rms|prec|err", plain_name(name))
+    ])  # fmt: skip
+
+
+def _check_one_header(table: TextTable, rows: TextRows, where: str) -> None:
+    """Refuses files that were joined, if their columns differ."""
+    for number, line in filled_lines(table.text):
+        if number in rows.problems and _is_header(split_header(line, table.separator)):
+            raise _invalid_survey_error(f"{where}:{number}", f"a second header, with other columns: {line[:120]}")
 
 
 def _is_header(cells: list[str]) -> bool:
     found = match_columns(cells, _COLUMNS).keys()
     has_place = {"x", "y"} <= found or {"latitude", "longitude"} <= found
-    return has_place and not found.isdisjoint(_HEIGHTS) and not any(map(is_number, cells))
+    return has_place and not found.isdisjoint(HEIGHT_KEYS) and not any(map(is_number, cells))
 
 
 def _is_row(cells: list[str]) -> bool:
@@ -115,14 +157,44 @@ def _has_marks(text: str, table: TextTable | None) -> bool:
     )
 
 
-def _usual_header(table: TextTable) -> list[str]:
-    """The name comes first, unless the rows begin with a coordinate."""
+def _usual_header(table: TextTable, crs: CRS | None, where: str) -> list[str]:
+    """The name comes first, unless the rows begin with a coordinate. Two small numbers after these are accuracies."""
     firsts = [row[0].strip() for row in table.sample]
     has_decimals = all(map(is_number, firsts)) and not all(first.isdigit() for first in firsts)
     has_three = not any(len(row) > 3 and is_number(row[3]) for row in table.sample)
+    if has_three and all(first.isdigit() for first in firsts) and re.search(r"\d[.,]\d", table.sample[0][1]):
+        raise _invalid_survey_error(
+            where, f"a point's number and only two coordinates: {' '.join(table.sample[0])[:80]}"
+        )
     names = ["x", "y", "z", "name"] if has_decimals or has_three else ["name", "x", "y", "z"]
+    x = names.index("x")
+    # Pix4D and DroneDeploy ask for the latitude first.
+    if crs is None and _are_degrees(table, x + 1, x):
+        names[x : x + 2] = "latitude", "longitude"
+    more = [cell for row in table.sample for cell in row[4:6] if cell.strip()]
+    width = max(len(trim_cells(row)) for row in table.sample)
+    are_small = all(0.0 < _plain_number(cell) <= _MOST_SIGMA for cell in more)
+    if width == 6 and are_small and not all(cell.strip().isdigit() for cell in more):
+        names += _SIGMAS
     width = max(map(len, table.sample))
-    return [*names, *(f"remark {number}" for number in range(4, width))][:width]
+    return [*names, *(f"column {index + 1}" for index in range(len(names), width))][:width]
+
+
+def _plain_number(cell: str) -> float:
+    """NaN for what is no number."""
+    try:
+        return parse_number(cell, "," if cell.rfind(",") > cell.rfind(".") else ".")
+    except ValueError:
+        return math.nan
+
+
+def _are_degrees(table: TextTable, longitude: int, latitude: int) -> bool:
+    """Whether two columns are these, in most rows."""
+    cells = [(row[longitude], row[latitude]) for row in table.sample if len(row) > max(longitude, latitude)]
+    fine = [pair for pair in cells if re.search(rf"[.,]\d{{{_DEGREE_DECIMALS}}}", " ".join(pair))]
+    degrees = np.array([[*map(_plain_number, pair)] for pair in fine]).reshape(-1, 2)
+    degrees = degrees[np.all(np.abs(degrees) <= (180.0, 90.0), axis=1)]
+    return 2 * len(degrees) > len(cells) and np.median(np.abs(degrees - np.median(degrees, axis=0))) < _SITE_DEG
 
 
 def _stated_crs(table: TextTable, where: str) -> CRS | None:
@@ -137,19 +209,30 @@ def _read_rows(table: TextTable, columns: Mapping[str, NamedColumn], crs: CRS | 
     hemispheres = {"x": "ew", "y": "ns"} if crs and crs.is_geographic else {}
     units = {"x": horizontal_m, "y": horizontal_m, "z": vertical_m} | dict.fromkeys(_SIGMAS, 1.0)
     lengths = [key for key in units if key in columns and key not in hemispheres]
-    wanted = {key: TextColumn(columns[key].index, required=key not in _SIGMAS) for key in lengths}
+    sizes_m = {key: unit_factor(columns[key], LENGTHS, units[key], where) for key in lengths}
+    wanted = {
+        key: TextColumn(columns[key].index, key not in _SIGMAS, [unit for unit in LENGTHS if LENGTHS[unit] == size_m])
+        for key, size_m in sizes_m.items()
+    }
     for key, letters in hemispheres.items():
         wanted[key] = TextColumn(columns[key].index, parse=partial(parse_degrees, hemispheres=letters))
     # A first column whose title is unknown still has the names.
     name = columns["name"].index if "name" in columns else 0
-    if all(column.index != name for key, column in columns.items() if key != "name"):
-        wanted["name"] = TextColumn(name, required=False, parse=lambda cell: " ".join(cell.split()), dtype=object)
+    if "name" in columns or not match_columns(table.header[:1], _COLUMNS):
+        wanted["name"] = TextColumn(name, required=False, parse=_clean_name, dtype=object)
     rows = table.read(wanted, where)
     for key in lengths:
-        rows.values[key] *= unit_factor(columns[key], LENGTHS, units[key], where) / units[key]
+        rows.values[key] *= sizes_m[key] / units[key]
     if not (crs and crs.is_geocentric):
         rows.leave_out(is_impossible_height(rows.values["z"] * vertical_m), "no height on earth")
     return rows
+
+
+def _clean_name(cell: str) -> str:
+    name = " ".join(cell.replace("\0", " ").split())
+    if plain_name(name) in {"total", "sum", "mean", "average"}:
+        raise ValueError(f"{name} is no point")
+    return name
 
 
 def _collect_points(rows: TextRows, where: str, losses: list[str]) -> tuple[ControlPoint, ...]:

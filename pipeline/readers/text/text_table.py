@@ -103,6 +103,17 @@ def _is_value(cell: str) -> bool:
     return is_number(cell.strip('"')) or is_image_name(cell) or (is_spreadsheet_error(cell) and "##" not in cell)
 
 
+def describe_hidden_rows(text: str) -> list[str]:
+    """The warning about comments that may be rows, such as that of a point named #1."""
+    numbers = [
+        str(number)
+        for number, line in filled_lines(text)
+        if is_comment(line) and re.match(r'[\t"]*(#|%|//)-?\w', line) and "[" not in line
+        if re.search(r'[\s,;|"]-?\d+[.,]\d', line) or sum(map(_is_value, re.split(r'[\s,;|"]+', line))) > 1
+    ]
+    return [f"lines that look like rows are comments, and are not used: {', '.join(numbers)[:200]}"] if numbers else []
+
+
 def describe_error_cells(cells: Mapping[int, str]) -> list[str]:
     """The warning about spreadsheet errors in optional cells, given by line, if there are any."""
     return [f"spreadsheet errors are read as empty cells in {len(cells)} lines: {_list_lines(cells)}"] if cells else []

@@ -12,10 +12,10 @@ from datetime import datetime
 # Metres, degrees and seconds per unit, by its `plain_name`.
 LENGTHS = {
     **dict.fromkeys(("m", "meter", "meters", "metre", "metres", "mabovesealevel"), 1.0),
-    **dict.fromkeys(("usft", "ftus", "usfeet", "ussurveyfoot", "ussurveyfeet"), 1200 / 3937),
-    **dict.fromkeys(("ft", "foot", "feet"), 0.3048),
-    "cm": 0.01,
-    "mm": 0.001,
+    **dict.fromkeys(("usft", "ftus", "usfeet", "ussurveyfoot", "ussurveyfeet", "footus"), 1200 / 3937),
+    **dict.fromkeys(("ft", "foot", "feet", "internationalfoot"), 0.3048),
+    **dict.fromkeys(("cm", "centimetre", "centimeter", "centimetres", "centimeters"), 0.01),
+    **dict.fromkeys(("mm", "millimetre", "millimeter", "millimetres", "millimeters"), 0.001),
 }
 ANGLES = {
     **dict.fromkeys(("deg", "degree", "degrees", "decimaldegrees", "dd", "dms"), 1.0),

@@ -84,8 +84,9 @@ def run(config: ScoreConfig, context: Context) -> str:
         kind = "sweeps" if config.lidar is None else "tiles"
         margin_m = float(np.linalg.norm(shift.translation_m)) if shift else 2.0 * SEARCH_M * config.find_shift
         reference, tiles = load_lidar_reference(
-            context, config.lidar, config.lidar_height_datum, views, config.max_range_m, margin_m, config.lidar_crs
-        )
+            context, config.lidar, config.lidar_height_datum, views, config.max_range_m, margin_m, config.lidar_crs,
+            config.lidar_classes,
+        )  # fmt: skip
         if config.find_shift:
             shift = find_lidar_shift(context, reference, tiles, views, config.lidar_sigma_m or _USUAL_LIDAR_M)
             sigma = np.sqrt(np.diag(shift.covariance))

@@ -36,6 +36,7 @@ MOVED = {
     "pipeline.evaluation.reference:load_depth_images": "stages.runs.score_inputs",
     "pipeline.evaluation.reference:load_frame_views": "stages.runs.score_inputs",
     "pipeline.evaluation.reference:load_lidar_reference": "stages.runs.score_inputs",
+    "pipeline.georeferencing.reference_tiles:is_raster": "pipeline.readers.lidar.height_rasters",
     "pipeline.exports.point_files:DATASET_FORMATS": "pipeline._released.export_formats",
     "pipeline.exports.point_files:export_points": "pipeline._released.export_formats",
     "pipeline.flight:Flight.at_start": "pipeline._released.poses",

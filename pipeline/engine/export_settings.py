@@ -55,7 +55,7 @@ class GroundBase(StrEnum):
 
 
 VolumeBase = GroundBase | float | Path
-"""What a volume is measured from: the ground, a height in the CRS of the map, or a GeoTIFF of heights."""
+"""What a volume is measured from: the ground, a height in the CRS of the map, or a raster of heights."""
 
 
 def parse_base(given: str | float | Path | None) -> VolumeBase:
@@ -65,11 +65,11 @@ def parse_base(given: str | float | Path | None) -> VolumeBase:
         return GroundBase(text.lower())
     if re.fullmatch(r"[-+]?\d{0,6}\.?\d+", text):
         return float(text)
-    if text.lower().endswith((".tif", ".tiff")):
+    if re.search(r"\.[A-Za-z]\w+$", text):
         return Path(text).expanduser()
     raise UsageError(
         "E-VOLUME-03", "invalid --base", found=text,
-        expected=f"{', '.join(GroundBase)}, a height such as 102.5, or a GeoTIFF of heights (.tif)",
+        expected=f"{', '.join(GroundBase)}, a height such as 102.5, or a raster of heights such as design.tif",
     )  # fmt: skip
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from pipeline.readers.lidar.decoding import (
     run_decoder_in_subprocess,
     split_tile,
 )
+from pipeline.readers.lidar.height_rasters import read_raster_cells
 from pipeline.readers.lidar.tiles import NOISE_CLASSES, LidarTile
 
 # Cells of the coverage mask per range, and their largest number along an axis.
@@ -54,6 +55,11 @@ class CoverageMask:
         within = (away <= reach_m + np.max(size / count)).reshape(tuple(count + 2))
         within[[0, -1]] = within[:, [0, -1]] = False
         return cls(lower[:2] - cell, cell, within)
+
+    @property
+    def upper(self) -> Floats:
+        """(2,) x and y of the upper corner."""
+        return self.origin + np.array(self.within.shape) * self.cell
 
     def covers(self, x: Floats, y: Floats) -> Bools:
         """(n,) whether a camera may see positions in the CRS."""
@@ -126,6 +132,9 @@ _BLOCK = 65_536
 _MARGIN = 0.1
 # Spacing of the returns that is dense enough, in pixels of the nearest camera.
 _SPACING_PX = 5.0
+# From here on, the publisher of a tile defines its classes (LAS 1.4, table 17).
+_OWN_CLASSES = 64
+_CLASS_KEYS = "score.lidar_classes or refine.reference_classes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +222,11 @@ def store_returns(
     np.save(folder / "index.npy", index)
     if not len(index) and seen.by_class.sum():
         raise _only_noise_error(local, seen)
+    if seen.by_class[_OWN_CLASSES:].any() and not local.tiles[0].classes:
+        work.warn(
+            f"the LiDAR has classes that its publisher defines, and that may be artefacts: {_list_classes(seen)}. "
+            f"All but noise are used; to choose, set {_CLASS_KEYS}, such as [2,6] for ground and buildings"
+        )
     return ReturnStore(folder, tuple(piece.tile.path.stem for _, piece in items))
 
 
@@ -225,10 +239,17 @@ def _write_returns(job: _StoreJob, items: Sequence[tuple[int, TilePiece]]) -> tu
     seen, entries = ReturnCounts(), [np.zeros(0, _INDEX)]
     for number, piece in items:
         wkt = piece.tile.crs_wkt
-        transform, fit = job.survey.transform(wkt), job.fits[wkt]
+        transform, fit, mask = job.survey.transform(wkt), job.fits[wkt], job.masks[wkt]
         written, stride = 0, max(int(_density(piece.tile, transform) * job.spacing_m**2), 1)
+        chunks: Iterable[Floats]
+        if piece.tile.is_raster:
+            # Their reader thins the cells along both axes.
+            cells, stride, fit = read_raster_cells(piece.tile, mask.origin, mask.upper).T, 1, None
+            chunks = [cells] if cells.size else []
+        else:
+            chunks = read_piece(piece, mask.covers, seen)
         with _file(job.folder, number).open("wb") as file:
-            for chunk in read_piece(piece, job.masks[wkt].covers, seen):
+            for chunk in chunks:
                 blocks = []
                 for start in range(0, chunk.shape[1], _BLOCK):
                     points = chunk[:, start : start + _BLOCK : stride]
@@ -268,7 +289,7 @@ def _fit(transform: FrameTransform, mask: CoverageMask, tiles: Sequence[LidarTil
     """The transformation as a polynomial in the common area of tiles and cameras; None without such an area."""
     lower, upper = np.min([tile.minimum for tile in tiles], axis=0), np.max([tile.maximum for tile in tiles], axis=0)
     lower[:2] = np.maximum(lower[:2], mask.origin)
-    upper[:2] = np.minimum(upper[:2], mask.origin + np.array(mask.within.shape) * mask.cell)
+    upper[:2] = np.minimum(upper[:2], mask.upper)
     if not np.all(lower <= upper):
         return None
     margin = _MARGIN * (upper - lower) + mask.cell.max()
@@ -308,8 +329,18 @@ def _file(folder: Path, number: int) -> Path:
     return folder / f"{number:06d}.f4"
 
 
+def _list_classes(seen: ReturnCounts) -> str:
+    return ", ".join(f"{count:,} of class {number}" for number, count in enumerate(seen.by_class) if count)
+
+
 def _only_noise_error(local: LidarSurvey, seen: ReturnCounts) -> EmptyResultError:
-    classes = ", ".join(f"{count:,} of class {number}" for number, count in enumerate(seen.by_class) if count)
+    classes = _list_classes(seen)
+    if chosen := local.tiles[0].classes:
+        return EmptyResultError(
+            "E-LIDAR-12", "no LiDAR return near the flight has one of the chosen classes",
+            where=str(local.tiles[0].path), found=f"{classes}; {seen.withheld:,} withheld",
+            expected=f"returns of the classes {list(chosen)}", hint=f"correct {_CLASS_KEYS}",
+        )  # fmt: skip
     return EmptyResultError(
         "E-LIDAR-12", "all LiDAR returns near the flight are classified as noise or withheld",
         where=str(local.tiles[0].path), found=f"{classes}; {seen.withheld:,} withheld",

@@ -47,7 +47,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import read_depth_image
-from pipeline.readers.lidar.tiles import read_tile
+from pipeline.readers.lidar.height_rasters import read_height_tile
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,7 +277,7 @@ def check_lidar(
         return
     run_checks(
         lambda: None if is_local(facts) else check_datums([MapDatum.from_facts(facts).frame_heights]),
-        lambda: [read_tile(path, height_datum, local=is_local(facts), crs=crs) for path in find_tiles(lidar)],
+        lambda: [read_height_tile(path, height_datum, local=is_local(facts), crs=crs) for path in find_tiles(lidar)],
         lambda: find_remote_tiles(lidar),
     )
 
@@ -292,7 +292,7 @@ def check_lidar_transforms(
     """As `check_lidar`; also checks that the tiles can be converted to the local frame, which may need a geoid."""
     check_lidar(lidar, height_datum, facts, crs)
     if lidar is not None and (origin := IngestFacts.of(facts).origin):
-        tiles = tuple(read_tile(path, height_datum, crs=crs) for path in find_tiles(lidar))
+        tiles = tuple(read_height_tile(path, height_datum, crs=crs) for path in find_tiles(lidar))
         LidarSurvey(tiles, frame_at(origin), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
 
 

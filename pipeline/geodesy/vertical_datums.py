@@ -117,7 +117,9 @@ def height_datum_from_crs(vertical: CRS) -> str:
         if code == epsg:
             return datum
     plain = "".join(letter for letter in name.lower() if letter.isalnum())
-    return _DATUM_BY_NAME.get(plain, f"EPSG:{code}" if code is not None else vertical.name)
+    # A GeoTIFF keeps only the name of such heights, and not that of their datum.
+    labelled = next((datum for datum, names in _LABELS.items() if names[0] == vertical.name), vertical.name)
+    return _DATUM_BY_NAME.get(plain, f"EPSG:{code}" if code is not None else labelled)
 
 
 def _is_up_in(vertical: CRS, metres_per_unit: float) -> bool:

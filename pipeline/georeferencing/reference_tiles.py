@@ -15,23 +15,14 @@ from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.map_datum import MapDatum, frame_at
 from pipeline.geodesy.site_grid import in_map_grid, is_site_grid
 from pipeline.geodesy.vertical_datums import CONTROL
-from pipeline.readers.files import RASTER_SUFFIXES
-from pipeline.readers.lidar.height_rasters import read_raster_tile
-from pipeline.readers.lidar.tiles import LidarTile, read_tile
+from pipeline.readers.lidar.height_rasters import read_height_tile
+from pipeline.readers.lidar.tiles import LidarTile
 
 
 def read_reference_tiles(paths: Iterable[Path], height_datum: str | None, crs: str | None) -> tuple[LidarTile, ...]:
     """The headers. Heights without a known datum stay as they are, like those of such control points."""
     with name_reference_keys():
-        return tuple(
-            (read_raster_tile if is_raster(path) else read_tile)(path, height_datum or CONTROL, crs=crs)
-            for path in paths
-        )
-
-
-def is_raster(path: Path) -> bool:
-    """Whether a file of the reference is a GeoTIFF."""
-    return path.suffix.lower() in RASTER_SUFFIXES
+        return tuple(read_height_tile(path, height_datum or CONTROL, crs=crs) for path in paths)
 
 
 def with_map_grid(tiles: tuple[LidarTile, ...], facts: IngestFacts) -> tuple[LidarTile, ...]:

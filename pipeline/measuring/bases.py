@@ -11,8 +11,12 @@ import shapely
 from scipy.interpolate import LinearNDInterpolator
 from scipy.spatial import KDTree
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.engine.causes import describe_contradictions
+from pipeline.engine.progress import format_length
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.robust_fit import fit_most, huber
+from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
+from pipeline.refinement.control.limits import OUTLIER_SIGMAS
 
 UNEVEN_M = 0.1
 """Ground that is off its plane by less than this is even."""
@@ -28,6 +32,8 @@ _EDGE_SHARE, _STEP_SLOPE = 0.15, 0.7
 _UNEVEN_SHARE, _PATCHES = 0.15, 16
 # Points that give the height at a place of the outline, and the places that are tried for the lowest.
 _NEIGHBOURS, _PLACES = 10, 48
+# A given base must meet the map along this share of an outline; along less, if the rest is a pile against walls.
+_RIM_SHARE, _OPEN_SHARE = 0.5, 0.15
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +147,41 @@ class Ground:
         limited = np.clip(planes[:, 0, 0], off_m.min(axis=1), off_m.max(axis=1))
         heights = np.where(bends > UNEVEN_M**2, limited, planes[:, 0, 0])
         return heights + self.plane_at(places), np.sqrt(variances)
+
+
+def rim_places(outline: shapely.Polygon) -> Floats:
+    """(n, 2) places along an outline, evenly spaced."""
+    return shapely.get_coordinates(outline.exterior.interpolate(np.arange(_PLACES) / _PLACES, normalized=True))
+
+
+def doubt_rim(rim: Floats, base_m: Floats, shared_m: float, tilt: float) -> str:
+    """How a base (n,) contradicts the map (n, 3) along an outline, where both should be the ground; empty if not.
+
+    `shared_m` is one sigma of the height of the whole map, and `tilt` one of its slope.
+    """
+    known = np.isfinite(rim[:, 2] + base_m)
+    if known.sum() < _NEIGHBOURS:
+        return "the base cannot be checked: it or the map ends at the outline"
+    rim, base_m = rim[known], base_m[known]
+    off_m, tilted_m = base_m - rim[:, 2], tilt * (rim[:, :2] - rim[:, :2].mean(axis=0))
+    noise_m = max(SIGMA_PER_MAD * np.median(np.abs(np.diff(off_m, 2))) / np.sqrt(6.0), UNEVEN_M / OUTLIER_SIGMAS)
+    limit_m = OUTLIER_SIGMAS * np.hypot(noise_m, np.linalg.norm(tilted_m, axis=1))
+    # One row for each height that the whole map may have.
+    left_m = off_m - np.clip(off_m, -OUTLIER_SIGMAS * shared_m, OUTLIER_SIGMAS * shared_m)[:, None]
+    shares, is_below = np.mean(np.abs(left_m) <= limit_m, axis=1), np.all(left_m <= limit_m, axis=1)
+    if np.any(shares >= np.where(is_below, _OPEN_SHARE, _RIM_SHARE)):
+        return ""
+    covariance = noise_m**2 * np.eye(rim.size)
+    covariance[2::3, 2::3] += shared_m**2 + tilted_m @ tilted_m.T
+    compared = Comparison(rim, np.column_stack([rim[:, :2], base_m]), covariance)
+    causes = describe_contradictions(find_contradictions(compared, Datums(origin_height_m=0.0)))
+    if not base_m.any():
+        causes = "all heights are 0 (probably a fill value)"
+    return (
+        f"along the outline, the base is typically {format_length(float(np.median(np.abs(off_m))))} from the map: "
+        f"{causes or 'it has another shape (probably other ground)'}. "
+        "Unless it is a design that differs so, check its place, and the unit and datum of its heights"
+    )
 
 
 def jackknife_variance(values: Floats | Sequence[Floats]) -> Floats:

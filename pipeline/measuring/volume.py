@@ -19,7 +19,7 @@ from pipeline.geodesy.units import GroundScale, metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import RelativePose
 from pipeline.measuring.areas import Area
-from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, jackknife_variance
+from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, doubt_rim, jackknife_variance, rim_places
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.points.tiling import hilbert_index
@@ -42,7 +42,7 @@ _DENSE_CELLS = (2_000, 20_000)
 _GROUPS = 10
 # Uneven ground matters if it is off by this share of the mean thickness of the volume.
 _UNEVEN_SHARE = 0.1
-# A given base that is farther from all of the surface may be in another datum.
+# A given height that is farther from all of the surface may be in another datum.
 _DISTANT_BASE_M = 10.0
 # Cut and fill among net, cut and fill.
 _PARTS = np.array([0.0, 1.0, 1.0])
@@ -270,7 +270,13 @@ def _measure(points: PointDataset, site: _Site, base: VolumeBase, scale: ScaleEr
         below = _given_base(points, site, base, heights)
     above = heights - below.heights
     if np.isnan(above).sum() >= _MOST_MISSING * len(above):
-        return f"the base has no heights in {np.isnan(below.heights).mean():.0%} of it"
+        return f"the base has no heights in {np.isnan(below.heights).mean():.0%} of it, or a fill value such as 0"
+    if isinstance(base, Path):
+        rim = rim_places(site.area.polygon)
+        on_map = np.column_stack([rim, replace(site, cells=rim).surface(np.ones(len(site.xyz), bool))])
+        doubt = doubt_rim(on_map, _raster_heights(base, site, rim), below.sigma_m, scale.tilt)
+    else:
+        doubt = _doubt_base(base, ground, site.cells, below.heights, above)
     area_m2, shared_m = float(site.area.polygon.area), 0.0
     if site.dense:
         patches = (
@@ -282,8 +288,7 @@ def _measure(points: PointDataset, site: _Site, base: VolumeBase, scale: ScaleEr
     (net, cut, fill), (sigma_net, sigma_cut, sigma_fill) = found.tolist(), sigma.tolist()
     return Volume(
         site.area.name, net, sigma_net, area_m2, site.dense.n_inside if site.dense else int(site.inside.sum()),
-        cut, sigma_cut, fill, sigma_fill, base.name if isinstance(base, Path) else str(base),
-        _doubt_base(base, ground, site.cells, below.heights, above),
+        cut, sigma_cut, fill, sigma_fill, base.name if isinstance(base, Path) else str(base), doubt,
     )  # fmt: skip
 
 
@@ -297,7 +302,6 @@ def _ground_base(ground: Ground, site: _Site, base: GroundBase, scale: ScaleErro
 
 def _given_base(points: PointDataset, site: _Site, base: float | Path, heights: Floats) -> BaseSurface:
     """A base that does not move with the map. So the errors that all points share count, also those along a slope."""
-    xy = site.cells / site.metres[:2] + site.corner
     box = (*site.corner, *(site.area.rings[0].max(axis=0) / site.metres[:2] + site.corner))
     names = ("sigma_x_m", "sigma_y_m", "sigma_z_m", "sigma_local_m")
     parts = [
@@ -308,8 +312,12 @@ def _given_base(points: PointDataset, site: _Site, base: float | Path, heights: 
     x, y, z = np.median(np.maximum(variances[:3] - [[0.0], [0.0], [1.0]] * variances[3], 0.0), axis=1)
     known = np.isfinite(heights)
     east, north = np.linalg.lstsq(site.cells[known] - site.cells[known].mean(axis=0), heights[known], rcond=None)[0]
-    given = sample_raster(base, xy) if isinstance(base, Path) else np.full(len(xy), base)
-    return BaseSurface(given * site.metres[2], (), float(np.sqrt(z + east**2 * x + north**2 * y)))
+    given_m = _raster_heights(base, site, site.cells) if isinstance(base, Path) else base * site.metres[2]
+    return BaseSurface(np.full(len(heights), given_m), (), float(np.sqrt(z + east**2 * x + north**2 * y)))
+
+
+def _raster_heights(path: Path, site: _Site, places: Floats) -> Floats:
+    return sample_raster(path, places / site.metres[:2] + site.corner, site.metres[2]) * site.metres[2]
 
 
 def _integrate(site: _Site, heights: Floats, below: BaseSurface, shared_m: float) -> tuple[Floats, Floats]:

@@ -11,7 +11,7 @@ import shutil
 import tempfile
 import unicodedata
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path, PurePosixPath
@@ -366,7 +366,7 @@ ROSBAG1_MAGIC, MCAP_MAGIC, SQLITE_MAGIC = b"#ROSBAG V", b"\x89MCAP0\r\n", b"SQLi
 BAG_METADATA = "metadata.yaml"
 VIDEO_SUFFIXES = (".mp4", ".mov")
 TILE_SUFFIXES = (".las", ".laz")
-RASTER_SUFFIXES = (".tif", ".tiff")
+RASTER_SUFFIXES = (".tif", ".tiff", ".asc", ".xyz", ".img", ".dem", ".bil", ".flt", ".hgt", ".dt2", ".grd", ".sdat")
 DEPTH_IMAGE_SUFFIXES = (".png", ".tif", ".tiff")
 # Files that mark a folder as a single log.
 _LOG_FOLDER_FILES = (BAG_METADATA, "cameras.bin", "cameras.txt")
@@ -435,7 +435,22 @@ def find_subtitles(location: str) -> str | None:
 def find_remote_tiles(tiles: str | Sequence[str]) -> list[str]:
     """The LiDAR tiles behind URLs, sorted, without duplicates."""
     urls = [name for name in as_list(tiles) if is_url(name)]
-    return sorted(_find_each(urls, TILE_SUFFIXES, "E-LIDAR-01", "no LiDAR tiles found", "check score.lidar"))
+    suffixes, hint = (*TILE_SUFFIXES, *RASTER_SUFFIXES), "check score.lidar"
+    each = (_find_each([url], suffixes, "E-LIDAR-01", "no LiDAR tiles found", hint) for url in urls)
+    return sorted({file for files in each for file in _prefer_tiles(files) or files})
+
+
+def _prefer_tiles(files: Collection[str]) -> list[str]:
+    """Of the files of a folder, the LiDAR tiles; only without any, the rasters. Beside tiles, these may be photos."""
+    kinds = ([file for file in files if file.lower().endswith(ends)] for ends in (TILE_SUFFIXES, RASTER_SUFFIXES))
+    return next(filter(None, kinds), [])
+
+
+def with_sidecars(files: Sequence[Path | str]) -> list[Path | str]:
+    """The files, and those beside a local raster that give its place, CRS or unit."""
+    rasters = [file for file in files if isinstance(file, Path) and file.suffix.lower() not in TILE_SUFFIXES]
+    beside = (file.with_suffix(end) for file in rasters for end in (".prj", ".hdr", ".tfw", f"{file.suffix}.aux.xml"))
+    return [*files, *filter(Path.is_file, beside)]
 
 
 def find_reference_files(named: str | Sequence[str]) -> list[Path | str]:
@@ -453,7 +468,7 @@ def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
             continue
         path = Path(text).expanduser()
         if path.is_dir():
-            matches = sorted(p for p in path.iterdir() if p.suffix.lower() in TILE_SUFFIXES)
+            matches = sorted(map(Path, _prefer_tiles([*map(str, path.iterdir())])))
         elif path.is_file():
             matches = [path]
         else:
@@ -461,7 +476,7 @@ def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
         if not matches:
             raise InputError(
                 "E-LIDAR-01", "no LiDAR tiles found", where=text,
-                expected="a .las or .laz file, a folder, or a pattern such as tiles/*.laz",
+                expected="a .las or .laz file, a raster of heights, a folder, or a pattern such as tiles/*.laz",
                 hint="check score.lidar; in a workflow file, paths start at the folder of that file",
             )  # fmt: skip
         found.update(dict.fromkeys(match.absolute() for match in matches))

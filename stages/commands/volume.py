@@ -22,7 +22,9 @@ def command(
     run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder.")],
     area: Annotated[
         Path,
-        typer.Option(metavar="FILE", help="A polygon around each pile or pit: GeoJSON, KML, Shapefile or GeoPackage."),
+        typer.Option(
+            metavar="FILE", help="A polygon around each pile or pit: GeoJSON, KML, DXF, Shapefile, GeoPackage."
+        ),
     ],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
     base: Annotated[
@@ -31,7 +33,7 @@ def command(
             "--base",
             metavar="BASE",
             help="plane: through the ground around the outline (default). outline: spanned between its corners. "
-            "lowest: level with its lowest place. Or a height of the map, or a GeoTIFF of heights.",
+            "lowest: level with its lowest place. Or a height of the map, or a raster of heights.",
         ),
     ] = None,
     to: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write them to a .csv or .gpkg file.")] = None,

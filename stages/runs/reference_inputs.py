@@ -11,21 +11,19 @@ from pyproj import CRS
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import Conversion, IngestFacts, PairFacts, RefineFacts, require
 from pipeline.engine.stage import Context
-from pipeline.evaluation.lidar_store import LidarSurvey, box_in_crs, store_returns
+from pipeline.evaluation.lidar_store import LidarSurvey, store_returns
 from pipeline.flight import Flight
 from pipeline.geodesy.conversion_record import record_conversion
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
 from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_datum
 from pipeline.geodesy.vertical_datums import CONTROL, GeoidSetting
 from pipeline.georeferencing.reference_tiles import (
-    is_raster,
     name_reference_keys,
     read_reference_tiles,
     reference_datum,
     with_map_grid,
 )
 from pipeline.readers.files import find_reference_files
-from pipeline.readers.lidar.height_rasters import read_raster_cells
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
@@ -75,17 +73,12 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
     distance_m = distances.scene_m or distances.farthest_m / _REACH
     centres, reach_m = np.array([pose.centre for pose in log.logged_poses.values()]), _REACH * distance_m + SEARCH_M
     with name_reference_keys():
-        near, transforms, returns = survey.overlapping(centres, reach_m), survey.transforms(), [np.zeros((0, 3))]
-        for tile in (tile for tile in near if is_raster(tile.path)):
-            cells = read_raster_cells(tile, *box_in_crs(transforms[tile.crs_wkt], centres, reach_m))
-            returns.append(transforms[tile.crs_wkt].enu_from_crs(cells))
-        if clouds := tuple(tile for tile in near if not is_raster(tile.path)):
-            folder, focal_px = context.scratch / "reference", max(one.focal_px for one in log.cameras.values())
-            store = store_returns(context, replace(survey, tiles=clouds), centres, reach_m, folder, focal_px)
-            returns.append(store.near_cameras(centres, reach_m))
-    if sum(map(len, returns)) < FEWEST_POINTS:
+        near = tuple(replace(tile, classes=config.reference_classes) for tile in survey.overlapping(centres, reach_m))
+        folder, focal_px = context.scratch / "reference", max(one.focal_px for one in log.cameras.values())
+        store = store_returns(context, replace(survey, tiles=near), centres, reach_m, folder, focal_px)
+    if len(returns := store.near_cameras(centres, reach_m)) < FEWEST_POINTS:
         raise _other_place_error(survey, reach_m)
-    return ReferenceSurface(np.concatenate(returns), config.reference_sigma_m, distance_m)
+    return ReferenceSurface(returns, config.reference_sigma_m, distance_m)
 
 
 def _other_place_error(survey: LidarSurvey, reach_m: float) -> EmptyResultError:

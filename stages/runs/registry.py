@@ -118,7 +118,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        14,
+        15,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +42,7 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import find_depth_images
+from pipeline.readers.lidar.height_rasters import read_height_tile
 from pipeline.readers.lidar.tiles import LidarTile, has_other_crs, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
@@ -139,9 +141,11 @@ def load_lidar_reference(
     max_range_m: float,
     margin_m: float,
     crs: str | None = None,
+    classes: tuple[int, ...] = (),
 ) -> tuple[LidarReference, LidarSurvey]:
     """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight."""
     survey = _load_survey(context, lidar, height_datum, crs)
+    survey = replace(survey, tiles=tuple(replace(tile, classes=classes) for tile in survey.tiles))
     reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m)
     facts = ScoreFacts(
         lidar=OWN_SWEEPS if lidar is None else NAMED_TILES,
@@ -164,7 +168,8 @@ def _load_survey(
         return LidarSurvey(tuple(read_tile(path, local=True) for path in found))
     datum = flight_height_datum(context)
     copies = map(Path, copy_remote_files(context, find_remote_tiles(lidar)))
-    tiles = tuple(read_tile(path, height_datum, local=datum is None, crs=crs) for path in (*find_tiles(lidar), *copies))
+    paths = (*find_tiles(lidar), *copies)
+    tiles = tuple(read_height_tile(path, height_datum, local=datum is None, crs=crs) for path in paths)
     if crs and datum is None:
         context.warn("score.lidar_crs is not used: the run has only local coordinates")
     elif crs and (others := [tile.path.name for tile in tiles if has_other_crs(tile, crs)]):

@@ -30,6 +30,7 @@ from pipeline.readers.files import (
     find_videos,
     is_url,
     list_log_files,
+    with_sidecars,
 )
 from pipeline.readers.text.known_lengths import read_length_row
 from pipeline.readers.text.positions_crs import parse_crs_line
@@ -293,6 +294,11 @@ _TileCrs = Annotated[
     BeforeValidator(_crs_on_earth),
     Field(description="CRS of tiles that name none or an invalid one, such as EPSG:32617+5703"),
 ]
+_TileClasses = Annotated[
+    tuple[Annotated[int, Field(ge=0, le=255)], ...],
+    BeforeValidator(lambda given: str(given).split(",") if isinstance(given, int | str) else given),
+    Field(description="LiDAR classes that are used, such as [2, 6]; default: all but the noise in 7 and 18"),
+]
 
 
 class RefineConfig(StageConfig):
@@ -323,11 +329,12 @@ class RefineConfig(StageConfig):
         _NONE,
     )
     reference: _Paths = _path_field(
-        "LiDAR tiles or GeoTIFFs of heights that the map is tied to (mode flight), and whose CRS and "
+        "LiDAR tiles or rasters of heights that the map is tied to (mode flight), and whose CRS and "
         "heights it takes: a file, a folder, a glob, or a list of these",
         _NONE,
     )
     reference_crs: _TileCrs = None
+    reference_classes: _TileClasses = ()
     reference_height_datum: str | None = _datum_field("the reference if its CRS has none")
     reference_sigma_m: float = Field(
         0.05, ge=0.001, le=10.0, description="One sigma of the heights of the reference, as its data sheet says (m)"
@@ -359,7 +366,7 @@ class RefineConfig(StageConfig):
         """The files of the control points, of the known lengths and of the reference."""
         lengths = self.distances if isinstance(self.distances, tuple) else (self.distances,)
         named = [name for name in (self.control_points, *lengths) if isinstance(name, str)]
-        return [*map(_path_or_url, named), *find_reference_files(self.reference or ())]
+        return [*map(_path_or_url, named), *with_sidecars(find_reference_files(self.reference or ()))]
 
 
 Method = Literal["epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"]
@@ -419,9 +426,11 @@ class ScoreConfig(StageConfig):
     """The reference and the methods to compare."""
 
     lidar: _Paths = _path_field(
-        "LAS, LAZ or COPC tiles: a file, a folder, a glob, or a list of these; default: the LiDAR scans of the bags"
+        "LAS, LAZ or COPC tiles, or rasters of heights: a file, a folder, a glob, or a list of these; "
+        "default: the LiDAR scans of the bags"
     )
     lidar_crs: _TileCrs = None
+    lidar_classes: _TileClasses = ()
     lidar_height_datum: str | None = _datum_field("the tiles if their CRS has none")
     lidar_sigma_m: float | None = Field(
         None,
@@ -483,7 +492,7 @@ class ScoreConfig(StageConfig):
         named += find_files(self.depth_images, DEPTH_IMAGE_SUFFIXES) if self.depth_images is not None else []
         tiles = self.lidar or ()
         return [
-            *find_tiles(tiles),
+            *with_sidecars(find_tiles(tiles)),
             *find_remote_tiles(tiles),
             *model_files(self.baselines, self.models),
             *map(_path_or_url, named),

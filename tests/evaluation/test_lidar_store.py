@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -106,6 +107,25 @@ def test_noise_alone_is_told_with_its_classes(tmp_path: Path) -> None:
     assert caught.value.code == "E-LIDAR-12"
     assert "of class 7" in str(caught.value)
     assert "of class 18" in str(caught.value)
+
+
+def test_chosen_classes_are_used_and_those_of_a_publisher_are_named(tmp_path, monkeypatch):
+    warnings = []
+    monkeypatch.setattr(Work, "warn", lambda _, text: warnings.append(text))
+    points, classes = ground(400, 0, 20.0), np.repeat([2, 6, 7, 65], 100)
+    tile = read_tile(write(tmp_path / "a.laz", points, classes), local=True)
+
+    def kept(*chosen):
+        survey = LidarSurvey((replace(tile, classes=chosen),))
+        store = store_returns(Work(), survey, CENTRES, REACH_M, tmp_path / str(chosen), 1000.0)
+        return rows(store.near_cameras(CENTRES, REACH_M))
+
+    assert kept(2, 7) == pytest.approx(rows(points[np.isin(classes, (2, 7))]), abs=1e-4)
+    assert not warnings
+    assert len(kept()) == 300
+    assert "100 of class 65" in warnings[0]
+    with pytest.raises(EmptyResultError, match="chosen classes"):
+        kept(9)
 
 
 def test_any_other_class_counts(tmp_path: Path) -> None:

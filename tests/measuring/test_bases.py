@@ -139,12 +139,51 @@ def test_given_bases_that_do_not_fit(tmp_path: Path) -> None:
     assert "datum" in measure(points, LEVEL - 47.0).warning
     half = write_design(tmp_path / "half.tif", width=20)
     _, (skipped,) = measure_each(points, [Area("pile", (CORNERS + MIDDLE,))], EXACT, half)
-    assert skipped.problem == "the base has no heights in 50% of it"
+    assert skipped.problem == "the base has no heights in 50% of it, or a fill value such as 0"
+
+
+def write_floor(path: Path, spoil: Callable[[Floats], Floats], unit: str = "") -> Path:
+    x, y = np.meshgrid(np.arange(40) * 0.5 - 9.75, 9.75 - np.arange(40) * 0.5)
+    place = rasterio.Affine(0.5, 0.0, MIDDLE[0] - 10.0, 0.0, -0.5, MIDDLE[1] + 10.0)
+    with rasterio.open(path, "w", "GTiff", 40, 40, 1, "EPSG:32617", place, "float32") as file:
+        file.write(spoil(LEVEL + SCENES["slope"].floor(x, y)), 1)
+        file.units = (unit,)
+    return path
+
+
+@pytest.mark.parametrize(
+    ("spoil", "cause"),
+    [
+        (lambda z: z - 33.0, "another height datum"),
+        (lambda z: z + 0.3, "another height datum"),
+        (lambda z: z / 0.3048, "feet and metres"),
+        (lambda z: 0.0 * z, "fill value"),
+        (np.fliplr, "other ground"),
+        (np.transpose, "other ground"),
+    ],
+)
+def test_a_base_that_contradicts_the_rim_is_named_with_its_cause(tmp_path, spoil, cause):
+    assert cause in measure(survey(tmp_path, SCENES["slope"], 0), write_floor(tmp_path / "a.tif", spoil)).warning
+
+
+def test_the_true_floor_is_not_doubted_in_any_unit_nor_between_walls(tmp_path):
+    feet = write_floor(tmp_path / "a.tif", lambda z: z / 0.3048, "ft")
+    found = measure(survey(tmp_path / "open", SCENES["slope"], 0), feet)
+    assert (found.volume_m3, found.warning) == (pytest.approx(0.2 * np.pi * (4.5**3 - 2.5**3), abs=8.0), "")
+    bay = Scene(SCENES["slope"].floor, lambda x, _: np.clip(0.5 * (x + 6.0), 0.0, 3.0))
+    assert not measure(survey(tmp_path / "bay", bay, 0), feet).warning
+
+
+def test_zeros_in_the_gaps_of_a_base_give_no_volume(tmp_path):
+    holed = write_floor(tmp_path / "a.tif", lambda z: z * np.pad(np.zeros((10, 10)), 15, constant_values=1.0))
+    points = survey(tmp_path, SCENES["slope"], 0)
+    _, (skipped,) = measure_each(points, [Area("pile", (CORNERS + MIDDLE,))], EXACT, holed)
+    assert "fill value" in skipped.problem
 
 
 def test_words_numbers_and_files() -> None:
     given = [None, " Lowest", "-3.5", 0, "a/Design.TIF"]
     assert [*map(parse_base, given)] == [GroundBase.PLANE, GroundBase.LOWEST, -3.5, 0.0, Path("a/Design.TIF")]
-    for text in ("", "nan", "flat", "1e400", "design.dxf", "10,5"):
+    for text in ("", "nan", "flat", "1e400", "10,5"):
         with pytest.raises(UsageError, match="E-VOLUME-03"):
             parse_base(text)

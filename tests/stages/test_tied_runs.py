@@ -91,6 +91,22 @@ def test_a_raster_without_a_height_datum_gives_a_map_its_crs_and_heights(run, re
     assert abs(heights_above(run, np.column_stack([x, y, returns[:, 2] - 20.0]))) < 0.06
 
 
+@pytest.mark.slow
+def test_an_ascii_grid_with_gaps_scores_a_map(run, returns, tmp_path):
+    east, north = (np.arange(some.min(), some.max(), 0.25) for some in returns.T[:2])
+    z = griddata(returns[:, :2], returns[:, 2], tuple(np.meshgrid(east + 0.125, north[::-1] + 0.125)), method="nearest")
+    z[::20] = 0.0
+    head = f"ncols {len(east)}\nnrows {len(north)}\nxllcorner {east[0]}\nyllcorner {north[0]}\ncellsize 0.25"
+    np.savetxt(tmp_path / "dsm.asc", z, "%.3f", header=head, comments="")
+    named = f"score.lidar={tmp_path / 'dsm.asc'}", "score.lidar_crs=EPSG:32617+5703"
+    done = epitransfer("score", run, *(part for one in named for part in ("--set", one)))
+    assert done.returncode == 0, done.stderr
+    assert json.loads((run / "scores" / "metrics.json").read_text())["methods"]["epitransfer"]["all"]["abs_rel"] < 0.02
+    before = epitransfer("status", run).stdout
+    (tmp_path / "dsm.prj").write_text(CRS(32618).to_wkt("WKT1_ESRI"))
+    assert epitransfer("status", run).stdout != before
+
+
 def test_tiles_of_another_place_are_named(run, returns, tmp_path):
     done = again(run, f"refine.reference={write_tile(tmp_path / 'far.laz', returns[::50] + np.array([3e3, 4e3, 0.0]))}")
     assert done.returncode == 5

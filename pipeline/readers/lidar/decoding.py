@@ -70,6 +70,9 @@ class ReturnCounts:
 def split_tile(tile: LidarTile, meets: MeetsBox) -> Iterator[TilePiece]:
     """Splits a tile into pieces; none if it has no useful returns. COPC tiles are read like other LAZ files."""
     if meets(np.array(tile.minimum), np.array(tile.maximum)):
+        if tile.is_raster:
+            yield TilePiece(tile, 0, tile.point_count, None)
+            return
         chunks = read_chunk_table(tile.path)
         for first in range(0, tile.point_count, PIECE_RETURNS):
             yield _make_piece(tile, chunks, first, min(PIECE_RETURNS, tile.point_count - first))
@@ -88,14 +91,14 @@ def read_piece(
     """
     with convert_tile_errors(piece.tile.path):
         for chunk in _decode_piece(piece, chunk_returns):
-            points = _filter_returns(chunk, holds, seen)
+            points = _filter_returns(chunk, holds, seen, piece.tile.classes)
             if points.shape[1]:
                 yield points
 
 
 def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
     """The covariances (n, 3, 3) of the first returns of a tile, m^2, on the axes of its CRS; None if it has none."""
-    if not tile.point_count:
+    if tile.is_raster or not tile.point_count:
         return None
     chunks, count = read_chunk_table(tile.path), min(count, tile.point_count)
     with convert_tile_errors(tile.path):
@@ -126,7 +129,10 @@ def _decode_piece(
 
 
 def _filter_returns(
-    chunk: laspy.ScaleAwarePointRecord, holds: Callable[[Floats, Floats], Bools], seen: ReturnCounts
+    chunk: laspy.ScaleAwarePointRecord,
+    holds: Callable[[Floats, Floats], Bools],
+    seen: ReturnCounts,
+    used: tuple[int, ...],
 ) -> Floats:
     x, y = np.asarray(chunk.x, np.float64), np.asarray(chunk.y, np.float64)
     rows = np.flatnonzero(holds(x, y))
@@ -134,7 +140,7 @@ def _filter_returns(
     classes, withheld = np.asarray(chunk.classification)[rows], np.asarray(chunk.withheld, np.bool_)[rows]
     seen.by_class += np.bincount(classes, minlength=_CLASSES)
     seen.withheld += int(np.count_nonzero(withheld))
-    kept: Bools = ~np.isin(classes, NOISE_CLASSES) & ~withheld & np.isfinite(points).all(axis=0)
+    kept: Bools = np.isin(classes, used or NOISE_CLASSES, invert=not used) & ~withheld & np.isfinite(points).all(axis=0)
     return points if kept.all() else points[:, kept]
 
 

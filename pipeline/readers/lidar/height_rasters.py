@@ -1,4 +1,4 @@
-"""Reads GeoTIFFs of heights as if they were LiDAR tiles, with one return in the middle of each cell."""
+"""Reads rasters of heights as if they were LiDAR tiles, with one return in the middle of each cell."""
 
 from __future__ import annotations
 
@@ -11,77 +11,158 @@ from warnings import catch_warnings
 
 import numpy as np
 from pyproj import CRS
-from scipy.ndimage import map_coordinates
+from scipy.ndimage import label, map_coordinates
 
 from pipeline.engine.errors import InputError
-from pipeline.geometry.arrays import Floats
-from pipeline.readers.lidar.tiles import LidarTile, complete_crs
+from pipeline.geodesy.enu import IdentityTransform
+from pipeline.geometry.arrays import Bools, Floats
+from pipeline.readers.files import TILE_SUFFIXES
+from pipeline.readers.lidar.tiles import LidarTile, check_local_crs, complete_crs, has_heights, read_tile
+from pipeline.readers.text.positions_crs import coordinate_units_m
 from pipeline.readers.text.text_table import is_impossible_height
+from pipeline.readers.text.typed_text import LENGTHS, plain_name
 
+# GDAL's formats that hold their own heights. Others, such as VRT, can refer to any file or address.
+_DRIVERS = [
+    "GTiff", "AAIGrid", "GRASSASCIIGrid", "HFA", "AIG", "EHdr", "ENVI", "USGSDEM", "DTED", "SRTMHGT", "JP2OpenJPEG",
+    "PNG", "netCDF", "BAG", "GPKG", "GSAG", "GSBG", "GS7BG", "SAGA", "RST", "RRASTER", "BT", "HF2", "ZMap", "GXF",
+    "SIGDEM", "NWT_GRD", "Terragen", "Leveller", "XYZ",
+]  # fmt: skip
 # Of a larger area, only every second or third cell is read.
 _MOST_CELLS = 4_000_000
+# A patch of one value is no ground if so high a step surrounds it: for 0, and for the lowest or highest value.
+_ZERO_STEP_M, _EXTREME_STEP_M = 1.0, 10.0
 
 
-def read_raster_tile(path: Path, height_datum: str | None, *, crs: str | None) -> LidarTile:
-    """The header of a raster; see `complete_crs`. Its range of heights is not known."""
+def is_raster(path: Path) -> bool:
+    """Whether a file of heights is no LAS, LAZ or COPC tile."""
+    return path.suffix.lower() not in TILE_SUFFIXES and _magic(path) != b"LASF"
+
+
+def read_height_tile(
+    path: Path, height_datum: str | None = None, *, local: bool = False, crs: str | None = None
+) -> LidarTile:
+    """The header of a LiDAR tile or a raster; see `read_tile`."""
+    return (read_raster_tile if is_raster(path) else read_tile)(path, height_datum, local=local, crs=crs)
+
+
+def read_raster_tile(path: Path, height_datum: str | None, *, crs: str | None, local: bool = False) -> LidarTile:
+    """The header of a raster; see `read_tile`. Its range of heights is not known."""
     with _open_raster(path) as raster:
-        own = _checked_crs(raster, path)
+        own, unit_m = _stated_crs_and_unit(raster, path)
         x, y, _ = _crs_from_cell(raster) @ [[0, raster.width] * 2, [0, 0, raster.height, raster.height], [1] * 4]
         corners = (float(x.min()), float(y.min()), 0.0), (float(x.max()), float(y.max()), 0.0)
         count = raster.width * raster.height
-    return LidarTile(path, complete_crs(own, path, height_datum, crs).to_wkt(), count, *corners)
-
-
-def read_raster_cells(tile: LidarTile, lower: Floats, upper: Floats) -> Floats:
-    """(n, 3) the cells with a height between two corners (2+,), in the raster's CRS."""
-    with _open_raster(tile.path) as raster:
-        box = [[lower[0], upper[0]] * 2, [lower[1], lower[1], upper[1], upper[1]], [1.0] * 4]
-        corners = np.linalg.solve(_crs_from_cell(raster), box)[:2]
-        size = np.array([[raster.width], [raster.height]])
-        (left, right), (top, bottom) = np.clip([(math.floor(at.min()), math.ceil(at.max())) for at in corners], 0, size)
-        step = math.ceil(math.sqrt((1 + (right - left) * (bottom - top)) / _MOST_CELLS))
-        parts = [np.zeros((0, 3))]
-        # GDAL's own thinning would take the overviews, whose heights are means.
-        for row in range(top, bottom if right > left else top, 256 * step):
-            z = raster.read(1, window=((row, min(row + 256 * step, bottom)), (left, right)), masked=True)[
-                ::step, ::step
-            ]
-            z = z.astype(np.float64).filled(np.nan) * raster.scales[0] + raster.offsets[0]
-            # Some programs write -9999 without saying that it means no height.
-            down, across = np.nonzero(np.isfinite(z) & ~is_impossible_height(z))
-            x, y, _ = _crs_from_cell(raster) @ [left + across * step + 0.5, row + down * step + 0.5, np.ones(len(down))]
-            parts.append(np.column_stack([x, y, z[down, across]]))
-    return np.concatenate(parts)
+    if local:
+        check_local_crs(own, path)
+    # Heights in a known unit are converted to that of the CRS when they are read.
+    unit = ("metre", 1.0) if unit_m else None
+    whole = IdentityTransform().crs if local else complete_crs(own, path, height_datum, crs, unit)
+    return LidarTile(path, whole.to_wkt(), count, *corners, is_raster=True)
 
 
 def read_raster_crs(path: Path) -> CRS | None:
-    """The CRS of a raster of heights, if it names one. Ours keep in a tag what GeoTIFF cannot hold."""
+    """The CRS of a raster of heights, if it names one."""
     with _open_raster(path) as raster:
-        own, whole = _checked_crs(raster, path), raster.tags().get("CRS_WITH_HEIGHTS")
-    # A GIS keeps the tag when it converts the raster.
-    return CRS(whole) if whole and own and CRS(whole).to_2d().equals(own.to_2d(), ignore_axis_order=True) else own
+        return _stated_crs_and_unit(raster, path)[0]
 
 
-def sample_raster(path: Path, xy: Floats) -> Floats:
-    """(n,) the heights at places (n, 2) in the raster's CRS, interpolated; NaN where it has none."""
+def read_raster_cells(tile: LidarTile, lower: Floats, upper: Floats) -> Floats:
+    """(n, 3) the cells with a height between two corners (2+,), in the tile's CRS."""
+    box = np.array([[lower[0], upper[0]] * 2, [lower[1], lower[1], upper[1], upper[1]]]).T
+    with _open_raster(tile.path) as raster:
+        z, crs_from_cell = _read_around(raster, tile.path, box, coordinate_units_m(CRS(tile.crs_wkt))[1])
+    # Nothing but zeros: all of this part is a gap.
+    down, across = np.nonzero(np.isfinite(z) & np.nan_to_num(z).any())
+    x, y, _ = crs_from_cell @ [across, down, np.ones(len(down))]
+    return np.column_stack([x, y, z[down, across]])
+
+
+def sample_raster(path: Path, xy: Floats, unit_m: float | None = None) -> Floats:
+    """(n,) the heights at places (n, 2) in the raster's CRS, interpolated; NaN where it has none.
+
+    They are given in a unit of `unit_m` metres, by default that of the CRS. A raster that states no unit has this one.
+    """
+    places = np.vstack([xy.T, np.ones(len(xy))])
     with _open_raster(path) as raster:
-        at = np.linalg.solve(_crs_from_cell(raster), np.vstack([xy.T, np.ones(len(xy))]))[1::-1].T
+        at = np.linalg.solve(_crs_from_cell(raster), places)[1::-1].T
         inside = np.all((at >= 0.0) & (at <= raster.shape), axis=1)
         if not inside.any():
             return np.full(len(xy), np.nan)
-        low, high = np.clip([at.min(axis=0) - 1.0, at.max(axis=0) + 2.0], 0, raster.shape).astype(int)
-        shape = np.ceil((high - low) / math.ceil(math.sqrt(np.prod(high - low) / _MOST_CELLS))).astype(int)
-        z = raster.read(1, window=tuple(zip(low, high, strict=True)), out_shape=tuple(shape), masked=True)
-        z = z.astype(np.float64).filled(np.nan) * raster.scales[0] + raster.offsets[0]
-    z[is_impossible_height(z)] = np.nan
-    found = map_coordinates(z, ((at - low) * shape / (high - low) - 0.5).T, order=1, mode="nearest")
+        unit_m = unit_m or coordinate_units_m(_stated_crs_and_unit(raster, path)[0])[1]
+        z, crs_from_cell = _read_around(raster, path, xy, unit_m)
+    found = map_coordinates(z, np.linalg.solve(crs_from_cell, places)[1::-1], order=1, mode="nearest")
     return np.where(inside, found, np.nan)
 
 
-def _checked_crs(raster: Any, path: Path) -> CRS | None:
+def _read_around(raster: Any, path: Path, xy: Floats, unit_m: float) -> tuple[Floats, Floats]:
+    """The heights around places (n, 2), NaN in gaps; and (3, 3) from their column, row and 1 to x, y and 1."""
+    at = np.linalg.solve(_crs_from_cell(raster), np.vstack([xy.T, np.ones(len(xy))]))[:2]
+    ends = np.clip([at.min(axis=1) - 1.0, at.max(axis=1) + 2.0], 0, (raster.width, raster.height))
+    (left, top), (right, bottom) = ends.astype(int).tolist()
+    if left == right or top == bottom:
+        return np.zeros((0, 0)), np.eye(3)
+    step = math.ceil(math.sqrt((right - left) * (bottom - top) / _MOST_CELLS))
+    # GDAL's own thinning would take the overviews, whose heights are means.
+    windows = (((row, min(row + 256 * step, bottom)), (left, right)) for row in range(top, bottom, 256 * step))
+    parts = (raster.read(1, window=window, masked=True)[::step, ::step] for window in windows)
+    with np.errstate(over="ignore", invalid="ignore"):
+        stored = np.concatenate([part.astype(np.float64).filled(np.nan) for part in parts])
+        z_m = (stored * raster.scales[0] + raster.offsets[0]) * (_stated_crs_and_unit(raster, path)[1] or unit_m)
+    z_m[is_impossible_height(z_m)] = np.nan
+    # Many programs do not declare the value that fills their gaps.
+    z_m[_find_fill(z_m, (stored == 0.0) & np.isfinite(z_m), _ZERO_STEP_M)] = np.nan
+    if np.isfinite(z_m).any():
+        low, high = np.nanmin(z_m), np.nanmax(z_m)
+        # On level ground, both are patches; the one that is less like a height goes first.
+        for value in (low, high) if low < 0.0 else (high, low):
+            z_m[_find_fill(z_m, z_m == value, _EXTREME_STEP_M)] = np.nan
+    return z_m / unit_m, _crs_from_cell(raster) @ [[step, 0, left + 0.5], [0, step, top + 0.5], [0, 0, 1]]
+
+
+def _find_fill(z_m: Floats, same: Bools, step_m: float) -> Bools:
+    """Of cells with the same value, the patches that are above or below their neighbours by more than a step."""
+    others = np.isfinite(z_m) & ~same
+    if not same.any() or not others.any():
+        return np.zeros_like(same)
+    (patch, count), above_m = label(same), z_m - z_m[same][0]
+    sums, edges = np.zeros((2, count + 1))
+    for here, beside in (np.s_[:-1], np.s_[1:]), (np.s_[:, :-1], np.s_[:, 1:]):
+        for inner, outer in (here, beside), (beside, here):
+            edge = same[inner] & others[outer]
+            sums += np.bincount(patch[inner][edge], above_m[outer][edge], count + 1)
+            edges += np.bincount(patch[inner][edge], minlength=count + 1)
+    # A patch without neighbours is compared with the most similar height.
+    steps_m = np.where(edges > 0, np.abs(sums) / np.maximum(edges, 1), np.abs(above_m[others]).min())
+    return np.asarray(same & (steps_m > step_m)[patch])
+
+
+def _stated_crs_and_unit(raster: Any, path: Path) -> tuple[CRS | None, float | None]:
+    """The CRS, and the unit of the heights in metres, as far as the file states them."""
+    if not raster.count:
+        raise _unreadable_error(path, "several rasters in one file", "save the one with the heights as a GeoTIFF")
     if raster.transform.is_identity or raster.dtypes[0] == "uint8":
         raise _unreadable_error(path, "no georeference" if raster.transform.is_identity else "values of 8 bits")
-    return CRS.from_wkt(raster.crs.to_wkt()) if raster.crs else None
+    crs, whole = CRS.from_wkt(raster.crs.to_wkt()) if raster.crs else None, raster.tags().get("CRS_WITH_HEIGHTS")
+    # Ours keep in a tag what GeoTIFF cannot hold. A GIS keeps the tag when it converts the raster.
+    if whole and crs and CRS(whole).to_2d().equals(crs.to_2d(), ignore_axis_order=True):
+        crs = CRS(whole)
+    usual_m, unit = coordinate_units_m(crs)[1], raster.units[0] or ""
+    of_crs = crs.axis_info[-1].unit_name if crs and has_heights(crs) else ""
+    if plain_name(unit) in {"", "unknown", "unspecified", "none", plain_name(of_crs)}:
+        return crs, usual_m if of_crs else None
+    hint = f"state the true unit, m or ft: gdal_edit -units UNIT {path.name}"
+    if (unit_m := LENGTHS.get(plain_name(unit))) is None:
+        raise _unreadable_error(path, f"values in {unit[:40]}, which is no known length", hint)
+    # People also write "ft" for the US survey foot of their CRS.
+    if math.isclose(unit_m, usual_m, rel_tol=1e-5):
+        return crs, usual_m
+    # No CRS has centimetres, so these contradict none.
+    if of_crs and unit_m >= LENGTHS["ft"]:
+        raise _unreadable_error(
+            path, f"heights in {unit} by the band, but in {of_crs} by the CRS", f"{hint}; or correct the CRS"
+        )
+    return crs, unit_m
 
 
 def _crs_from_cell(raster: Any) -> Floats:
@@ -89,24 +170,41 @@ def _crs_from_cell(raster: Any) -> Floats:
     return np.array(tuple(raster.transform)).reshape(3, 3)
 
 
+def _magic(path: Path) -> bytes:
+    """The first four bytes; none if it is no file that can be read."""
+    try:
+        with path.open("rb") as file:
+            return file.read(4)
+    except OSError:
+        return b""
+
+
 @contextmanager
 def _open_raster(path: Path) -> Iterator[Any]:
     import rasterio  # noqa: PLC0415 - slow
 
+    if not path.exists():
+        raise _unreadable_error(path, "no such file", "check the path")
+    # GDAL opens masks and overviews in any format.
+    for beside in (Path(f"{path}.{end}") for end in ("msk", "MSK", "ovr", "OVR")):
+        if _magic(beside)[:2] not in {b"", b"II", b"MM"}:
+            raise _unreadable_error(path, f"{beside.name} is no TIFF", "move that file away")
     try:
-        # GDAL's other drivers can refer to more files and to addresses.
         with (
             catch_warnings(action="ignore", category=rasterio.errors.NotGeoreferencedWarning),
             rasterio.Env(GTIFF_REPORT_COMPD_CS=True),
-            rasterio.open(path, driver="GTiff") as raster,
+            rasterio.io.DatasetReader(str(path.absolute()), driver=_DRIVERS) as raster,
         ):
+            if raster.get_tag_item("OVERVIEW_FILE", "OVERVIEWS"):
+                raise _unreadable_error(path, "it refers to another file for its overviews")
             yield raster
     except rasterio.errors.RasterioError as error:
-        raise _unreadable_error(path, str(error)) from error
+        hint = "unpack an archive; of a VRT, give the rasters that it lists; convert other formats to GeoTIFF"
+        raise _unreadable_error(path, str(error), hint) from error
 
 
-def _unreadable_error(path: Path, found: str) -> InputError:
+def _unreadable_error(path: Path, found: str, hint: str = "give a model of the terrain or surface") -> InputError:
     return InputError(
         "E-LIDAR-20", "the raster of heights cannot be read", where=str(path), found=found,
-        expected="an intact GeoTIFF with heights in its first band", hint="give a model of the terrain or surface",
+        expected="an intact raster with heights in its first band, such as a GeoTIFF or an ASCII grid", hint=hint,
     )  # fmt: skip

@@ -105,8 +105,8 @@ def has_other_crs(tile: LidarTile, crs: str) -> bool:
     return not _same_grid(own, given) or stated_height_datum(given) not in {"", stated_height_datum(own)}
 
 
-def _check_local_crs(header: laspy.LasHeader, path: Path) -> None:
-    crs = _stated_crs(header, path)
+def check_local_crs(crs: pyproj.CRS | None, path: Path) -> None:
+    """Refuses a tile whose CRS cannot be that of a run in local coordinates."""
     if crs is not None and not is_engineering(crs):
         raise MissingInformationError(
             "E-LIDAR-10", "the LiDAR tile is georeferenced, but the run has only local coordinates", where=str(path),
@@ -218,6 +218,8 @@ class LidarTile:
     point_count: int  # Number of returns
     minimum: tuple[float, ...]  # Lower corner x, y, z in the units of the CRS
     maximum: tuple[float, ...]
+    is_raster: bool = False
+    classes: tuple[int, ...] = ()  # Those that are used; by default all but noise
 
     def overlaps(self, lower: Floats, upper: Floats) -> bool:
         """Whether the tile overlaps a horizontal box in its CRS, given by lower and upper corner (2+,)."""
@@ -230,7 +232,7 @@ def read_tile(path: Path, height_datum: str | None = None, *, local: bool = Fals
     """Reads the header of a tile; `tile_crs` explains the arguments. A `local` tile is in the frame of the run."""
     header = read_header(path)
     if local:
-        _check_local_crs(header, path)
+        check_local_crs(_stated_crs(header, path), path)
     found = IdentityTransform().crs if local else tile_crs(header, path, height_datum, crs)
     lower, upper = (tuple(map(float, corner)) for corner in (header.mins, header.maxs))
     return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper)

@@ -41,7 +41,7 @@ def is_site_grid(crs: CRS) -> bool:
     conversion = horizontal_part(crs).coordinate_operation
     if conversion is None or "oblique mercator" not in conversion.method_name.lower().replace("_", " "):
         return False
-    return any("azimuth" in one.name.lower() and math.isclose(one.value, _AZIMUTH_DEG) for one in conversion.params)
+    return math.isclose(_find_parameter(horizontal_part(crs), "azimuth"), _AZIMUTH_DEG)
 
 
 def is_same_site_grid(one: CRS, other: CRS) -> bool:
@@ -53,7 +53,9 @@ def is_same_site_grid(one: CRS, other: CRS) -> bool:
     names = {re.sub(r"[\W_]", "", crs.name).lower() for crs in (one, other)}
     if len(names) > 1 or not math.isclose(metres_per_unit(one)[0], metres_per_unit(other)[0]):
         return False
-    return math.dist(*map(_find_centre, (one, other))) < _ONE_SITE_DEG
+    # Of the flights that placed them.
+    centres = ([_find_parameter(crs, name) for name in ("latitude", "longitude")] for crs in (one, other))
+    return math.dist(*centres) < _ONE_SITE_DEG
 
 
 def in_map_grid(crs: CRS, of_map: CRS) -> CRS:
@@ -63,7 +65,7 @@ def in_map_grid(crs: CRS, of_map: CRS) -> CRS:
     return compound_crs(horizontal_part(of_map), crs.sub_crs_list[1]) if crs.is_compound else horizontal_part(of_map)
 
 
-def _find_centre(grid: CRS) -> list[float]:
-    """Latitude and longitude of the flight that placed a grid, degrees."""
+def _find_parameter(grid: CRS, word: str) -> float:
+    """The first parameter of a projection with this word in its name; NaN if it has none."""
     values = grid.coordinate_operation.params if grid.coordinate_operation else []
-    return [next(one.value for one in values if name in one.name.lower()) for name in ("latitude", "longitude")]
+    return next((float(one.value) for one in values if word in one.name.lower()), math.nan)

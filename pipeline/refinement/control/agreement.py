@@ -71,7 +71,7 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
         """The unknowns, the residuals in sigmas, and their redundancy."""
         design = np.hstack([np.zeros((off_m.size, 0)), *(white[id(one)] for one in some)])
         values, _, rank, _ = np.linalg.lstsq(design, whiten @ off_m.ravel())
-        return values, whiten @ off_m.ravel() - design @ values, off_m.size - int(rank)
+        return values.astype(np.float64), whiten @ off_m.ravel() - design @ values, off_m.size - int(rank)
 
     def is_significant(one: _Pattern, others: Sequence[_Pattern]) -> bool:
         (_, before, _), (_, after, redundancy) = fit(others), fit([*others, one])

@@ -11,7 +11,6 @@ import json
 import shutil
 import sys
 from collections.abc import Iterable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +21,6 @@ from PIL import Image
 
 from benchmarks.flights.without_positions import write_bare_copy
 from pipeline.engine.findings import Doubt
-from pipeline.simulation.example import camera_yaml
 from pipeline.simulation.site import UNDULATION_M
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import SMALL, change_manifest, epitransfer
@@ -56,10 +54,6 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
             shutil.copy(file, out / name)
         return {"ingest.photos": out / name}
 
-    def lens(name: str, **changes: Any) -> _Settings:
-        (out / f"{name}.yaml").write_text(camera_yaml(replace(SMALL, **changes)))
-        return {"ingest.camera": out / f"{name}.yaml"}
-
     def tile(name: str, places: Any, crs: str = "EPSG:32617+5703") -> Path:
         return write_tile(out / f"{name}.laz", places, crs)
 
@@ -73,12 +67,6 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
     survey = sorted(write_survey(out / "survey", frames=16)[0].iterdir())
     whole, line = {"ingest.photos": out / "survey"}, some_photos("line", survey[:8])
     unlevelled = change_photos(out / "line", out / "unlevelled", packet=lambda _: "")
-    cropped = change_photos(
-        out / "line",
-        out / "cropped",
-        picture=lambda one: one.crop((40, 68, 440, 292)),
-        packet=lambda text: text.replace("RelativeAltitude", "Other"),
-    )
 
     def wobble(photo: Image.Image) -> Image.Image:
         rows, columns = np.indices((SMALL.height, SMALL.width), np.float32)
@@ -124,10 +112,6 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
         Doubt.EARLIER_VERSION: ({}, {}),
         Doubt.ONE_STRIP: (line, whole),
         Doubt.SMALL_FLIGHT: (some_photos("few", survey[4:12]), whole),
-        Doubt.FOCAL_LENGTH: (
-            {"ingest.photos": cropped},
-            lens("crop", width=400, height=224, cx=SMALL.cx - 40, cy=SMALL.cy - 68),
-        ),
         Doubt.LARGE_ERROR: ({"ingest.photos": unlevelled}, whole),
         Doubt.SIGMAS: (
             {"score.lidar": tile("high", returns + 3.0 * up)},

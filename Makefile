@@ -13,6 +13,9 @@ override OUT := $(value OUT)
 override CLONES := $(value CLONES)
 override SEASON := $(value SEASON)
 export WORKFLOW OUT CLONES SEASON
+# Benchmarks replace what is in their folder, OUT or else $(1). So it must be new, empty, or marked as theirs.
+claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
+	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
 .PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-bare bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
 help:
@@ -43,7 +46,7 @@ help:
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
 	@echo "make pictures                write the picture of the README"
-	@echo "make clean                   delete the examples, their runs and .venv; your own runs stay"
+	@echo "make clean                   delete .venv; examples and runs stay"
 
 # Installs dependencies again only when these files change. The other sources are used in place.
 # The core is enough to process photos; everything else needs all packages.
@@ -99,6 +102,7 @@ test-data: $(CORE)
 	$(BIN)/python -m tests.support.real_data
 
 test-windows: $(CORE)
+	$(call claim,runs/windows)
 	tests/windows/wine.sh $(BIN)/python "$${OUT:-runs/windows}"
 
 coverage:
@@ -134,10 +138,12 @@ bench-limits: $(READY)
 
 # COLMAP runs only the first time. OPTIONS=--help lists the options of these two.
 bench-flights: $(READY) data
+	$(call claim,runs/flights)
 	$(BIN)/python -m benchmarks.flights.flights_table $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/flights}" $(OPTIONS)
 
 # Reads the runs of bench-flights.
 bench-accuracy: $(READY)
+	$(call claim,runs/flights)
 	$(BIN)/python -m benchmarks.flights.flight_accuracy "$${OUT:-runs/flights}"
 	! test -d "$${OUT:-runs/flights}/swindale" || $(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
@@ -145,20 +151,24 @@ bench-accuracy: $(READY)
 
 # Takes the runs with a log from bench-flights, and makes those that are missing.
 bench-bare: $(READY)
+	$(call claim,runs/bare)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t chia lewis sheffield seneca swindale kitti euroc)'
 	$(BIN)/python -m benchmarks.flights.without_positions $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/bare}" $(OPTIONS)
 
 bench-damaged: $(READY)
+	$(call claim,runs/damaged)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),weedon h20t)'
 	$(BIN)/python -m benchmarks.flights.damaged_tags $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/damaged}" $(OPTIONS)
 
 # Also maps mirafiori_rtk_strips, if `make test-data` has fetched it.
 bench-truth: $(READY)
+	$(call claim,runs/truth)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
 # Takes about an hour. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
+	$(call claim,runs/rules)
 	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer pairs'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
@@ -180,6 +190,7 @@ room/workflow.toml: | $(READY)
 
 # Also opens the report in Chromium, if it is installed.
 results: $(READY) example room/workflow.toml
+	$(call claim,runs/results)
 	$(BIN)/epitransfer run room/workflow.toml --out runs/room --jobs $(JOBS)
 	$(MAKE) data FLIGHTS='kitti euroc'
 	$(BIN)/python -m benchmarks.flights.real_depths "$${OUT:-runs/results}" $(OPTIONS)
@@ -187,5 +198,6 @@ results: $(READY) example room/workflow.toml
 	$(BIN)/python docs/results.py docs/results "Example flight=runs/example" "Room with motion capture=runs/room" --real "$${OUT:-runs/results}"
 	! command -v chromium >/dev/null || $(BIN)/python -m benchmarks.simulated.report_browser runs/example --pictures runs/example-report
 
+# Examples and runs stay: Make cannot tell which of their files are yours.
 clean:
-	rm -rf example room $(addprefix runs/,example room logs careless flights bare strip damaged truth rules results windows coverage) $(VENV)
+	rm -rf $(VENV)

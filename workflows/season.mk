@@ -5,6 +5,7 @@
 #   cards/NAME.toml   optional: a whole workflow for this flight instead, with its own photos, logs or control points
 #
 # `make` writes runs/NAME, deliveries/NAME, and the verdicts of all flights in flights.csv.
+# If you wrote or changed that file, it stays, and the verdicts go to flights-2.csv.
 # FLIGHT=NAME takes only one flight. OPTIONS='--jobs 2' go to `epitransfer run`.
 
 override FLIGHT := $(value FLIGHT)
@@ -38,7 +39,7 @@ export FIRST_WORKFLOW
 all: | season.toml
 	@cell() { printf '"%s"' "$$(printf %s "$$1" | sed -e 's/"/""/g' -e "s/^[=+@-]/'&/")"; }; \
 	count=0; failed=0; mkdir -p runs; \
-	echo 'flight,deliverables,verdict,report,summary' > runs/flights.part; \
+	echo 'flight,deliverables,verdict,report,summary' > runs/.flights.part; \
 	for card in cards/*; do \
 	    name=$${card#cards/}; \
 	    if test -d "$$card"; then test ! -f "$$card.toml" || continue; set -- season.toml --set "ingest.photos=./$$card"; \
@@ -54,13 +55,18 @@ all: | season.toml
 	    verdict=$$(printf %s "$$summary" | sed 's/^Verdict: \([a-z]*\).*/\1/'); \
 	    report="runs/$$name/report/index.html"; test -f "$$report" || report=; \
 	    printf '%s,%s,%s,%s,%s\n' "$$(cell "$$name")" "$$state" "$${verdict:-no map}" "$$(cell "$$report")" \
-	        "$$(cell "$${summary#*. }")" >> runs/flights.part; \
+	        "$$(cell "$${summary#*. }")" >> runs/.flights.part; \
 	done; \
 	test $$count -gt 0 || { echo "no flight: copy its photos into cards/$${FLIGHT:-NAME}/" >&2; exit 2; }; \
-	mv runs/flights.part flights.csv; \
-	printf '\n== flights.csv\n'; sed -n 's/^"\(.*\)",\([a-z 0-9]*\),\([a-z ]*\),".*/\1: \3; deliverables \2/p' flights.csv; \
+	table=flights.csv; number=1; \
+	while test -L $$table || { test -e $$table && ! cmp -s $$table runs/.flights.csv; }; do \
+	    echo "warning: $$table stays as it is, because the last make did not write it so" >&2; \
+	    number=$$((number + 1)); table=flights-$$number.csv; \
+	done; \
+	cp runs/.flights.part $$table && mv runs/.flights.part runs/.flights.csv || exit 2; \
+	printf '\n== %s\n' $$table; sed -n 's/^"\(.*\)",\([a-z 0-9]*\),\([a-z ]*\),".*/\1: \3; deliverables \2/p' $$table; \
 	test $$failed -eq 0
 
+# `make -B` runs this rule although the file exists.
 season.toml:
-	@printf '%s\n' "$$FIRST_WORKFLOW" > $@
-	@echo "wrote $@; change it to choose the deliverables"
+	@test -e $@ || { printf '%s\n' "$$FIRST_WORKFLOW" > $@ && echo "wrote $@; change it to choose the deliverables"; }

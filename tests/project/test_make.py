@@ -63,3 +63,36 @@ def test_a_folder_of_the_users_is_no_example_to_replace(project: Path) -> None:
     (project / "example" / "notes.txt").write_text("mine")
     make(project, "example")
     assert (project / "example" / "notes.txt").read_text() == "mine"
+
+
+@pytest.mark.parametrize("words", [["clean"], ["bench-rules", "OUT=runs/room"], ["test-windows", "OUT=runs/room"]])
+def test_no_rule_deletes_a_run_of_the_user(project: Path, words: list[str]) -> None:
+    (project / ".venv" / ".ready").touch()
+    (project / "runs" / "room").mkdir(parents=True)
+    (project / "runs" / "room" / "notes.txt").write_text("mine")
+    done = make(project, *words)
+    assert (project / "runs" / "room" / "notes.txt").read_text() == "mine"
+    assert ("runs/room is not empty" in done.stderr) == (words != ["clean"])
+
+
+def test_a_season_replaces_only_the_table_that_it_wrote(project: Path) -> None:
+    season, mine = project / "season", {"flights.csv": "logbook", "season.toml": "[ingest]"}
+    (season / "cards" / "may").mkdir(parents=True)
+    for name, text in mine.items():
+        (season / name).write_text(text)
+
+    def make_season() -> list[str]:
+        path = f"PATH={project / '.venv' / 'bin'}:/usr/bin:/bin"
+        done = make(season, "-B", "-f", str(PROJECT / "workflows" / "season.mk"), path)
+        assert done.returncode == 0, done.stderr
+        assert {name: (season / name).read_text() for name in mine} == mine
+        return [file.name for file in season.glob("*.csv") if file.name not in mine]
+
+    assert make_season() == ["flights-2.csv"]
+    (season / "cards" / "june").mkdir()
+    assert make_season() == ["flights-2.csv"]
+    table = (season / "flights-2.csv").read_text()
+    assert "june" in table
+    mine["flights-2.csv"] = f"{table}a remark"
+    (season / "flights-2.csv").write_text(mine["flights-2.csv"])
+    assert make_season() == ["flights-3.csv"]

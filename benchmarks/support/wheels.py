@@ -1,4 +1,4 @@
-"""Checks that the packages which every installation needs have wheels for each system and each Python.
+"""Checks that the packages of the core and of the extras have wheels for each system and each Python.
 
 usage: python -m benchmarks.support.wheels
 
@@ -15,6 +15,8 @@ import tomllib
 from itertools import product
 from pathlib import Path
 
+from pipeline.engine.extras import EXTRAS
+
 PROJECT = Path(__file__).resolve().parents[2]
 # pip does not derive the tags of older Linux systems from a newer one.
 SYSTEMS = {
@@ -23,11 +25,17 @@ SYSTEMS = {
     "macOS (Apple silicon)": ("macosx_14_0_arm64",),
 }
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+# The extras that need a compiler, as docs/installation.md says.
+COMPILED = {"3.14": ("gis",)}
+# pip would download gigabytes to resolve them.
+WITH_TORCH = ("baselines", "networks")
 
 
 def wheels(platforms: tuple[str, ...], python: str) -> list[str]:
     """The wheels that pip would install on a platform."""
-    needed = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    extras = (name for name in EXTRAS if name not in {*WITH_TORCH, *COMPILED.get(python, ())})
+    needed = [*project["dependencies"], *(one for name in extras for one in project["optional-dependencies"][name])]
     with tempfile.TemporaryDirectory() as folder:
         report = Path(folder, "report.json")
         command = [

@@ -40,6 +40,13 @@ class VideoFile:
     frames: ImageStream  # With times after its first frame
     duration_s: float
     created_s: float  # Since 1970 in an unknown time zone; NaN if not stated
+    unread_track: str = ""  # The type of a data track that may hold poses
+
+    @property
+    def track_note(self) -> str:
+        """What to add to the message that the video has no positions."""
+        text = f"; its data track {self.unread_track} may hold positions and gimbal angles, but is not read"
+        return text if self.unread_track else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +135,7 @@ def read_video_file(location: str) -> tuple[VideoFile, Subtitles | None]:
         created_s = datetime.fromisoformat(created).replace(tzinfo=UTC).timestamp()
     except ValueError:
         created_s = nan
-    file = VideoFile(location, frames, facts["duration_s"], created_s)
+    file = VideoFile(location, frames, facts["duration_s"], created_s, facts.get("unread_track", ""))
     inside = subtitles_inside(location)
     if (name := find_subtitles(location)) is None:
         return file, inside
@@ -173,7 +180,7 @@ def join_videos(found: Sequence[tuple[VideoFile, Subtitles | None]]) -> list[Vid
         if last is None or not _continues(last, file):
             raise MissingInformationError(
                 "E-VIDEO-10", "the positions of the video's frames are unknown", where=file.location,
-                found="no .SRT file in the same folder, and no subtitles with positions inside the video",
+                found=f"no .SRT file in the same folder, and no subtitles with positions in the video{file.track_note}",
                 expected="the drone's .SRT file with the same name as the video",
                 hint="copy the .SRT file from the card too, and all parts of a video that the drone has split; if "
                 "there is none, turn on video captions in DJI's app for the next flight",

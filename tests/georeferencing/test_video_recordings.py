@@ -75,6 +75,15 @@ def test_a_video_without_subtitles_is_no_part_of_a_complete_one(tmp_path: Path) 
     assert error.value.where.endswith("DJI_0002.MP4")
 
 
+def test_the_data_track_of_newer_drones_is_named(tmp_path: Path) -> None:
+    video = film(tmp_path / "DJI_0002.MP4", 4.0, 8.0, inside=lambda _: "protobuf")
+    video.write_bytes(video.read_bytes().replace(b"tx3g", b"djmd").replace(b"sbtl", b"meta"))
+    assert any("data track djmd" in line for line in advise(describe(str(video))))
+    write_subtitles(film(tmp_path / "DJI_0001.MP4", 0.0, 4.0), PATH.cue, 0.0, 4.0)
+    with pytest.raises(MissingInformationError, match=r"(?s)E-VIDEO-10.*data track djmd"):
+        ingest(tmp_path)
+
+
 @pytest.mark.parametrize("beside", [None, (0.0, 12.0), (0.0, 6.0)])
 def test_subtitles_inside_the_video(tmp_path: Path, beside: tuple[float, float] | None) -> None:
     video = film(tmp_path / "DJI_0001.MP4", 6.0, 12.0, inside=PATH.cue)

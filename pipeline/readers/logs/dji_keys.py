@@ -22,14 +22,17 @@ from pipeline.engine.storage import move
 
 DEVELOPER_KEY = "DJI_API_KEY"  # The variable of the environment
 _KEY_HINT = (
-    f"create an app of the type Open API at developer.dji.com, and put its key into the variable {DEVELOPER_KEY}"
+    f"create an app of the type Open API at developer.dji.com, activate it by the e-mail that follows, and put its "
+    f"App Key into the variable {DEVELOPER_KEY}"
 )
 _NEXT_KEYS = 50  # After this kind of message, the next keychain applies
+_SEALED_KEY = 56
+_Split = Callable[[int], Iterable[tuple[int, bytes]]]  # The kinds and bodies of all messages from an offset on
 
 
-def fetch_keys(data: bytes, location: str) -> Path:
+def fetch_keys(data: bytes, location: str, split: _Split | None = None) -> Path:
     """Asks DJI's server for the keys of a record, unless they are kept already; returns their file."""
-    record, path = _open(data, location)
+    record, path = _open(data, location, split)
     if _load_keys(path):
         return path
     secret = os.environ.get(DEVELOPER_KEY, "").strip()
@@ -68,13 +71,16 @@ def _server_error(location: str, found: str) -> ResourceError:
 
 def decrypt(
     data: bytes,
-    split: Callable[[int], Iterable[tuple[int, bytes]]],
+    split: _Split,
     wanted: Container[int],
     location: str,
     losses: list[str],
 ) -> Iterator[tuple[int, bytes]]:
-    """The kinds and plain bodies of the wanted messages, with the kept keys; `split` gives all from an offset on."""
-    record, path = _open(data, location)
+    """The kinds and plain bodies of the wanted messages, with the kept keys."""
+    known = len(losses)
+    record, path = _open(data, location, split)
+    # The second pass finds the same damage.
+    del losses[known:]
     if not (keychains := _load_keys(path)):
         raise MissingInformationError(
             "E-DJI-04", "the DJI flight record is encrypted, and its keys are not on this machine", where=location,
@@ -103,10 +109,16 @@ def decrypt(
         losses.append(f"{bad} of {good + bad} messages cannot be decrypted and were left out")
 
 
-def _open(data: bytes, location: str) -> tuple[DJILog, Path]:
+def _open(data: bytes, location: str, split: _Split | None) -> tuple[DJILog, Path]:
     """A record, and the file of its keys. That is named by the question to DJI, so the record may be renamed."""
     try:
         record = DJILog.from_bytes(data)
+        if split:
+            # The library stops looking for keys at the first damage or thumbnail, so it gets only their messages.
+            begin = record.prefix.records_offset()
+            keys = ((kind, body) for kind, body in split(begin) if kind in {_NEXT_KEYS, _SEALED_KEY})
+            framed = (struct.pack("<BH", kind, len(body)) + body + b"\xff" for kind, body in keys)
+            record.inner = data[:begin] + b"".join(framed)
         question = record.keychains_request()
     except (DJILogError, EOFError, ValueError, OverflowError, OSError, struct.error) as error:
         raise _damage_error(location, str(error)[:200]) from error

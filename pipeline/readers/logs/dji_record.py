@@ -74,7 +74,8 @@ def fetch_keys(location: str) -> str:
         return f"log version {version} needs no keys"
     from pipeline.readers.logs import dji_keys  # noqa: PLC0415 - needs an extra
 
-    return f"keys in {dji_keys.fetch_keys(data, location)}"
+    split = partial(_split_messages, data, width=2, location=location, losses=[])
+    return f"keys in {dji_keys.fetch_keys(data, location, split)}"
 
 
 def read(location: str) -> FlightLog:
@@ -103,7 +104,7 @@ def read(location: str) -> FlightLog:
     photos, flags = _photos(found[_CAMERA], table)
     return FlightLog(
         location, "DJI flight record",
-        {"frames": len(table), "photo flags": flags, "photos": sum(len(stream.time_ns) for stream in photos)},
+        {"frames": len(table), "photo flags": flags, "photos": max((len(one.time_ns) for one in photos), default=0)},
         TimeBase("boot", table.time_ns, table.time_ns + start_ns, late=True, source="clock of the app"),
         positions=read_positions(table, losses),
         attitudes=tuple(read_attitudes(table, ("OSD", "GIMBAL"), np.zeros(len(table), np.int64))),
@@ -268,13 +269,14 @@ def _is_stray(place_deg: Floats) -> Bools:
 def _photos(camera: _Messages, table: MessageTable) -> tuple[tuple[ExposureStream, ...], int]:
     """The exposures, and how many messages of the camera say that it takes a photo.
 
-    Some cameras send no such messages. Then the shutter button of the app counts.
+    The camera's flag may miss a photo or last for two, and the app's shutter may not know those of a timer.
     """
     _, rows, sent = np.intersect1d(table.columns["frame"], camera.frame, return_indices=True)
     flag = camera.values["state"][sent] & _TAKES_PHOTO != 0
+    shutter = tuple(replace(stream, stream="shutter") for stream in read_photos(table))
     if not flag.any():
-        return read_photos(table), 0
+        return shutter, 0
     states = MessageTable("CAMERA", table.time_ns[rows], {"photo": flag})
     # The camera reports once a second, so a photo is half of that older than its flag.
     delay_ns = int(np.median(np.diff(states.time_ns))) // 2 if len(states) > 1 else 0
-    return read_photos(replace(states, time_ns=states.time_ns - delay_ns)), int(flag.sum())
+    return (*read_photos(replace(states, time_ns=states.time_ns - delay_ns)), *shutter), int(flag.sum())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -59,11 +60,19 @@ def describe_video(location: str) -> tuple[ImageStream, dict[str, Any]]:
             # DJI writes local time, labelled as UTC.
             "creation_time": container.metadata.get("creation_time", stream.metadata.get("creation_time", "")),
         }
+        if container.streams.data and _has_dji_track(Path(container.name)):
+            facts["unread_track"] = "djmd"
         # Players apply this rotation, counter-clockwise; `read_frames` does not.
         first = _FrameDecoder(container, stream, index).frame(0)
         facts["rotation_deg"] = 0 if first is None else int(first.rotation)
         name = Path(location).name
         return ImageStream(name, time_ns, "", context.name, context.width, context.height), facts
+
+
+def _has_dji_track(path: Path) -> bool:
+    """Looks for the sample entry of DJI's data track (ISO/IEC 14496-12), because PyAV does not tell its type."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        return data.rfind(b"djmd" + bytes(7)) >= 0
 
 
 def read_subtitle_track(location: str) -> str:

@@ -16,7 +16,19 @@ from pipeline.readers.files import find_logs
 from pipeline.readers.flight_log import AttitudeStream, FlightLog
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.logs import dji_record
-from tests.support.files.dji_records import CAMERA, NEXT_KEYS, START_MS, Message, app, flight, osd, record
+from tests.support.files.dji_records import (
+    CAMERA,
+    NEXT_KEYS,
+    START_MS,
+    THUMBNAIL,
+    Message,
+    app,
+    camera,
+    flight,
+    gimbal,
+    osd,
+    record,
+)
 from tests.support.files.photo_files import exif_block, write_photo
 from tests.support.flights import epitransfer
 from tests.support.fuzzing import check, mutations_wanted, survives
@@ -99,6 +111,18 @@ def test_the_shutter_button_counts_if_the_camera_says_nothing(tmp_path: Path) ->
     messages = [each for each in flight() if each[0] != CAMERA]
     messages[3 * 33 + 2] = app(START_MS + 3300, shutter=True)
     assert read_log(write(tmp_path, messages)).exposures[0].time_ns.tolist() == [3_300_000_000]
+
+
+def test_the_shutter_knows_the_photos_that_the_flag_of_the_camera_misses(tmp_path: Path) -> None:
+    frames, messages = [10, 30, 60, 80, 120, 150], []
+    for k in range(171):
+        messages += osd(47.0 + k * 1e-5, 8.0, 30.0, k), gimbal(0, -90, 0), app(START_MS + 100 * k, shutter=k in frames)
+        messages += [camera(takes_photo=k in {20, 40, 50, 90, 130})] * (k % 10 == 0)
+    for k in frames:
+        taken = f"2024:06:01 09:00:{k // 10:02d}"
+        write_photo(tmp_path / f"{k:03d}.jpg", exif=exif_block(place=None, taken=taken), colour=(k,) * 3)
+    rows = ingest(tmp_path, logs=write(tmp_path, messages)).rows("frames")
+    assert [row["latitude_deg"] for row in rows] == pytest.approx(47.0 + 1e-5 * np.array(frames), abs=1e-6)
 
 
 def test_damage_costs_only_its_frames(tmp_path: Path) -> None:
@@ -192,7 +216,7 @@ def test_keys_are_fetched_only_when_asked_and_then_kept(
     messages = list(flight())
     messages.insert(90, (NEXT_KEYS, bytes(4)))
     location = write(tmp_path, messages, version)
-    with pytest.raises(MissingInformationError, match=r"(?s)E-DJI-04.*epitransfer dji-keys"):
+    with pytest.raises(MissingInformationError, match=r"(?s)E-DJI-04.*activate.*epitransfer dji-keys"):
         read_log(location)
     assert not server.asked
     done = epitransfer("dji-keys", location)
@@ -227,6 +251,18 @@ def test_a_failure_keeps_nothing_and_hides_the_key(
     assert (done.returncode, len(server.asked)) == (code, questions), done.stderr
     assert (key or DEVELOPER_KEY) not in done.stdout + done.stderr
     assert not (tmp_path / "keys").exists()
+
+
+@pytest.mark.parametrize("between", [THUMBNAIL, b"\x01\x05\0damage\xff"])
+def test_keys_are_found_behind_damage_and_thumbnails(tmp_path: Path, server: KeyServer, between: bytes) -> None:
+    messages = list(flight())
+    messages.insert(30, (NEXT_KEYS, bytes(4)))
+    data, at = record(messages, 14), len(record(messages[:10], 14))
+    (tmp_path / NAME).write_bytes(data[:at] + between + data[at:])
+    dji_record.fetch_keys(str(tmp_path / NAME))
+    log = read_log(str(tmp_path / NAME))
+    assert log.positions[0].latitude_deg == pytest.approx(47 + np.arange(60) * 1e-5, abs=1e-10)
+    assert (len(server.asked), len(log.losses)) == (1, between != THUMBNAIL)
 
 
 def test_wrong_keys_are_refused_and_the_hint_works(tmp_path: Path, server: KeyServer) -> None:

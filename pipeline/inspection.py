@@ -45,6 +45,7 @@ from pipeline.readers.files import (
     is_url,
     read_source,
 )
+from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.lidar.tiles import read_header, tile_crs
 from pipeline.readers.log_formats import is_known_format, read_log
 from pipeline.readers.photos.mrk import read_marks
@@ -69,6 +70,14 @@ PhotoReader = Callable[[str], PhotoRecord]
 def describe_log(location: str) -> dict[str, Any]:
     """Describes a log, bag, subtitle file or trajectory."""
     log = read_log(location)
+    if not log.other_boots:
+        return _describe_boot(log)
+    keys, boots = ("time", "duration_s"), enumerate(map(_describe_boot, log.boots), 1)
+    listed = [{"boot": number} | {key: boot[key] for key in keys if boot[key]} for number, boot in boots]
+    return _describe_boot(log) | {"described_boot": log.boot, "boots": listed}
+
+
+def _describe_boot(log: FlightLog) -> dict[str, Any]:
     line = select_streams(log)
     kinds: dict[str, tuple[Any, ...]] = {
         "positions": log.positions, "attitudes": log.attitudes, "camera_events": log.exposures,
@@ -79,7 +88,7 @@ def describe_log(location: str) -> dict[str, Any]:
     utc_ns = line.utc_from_log(ends_ns).tolist() if timed and line.clock is not None else []
     return {
         "kind": log.format_name,
-        "source": location,
+        "source": log.location,
         "records": sum(log.counts.values()),
         "counts": dict(log.counts),
         **({"topics": len(log.counts)} if is_bag(log) else {}),
@@ -301,7 +310,7 @@ def _check_recordings(
 def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str], list[str]]:
     """Does the steps of ingest that need no matches; returns as `_check_recordings`."""
     files = sorted({file for source in sources for file in find_files(source, IMAGE_SUFFIXES)})
-    streams = [select_streams(read_log(name)) for name in logs]
+    streams = [select_streams(boot) for name in logs for boot in read_log(name).boots]
     records, _ = select_best_bands([read(file) for file in files])
     records = mark_copies(unify_cameras(complete_hemispheres(records)))
     marks, _ = read_exposure_marks(files)

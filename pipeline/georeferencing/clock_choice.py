@@ -56,7 +56,7 @@ class ClockCandidate:
         return np.asarray((self.match.log_ns >= first_ns) & (self.match.log_ns <= last_ns))
 
     def __str__(self) -> str:
-        return f"{PurePath(self.streams.log.location).name} at {self.match.offset_s:+.2f} s ({self.match.method})"
+        return f"{PurePath(self.streams.log.name).name} at {self.match.offset_s:+.2f} s ({self.match.method})"
 
 
 PairErrors = Callable[[PhotoTimes, Sequence[ClockCandidate]], Floats]
@@ -113,7 +113,7 @@ def choose_clock(
 def _describe_rivals(one: ClockCandidate, other: ClockCandidate) -> str:
     """Names two candidates that fit equally well, and says how to choose."""
     offsets_s = [each.match.offset_s for each in (one, other)]
-    fixes = [] if one.streams is other.streams else ["give only the log of this flight"]
+    fixes = [] if one.streams.log.location == other.streams.log.location else ["give only the log of this flight"]
     has_utc = one.streams.clock is not None and other.streams.clock is not None
     if has_utc and max(map(abs, offsets_s)) < ANY_ZONE_S and not _has_same_offset(one, other):
         fixes.append("choose one with --set ingest.clock_offset_s={:.1f} or {:.1f}".format(*offsets_s))
@@ -249,6 +249,6 @@ def _transfer(known: ClockCandidate, streams: LogStreams) -> ClockCandidate:
         sigma_s=np.hypot(match.sigma_s, sigma_s),
         offset_sigma_s=float(np.hypot(match.offset_sigma_s, sigma_s)),
         own_s=min(match.own_s, float(np.median(match.sigma_s))),
-        method=f"{match.method} in {PurePath(known.streams.log.location).name}",
+        method=f"{match.method} in {PurePath(known.streams.log.name).name}",
     )
     return ClockCandidate(streams, moved)

@@ -94,10 +94,10 @@ def photos_with_notes(found: IngestTables, placed: GeoreferencedPhotos) -> list[
 
 def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:
     for streams in logs:
-        yield from (f"{streams.log.location}: {text}" for text in streams.log.losses)
-        if streams.log.location not in placed.used:
+        yield from (f"{streams.log.name}: {text}" for text in streams.log.losses)
+        if streams.log.name not in placed.used:
             why = "no photo got a pose from it" if streams.track else "it has no positions"
-            yield f"{streams.log.location} is not used: {why}"
+            yield f"{streams.log.name} is not used: {why}"
     for row in placed.clocks:
         if row["problem"]:
             yield f"{row['clock_id']}: {row['method']}, {row['offset_s']:+.2f} s: {row['problem']}"

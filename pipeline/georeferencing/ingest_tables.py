@@ -369,7 +369,7 @@ def clock_row(streams: LogStreams, root: str) -> Mapping[str, Any]:
     clock, base = streams.clock or ClockFit(0), streams.log.time_base
     origin = base.source or ("the log's times are UTC" if base.epoch == "utc" else "unknown")
     return {
-        "clock_id": relative_to(streams.log.location, root),
+        "clock_id": relative_to(streams.log.name, root),
         "source": streams.log.format_name,
         "method": f"{origin}{' (arrival times; the earliest are used)' if base.late else ''}",
         "offset_s": clock.offset_ns / 1e9,
@@ -383,7 +383,7 @@ def clock_row(streams: LogStreams, root: str) -> Mapping[str, Any]:
 
 def track_tables(streams: LogStreams, root: str) -> Iterator[pa.Table]:
     """All streams of a log as parts of the table `tracks`; `root` is the folder that sources are relative to."""
-    source, log = relative_to(streams.log.location, root), streams.log
+    source, log = relative_to(streams.log.name, root), streams.log
     tracks: tuple[PositionStream | AttitudeStream | LocalPoseStream, ...] = (*log.positions, *log.attitudes, *log.poses)
     for stream in tracks:
         for begin in range(0, len(stream.time_ns), _PIECE):

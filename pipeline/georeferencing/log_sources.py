@@ -101,20 +101,23 @@ def _join_videos(
     if has_track or any(subtitles for _, subtitles in files):
         return [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in join_videos(files)]
     loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
-    logs = ((FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss,)), file) for file, _ in files)
+    logs = [
+        (FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss + file.track_note,)), file)
+        for file, _ in files
+    ]
     return [LogSource(select(log, None), file.frames, file.location) for log, file in logs]
 
 
 def _join_logs(
     select: Callable[..., LogStreams], pose_topic: str | None, image_topic: str | None, kind: str, logs: list[FlightLog]
 ) -> list[LogSource]:
-    """One source per recording, in the order of their first files."""
+    """One source per recording or boot, in the order of their first files."""
     groups = group_parts([log for log in logs if is_bag(log)]) + [[log] for log in logs if not is_bag(log)]
     sources, order = [], [log.location for log in logs]
     for parts in sorted(groups, key=lambda parts: order.index(parts[0].location)):
         log = read_parts(parts)
         if kind == "log" and not is_bag(log):
-            sources.append(LogSource(select(log, None)))
+            sources += [LogSource(select(boot, None)) for boot in log.boots]
         else:
             streams, images = select_topics(log, select, pose_topic, image_topic, has_images=kind == "bag")
             sources.append(LogSource(streams, images, more=tuple(part.location for part in parts[1:])))

@@ -105,12 +105,12 @@ class GeoreferencedPhotos:
             elif streams.positions is not None:
                 record = self._with_geodetic(record, streams, source, streams.positions, row)
             time_source = f"log name, {record.time_source}" if record.time else "log name"
-            problem = "" if record.attitude else f"{streams.log.location} {_NO_ATTITUDE}"
+            problem = "" if record.attitude else f"{streams.log.name} {_NO_ATTITUDE}"
             self.by_location[location] = replace(
                 record, time_source=time_source, pose_problem=problem, placed_by_log=True, constant_attitude=""
             )
-            self.used.add(streams.log.location)
-        self._check_against_tags(tagged, streams.log.location)
+            self.used.add(streams.log.name)
+        self._check_against_tags(tagged, streams.log.name)
 
     def _check_against_tags(self, tagged: Sequence[PhotoRecord], where: str) -> None:
         """Refuses a list of positions at another place than the photos' own, unless these may be the wrong ones."""
@@ -180,7 +180,7 @@ class GeoreferencedPhotos:
             known_s, candidates, refused = known.match.offset_s if known else None, list[ClockCandidate](), []
             for streams in logs:
                 if isinstance(found := find_clock_matches(photos, streams, stated_s, known_s), str):
-                    refused.append(f"{streams.log.location}: {found}")
+                    refused.append(f"{streams.log.name}: {found}")
                 else:
                     candidates += [ClockCandidate(streams, match) for match in found]
             candidates = _drop_other_clocks(known, candidates)
@@ -218,7 +218,7 @@ class GeoreferencedPhotos:
             if self.correct_clock and self.clock_offset_s is None and not match.anchors and not photos.from_log:
                 match = self.correct_clock(photos, streams, match)
             if len(self.logs) > 1 + photos.from_log:
-                match = replace(match, method=f"{PurePosixPath(streams.log.location).name}: {match.method}")
+                match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
             if match.events is not None and not photos.from_log and one is chosen[0]:
                 for kind, texts in zip(("photos", "triggers"), find_unmatched_exposures(photos, match), strict=True):
@@ -233,7 +233,7 @@ class GeoreferencedPhotos:
 
     def mark_unnamed(self) -> None:
         """Marks the remaining photos without a time, or that are missing in a log of named images."""
-        named = [streams.log.location for streams in self.logs if streams.has_image_names]
+        named = [streams.log.name for streams in self.logs if streams.has_image_names]
         for record in list(self.by_location.values()):
             timeless = record.time is None and record.location not in self.stamps
             if timeless and not named and any(streams.track for streams in self.logs):
@@ -304,7 +304,7 @@ class GeoreferencedPhotos:
                 self.by_location[record.location] = replace(placed, pose_problem=reason)
             else:
                 self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
-            self.used.add(streams.log.location)
+            self.used.add(streams.log.name)
             self.unplaced.discard(record.location)
             done.add(record.location)
         return done
@@ -321,7 +321,7 @@ class GeoreferencedPhotos:
         was_fixed = apply_mark(record, self.marks.get(record.location)).position_accuracy.rtk_flag == RTK_FIXED
         if was_fixed and not accuracy.is_rtk:
             text = "replaces RTK positions, but states no such accuracy. Leave it out, or add its sigmas"
-            self.notes[f"{streams.log.location} {text}"] = None
+            self.notes[f"{streams.log.name} {text}"] = None
         return replace(
             record,
             position=PhotoPosition(
@@ -431,7 +431,7 @@ def _clock_mismatch_error(
             span = f"{format_time_span(first_ns, last_ns)} ({streams.log.time_base.source or 'UTC'})"
             if streams.clock is None:
                 span = f"{(last_ns - first_ns) / 1e9:.1f} s on a clock without UTC"
-            found.append("; ".join([f"{streams.log.location}, {span}", *streams.log.losses]))
+            found.append("; ".join([f"{streams.log.name}, {span}", *streams.log.losses]))
     return MissingInformationError(
         "E-CLOCK-02",
         "the photo times cannot be matched to the log",

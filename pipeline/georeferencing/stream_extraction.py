@@ -154,14 +154,14 @@ def _no_positions_error(own: LogStreams, others: Sequence[LogStreams], stream: I
         if streams.track is not None and len(images_ns):
             first_ns, last_ns = streams.utc_from_log(streams.track.time_ns[[0, -1]]).tolist()
             images = format_time_span(*images_ns[[0, -1]].tolist())
-            found.append(f"images {images}, {streams.log.location} {format_time_span(first_ns, last_ns)}")
+            found.append(f"images {images}, {streams.log.name} {format_time_span(first_ns, last_ns)}")
             if not np.any((images_ns >= first_ns) & (images_ns <= last_ns)):
                 hints.append(no_overlap_hint(images_ns, first_ns, last_ns, "images"))
     return MissingInformationError(
         "E-BAG-21",
         "the positions of the images are unknown",
         where=own.log.location,
-        found="; ".join(found),
+        found="; ".join([*found, *own.log.losses]),
         expected="poses or GNSS positions in the same file, an .SRT file beside a video, or a log with UTC times",
         hint="; ".join(hints),
     )

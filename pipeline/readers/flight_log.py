@@ -193,6 +193,18 @@ class FlightLog:
     # Further facts (firmware, vehicle): JSON values, keys with units.
     metadata: Mapping[str, Any] = field(default_factory=dict)
     fixed_wing: bool = False  # The vehicle is a plane or a VTOL aircraft
+    boot: int = 0  # Number of this boot, from 1, if the file holds several
+    other_boots: tuple[FlightLog, ...] = ()  # Those beside the one with the most positions
+
+    @property
+    def boots(self) -> list[FlightLog]:
+        """Each boot of the file as a log, in their order."""
+        return sorted((replace(self, other_boots=()), *self.other_boots), key=lambda log: log.boot)
+
+    @property
+    def name(self) -> str:
+        """The location, with the boot if the file holds several."""
+        return f"{self.location} (boot {self.boot})" if self.boot else self.location
 
 
 # Autopilots log integers in 1e-7 deg and mm. Divide by these: multiplying by 1e-7 would round twice.

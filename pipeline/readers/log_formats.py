@@ -8,6 +8,7 @@ from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
+from pipeline.readers.boots import read_joined_files
 from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, read_source
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import trajectory
@@ -15,6 +16,7 @@ from pipeline.readers.text.positions_crs import PositionSettings
 
 _HEAD_BYTES = 16_384
 # Modules with `is_format(head, name)` and `read(location)`; binary formats, which have a magic number, before text.
+# Those that begin each boot with a new file have the pattern of its `BEGINNING`.
 _FORMATS = (
     "logs.dataflash", "logs.ulog", "bags.bag_log", "logs.tlog", "logs.dji_record", "logs.dji_srt", "logs.dji_csv",
     "logs.rtklib", "logs.colmap", "logs.trajectory",
@@ -51,6 +53,8 @@ def read_log(
     if reader := _find_reader(head, location):
         if reader is trajectory:
             return trajectory.read(location, PositionSettings(positions_crs, position_datum, position_epoch))
+        if beginning := getattr(reader, "BEGINNING", None):
+            return read_joined_files(reader.read, location, beginning)
         return reader.read(location)
     if not head and not is_folder:
         raise InputError(

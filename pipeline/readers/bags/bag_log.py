@@ -361,6 +361,10 @@ def read(location: str, more: Sequence[str] = ()) -> FlightLog:
 
 # Time references of a trigger line are more precise than trigger commands sent through an autopilot.
 _TRIGGER_LINE_SIGMA_S = 0.01
+# The quickest messages of a sensor are recorded within a second of their stamps, and nearly all within five.
+_QUICKEST, _USUAL_DELAY_NS, _LONGEST_DELAY_NS = 0.95, NS_PER_S, 5 * NS_PER_S
+# Fewer stamps that disagree are damaged, or belong to latched messages.
+_FEWEST_ODD = 3
 # Rotations by 180 degrees, w first: about east + north, and about forward.
 _NED_FROM_ENU = np.array([0.0, np.sqrt(0.5), np.sqrt(0.5), 0.0])
 _FLU_FROM_FRD = np.array([0.0, 1.0, 0.0, 0.0])
@@ -376,6 +380,7 @@ class _FlightLogBuilder:
         self._streams, self._losses = streams, losses
         timed = (named for kind, named in streams.items() if kind not in {"static", "variance"})
         self._epoch = _detect_epoch([stream.times_ns for named in timed for stream in named.values()])
+        self._reference = _find_reference(streams, self._epoch)
 
     def build(self, location: str, bag: Bag) -> FlightLog:
         """The flight log."""
@@ -422,19 +427,47 @@ class _FlightLogBuilder:
         """
         stamps, log = stream.times_ns
         stamped = (stamps > 0) & matches_epoch(stamps, self._epoch)
+        other_clock, disagreement = self._compare_clock(stream, stamped)
+        # LiDAR points are read later, by their stamps.
+        is_replaced = other_clock.any() and stream not in self._streams["sweep"].values()
+        stamped &= ~(other_clock & is_replaced)
         time_ns = np.where(stamped, stamps, log)
         good = np.ones(len(log), np.bool_) if good is None else good
         index = np.flatnonzero(good & (stamped | matches_epoch(log, self._epoch)))
         index = index[time_order(time_ns[index])]
         warn_left_out(self._losses, int(good.sum()) - len(index), len(good), name, "have an impossible time")
         missing, note = ~stamped[index], ""
-        if missing.all() and len(index):
+        if disagreement:
+            note = f"{disagreement}; {'log time is used for them' if is_replaced else 'they are used as they are'}"
+        elif missing.all() and len(index):
             reason = "from a different clock" if np.any(stamps[index] > 0) else "missing"
             note = f"log time is used: header stamps are {reason}"
         elif missing.any():
             used = f"log time is used for {missing.sum()} of {len(index)} messages"
             note = f"{used}: header stamps are missing or from another clock"
         return time_ns[index], index, note
+
+    def _compare_clock(self, stream: _Stream, stamped: Bools) -> tuple[Bools, str]:
+        """Which stamps are wrong by the log times, (n,), and how they disagree with those of the other topics, or "".
+
+        Poses that were added to a bag later have wrong log times instead. So the times count that fit the others' span.
+        """
+        (stamps, log), none = stream.times_ns, np.zeros(len(stamped), np.bool_)
+        if self._reference is None or not stamped.any():
+            return none, ""
+        topic, usual_ns, first_ns, last_ns = self._reference
+        ahead_ns = stamps - log - usual_ns
+        odd = stamped & (np.abs(ahead_ns) > _LONGEST_DELAY_NS)
+        if odd.sum() < _FEWEST_ODD:
+            # A slow link or queue delays some messages; another clock shifts all.
+            odd = stamped & (abs(np.quantile(ahead_ns[stamped], _QUICKEST, method="lower")) > _USUAL_DELAY_NS)
+        if odd.sum() < _FEWEST_ODD:
+            return none, ""
+        outside_ns = [np.maximum(first_ns - time_ns[odd], time_ns[odd] - last_ns).max() for time_ns in (stamps, log)]
+        is_wrong = abs(usual_ns) <= _LONGEST_DELAY_NS < outside_ns[0] - max(outside_ns[1], 0)
+        apart_s = float(np.median(ahead_ns[odd])) / NS_PER_S
+        text = f"{abs(apart_s):.1f} s {'ahead of' if apart_s > 0.0 else 'behind'} those of {topic}"
+        return odd & is_wrong, f"by the log times, {odd.sum()} of {len(odd)} header stamps are {text}"
 
     def _sort(self, name: str, stream: _Stream, good: Bools | None = None) -> tuple[Nanoseconds, Ints]:
         """Like `_order`, with the note as a warning."""
@@ -561,6 +594,24 @@ def _detect_epoch(streams: Sequence[Nanoseconds]) -> Literal["utc", "boot"]:
     if dated:
         return "utc" if 2 * sum(dated) >= len(dated) else "boot"
     return "utc" if any(int(np.median(log)) >= EARLIEST_UTC_NS for _, log in streams) else "boot"
+
+
+def _find_reference(streams: _Streams, epoch: Literal["utc", "boot"]) -> tuple[str, int, int, int] | None:
+    """The sensor whose stamps are nearest to its log times: topic, stamp minus log time, first and last stamp."""
+    found = []
+    for kind in ("fix", "attitude", "pose", "edge", "image", "sweep"):
+        for (topic, _, _), stream in streams[kind].items():
+            stamps, log = stream.times_ns
+            if (stamped := (stamps > 0) & matches_epoch(stamps, epoch)).sum() >= _FEWEST_ODD:
+                ahead_ns = (stamps - log)[stamped]
+                usual_ns = int(np.sort(ahead_ns)[len(ahead_ns) // 2])
+                usual = stamps[stamped][np.abs(ahead_ns - usual_ns) <= _LONGEST_DELAY_NS]
+                found.append((topic, usual_ns, int(usual.min()), int(usual.max())))
+    if not found:
+        return None
+    topic, usual_ns, _, _ = min(found, key=lambda one: abs(one[1]))
+    spans = np.array([one[2:] for one in found if abs(one[1] - usual_ns) <= _USUAL_DELAY_NS])
+    return topic, usual_ns, int(spans.min()), int(spans.max())
 
 
 def matches_epoch(time_ns: Nanoseconds | int, epoch: Literal["utc", "boot"]) -> Bools:

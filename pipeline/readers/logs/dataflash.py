@@ -597,6 +597,7 @@ def _feedback_sigma_s(shots: MessageTable) -> float:
 
 _BINARY = b"\xa3\x95\x80"
 _TEXT = re.compile(rb"^(?:\xef\xbb\xbf)?FMT, *\d+,", re.MULTILINE)
+BEGINNING = re.compile(rb"\xa3\x95\x80\x80\x59FMT\0|FMT, *128, *89, *FMT,")
 # The first message may be preceded by a few damaged bytes.
 _WITHIN_BYTES = 512
 

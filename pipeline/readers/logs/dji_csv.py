@@ -12,6 +12,7 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
+from pipeline.readers.boots import join_boots, split_rows
 from pipeline.readers.flight_log import (
     NS_PER_S,
     NS_PER_US,
@@ -126,7 +127,14 @@ def read(location: str) -> FlightLog:
     for quantity in {"amsl", "above_home"} & values.keys():
         rows.leave_out(is_impossible_height(values[quantity]), "an impossible height")
     losses += rows.check(location, "E-DJI-03", "export it again", most_bad_share=0.5)
-    dates = values.pop("date", np.empty(0, object))
+    says_utc = "date" in columns and header[columns["date"].index][1] in {"utc", "gmt"}
+    boots = split_rows(np.rint(values["time_s"] * NS_PER_S).astype(np.int64))
+    parts = ({name: column[boot] for name, column in values.items()} for boot in boots)
+    return join_boots([_read_flight(location, program, part, count, says_utc) for part in parts], losses)
+
+
+def _read_flight(location: str, program: str, values: dict[str, AnyArray], count: int, says_utc: bool) -> FlightLog:
+    dates, losses = values.pop("date", np.empty(0, object)), list[str]()
     position_stream, *attitude_streams = _STREAMS[program]
     time_s = values["time_s"]
     table = MessageTable(position_stream, np.rint(time_s * NS_PER_S).astype(np.int64), values).sort(losses)
@@ -140,7 +148,6 @@ def read(location: str) -> FlightLog:
     if aimed.any():
         warn_left_out(losses, ~(aimed[0] & aimed[1]), len(table), attitude_streams[1], "lack the heading or the pitch")
     photos = read_photos(table)
-    says_utc = "date" in columns and header[columns["date"].index][1] in {"utc", "gmt"}
     return FlightLog(
         location=location,
         format_name=program,

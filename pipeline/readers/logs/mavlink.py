@@ -1,4 +1,4 @@
-"""Reads the MAVLink messages of one vehicle, since one boot of its autopilot, and relates its clock to UTC."""
+"""Reads the MAVLink messages of one vehicle, boot by boot of its autopilot, and relates its clock to UTC."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import re
 import struct
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Any, NamedTuple, TypeGuard
 
 import numpy as np
@@ -346,6 +347,7 @@ class Vehicle:
     telemetry: Telemetry  # The whole log
     other_autopilots: tuple[Sender, ...]
     losses: tuple[str, ...]  # See `FlightLog`
+    other_boots: tuple[Vehicle, ...] = ()  # Those with positions
 
     def pop_autopilot_messages(self, name: str) -> MessageRows | None:
         """Removes and returns the messages of one type from the autopilot during this boot; None without any."""
@@ -373,7 +375,7 @@ class Vehicle:
 
 
 def find_vehicle(telemetry: Telemetry) -> Vehicle | None:
-    """Selects the vehicle and the boot with the most positions; None if no autopilot sends its time since boot."""
+    """Selects the vehicle with the most positions, in its longest boot; None if none sends its time since boot."""
     autopilots = _find_autopilots(telemetry)
     if not any((_POSITION, sender) in telemetry.rows for sender in autopilots):
         autopilots |= {sender: (-1, -1) for name, sender in telemetry.rows if name in _TIMED}
@@ -382,16 +384,17 @@ def find_vehicle(telemetry: Telemetry) -> Vehicle | None:
     for sender in ranked:
         timed = np.concatenate([_boot_times(telemetry, sender, name) for name in _TIMED])
         timed = timed[np.argsort(timed["at"], kind="stable")]
-        span, restarted = _choose_boot(timed, _boot_times(telemetry, sender, _POSITION))
-        clock = make_boot_clock(timed, span)
-        if clock is None:
-            continue
-        others = tuple(other for other in autopilots if other != sender)
-        system_time = _during(clock.span, telemetry.rows.get(("SYSTEM_TIME", sender)))
-        base = find_time_base(clock, system_time, _during(clock.span, telemetry.rows.get(("GPS_RAW_INT", sender))))
-        losses = (*_other_autopilot_warnings(telemetry, others), *restarted, *_other_boot_warnings(timed, clock))
-        autopilot, kind = autopilots[sender]
-        return Vehicle(sender, autopilot, kind, clock, base, telemetry, others, losses)
+        others, boots = tuple(other for other in autopilots if other != sender), list[Vehicle]()
+        for span in _find_boots(timed, _boot_times(telemetry, sender, _POSITION)):
+            if clock := make_boot_clock(timed, span):
+                dated = (_during(span, telemetry.rows.get((name, sender))) for name in ("SYSTEM_TIME", "GPS_RAW_INT"))
+                base, losses = find_time_base(clock, *dated), _other_boot_warnings(timed, clock)
+                losses = losses if boots else [*_other_autopilot_warnings(telemetry, others), *losses]
+                # Each boot removes the messages that it has read.
+                own = replace(telemetry, rows=dict(telemetry.rows)) if boots else telemetry
+                boots.append(Vehicle(sender, *autopilots[sender], clock, base, own, others, tuple(losses)))
+        if boots:
+            return replace(boots[0], other_boots=tuple(boots[1:]))
     return None
 
 
@@ -418,19 +421,13 @@ def _boot_times(telemetry: Telemetry, sender: Sender, name: str) -> MessageRows:
     return placed[columns].astype(layout)
 
 
-def _choose_boot(timed: MessageRows, positions: MessageRows) -> tuple[tuple[int, int], list[str]]:
-    """Span of the boot with the most positions in the log, and a warning about the others."""
+def _find_boots(timed: MessageRows, positions: MessageRows) -> list[tuple[int, int]]:
+    """Spans in the log of the boots with positions, the longest first; of all boots if none has any."""
     begins = find_restarts(timed["at"], timed["stamp"], timed["time_boot_ms"])
-    edges = [0, *begins.tolist(), np.iinfo(np.int64).max]
-    counted = positions if len(positions) else timed
-    counts = np.bincount(np.searchsorted(begins, counted["at"], side="right"), minlength=len(begins) + 1)
-    best = int(np.argmax(counts))
-    span = (edges[best], edges[best + 1])
-    if not len(begins):
-        return span, []
-    lost = int(counts.sum() - counts[best])
-    times = "once" if len(begins) == 1 else f"{len(begins)} times"
-    return span, [f"the autopilot restarted {times}: {lost} positions of its other boots were left out"]
+    spans = list(pairwise([0, *begins.tolist(), np.iinfo(np.int64).max]))
+    counts = np.bincount(np.searchsorted(begins, (positions if len(positions) else timed)["at"], side="right"))
+    longest = np.argsort(-counts, kind="stable")[: np.count_nonzero(counts)]
+    return [spans[number] for number in longest]
 
 
 def _other_boot_warnings(timed: MessageRows, clock: BootClock) -> list[str]:

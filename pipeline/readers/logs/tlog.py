@@ -10,6 +10,7 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
+from pipeline.readers.boots import join_boots
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
     E7_PER_DEG,
@@ -80,7 +81,7 @@ def is_format(head: bytes, name: str) -> bool:
 
 
 def read(location: str) -> FlightLog:
-    """Reads the vehicle with the most positions in a telemetry log; times count from the boot of its autopilot."""
+    """Reads the vehicle with the most positions in a telemetry log; times count from each boot of its autopilot."""
     with local_copy(location) as path, path.open("rb") as file:
         empty = not path.stat().st_size
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if not empty else nullcontext(b"") as data:
@@ -99,7 +100,12 @@ def read(location: str) -> FlightLog:
             losses=(*telemetry.losses, "no autopilot sends its time since boot: positions and attitudes were not read"),
             metadata={"mavlink_versions": telemetry.versions},
         )  # fmt: skip
-    losses = [*telemetry.losses, *vehicle.losses]
+    boots = sorted((vehicle, *vehicle.other_boots), key=lambda boot: boot.clock.span)
+    return join_boots([_read_boot(location, boot) for boot in boots], telemetry.losses)
+
+
+def _read_boot(location: str, vehicle: Vehicle) -> FlightLog:
+    telemetry, losses = vehicle.telemetry, list(vehicle.losses)
     metadata = _describe_vehicle(telemetry, vehicle)
     autopilot = _read_autopilot(vehicle)
     receivers = _read_receivers(vehicle, losses)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC
 from decimal import Decimal
 from functools import partial
@@ -20,6 +21,7 @@ from pipeline.geodesy.operations import is_wgs84
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, quaternion_from_rotation
+from pipeline.readers.boots import join_boots, split_rows
 from pipeline.readers.flight_log import (
     EARLIEST_UTC_NS,
     NS_PER_S,
@@ -77,6 +79,16 @@ def read(location: str, settings: PositionSettings | None = None) -> FlightLog:
     convention = _check_attitudes(layout, rows, losses)
     facts = {} if layout.is_local else _place_on_earth(layout, rows, convention, settings, location)
     losses += rows.check(location, "E-TRAJ-01", COLUMNS_HINT)
+    # The rows of named photos, and those in UTC, may be in any order.
+    may_restart = "image" not in rows.values and rows.values["time"].max() < EARLIEST_UTC_NS
+    parts = [rows]
+    if may_restart and len(boots := split_rows(rows.values["time"])) > 1:
+        parts = [TextRows(rows.line[b], {key: column[b] for key, column in rows.values.items()}, {}) for b in boots]
+    return join_boots([replace(_read_boot(location, layout, p, convention), metadata=facts) for p in parts], losses)
+
+
+def _read_boot(location: str, layout: PoseLayout, rows: TextRows, convention: AngleConvention | None) -> FlightLog:
+    losses: list[str] = []
     rows.select(np.argsort(rows.values["time"], kind="stable"))
     name, values, time_ns = PurePath(location).name, rows.values, rows.values["time"]
     images = tuple(values.get("image", ()))
@@ -103,7 +115,7 @@ def read(location: str, settings: PositionSettings | None = None) -> FlightLog:
             streams["attitudes"] = (AttitudeStream(name, time_ns, q_wxyz, "gimbal", "ned", image_names=images),)
     return FlightLog(
         location, layout.format.value, {"poses": len(time_ns)}, _time_base(time_ns, images), **streams,
-        losses=tuple(losses), metadata=facts,
+        losses=tuple(losses),
     )  # fmt: skip
 
 

@@ -267,6 +267,7 @@ def _firmware_version(release: int) -> str:
 
 
 _MAGIC = b"ULog\x01\x12\x35"
+BEGINNING = re.compile(re.escape(_MAGIC))
 _HEADER_BYTES = 16
 _HEAD = struct.Struct("<HB")
 _SYNC = b"\x08\x00S\x2f\x73\x13\x20\x25\x0c\xbb\x12"

@@ -242,6 +242,24 @@ def test_without_stamps_log_time_counts(tmp_path: Path) -> None:
     assert log.images[1].note == "log time is used: header stamps are from a different clock"
 
 
+@pytest.mark.parametrize(("ahead_s", "since"), [(4295, 0), (-4295, 0), (18, 0), (4295, 12)])
+def test_stamps_of_another_clock_are_named_and_replaced(tmp_path: Path, ahead_s: int, since: int) -> None:
+    rows: list[Row] = [("/fix", at(n), fix(at(n + ahead_s * (n >= since)))) for n in range(30)]
+    log = content(tmp_path, rows + [("/image", at(n), image(at(n))) for n in range(30)])
+    assert log.positions[0].time_ns.tolist() == [at(n) for n in range(30)]
+    apart = f"{abs(ahead_s)}.0 s {'ahead of' if ahead_s > 0 else 'behind'} those of /"
+    assert f"{30 - since} of 30 header stamps are {apart}" in log.losses[0]
+    assert not log.images[0].note
+
+
+@pytest.mark.parametrize(("late_s", "warnings"), [(0.5, 0), (3.0, 1), (86_400.0, 1)])
+def test_poses_that_were_recorded_later_keep_their_stamps(tmp_path: Path, late_s: float, warnings: int) -> None:
+    rows: list[Row] = [("/pose", at(n + late_s), pose(at(n), n)) for n in range(30)]
+    log = content(tmp_path, rows + [("/image", at(n), image(at(n))) for n in range(30)])
+    assert log.poses[0].time_ns.tolist() == [at(n) for n in range(30)]
+    assert [loss.endswith("used as they are") for loss in log.losses] == [True] * warnings
+
+
 def test_late_messages_take_their_place_and_impossible_times_go(tmp_path: Path) -> None:
     seconds = [0.0, 0.2, 0.1, 0.3, 4e8, 0.4]
     log = content(tmp_path, [("/pose", at(0.5), pose(at(s), s)) for s in seconds])

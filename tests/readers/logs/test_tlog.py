@@ -75,8 +75,8 @@ def test_a_real_flight_restarts_once(shared: Path) -> None:
             "MAVLink dialect"
         ),
         "the file ends in the middle of a record: 19 bytes left out",
-        "the autopilot restarted once: 491 positions of its other boots were left out",
     )
+    assert [len(boot.positions[0].time_ns) for boot in log.boots] == [491, 2193]
     fused = log.positions[0]
     # 2833 less 149 at (0, 0) and 491 of the first boot.
     assert (len(fused.time_ns), fused.time_ns[0], fused.time_ns[-1]) == (2193, 18_925_000_000, 816_146_000_000)
@@ -205,7 +205,7 @@ def test_a_restart_is_another_boot(tmp_path: Path) -> None:
     for at_s in range(3, 33):
         link.system_time(at_s)
     log = link.read(tmp_path)
-    assert log.losses == ("the autopilot restarted once: 50 positions of its other boots were left out",)
+    assert (log.losses, [len(boot.positions[0].time_ns) for boot in log.boots]) == ((), [50, 150])
     for stream in (*log.positions, *log.attitudes):
         assert len(stream.time_ns) == 150
         assert stream.time_ns[-1] < 33.1e9
@@ -219,7 +219,7 @@ def test_a_later_start_behind_a_gap_is_another_boot(tmp_path: Path) -> None:
     link.flight(300.0, 330.0)
     log = link.read(tmp_path)
     assert log.positions[0].time_ns[0] == 300_000_000_000
-    assert "restarted once: 50 positions" in log.losses[0]
+    assert log.other_boots[0].positions[0].time_ns[0] == 10_000_000_000
 
 
 def test_what_is_no_restart(tmp_path: Path) -> None:

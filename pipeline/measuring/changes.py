@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 from pyproj import CRS
-from scipy.ndimage import convolve, find_objects, label
+from scipy.ndimage import binary_erosion, convolve, find_objects, label
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
@@ -30,9 +31,12 @@ _FEWEST_CELLS = 50
 # Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
 _MOST_CELLS = 4_000_000
 _MOST_FITTED = 200_000
-# Below this correlation, the ground is too plain to show a shift.
-_LEAST_AGREEMENT = 0.3
+# Below this correlation, the ground is too plain to show a shift. In few cells, chance reaches more.
+_LEAST_AGREEMENT, _CHANCE_SIGMAS = 0.3, 6.0
+# Rows of trees or panels also fit a row further. A shift beyond SEARCH_M must fit clearly better.
+_FAR_WEIGHT = 0.7
 _FEWEST_SQUARES = 8
+_MOST_MOVES, _SMALL_MOVE_CELLS = 6, 0.25
 # A cell without points is filled if five of its eight neighbours have some.
 _FEWEST_NEIGHBOURS = 5
 
@@ -47,6 +51,7 @@ class ChangedArea:
     change_m: float  # mean
     volume_m3: float  # negative where the surface fell
     sigma_m3: float
+    confirmed: bool = True  # see `SurfaceChanges.unconfirmed`
 
 
 @dataclass(frozen=True)
@@ -62,6 +67,9 @@ class SurfaceChanges:
     shift_m: tuple[float, float, float]  # of the second map against the first: east, north, up
     ground_m2: float = 1.0  # area on the ground of one square unit of the CRS
     offset: tuple[float, ...] = (0.0, 0.0)  # x and y of a cell in the second map minus those on this grid
+    removed_m: Floats | float = 0.0  # (rows, columns) the part of the difference that counts as no change
+    misfit: float = 1.0  # scatter of most of the ground, in the sigmas of both maps; `sigma_m` includes it
+    has_same_forms: bool = True  # whether small forms showed the offset; else only wide slopes did
 
     @property
     def cell_m2(self) -> float:
@@ -87,6 +95,17 @@ class SurfaceChanges:
         return out
 
     @cached_property
+    def unconfirmed(self) -> Bools:
+        """(rows, columns) the changed areas whose significant cells lie mostly at a gap or at the rim of the maps.
+
+        There, one flight may have a few points on a tree or roof, and the other on the ground beside it.
+        """
+        is_inner = binary_erosion(np.isfinite(self.change_m), np.ones((3, 3)))
+        significant = np.abs(self.change_m) > SIGNIFICANT * self.sigma_m
+        votes = np.bincount(self.labels.ravel(), (significant * np.where(is_inner, 1.0, -1.0)).ravel())
+        return np.asarray((self.labels > 0) & (votes[self.labels] <= 0.0))
+
+    @cached_property
     def areas(self) -> list[ChangedArea]:
         """The changed areas, the largest volume first."""
         found = []
@@ -96,7 +115,8 @@ class SurfaceChanges:
             volume, sigma = self.volume((rows, columns))
             x, y = self.west + (columns.mean() + 0.5) * self.cell_m, self.north - (rows.mean() + 0.5) * self.cell_m
             area_m2 = len(rows) * self.cell_m2
-            found.append(ChangedArea(float(x), float(y), area_m2, volume / area_m2, volume, sigma))
+            confirmed = not self.unconfirmed[rows[0], columns[0]]
+            found.append(ChangedArea(float(x), float(y), area_m2, volume / area_m2, volume, sigma, confirmed))
         return sorted(found, key=lambda area: -abs(area.volume_m3))
 
     def volume(self, cells: Bools | tuple[Ints, Ints]) -> tuple[float, float]:
@@ -106,7 +126,9 @@ class SurfaceChanges:
         sigma_m3 = float(np.sqrt(np.sum(self.sigma_m[cells] ** 2) * np.sqrt(self.sigma_m[cells].size))) * area_m2
         count = self.sigma_m[cells].size
         shown_m3 = count * area_m2 * float(np.interp(np.sqrt(count), *self._errors_of_squares))
-        return float(self.change_m[cells].sum()) * area_m2, max(sigma_m3, shown_m3)
+        # All of an unconfirmed change may be wrong.
+        doubtful_m3 = float(np.abs(self.change_m[cells][self.unconfirmed[cells]]).sum()) * area_m2
+        return float(self.change_m[cells].sum()) * area_m2, math.hypot(max(sigma_m3, shown_m3), doubtful_m3)
 
     @cached_property
     def _errors_of_squares(self) -> tuple[list[int], list[float]]:
@@ -138,25 +160,34 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     # In smaller cells, one wrong match would look like several significant changes.
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
-    offset = _align(before, after, grid) if before.is_dense or after.is_dense else np.zeros(2)
-    first_m, difference, sigma = _difference(before, after, grid, offset)
-    known = np.isfinite(difference)
-    if known.sum() < _FEWEST_CELLS:
-        raise EmptyResultError(
-            "E-COMPARE-01", "the maps have too little common area",
-            found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m",
-            expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
-        )  # fmt: skip
-    between, moved = _fit_between(first_m, difference, sigma, grid)
+    found, moved = _align(before, after, grid), np.zeros(2)
+    offset = np.zeros(2) if found is None else found
+    # Slopes stand only for a small part of a cell; for more, the second map is read again.
+    for _ in range(_MOST_MOVES):
+        offset = offset + moved
+        first_m, difference, sigma = _difference(before, after, grid, offset)
+        known = np.isfinite(difference)
+        if known.sum() < _FEWEST_CELLS:
+            middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
+            raise EmptyResultError(
+                "E-COMPARE-01", "the maps have too little common area",
+                found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m; the middles of the maps are "
+                f"{math.dist(*middles) * x_m:.0f} m apart",
+                expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
+            )  # fmt: skip
+        between, moved = _fit_between(first_m, difference, sigma, grid)
+        if np.abs(moved).max() < _SMALL_MOVE_CELLS * grid.cell:
+            break
     change = difference - between
     # The unchanged ground shows whether the sigmas are right.
-    usual = float(np.median(np.abs(change[known]) / sigma[known])) * SIGMA_PER_MAD
+    misfit = float(np.median(np.abs(change[known]) / sigma[known])) * SIGMA_PER_MAD
     east, north = (offset + moved).tolist()
     shift = east * x_m, north * y_m, float(np.median(between[known]))
-    change, sigma = _fill_lone_cells(change, sigma * max(usual, 1.0))
+    change, sigma = _fill_lone_cells(change, sigma * max(misfit, 1.0))
     return SurfaceChanges(
-        grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,)
-    )
+        grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,),
+        between, misfit, found is not None,
+    )  # fmt: skip
 
 
 def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
@@ -170,21 +201,23 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
     return layers
 
 
-def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats:
-    """The shift (2,) at which the small forms of both maps agree best; slopes show only shifts below a cell."""
-    reach = int(np.ceil(SEARCH_M / (grid.cell * metres_per_unit(before.crs)[0])))
-    reach = min(reach, min(grid.shape) // 4) + 1
-    first, offset = _small_forms(before, grid), np.zeros(2)
+def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats | None:
+    """The shift (2,) at which the small forms of both maps agree best; None if they agree nowhere."""
+    first, offset = _small_forms(before, grid), None
+    least = max(_LEAST_AGREEMENT, _CHANCE_SIGMAS / np.sqrt(max(np.count_nonzero(first), 1)))
     # The place of a peak between cells is drawn to the nearest one, so it is found twice.
-    for cells in (reach, 2):
-        second = _small_forms(after, _moved(grid, offset).padded(cells))
+    for cells in (min(grid.shape) // 2 + 1, 2):
+        start = np.zeros(2) if offset is None else offset
+        second = _small_forms(after, _moved(grid, start).padded(cells))
         agreement = cv2.matchTemplate(second, first, cv2.TM_CCORR_NORMED)
-        row, column = np.add(np.unravel_index(agreement[1:-1, 1:-1].argmax(), (2 * cells - 1,) * 2), 1)
-        if not agreement[row, column] > _LEAST_AGREEMENT:
+        is_near = np.abs(np.arange(1 - cells, cells)) * grid.cell * metres_per_unit(before.crs)[0] <= SEARCH_M
+        score = agreement[1:-1, 1:-1] * np.where(is_near & is_near[:, None], 1.0, _FAR_WEIGHT)
+        row, column = np.add(np.unravel_index(score.argmax(), score.shape), 1)
+        if not agreement[row, column] > least:
             break
         left, peak, right = np.array([agreement[row, column - 1 : column + 2], agreement[row - 1 : row + 2, column]]).T
         between = np.clip(0.5 * (right - left) / np.maximum(2.0 * peak - left - right, 1e-9), -0.5, 0.5)
-        offset += (between + np.array([column, row]) - cells) * (grid.cell, -grid.cell)
+        offset = start + (between + np.array([column, row]) - cells) * (grid.cell, -grid.cell)
     return offset
 
 

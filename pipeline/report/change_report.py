@@ -11,7 +11,7 @@ from pyproj import CRS
 
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import unit_symbols
-from pipeline.measuring.changes import SIGNIFICANT, SurfaceChanges
+from pipeline.measuring.changes import SurfaceChanges
 from pipeline.report.figures import DIVERGING_COLORMAP, Figure, format_number, format_signed, heatmap, map_layout
 from pipeline.report.page import ReportTable, Section, render
 from pipeline.report.quality_checks import QualityIssue, list_serious_issues
@@ -19,20 +19,13 @@ from pipeline.report.summary import Card
 
 # Longest table, and largest picture in cells.
 _MOST_AREAS, _MOST_CELLS = 50, 1_000_000
-# If more of the ground has changed, the shift between the maps is doubtful.
-_MUCH = 0.3
 
 
 def render_change_report(
     changes: SurfaceChanges, crs: CRS, found: Mapping[str, Any], judgement: Judgement | None = None
 ) -> str:
     """The HTML of the report; `found` is the content of changes.json."""
-    least_m = SIGNIFICANT * float(np.nanmedian(changes.sigma_m))
-    text = f"Changes smaller than about {format_number(least_m, 2)} m cannot be detected."
-    issues = [QualityIssue("detection limit", "note", text)]
-    if found["changed_m2"] > _MUCH * found["compared_m2"]:
-        text = "Much of the ground has changed. The shift between the maps is found from the rest, and may be wrong."
-        issues.insert(0, QualityIssue("much changed", "caution", text))
+    issues = [QualityIssue("detection limit", "note", text) for text in found.get("notes", ())]
     east, north, up = (format_signed(value) for value in changes.shift_m)
     return render(
         kind="Changes between two flights",
@@ -46,7 +39,7 @@ def render_change_report(
         ),
         panels=(
             ("Flights", (("Before", found["before"]), ("After", found["after"]), ("CRS", crs.name))),
-            ("Shift of the second map (m)", (("East", east), ("North", north), ("Up", up))),
+            ("Removed shift of the second map (m)", (("East", east), ("North", north), ("Up", up))),
         ),
         issues=[*list_serious_issues(judgement), *issues],
         sections=(
@@ -82,7 +75,7 @@ def _area_table(changes: SurfaceChanges, unit: str) -> ReportTable:
             f"{area.y:.1f}",
             format_number(area.area_m2),
             format_signed(area.change_m),
-            f"{area.volume_m3:+.1f} ± {area.sigma_m3:.1f}",
+            f"{area.volume_m3:+.1f} ± {area.sigma_m3:.1f}" + ("" if area.confirmed else " (unconfirmed)"),
         )
         for number, area in enumerate(areas[:_MOST_AREAS], 1)
     )

@@ -30,7 +30,7 @@ from pipeline.report.accuracy_statement import describe_accuracy
 from schemas import POINTS, TABLES
 from stages.commands.app import environment_error
 from stages.commands.child_process import call_in_child
-from stages.commands.compare import compare_runs, judge_comparison
+from stages.commands.compare import write_comparison
 from stages.commands.export import export_product
 from stages.commands.marks import find_marks
 from stages.commands.run import judge_finished_run, named_inputs, run_workflow
@@ -243,8 +243,8 @@ class Run:
         """Writes what changed until a later flight into a new folder; returns the content of its `changes.json`."""
         later = after if isinstance(after, Run) else open_run(after)
         with self._reading("fuse", "points"), later._reading("fuse", "points"):  # noqa: SLF001 - the same class
-            found = compare_runs(self.folder, later.folder, _path(out))
-        _warn_of_verdict(judge_comparison(self.folder, later.folder))
+            found, judgement = write_comparison(self.folder, later.folder, _path(out))
+        _warn_of_verdict(judgement)
         return found
 
     def marks(

@@ -32,8 +32,8 @@ def command(
 
     Most of the ground must be unchanged: it shows the shift between both maps.
     """
-    found = compare_runs(before, after, out)
-    remark = warn_of_verdict(judge_comparison(before, after))
+    found, judgement = write_comparison(before, after, out)
+    remark = warn_of_verdict(judgement)
     typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}{remark}")
 
 
@@ -44,10 +44,16 @@ def judge_comparison(before: Path, after: Path) -> Judgement | None:
 
 def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     """Writes the changes into a new folder, and returns the content of its `changes.json`."""
+    return write_comparison(before, after, out)[0]
+
+
+def write_comparison(before: Path, after: Path, out: Path) -> tuple[dict[str, Any], Judgement | None]:
+    """The same, with the verdict on both maps and on how they agree."""
     # Slow to import, and `--help` does not need them.
     from pipeline.exports.files import Provenance, new_folder  # noqa: PLC0415
     from pipeline.geodesy.site_grid import is_same_site_grid  # noqa: PLC0415
     from pipeline.measuring.changes import SIGNIFICANT, compare_surfaces, write_changed_points, write_changes  # noqa: PLC0415
+    from pipeline.measuring.flight_agreement import describe_limits, judge_agreement, stated_errors  # noqa: PLC0415
     from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
     from pipeline.report.change_report import render_change_report  # noqa: PLC0415
 
@@ -75,10 +81,11 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     east, north, up = changes.shift_m
     summary = (
         f"{changed_m2:.0f} of {compared_m2:.0f} m² changed; added {added:.1f} ± {added_sigma:.1f} m³, removed "
-        f"{removed:.1f} ± {removed_sigma:.1f} m³; the second map was shifted by {east:.2f} m east, "
-        f"{north:.2f} m north and {up:.2f} m up"
+        f"{removed:.1f} ± {removed_sigma:.1f} m³; the second map lay {east:.2f} m east, "
+        f"{north:.2f} m north and {up:.2f} m up from the first, which was removed"
     )
-    judgement = judge_comparison(before, after)
+    judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), judge_comparison(before, after))
+    notes = describe_limits(changes, is_dense=dense)
     found = {
         **verdict_fields(judgement),
         "summary": summary,
@@ -93,6 +100,7 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
         "removed_m3": removed,
         "removed_sigma_m3": removed_sigma,
         "map_shift_m": changes.shift_m,
+        "notes": notes,
         "areas": [asdict(area) for area in changes.areas],
     }
     with new_folder(out, provenance=provenance) as folder:
@@ -105,7 +113,9 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
         _check_out(out, provenance)
         for run in runs:
             check_same_results(run)
-    return found
+    for text in notes:
+        say(f"note: {text}")
+    return found, judgement
 
 
 def _check_out(out: Path, provenance: Provenance) -> None:

@@ -1,0 +1,100 @@
+"""Whether two flights agree well enough to be compared, and what their comparison cannot show."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.engine.causes import describe_contradictions
+from pipeline.engine.facts import Cause, Contradiction, RunFacts
+from pipeline.engine.findings import FINDINGS, Doubt
+from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.verdict import Judgement, Verdict, VerdictReason
+from pipeline.measuring.changes import SIGNIFICANT, SurfaceChanges
+from pipeline.rasters.gridding import find_outline
+from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
+
+# Unchanged ground of real flights scatters by up to twice its sigmas.
+_MOST_MISFIT = 4.0
+# If more of the ground has changed, the rest may not show the shift between the maps.
+_MOST_CHANGED = 0.3
+_PLACES = 100
+
+
+@dataclass(frozen=True, slots=True)
+class StatedErrors:
+    """One sigma of the difference between two maps, m."""
+
+    horizontal_m: float  # along each axis
+    shared_m: float  # of all heights together
+    within_m: float  # of heights within the map
+    datums: Datums = Datums()
+
+
+def stated_errors(*runs: RunFacts) -> StatedErrors | None:
+    """What two runs state together; None if one states nothing."""
+    stated = [run.fuse.accuracy for run in runs if run.fuse.accuracy and run.fuse.accuracy.horizontal_m]
+    if len(stated) < len(runs):
+        return None
+    horizontal_m, shared_m, within_m = np.linalg.norm([(s.horizontal_m, s.shared_m, s.within_m) for s in stated], axis=0)
+    return StatedErrors(horizontal_m / math.sqrt(2.0), shared_m, within_m, Datums(frozenset(FREE)))
+
+
+def judge_agreement(changes: SurfaceChanges, stated: StatedErrors | None, maps: Judgement | None) -> Judgement | None:
+    """The verdict on both `maps`, with what speaks against their comparison."""
+    texts, is_misfit = [], changes.misfit > _MOST_MISFIT
+    if is_misfit:
+        texts.append(
+            f"after the shift, most of the ground still differs by {changes.misfit:.0f} times its sigma (probably "
+            "another place or unit, or too little ground that stayed the same)"
+        )
+    if (share := np.count_nonzero(changes.labels) / np.isfinite(changes.change_m).sum()) > _MOST_CHANGED:
+        texts.append(f"{100.0 * share:.0f} % of the ground changed, and the rest may be too little to show the shift")
+    if found := _find_contradictions(changes, stated) if stated else []:
+        texts.append(f"in the second map, {describe_contradictions(found)}. The runs state smaller errors")
+    if not texts:
+        return maps
+    text = f"{'; '.join(texts)}. {FINDINGS[Doubt.FLIGHTS].remedy}"
+    reason = VerdictReason(Doubt.FLIGHTS, text, Verdict.UNUSABLE if is_misfit else Verdict.CHECK)
+    others = maps.reasons if maps else ()
+    return Judgement((reason, *others) if is_misfit else (*others, reason))
+
+
+def _find_contradictions(changes: SurfaceChanges, stated: StatedErrors) -> list[Contradiction]:
+    """Tests what was removed as no change, at places all over the ground that stayed the same."""
+    places = np.argwhere(np.isfinite(changes.expected_m + changes.change_m) & (changes.labels == 0))
+    rows, columns = places[:: 1 + len(places) // _PLACES].T
+    if not len(rows):
+        return []
+    removed_m = np.broadcast_to(changes.removed_m, changes.change_m.shape)[rows, columns]
+    cell_m, count = math.sqrt(changes.cell_m2), len(rows)
+    first_m = np.column_stack([columns * cell_m, -rows * cell_m, changes.expected_m[rows, columns] - removed_m])
+    off_m = np.column_stack([np.tile(changes.shift_m[:2], (count, 1)), removed_m + changes.change_m[rows, columns]])
+    # The shift is known to a part of a cell.
+    level_m = math.hypot(stated.horizontal_m, 0.25 * cell_m)
+    covariance = np.kron(np.ones((count, count)), np.diag(np.square([level_m, level_m, stated.shared_m])))
+    # An error within a map reaches far, so all places together count as one measurement of it.
+    own = count * stated.within_m**2 + changes.sigma_m[rows, columns] ** 2
+    covariance += np.diag(np.repeat(own, 3))
+    return find_contradictions(Comparison(first_m, first_m + off_m, covariance), stated.datums)
+
+
+def describe_limits(changes: SurfaceChanges, *, is_dense: bool) -> list[str]:
+    """What the comparison cannot show, in sentences."""
+    known, cell = np.isfinite(changes.change_m), format_length(math.sqrt(changes.cell_m2))
+    least = format_length(SIGNIFICANT * float(np.nanmedian(changes.sigma_m)))
+    notes = [f"Changes below about {least}, or smaller than two cells of {cell}, cannot be detected."]
+    if gaps_m2 := np.count_nonzero(find_outline(known, 0) & ~known) * changes.cell_m2:
+        notes.append(f"Gaps of {gaps_m2:.0f} m² lack points in one flight or both; changes there are not counted.")
+    if count := sum(not area.confirmed for area in changes.areas):
+        notes.append(
+            f"Unconfirmed: {pluralize(count, 'changed area')} at gaps or at the rim, where trees and walls look like "
+            "changes. The sigmas include the whole volume."
+        )
+    if not changes.has_same_forms:
+        notes.append("No small forms are the same in both maps, so their horizontal shift is uncertain.")
+    if not is_dense:
+        notes.append("The points are sparse. To see more, run `epitransfer dense` on both runs, and compare again.")
+    return notes

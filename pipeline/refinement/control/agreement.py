@@ -6,19 +6,22 @@ with a few unknowns. The cause that explains most is taken, until no other one i
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
 from pipeline.engine.facts import Cause, Contradiction
-from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
+from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 
 _FOOT_M = 0.3048
 _MOST_GEOID_M = 110.0  # no two height datums are farther apart
 _PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared
+_UPPER_QUARTILE = 1.15  # of the sizes of normal errors, in sigmas; among few, it is steadier than their median
 _NEAR_RATIO = 0.2  # a stretch within this share of the ratio of two units is that ratio
+_LESSER = 0.2  # a cause that moves the map by less than this share of the largest is not named
 _FEWEST_TO_OUTVOTE = 3  # places; of two that disagree, either may be wrong
 
 
@@ -45,6 +48,9 @@ class Datums:
     origin_height_m: float | None = None  # of the frame, if both count heights from near sea level
 
 
+SAME_DATUMS = Datums()
+
+
 @dataclass(frozen=True, slots=True)
 class _Pattern:
     cause: Cause
@@ -67,7 +73,7 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
     def is_significant(one: _Pattern, others: Sequence[_Pattern]) -> bool:
         (_, before, _), (_, after, redundancy) = fit(others), fit([*others, one])
         # Rough marks, or a map that is more bent than it states, are no pattern. Neither moves all places together.
-        spread = (SIGMA_PER_MAD * np.median(np.abs(after))) ** 2 * off_m.size / max(redundancy, 1)
+        spread = (np.quantile(np.abs(after), 0.75) / _UPPER_QUARTILE) ** 2 * off_m.size / max(redundancy, 1)
         factor = 1.0 if one.cause in {Cause.PLACE, Cause.DATUM} else max(1.0, float(spread))
         return bool(before @ before - after @ after > MISTAKE_SIGMAS**2 * factor)
 
@@ -85,12 +91,18 @@ def find_contradictions(compared: Comparison, datums: Datums) -> list[Contradict
             taken = without(taken, one)
     values = np.split(fit(taken)[0], np.cumsum([one.moves.shape[2] for one in taken]))
     found = [_name_cause(one, some) for one, some in zip(taken, values, strict=False) if one.cause not in datums.free]
-    if not any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
-        found += _find_other_unit(compared, datums)
-    if any(one.cause in {Cause.UNIT, Cause.SAME_HEIGHT} for one in found):
+    return _keep_main_causes([*found, *_find_other_unit(compared, datums)])
+
+
+def _keep_main_causes(found: Sequence[Contradiction]) -> list[Contradiction]:
+    """The patterns are linear, so a large mistake leaves lesser ones."""
+    if of_heights := [one for one in found if one.cause in {Cause.UNIT, Cause.SAME_HEIGHT}]:
         # Such heights have no datum to speak of.
-        found = [one for one in found if one.cause is not Cause.DATUM]
-    return sorted(found, key=lambda one: -float(np.linalg.norm(one.moved_m)))
+        return of_heights[:1]
+    is_turned = any(one.cause is Cause.TURN for one in found)
+    sized = [(math.hypot(*one.moved_m), one) for one in found if not (is_turned and one.cause is Cause.SCALE)]
+    sized.sort(key=lambda some: -some[0])
+    return [one for size_m, one in sized if size_m >= _LESSER * sized[0][0] or one.cause is Cause.PLACE]
 
 
 def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:

@@ -22,11 +22,17 @@ class Verdict(StrEnum):
     UNUSABLE = "unusable"
 
 
+class ComparisonDoubt(StrEnum):
+    """The kinds of reasons that only two maps together can have."""
+
+    FLIGHTS = "flights disagree"
+
+
 @dataclass(frozen=True, slots=True)
 class VerdictReason:
     """One reason why a map is not good."""
 
-    doubt: Doubt
+    doubt: Doubt | ComparisonDoubt
     text: str  # what was found, and what to do
     verdict: Verdict = Verdict.CHECK
 

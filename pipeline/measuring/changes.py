@@ -10,7 +10,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 from pyproj import CRS
-from scipy.ndimage import binary_erosion, convolve, find_objects, label
+from scipy.ndimage import binary_erosion, convolve, find_objects, label, laplace, uniform_filter
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
@@ -21,6 +21,7 @@ from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import PointCells, fill_gaps
 from pipeline.rasters.surface import cell_size, check_good_points, covered_tiles, write_grid
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 from pipeline.refinement.control.surface_shift import SEARCH_M, fit_bend
 from schemas import CHANGES
 
@@ -36,6 +37,8 @@ _LEAST_AGREEMENT, _CHANCE_SIGMAS = 0.3, 6.0
 # Rows of trees or panels also fit a row further. A shift beyond SEARCH_M must fit clearly better.
 _FAR_WEIGHT = 0.7
 _FEWEST_SQUARES = 8
+# Where both surfaces are rough, as in trees, it is chance which heights the points have.
+_ROUGH_SIGMAS = 1.5
 _MOST_MOVES, _SMALL_MOVE_CELLS = 6, 0.25
 # A cell without points is filled if five of its eight neighbours have some.
 _FEWEST_NEIGHBOURS = 5
@@ -96,39 +99,53 @@ class SurfaceChanges:
 
     @cached_property
     def unconfirmed(self) -> Bools:
-        """(rows, columns) the changed areas whose significant cells lie mostly at a gap or at the rim of the maps.
+        """(rows, columns) the changed areas that may be none.
 
-        There, one flight may have a few points on a tree or roof, and the other on the ground beside it.
+        Among so many places, chance makes some. At a gap, at the rim, or in rough places, one flight may have its few
+        points on a tree or roof, and the other on the ground beside it.
         """
-        is_inner = binary_erosion(np.isfinite(self.change_m), np.ones((3, 3)))
-        significant = np.abs(self.change_m) > SIGNIFICANT * self.sigma_m
-        votes = np.bincount(self.labels.ravel(), (significant * np.where(is_inner, 1.0, -1.0)).ravel())
-        return np.asarray((self.labels > 0) & (votes[self.labels] <= 0.0))
+        rough_m = np.minimum(_roughness(self.expected_m), _roughness(self.expected_m + self.change_m))
+        size_m = np.abs(self.change_m)
+        is_clear = binary_erosion(np.isfinite(size_m), np.ones((3, 3))) & (size_m > _ROUGH_SIGMAS * rough_m)
+        votes = np.where(is_clear, 1, -1) * (size_m > SIGNIFICANT * self.sigma_m)
+        out = np.zeros(size_m.shape, np.bool_)
+        for cells in self._cells_of_areas:
+            volume_m3, sigma_m3 = self._measure(cells)
+            out[cells] = votes[cells].sum() <= 0 or abs(volume_m3) < MISTAKE_SIGMAS * sigma_m3
+        return out
 
     @cached_property
     def areas(self) -> list[ChangedArea]:
         """The changed areas, the largest volume first."""
         found = []
-        for number, box in enumerate(find_objects(self.labels), 1):
-            rows, columns = np.nonzero(self.labels[box] == number)
-            rows, columns = rows + box[0].start, columns + box[1].start
+        for rows, columns in self._cells_of_areas:
             volume, sigma = self.volume((rows, columns))
             x, y = self.west + (columns.mean() + 0.5) * self.cell_m, self.north - (rows.mean() + 0.5) * self.cell_m
-            area_m2 = len(rows) * self.cell_m2
-            confirmed = not self.unconfirmed[rows[0], columns[0]]
+            area_m2, confirmed = len(rows) * self.cell_m2, not self.unconfirmed[rows[0], columns[0]]
             found.append(ChangedArea(float(x), float(y), area_m2, volume / area_m2, volume, sigma, confirmed))
         return sorted(found, key=lambda area: -abs(area.volume_m3))
 
     def volume(self, cells: Bools | tuple[Ints, Ints]) -> tuple[float, float]:
         """Volume of the change in some cells, given by a mask or their rows and columns, and its sigma, m3."""
+        volume_m3, sigma_m3 = self._measure(cells)
+        doubtful_m3 = float(np.abs(self.change_m[cells][self.unconfirmed[cells]]).sum()) * self.cell_m2
+        return volume_m3, math.hypot(sigma_m3, doubtful_m3)
+
+    def _measure(self, cells: Bools | tuple[Ints, Ints]) -> tuple[float, float]:
         area_m2 = self.cell_m2
         # Neighbouring cells share points and errors: their sigmas add up along one axis of the changed area.
         sigma_m3 = float(np.sqrt(np.sum(self.sigma_m[cells] ** 2) * np.sqrt(self.sigma_m[cells].size))) * area_m2
         count = self.sigma_m[cells].size
         shown_m3 = count * area_m2 * float(np.interp(np.sqrt(count), *self._errors_of_squares))
-        # All of an unconfirmed change may be wrong.
-        doubtful_m3 = float(np.abs(self.change_m[cells][self.unconfirmed[cells]]).sum()) * area_m2
-        return float(self.change_m[cells].sum()) * area_m2, math.hypot(max(sigma_m3, shown_m3), doubtful_m3)
+        return float(self.change_m[cells].sum()) * area_m2, max(sigma_m3, shown_m3)
+
+    @cached_property
+    def _cells_of_areas(self) -> list[tuple[Ints, Ints]]:
+        found = []
+        for number, box in enumerate(find_objects(self.labels), 1):
+            rows, columns = np.nonzero(self.labels[box] == number)
+            found.append((rows + box[0].start, columns + box[1].start))
+        return found
 
     @cached_property
     def _errors_of_squares(self) -> tuple[list[int], list[float]]:
@@ -162,10 +179,10 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
     found, moved = _align(before, after, grid), np.zeros(2)
     offset = np.zeros(2) if found is None else found
-    # Slopes stand only for a small part of a cell; for more, the second map is read again.
+    # Slopes show only a part of a cell. Without small forms, the second map follows them step by step.
     for _ in range(_MOST_MOVES):
         offset = offset + moved
-        first_m, difference, sigma = _difference(before, after, grid, offset)
+        first_m, difference, sigma, shared_m2 = _difference(before, after, grid, offset)
         known = np.isfinite(difference)
         if known.sum() < _FEWEST_CELLS:
             middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
@@ -176,14 +193,18 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
                 expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
             )  # fmt: skip
         between, moved = _fit_between(first_m, difference, sigma, grid)
-        if np.abs(moved).max() < _SMALL_MOVE_CELLS * grid.cell:
+        if found is not None or np.abs(moved).max() < _SMALL_MOVE_CELLS * grid.cell:
             break
+    if np.abs(moved).max() > grid.cell:
+        # The slopes contradict the small forms, or lead nowhere: they are not those of the same ground.
+        between, moved = _fit_between(0.0 * first_m, difference, sigma, grid)[0], np.zeros(2)
     change = difference - between
     # The unchanged ground shows whether the sigmas are right.
     misfit = float(np.median(np.abs(change[known]) / sigma[known])) * SIGMA_PER_MAD
     east, north = (offset + moved).tolist()
     shift = east * x_m, north * y_m, float(np.median(between[known]))
-    change, sigma = _fill_lone_cells(change, sigma * max(misfit, 1.0))
+    loose_m = _find_loose_parts(first_m, difference, shared_m2, grid)
+    change, sigma = _fill_lone_cells(change, np.hypot(sigma * max(misfit, 1.0), loose_m))
     return SurfaceChanges(
         grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,),
         between, misfit, found is not None,
@@ -191,13 +212,17 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
 
 
 def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
-    """(3, rows, columns) the first surface, the second one at an offset (2,) minus the first, and its sigma, m."""
-    layers = np.full((3, *grid.shape), np.nan)
+    """(4, rows, columns) the first surface, and the second one at an offset (2,) minus it, m.
+
+    Then follow the local sigma of this difference, and the variance that it has from poses and lenses.
+    """
+    layers = np.full((4, *grid.shape), np.nan)
     for tile in covered_tiles(before, grid):
         first = PointCells.from_points(before, tile)
         second = PointCells.from_points(after, _moved(tile, offset))
         sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
-        layers[:, *grid.slices(tile)] = first.height_m, second.height_m - first.height_m, sigma
+        shared = first.sigma_common_m**2 + second.sigma_common_m**2
+        layers[:, *grid.slices(tile)] = first.height_m, second.height_m - first.height_m, sigma, shared
     return layers
 
 
@@ -238,11 +263,39 @@ def _moved(grid: Grid, offset: Floats) -> Grid:
 
 def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, grid: Grid) -> tuple[Floats, Floats]:
     """The part of a difference that is no change, and the shift (2,) of the second map in it."""
-    used, (x, y) = np.isfinite(difference), grid.centres()
-    used[used] = np.arange(used.sum()) % (1 + used.sum() // _MOST_FITTED) == 0
-    # A shift of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
+    used, (x, y) = _thin(np.isfinite(difference)), grid.centres()
+    # A shift, turn or scale of the map moves slopes sideways (Nuth and Kaeaeb, 2011).
     down, across = np.nan_to_num(np.array(np.gradient(first_m, grid.cell)))
-    return fit_bend(x, y[:, None], difference, used, (-across, down), sigma)
+    # A wall is no slope of the cells beside it.
+    is_slope = np.abs(laplace(fill_gaps(first_m)[0])) < grid.cell
+    east, north = -across * is_slope, down * is_slope
+    u, v = x - x[used.any(axis=0)].mean(), y[:, None] - y[used.any(axis=1)].mean()
+    terms = east, north, east * u + north * v, north * u - east * v
+    between, factors = fit_bend(x, y[:, None], difference, used, terms, sigma)
+    return between, factors[:2]
+
+
+def _find_loose_parts(first_m: Floats, difference: Floats, shared_m2: Floats, grid: Grid) -> Floats:
+    """The sigma of parts that may move against the rest of their map, such as a few photos at its rim; else 0.
+
+    A shift, tilt or scale of a whole map gives a variance that is smooth in place and height.
+    """
+    used, (x, y) = _thin(np.isfinite(difference)), grid.centres()
+    more_m2 = shared_m2 - fit_bend(x, y[:, None], shared_m2, used, (first_m - np.nanmean(first_m), difference))[0]
+    usual_m2 = float(np.median(np.abs(more_m2[used]))) * SIGMA_PER_MAD
+    return np.sqrt(np.maximum(more_m2 - MISTAKE_SIGMAS * usual_m2, 0.0))
+
+
+def _thin(used: Bools) -> Bools:
+    used[used] = np.arange(used.sum()) % (1 + used.sum() // _MOST_FITTED) == 0
+    return used
+
+
+def _roughness(height_m: Floats) -> Floats:
+    """How far each cell and its neighbours lie from a smooth surface, m."""
+    filled = fill_gaps(height_m)[0]
+    off_m = np.nan_to_num(height_m - uniform_filter(filled, 3))
+    return np.sqrt(np.maximum(uniform_filter(off_m**2, 3), 0.0))
 
 
 def _fill_lone_cells(change: Floats, sigma: Floats) -> tuple[Floats, Floats]:

@@ -9,18 +9,22 @@ import numpy as np
 
 from pipeline.engine.causes import describe_contradictions
 from pipeline.engine.facts import Cause, Contradiction, RunFacts
-from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_length, pluralize
-from pipeline.engine.verdict import Judgement, Verdict, VerdictReason
+from pipeline.engine.verdict import ComparisonDoubt, Judgement, Verdict, VerdictReason
+from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
 from pipeline.measuring.changes import SIGNIFICANT, SurfaceChanges
 from pipeline.rasters.gridding import find_outline
-from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
+from pipeline.refinement.control.agreement import SAME_DATUMS, Comparison, Datums, find_contradictions
 
 # Unchanged ground of real flights scatters by up to twice its sigmas.
-_MOST_MISFIT = 4.0
+_DOUBTFUL_MISFIT, _MOST_MISFIT = 2.5, 4.0
 # If more of the ground has changed, the rest may not show the shift between the maps.
 _MOST_CHANGED = 0.3
 _PLACES = 100
+_REMEDY = (
+    "Check that both runs show one site, with one CRS and height datum. To find what is wrong, tie both to the same "
+    "control points (refine.control_points)."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +34,7 @@ class StatedErrors:
     horizontal_m: float  # along each axis
     shared_m: float  # of all heights together
     within_m: float  # of heights within the map
-    datums: Datums = Datums()
+    datums: Datums = SAME_DATUMS
 
 
 def stated_errors(*runs: RunFacts) -> StatedErrors | None:
@@ -38,17 +42,20 @@ def stated_errors(*runs: RunFacts) -> StatedErrors | None:
     stated = [run.fuse.accuracy for run in runs if run.fuse.accuracy and run.fuse.accuracy.horizontal_m]
     if len(stated) < len(runs):
         return None
-    horizontal_m, shared_m, within_m = np.linalg.norm([(s.horizontal_m, s.shared_m, s.within_m) for s in stated], axis=0)
-    return StatedErrors(horizontal_m / math.sqrt(2.0), shared_m, within_m, Datums(frozenset(FREE)))
+    level_m, shared_m, within_m = np.linalg.norm([(s.horizontal_m, s.shared_m, s.within_m) for s in stated], axis=0)
+    # Each flight may take off at another height.
+    has_own_zero = any(run.ingest.height_datum in UNCONVERTIBLE and not run.refine.is_tied for run in runs)
+    datums = Datums(frozenset({Cause.DATUM})) if has_own_zero else Datums(origin_height_m=0.0)
+    return StatedErrors(level_m / math.sqrt(2.0), shared_m, within_m, datums)
 
 
 def judge_agreement(changes: SurfaceChanges, stated: StatedErrors | None, maps: Judgement | None) -> Judgement | None:
     """The verdict on both `maps`, with what speaks against their comparison."""
     texts, is_misfit = [], changes.misfit > _MOST_MISFIT
-    if is_misfit:
+    if changes.misfit > _DOUBTFUL_MISFIT:
         texts.append(
-            f"after the shift, most of the ground still differs by {changes.misfit:.0f} times its sigma (probably "
-            "another place or unit, or too little ground that stayed the same)"
+            f"after the shift, most of the ground still differs by {changes.misfit:.1f} times its sigma (probably "
+            "another place or unit, a bent map, or too little ground that stayed the same)"
         )
     if (share := np.count_nonzero(changes.labels) / np.isfinite(changes.change_m).sum()) > _MOST_CHANGED:
         texts.append(f"{100.0 * share:.0f} % of the ground changed, and the rest may be too little to show the shift")
@@ -56,8 +63,8 @@ def judge_agreement(changes: SurfaceChanges, stated: StatedErrors | None, maps: 
         texts.append(f"in the second map, {describe_contradictions(found)}. The runs state smaller errors")
     if not texts:
         return maps
-    text = f"{'; '.join(texts)}. {FINDINGS[Doubt.FLIGHTS].remedy}"
-    reason = VerdictReason(Doubt.FLIGHTS, text, Verdict.UNUSABLE if is_misfit else Verdict.CHECK)
+    text = f"{'; '.join(texts)}. {_REMEDY}"
+    reason = VerdictReason(ComparisonDoubt.FLIGHTS, text, Verdict.UNUSABLE if is_misfit else Verdict.CHECK)
     others = maps.reasons if maps else ()
     return Judgement((reason, *others) if is_misfit else (*others, reason))
 
@@ -90,8 +97,8 @@ def describe_limits(changes: SurfaceChanges, *, is_dense: bool) -> list[str]:
         notes.append(f"Gaps of {gaps_m2:.0f} m² lack points in one flight or both; changes there are not counted.")
     if count := sum(not area.confirmed for area in changes.areas):
         notes.append(
-            f"Unconfirmed: {pluralize(count, 'changed area')} at gaps or at the rim, where trees and walls look like "
-            "changes. The sigmas include the whole volume."
+            f"Unconfirmed: {pluralize(count, 'changed area')} that chance, gaps, trees or walls may explain. "
+            "The sigmas include their whole volume."
         )
     if not changes.has_same_forms:
         notes.append("No small forms are the same in both maps, so their horizontal shift is uncertain.")

@@ -9,7 +9,7 @@ from typing import Any
 
 import pyarrow.compute as pc
 
-from pipeline.engine.findings import FINDINGS
+from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_duration, format_length
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic
@@ -63,7 +63,7 @@ def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
     lines = tuple(_overview_lines(numbers, area_m2 or numbers["came_out"]["points"]["area_m2"]))
     if judgement is None:
         return Overview(None, "", (), lines)
-    doubts = dict.fromkeys(FINDINGS[reason.doubt].meaning for reason in judgement.reasons)
+    doubts = dict.fromkeys(FINDINGS[Doubt(reason.doubt)].meaning for reason in judgement.reasons)
     return Overview(judgement.verdict, _MEANINGS[judgement.verdict], tuple(doubts), lines)
 
 

@@ -71,7 +71,8 @@ _GROUND_MARGIN_M = 50.0
 @contextmanager
 def open_exporter(run: Path, jobs: int, scheduler: str | None) -> Iterator[Exporter]:
     """An exporter with its workers."""
-    with DaskExecutor(scheduler, run.absolute()) if scheduler else local_executor(jobs) as executor:
+    # Without a run folder, the first export says what is missing.
+    with DaskExecutor(scheduler, run.absolute()) if scheduler and run.is_dir() else local_executor(jobs) as executor:
         yield Exporter(run.absolute() if scheduler else run, executor)
 
 

@@ -1,6 +1,7 @@
 """Two maps of the same hills, one shifted, with a new pile and a new pit."""
 
 import json
+import re
 from pathlib import Path
 
 import geopandas
@@ -9,10 +10,14 @@ import pytest
 import rasterio
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.facts import RunFacts
 from pipeline.measuring.changes import SurfaceChanges, compare_surfaces
+from pipeline.measuring.flight_agreement import StatedErrors, describe_limits, judge_agreement, stated_errors
+from pipeline.points.geoparquet import PointDataset
 from pipeline.report import change_report
+from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.flights import epitransfer
-from tests.support.scenes.changed_hills import MIDDLE, PILE, PIT, flown
+from tests.support.scenes.changed_hills import MIDDLE, PILE, PIT, flown, hills
 
 
 @pytest.fixture(scope="module")
@@ -37,6 +42,109 @@ def test_volumes_of_changes(changes: SurfaceChanges) -> None:
         volume, sigma = changes.volume((changes.labels > 0) & (sign * changes.change_m > 0.0))
         assert sign * volume == pytest.approx(true, rel=0.12)
         assert 0.2 < sigma < 15.0
+
+
+_XY = np.random.default_rng(5).uniform(-50.0, 50.0, (2, 10_000, 2))
+_STATED = StatedErrors(2.0, 1.5, 0.1)
+
+
+def yard(folder: Path, flight: int, change=lambda xyz: xyz, whole_m=0.5) -> PointDataset:
+    """Sparse points of gentle ground with three houses."""
+    xy, count = _XY[flight], len(_XY[flight])
+    z = 0.3 * hills(xy + MIDDLE) + np.random.default_rng(flight).normal(0.0, 0.03, count)
+    for place, size in (((-20, 25), (7, 4)), ((22, 10), (4, 9)), ((-5, -22), (5, 5))):
+        z += 4.0 * np.all(np.abs(xy - place) < size, axis=1)
+    x, y, z = change(np.column_stack([xy, z])).T
+    sigmas = {"sigma_local_m": np.full(count, 0.03, np.float32), "sigma_z_m": np.full(count, whole_m, np.float32)}
+    columns = {"x": x + MIDDLE[0], "y": y + MIDDLE[1], "z": z, "quality": np.ones(count, np.uint8)}
+    write_points(folder / str(flight) / "points", synthetic_columns(count) | sigmas | columns)
+    return PointDataset(folder / str(flight) / "points")
+
+
+def raised(where, by_m: float):
+    return lambda xyz: xyz + np.outer(where(*xyz.T[:2]), (0.0, 0.0, by_m))
+
+
+@pytest.mark.parametrize(
+    ("shift_m", "cause"),
+    [((4.3, -3.1, 2.0), None), ((17.0, 6.0, 0.0), "another CRS"), ((0.0, 0.0, 33.0), "another height datum")],
+)
+def test_sparse_houses_stay_and_a_large_shift_is_named(tmp_path: Path, shift_m, cause: str | None) -> None:
+    slab = raised(lambda x, y: (np.abs(x) < 6.0) & (np.abs(y) < 6.0), 0.5)
+    found = compare_surfaces(yard(tmp_path, 0), yard(tmp_path, 1, lambda xyz: slab(xyz) + shift_m))
+    np.testing.assert_allclose(found.shift_m, shift_m, atol=0.3)
+    (area,) = (area for area in found.areas if area.confirmed)
+    assert abs(area.volume_m3 - 72.0) < 2.0 * area.sigma_m3 < 15.0
+    judgement = judge_agreement(found, _STATED, None)
+    assert judgement is None if cause is None else (judgement.verdict, cause in judgement.describe()) == ("check", True)
+
+
+@pytest.mark.parametrize(
+    ("change", "verdict", "words"),
+    [
+        (lambda xyz: xyz * (1.0, 1.0, 1.0 / 0.3048), "unusable", "feet and metres"),
+        (lambda xyz: xyz[:, [1, 0, 2]], "unusable", "another place"),
+        (raised(lambda x, _: (x + 50.0) % 30.0 < 9.0, 1.0), "check", "% of the ground changed"),
+    ],
+)
+def test_ground_that_does_not_fit_is_named(tmp_path: Path, change, verdict: str, words: str) -> None:
+    judgement = judge_agreement(compare_surfaces(yard(tmp_path, 0), yard(tmp_path, 1, change)), _STATED, None)
+    assert (judgement.verdict, words in judgement.describe()) == (verdict, True)
+
+
+@pytest.mark.parametrize("is_loose", [False, True])
+def test_a_loose_part_of_a_map_is_no_change(tmp_path: Path, *, is_loose: bool) -> None:
+    corner = np.all(_XY[1] > 30.0, axis=1)
+    second = yard(tmp_path, 1, raised(lambda *_: corner, 2.0), np.where(corner & is_loose, 3.0, 0.5))
+    found = compare_surfaces(yard(tmp_path, 0), second)
+    assert sum(area.volume_m3 for area in found.areas) == pytest.approx(0.0 if is_loose else 800.0, abs=80.0)
+
+
+def test_wide_slopes_show_a_shift_of_several_cells(tmp_path: Path) -> None:
+    def flight(number: int, shift_m: tuple[float, ...]) -> PointDataset:
+        noise = np.random.default_rng(number).normal(0.0, 0.03, len(_XY[0]))
+        return yard(tmp_path, number, lambda p: np.column_stack([p[:, :2], hills(p[:, :2] + MIDDLE) + noise]) + shift_m)
+
+    found = compare_surfaces(flight(0, (0.0, 0.0, 0.0)), flight(1, (5.0, -4.0, 0.0)))
+    np.testing.assert_allclose(found.shift_m, (5.0, -4.0, 0.0), atol=0.15)
+    assert not any(area.confirmed for area in found.areas)
+
+
+def test_a_change_at_a_gap_is_unconfirmed() -> None:
+    change_m = np.random.default_rng(0).normal(0.0, 0.02, (40, 40))
+    change_m[10:14, 10:14] += 1.0
+    change_m[30, 10:14] += 5.0
+    change_m[31:35, 8:16] = np.nan
+    found = SurfaceChanges(0.0, 0.0, 1.0, np.zeros((40, 40)), change_m, np.full((40, 40), 0.02), (0.0, 0.0, 0.0))
+    assert [(round(area.volume_m3), area.confirmed) for area in found.areas] == [(20, False), (16, True)]
+    assert found.volume(found.labels > 0) == pytest.approx((36.0, 20.0), abs=0.5)
+    assert re.search("Gaps of 32 m².*Unconfirmed: 1 ", " ".join(describe_limits(found, is_dense=False)))
+
+
+def test_the_stated_errors_of_both_runs_add() -> None:
+    def run(datum: str) -> RunFacts:
+        accuracy = {"within_m": 0.3, "shared_m": 2.0, "horizontal_m": 1.5, "worst_share": 0.0}
+        return RunFacts.from_records(
+            {"ingest": {"facts": {"height_datum": datum}}, "fuse": {"facts": {"accuracy": accuracy}}}
+        )
+
+    stated = stated_errors(run("egm96"), run("ellipsoidal"))
+    assert (stated.horizontal_m, stated.shared_m**2, stated.datums.free) == (
+        pytest.approx(1.5),
+        pytest.approx(8),
+        set(),
+    )
+    assert stated_errors(run("takeoff"), run("takeoff")).datums.free == {"height datum"}
+
+
+def test_the_command_says_that_the_flights_disagree(tmp_path: Path) -> None:
+    yard(tmp_path, 0)
+    yard(tmp_path, 1, lambda xyz: xyz[:, [1, 0, 2]])
+    done = epitransfer("compare", tmp_path / "0", tmp_path / "1", "--out", tmp_path / "out")
+    assert json.loads((tmp_path / "out" / "changes.json").read_text())["verdict"] == "unusable"
+    for text in (done.stderr, (tmp_path / "out" / "report.html").read_text("utf-8")):
+        assert "Flights disagree: after the shift" in text
+        assert "The points are sparse" in text
 
 
 def test_maps_of_other_places_are_refused(tmp_path: Path) -> None:

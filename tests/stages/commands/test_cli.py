@@ -456,3 +456,9 @@ def test_the_installed_command_is_this_one(small_run: Path) -> None:
     assert done.returncode == 0
     assert json.loads(done.stdout) == json.loads(epitransfer("status", small_run, "--json").stdout)
     assert app.main.__module__ == "stages.commands.app"
+
+
+def test_an_export_of_a_missing_run_needs_no_cluster(tmp_path: Path) -> None:
+    words = "export", tmp_path / "missing", "--to", tmp_path / "a.tif"
+    done = epitransfer(*words, "--scheduler", "nonsense")
+    assert (done.returncode, done.stderr) == (3, epitransfer(*words).stderr)

@@ -106,7 +106,7 @@ class SurfaceChanges:
         """
         rough_m = np.minimum(_roughness(self.expected_m), _roughness(self.expected_m + self.change_m))
         size_m = np.abs(self.change_m)
-        is_clear = binary_erosion(np.isfinite(size_m), np.ones((3, 3))) & (size_m > _ROUGH_SIGMAS * rough_m)
+        is_clear = binary_erosion(np.isfinite(size_m), np.ones((3, 3), bool)) & (size_m > _ROUGH_SIGMAS * rough_m)
         votes = np.where(is_clear, 1, -1) * (size_m > SIGNIFICANT * self.sigma_m)
         out = np.zeros(size_m.shape, np.bool_)
         for cells in self._cells_of_areas:
@@ -229,7 +229,7 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
 def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats | None:
     """The shift (2,) at which the small forms of both maps agree best; None if they agree nowhere."""
     first, offset = _small_forms(before, grid), None
-    least = max(_LEAST_AGREEMENT, _CHANCE_SIGMAS / np.sqrt(max(np.count_nonzero(first), 1)))
+    least = max(_LEAST_AGREEMENT, _CHANCE_SIGMAS / math.sqrt(1 + np.count_nonzero(first)))
     # The place of a peak between cells is drawn to the nearest one, so it is found twice.
     for cells in (min(grid.shape) // 2 + 1, 2):
         start = np.zeros(2) if offset is None else offset

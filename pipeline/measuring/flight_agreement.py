@@ -42,7 +42,8 @@ def stated_errors(*runs: RunFacts) -> StatedErrors | None:
     stated = [run.fuse.accuracy for run in runs if run.fuse.accuracy and run.fuse.accuracy.horizontal_m]
     if len(stated) < len(runs):
         return None
-    level_m, shared_m, within_m = np.linalg.norm([(s.horizontal_m, s.shared_m, s.within_m) for s in stated], axis=0)
+    errors_m = np.array([(one.horizontal_m, one.shared_m, one.within_m) for one in stated])
+    level_m, shared_m, within_m = np.linalg.norm(errors_m, axis=0).tolist()
     # Each flight may take off at another height.
     has_own_zero = any(run.ingest.height_datum in UNCONVERTIBLE and not run.refine.is_tied for run in runs)
     datums = Datums(frozenset({Cause.DATUM})) if has_own_zero else Datums(origin_height_m=0.0)
@@ -82,8 +83,7 @@ def _find_contradictions(changes: SurfaceChanges, stated: StatedErrors) -> list[
     # The shift is known to a part of a cell.
     level_m = math.hypot(stated.horizontal_m, 0.25 * cell_m)
     covariance = np.kron(np.ones((count, count)), np.diag(np.square([level_m, level_m, stated.shared_m])))
-    # An error within a map reaches far, so all places together count as one measurement of it.
-    own = count * stated.within_m**2 + changes.sigma_m[rows, columns] ** 2
+    own = stated.within_m**2 + (changes.sigma_m[rows, columns] / max(changes.misfit, 1.0)) ** 2
     covariance += np.diag(np.repeat(own, 3))
     return find_contradictions(Comparison(first_m, first_m + off_m, covariance), stated.datums)
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.boots import read_joined_files
 from pipeline.readers.files import IMAGE_SUFFIXES, MARK_SUFFIXES, is_url, read_source
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import trajectory
+from pipeline.readers.logs.boots import read_joined_files
 from pipeline.readers.text.positions_crs import PositionSettings
 
 _HEAD_BYTES = 16_384

@@ -84,7 +84,7 @@ def test_sparse_houses_stay_and_a_large_shift_is_named(tmp_path: Path, shift_m, 
     [
         (lambda xyz: xyz * (1.0, 1.0, 1.0 / 0.3048), "unusable", "feet and metres"),
         (lambda xyz: xyz[:, [1, 0, 2]], "unusable", "another place"),
-        (raised(lambda x, _: (x + 50.0) % 30.0 < 9.0, 1.0), "check", "% of the ground changed"),
+        (raised(lambda x, _: np.abs(np.abs(x) - 20.0) < 8.0, 1.0), "check", "% of the ground changed"),
     ],
 )
 def test_ground_that_does_not_fit_is_named(tmp_path: Path, change, verdict: str, words: str) -> None:

@@ -12,7 +12,6 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
-from pipeline.readers.boots import join_boots, split_rows
 from pipeline.readers.flight_log import (
     NS_PER_S,
     NS_PER_US,
@@ -29,6 +28,7 @@ from pipeline.readers.flight_log import (
     unix_us,
     warn_left_out,
 )
+from pipeline.readers.logs.boots import join_boots, split_rows
 from pipeline.readers.text.text_table import TextColumn, TextTable, find_table, is_impossible_height, load_text
 from pipeline.readers.text.typed_text import (
     ANGLES,

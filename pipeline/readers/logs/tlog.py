@@ -10,7 +10,6 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
-from pipeline.readers.boots import join_boots
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
     E7_PER_DEG,
@@ -44,6 +43,7 @@ from pipeline.readers.logs.autopilots import (
     find_firmware,
     parse_version,
 )
+from pipeline.readers.logs.boots import join_boots
 from pipeline.readers.logs.gimbals import correct_gimbals, gimbal_from_captures, yaw_frames
 from pipeline.readers.logs.mavlink import (
     HOUR_NS,

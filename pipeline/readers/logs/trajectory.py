@@ -21,7 +21,6 @@ from pipeline.geodesy.operations import is_wgs84
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, quaternion_from_rotation
-from pipeline.readers.boots import join_boots, split_rows
 from pipeline.readers.flight_log import (
     EARLIEST_UTC_NS,
     NS_PER_S,
@@ -37,6 +36,7 @@ from pipeline.readers.flight_log import (
     unix_us,
 )
 from pipeline.readers.logs import pose_layouts
+from pipeline.readers.logs.boots import join_boots, split_rows
 from pipeline.readers.logs.dji_csv import detect_program, parse_header
 from pipeline.readers.logs.pose_layouts import COLUMNS_HINT, HEIGHTS, AngleConvention, PoseFormat, PoseLayout
 from pipeline.readers.text import typed_text

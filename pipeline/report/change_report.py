@@ -39,7 +39,7 @@ def render_change_report(
         ),
         panels=(
             ("Flights", (("Before", found["before"]), ("After", found["after"]), ("CRS", crs.name))),
-            ("Removed shift of the second map (m)", (("East", east), ("North", north), ("Up", up))),
+            ("Shift of the second map, taken out (m)", (("East", east), ("North", north), ("Up", up))),
         ),
         issues=[*list_serious_issues(judgement), *issues],
         sections=(

@@ -81,8 +81,8 @@ def write_comparison(before: Path, after: Path, out: Path) -> tuple[dict[str, An
     east, north, up = changes.shift_m
     summary = (
         f"{changed_m2:.0f} of {compared_m2:.0f} m² changed; added {added:.1f} ± {added_sigma:.1f} m³, removed "
-        f"{removed:.1f} ± {removed_sigma:.1f} m³; the second map lay {east:.2f} m east, "
-        f"{north:.2f} m north and {up:.2f} m up from the first, which was removed"
+        f"{removed:.1f} ± {removed_sigma:.1f} m³; a shift of the second map by {east:.2f} m east, "
+        f"{north:.2f} m north and {up:.2f} m up was taken out"
     )
     judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), judge_comparison(before, after))
     notes = describe_limits(changes, is_dense=dense)

@@ -225,6 +225,14 @@ def _base_layer(
         return workflow.name, load_workflow(workflow, CONFIG_MODELS)
     if folder.workflow and not (lidar or given):
         return "run folder", stored_sections(folder)
+    if folder.workflow and not given.keys() & {"photos", "bags", "videos"}:
+        option = next(iter(given), "lidar")
+        raise UsageError(
+            "E-RUN-09",
+            f"--{option} needs the sources too",
+            expected="--photos DIR, --bags FILE or --videos FILE",
+            hint=f"to change only this in the run: --set {'ingest' if given else 'score'}.{option}=...",
+        )
     sections = _default_sections(given)
     if lidar:
         sections["score"] = {"lidar": lidar}

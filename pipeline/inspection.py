@@ -42,6 +42,7 @@ from pipeline.readers.files import (
     find_files,
     find_subtitles,
     is_log_folder,
+    is_mask,
     is_url,
     read_source,
 )
@@ -165,7 +166,7 @@ def describe(source: str, read: PhotoReader = read_photo) -> list[dict[str, Any]
         ((*LOG_SUFFIXES, *BAG_SUFFIXES, *_TEXT_SUFFIXES), describe_log),
     )
     files = find_files(source, (*IMAGE_SUFFIXES, *(suffix for suffixes, _ in kinds for suffix in suffixes)))
-    images = sorted(file for file in files if file.lower().endswith(IMAGE_SUFFIXES))
+    images = sorted(file for file in files if file.lower().endswith(IMAGE_SUFFIXES) and not is_mask(file))
     out = [describe_photos(source, [read(image) for image in images])] if images else []
     for suffixes, describe_one in kinds:
         out += [
@@ -300,7 +301,7 @@ def _check_recordings(
 
 def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader) -> tuple[str, list[str], list[str]]:
     """Does the steps of ingest that need no matches; returns as `_check_recordings`."""
-    files = sorted({file for source in sources for file in find_files(source, IMAGE_SUFFIXES)})
+    files = sorted({file for source in sources for file in find_files(source, IMAGE_SUFFIXES) if not is_mask(file)})
     streams = [select_streams(read_log(name)) for name in logs]
     records, _ = select_best_bands([read(file) for file in files])
     records = mark_copies(unify_cameras(complete_hemispheres(records)))

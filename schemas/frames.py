@@ -76,7 +76,7 @@ FRAMES = TableSchema(
         text("problem", "Why the image is not usable, or a possible problem; empty if there is none."),
         text(
             "fixed_pattern",
-            "File with what is fixed in the image and is not matched: a sensor's pattern, a leg, a text.",
+            "File with what is fixed in the image and is not matched: a sensor's pattern, a leg, a text, a mask.",
             nullable=True,
         ),
     ),

@@ -31,6 +31,7 @@ from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.log_checks import PositionSource, suggest_mount
+from pipeline.orientation.masks import apply_masks
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import (
     admit_without_attitude,
@@ -38,7 +39,7 @@ from pipeline.orientation.oriented_tables import (
     orient_tables,
 )
 from pipeline.orientation.video_timing import align_videos
-from pipeline.readers.files import as_list, find_logs, find_videos
+from pipeline.readers.files import as_list, find_logs, find_masks, find_videos
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.pose_accuracy import local_sigmas
@@ -48,8 +49,7 @@ from stages.runs.settings import IngestConfig, MountConfig
 
 def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:
     """Reads all input files and writes the tables; `frames` has the reason why an image is not usable."""
-    mount = _mount(config.mount)
-    calibration = read_calibration(config.camera) if config.camera else None
+    mount, calibration = _mount(config.mount), read_calibration(config.camera) if config.camera else None
     clock_offset_s = None if config.clock_offset_s == "auto" else float(config.clock_offset_s)
     root, photos = config.photo_root(), config.photo_files()
     logs, bags, videos = find_logs(config.logs), find_logs(config.bags), find_videos(config.videos)
@@ -110,9 +110,10 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
     frames = admit_without_position(found.frames, found.records, has_log=any(line.track for line in lines))
     frames, fixed = find_fixed_content(context, frames, files(frames), extracted, options)
-    source = PositionSource.of(found.records)
+    source, masks = PositionSource.of(found.records), find_masks(photos, config.masks)
+    frames, of_masks = apply_masks(context, frames, found.cameras, files(frames), masks, root, extracted)
     oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options, source)
-    for text in (*fixed, *oriented.warnings):
+    for text in (*fixed, *of_masks, *oriented.warnings):
         context.warn(text)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)

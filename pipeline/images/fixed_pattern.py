@@ -1,9 +1,15 @@
-"""What is fixed in the images of a camera, and its removal from a photo."""
+"""What is fixed in the images of a camera, and its removal from a photo.
+
+The user's masks are obstacles like a leg or a text. Whatever takes colours or matches from a photo asks `shows_scene`
+for some pixels, or `hidden_pixels` for all.
+"""
 
 from __future__ import annotations
 
 import io
-from dataclasses import dataclass
+import zlib
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
 
@@ -24,6 +30,8 @@ _STEPS = 16
 _CLEARANCE = 0.007
 # Longer side of the image in which an obstacle is painted over. It is too small to hold a feature.
 _FILL_PX = 96
+# Longer side of a stored mask. A pixel of it is a tenth of the clearance.
+_MASK_PX = 1440
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +39,7 @@ class FixedPattern:
     """What all photos of a camera have in common. Each array covers the whole image, at a size of its own."""
 
     offsets: Singles | None = None  # (height, width) grey levels that the sensor adds
-    obstacles: Bools | None = None  # (height, width) where a leg or a text hides the scene
+    obstacles: Bools | None = None  # (height, width) where a leg, a text or a mask hides the scene
 
     def save(self, folder: Path) -> str:
         """Writes a file that is named after its content, and returns that name."""
@@ -40,7 +48,7 @@ class FixedPattern:
         np.save(stream, np.zeros(0, np.bool_) if self.obstacles is None else self.obstacles)
         name = f"{digest_bytes(stream.getvalue())[:24]}.pattern"
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_bytes(stream.getvalue())
+        (folder / name).write_bytes(zlib.compress(stream.getvalue()))
         return name
 
 
@@ -48,9 +56,19 @@ class FixedPattern:
 def _load(file: str) -> FixedPattern:
     if not file:
         return FixedPattern()
-    with Path(file).open("rb") as stream:
-        steps, obstacles = np.load(stream), np.load(stream)
+    data = Path(file).read_bytes()
+    # Earlier versions did not compress it.
+    stream = io.BytesIO(data if data.startswith(np.lib.format.MAGIC_PREFIX) else zlib.decompress(data))
+    steps, obstacles = np.load(stream), np.load(stream)
     return FixedPattern(steps / np.float32(_STEPS) if steps.size else None, obstacles if obstacles.size else None)
+
+
+def add_obstacles(file: str, masks: Sequence[Bools], size: tuple[int, int]) -> FixedPattern:
+    """The pattern of a file, if any, with more obstacles. The photo has this width and height, and they any size."""
+    pattern, scale = _load(file), min(_MASK_PX / max(size), 1.0)
+    small = max(round(scale * size[0]), 1), max(round(scale * size[1]), 1)
+    parts = [_resize_mask(one, small) for one in (*masks, pattern.obstacles) if one is not None]
+    return replace(pattern, obstacles=np.any(parts, axis=0))
 
 
 def remove_pattern(image: ImageFile, pixels: Bytes) -> Bytes:
@@ -69,13 +87,21 @@ def hidden_pixels(image: ImageFile, size: tuple[int, int]) -> Bools | None:
 
 def shows_scene(image: ImageFile, pixels: Floats, size: tuple[int, int]) -> Bools:
     """Whether pixels (n, 2) of a photo with this width and height are clear of its obstacles."""
-    obstacles = _load(image.pattern).obstacles
-    if obstacles is None:
+    near = _find_near_obstacles(image.pattern)
+    if near is None:
         return np.ones(len(pixels), np.bool_)
-    side, last = 2 * round(_CLEARANCE * max(obstacles.shape)) + 1, np.array(obstacles.shape[::-1]) - 1
-    near = cv2.dilate(obstacles.astype(np.uint8), np.ones((side, side), np.uint8))
+    last = np.array(near.shape[::-1]) - 1
     columns, rows = np.clip((np.nan_to_num(pixels) + 0.5) * (last + 1) / size, 0, last).astype(np.int64).T
     return np.asarray(near[rows, columns] == 0)
+
+
+@lru_cache(maxsize=16)
+def _find_near_obstacles(file: str) -> AnyArray | None:
+    obstacles = _load(file).obstacles
+    if obstacles is None:
+        return None
+    side = 2 * round(_CLEARANCE * max(obstacles.shape)) + 1
+    return cv2.dilate(obstacles.astype(np.uint8), np.ones((side, side), np.uint8))
 
 
 def subtract_offsets(pixels: Bytes, offsets: Singles, noise_px: float = 0.0) -> Bytes:

@@ -147,6 +147,6 @@ def _describe(camera_id: str, patterns: Sequence[FixedPattern]) -> str:
         parts.append(
             f"something that stays in place, such as a leg or a text, in {100.0 * np.mean(obstacles):.1f} % of the "
             f"image (around {100.0 * width:.0f} % from the left and {100.0 * height:.0f} % from the top); "
-            "it gives no points, but the orthophoto may show it"
+            "it is left out like a mask"
         )
     return f"the photos of {camera_id} show {', and '.join(parts)}"

@@ -22,6 +22,7 @@ from pipeline.readers.files import (
     find_files,
     find_images,
     find_logs,
+    find_masks,
     find_reference_files,
     find_remote_tiles,
     find_sibling_files,
@@ -78,6 +79,10 @@ class IngestConfig(StageConfig):
     bags: _Paths = _path_field("ROS or MCAP bags with images and poses")
     camera: str | None = _path_field(
         "Calibration file for all photos (ROS camera_info or OpenCV YAML); replaces the tags of the photos"
+    )
+    masks: _Paths = _path_field(
+        "Masks, in which black is left out: a folder with images named like the photos, or one image for a whole "
+        "camera; NAME_mask.png beside a photo is always used"
     )
     mount: MountConfig = Field(
         MountConfig(), description="Camera mount on the vehicle: yaw_deg, pitch_deg, roll_deg, lever_arm_m"
@@ -170,16 +175,20 @@ class IngestConfig(StageConfig):
         return self
 
     def source_files(self) -> list[Path | str]:
-        """Photos, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
+        """Photos, masks, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
         photos, videos = self.photo_files(), find_videos(self.videos)
         named = [*photos, *find_sibling_files(photos, MARK_SUFFIXES), *videos]
+        # A mask among the photos gets another meaning if the setting names it.
+        named += [*(masks := find_masks(photos, self.masks)).files, *masks.single]
         named += list_log_files([*find_logs(self.logs), *find_logs(self.bags)])
         named += [text for text in (self.camera, self.geoid, *map(find_subtitles, videos)) if isinstance(text, str)]
         return [_path_or_url(name) for name in named]
 
     def photo_files(self) -> list[str]:
-        """The photos."""
-        return find_images(self.photos) if self.photos else []
+        """The photos, without the masks among them."""
+        masks = {*map(_path_or_url, find_masks((), self.masks).files)}
+        found = find_images(self.photos) if self.photos else []
+        return [photo for photo in found if _path_or_url(photo) not in masks] or found
 
     def photo_root(self) -> str:
         """The common folder of all photos and exposure marks, or without photos of all bags and videos.

@@ -16,6 +16,7 @@ from pipeline.geodesy.crs import FrameTransform, output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import AnyArray
 from pipeline.geometry.poses import CameraPose
+from pipeline.images.fixed_pattern import FixedPattern
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho import orthophoto
 from tests.support.files.point_files import synthetic_columns, write_points
@@ -102,6 +103,19 @@ def test_ground_that_no_photo_sees_stays_empty(tmp_path: Path) -> None:
     xy, found = read(replace(town, flight=town.flight.subset(["1_0"])).write())
     assert np.isnan(found[np.hypot(*(xy - (28.9, 8.9)).T) < 0.5]).all()
     assert np.isfinite(found[np.hypot(*(xy - (18.0, 12.0)).T) < 3.0]).all()
+
+
+@pytest.mark.parametrize("masked", [["1_0"], ["0_0", "0_1", "1_0", "1_1", "2_0", "2_1"]])
+def test_a_masked_car_is_replaced_by_other_photos(tmp_path: Path, masked: list[str]) -> None:
+    car, picture = np.zeros(photo().shape[:2], bool), photo().copy()
+    car[110:150, 130:175], picture[110:150, 130:175] = True, 255.0
+    town = town_of(tmp_path, lambda k: (picture if k == 2 or len(masked) > 1 else photo()).astype(np.uint8))
+    pattern = str(tmp_path / FixedPattern(None, car).save(tmp_path))
+    images = town.flight.images | {name: replace(town.flight.images[name], pattern=pattern) for name in masked}
+    xy, found = read(replace(town, flight=replace(town.flight, images=images)).write())
+    error = np.abs(found - colours_from_above(xy))[tower_distance(xy) > 1.0]
+    assert np.mean(np.isnan(error)) < 0.01
+    assert np.nanmax(error) < 60.0
 
 
 def test_exposures_are_balanced(tmp_path: Path) -> None:

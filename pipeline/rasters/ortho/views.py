@@ -18,6 +18,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.geometry.cameras import Camera
+from pipeline.images.fixed_pattern import shows_scene
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid
@@ -64,9 +65,10 @@ class PlacedPhoto:
         return replace(self, camera=replace(self.camera, turn_rad=(0.0, 0.0, 0.0), residual_distortion=()))
 
     def inset(self, pixels: Floats) -> Floats:
-        """How far pixels (..., 2) are from the border, as a share of the size; 0 outside."""
+        """How far pixels (..., 2) are from the border, as a share of the size; 0 outside, and in a mask."""
         u, v = (pixels[..., 0] + 0.5) / self.camera.width, (pixels[..., 1] + 0.5) / self.camera.height
-        return np.fmax(0.5 - np.maximum(np.abs(u - 0.5), np.abs(v - 0.5)), 0.0)
+        clear = shows_scene(self.image, pixels.reshape(-1, 2), (self.camera.width, self.camera.height))
+        return np.fmax(0.5 - np.maximum(np.abs(u - 0.5), np.abs(v - 0.5)), 0.0) * clear.reshape(u.shape)
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,10 +34,11 @@ from pipeline.images.reading import read_colour
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.ortho.drape import Drape, enclose
-from pipeline.rasters.ortho.views import SITE_COLUMNS, sample_points, survey_site
+from pipeline.rasters.ortho.views import outline_site
 from pipeline.report.run_data import RunData
 from stages.runs.registry import STAGES
 from stages.runs.results import open_points
+from stages.runs.surfaces import open_surface
 from tests.support.scenes import town_photos
 
 # Half edges of the patch around a mark, and of the area in which it is searched.
@@ -133,9 +134,11 @@ def speed(path: Path, out: Path, oty: str, photos: int | None) -> dict[str, obje
     flight = flight.subset(np.array(list(flight.refined_poses))[nearest].tolist())
     transform, points = run.map_frame.transform, open_points(path, dense=None)
     ours = write(out, flight, points, transform)
-    site = survey_site(flight, transform, sample_points(points, SITE_COLUMNS, 1_000_000), points.rows)
+    surface = open_surface(RunFolder(path), points, work := Work())
+    site = outline_site(flight, transform, points, surface.relief)
     grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, site.spacing)
-    drape = Drape.from_points(points.within(grid.box, ()), site.units_m, grid, site.relief)
+    surface.prepare(work)
+    drape = Drape.from_surface(surface.read(grid), site.units_m[0], grid, site.relief)
     write_cog(out / "surface.tif", points.crs, grid, [Band("height")], [RasterTile(grid, drape.height[None])])
     lenses, rows = {}, ["filename,x,y,z,omega,phi,kappa,camera"]
     for photo in (view.photo for view in site.views):

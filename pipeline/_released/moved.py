@@ -189,6 +189,8 @@ MOVED = {
     "pipeline.points.volume:measure_volumes": "pipeline._released.functions",
     "pipeline.points.volume:read_areas": "pipeline._released.functions",
     "pipeline.rasters.contours:write_contours": "pipeline._released.export_formats",
+    "pipeline.rasters.ortho.drape:Drape.from_points": "pipeline._released.own_surfaces:drape_from_points",
+    "pipeline.rasters.ortho.views:survey_site": "pipeline._released.own_surfaces",
     "pipeline.rasters.ortho_exposure": "pipeline.rasters.ortho.exposure",
     "pipeline.rasters.ortho_mosaic": "pipeline.rasters.ortho.mosaic",
     "pipeline.rasters.ortho_surface": "pipeline.rasters.ortho.drape",

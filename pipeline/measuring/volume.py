@@ -15,6 +15,7 @@ from scipy.spatial import Delaunay, KDTree, QhullError
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import GroundBase, VolumeBase
 from pipeline.engine.progress import count_item
+from pipeline.engine.work import Work
 from pipeline.geodesy.units import GroundScale, metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import RelativePose
@@ -23,8 +24,10 @@ from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, jackknife_va
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.points.tiling import hilbert_index
+from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import average_cells, good_points
+from pipeline.rasters.gridding import average_cells
+from pipeline.rasters.surface import Surface
 from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.text.outlines import SkippedOutline
 
@@ -35,6 +38,8 @@ _FEWEST_RING, _FEWEST_INSIDE = 12, 6
 _CELLS_PER_POINT, _CELLS, _MOST_BOX_CELLS = 10, (1_000, 20_000), 2_000_000
 # The largest share of the cells without points around.
 _MOST_MISSING = 0.05
+# A larger share in wide gaps gets a warning.
+_MOST_FILLED = 0.25
 _TILES_IN_MEMORY = 16
 # Dense points are averaged in cells: the fewest and the most in an area and its ring.
 _DENSE_CELLS = (2_000, 20_000)
@@ -126,32 +131,39 @@ class _PointIndex:
 
 @dataclass(frozen=True, slots=True)
 class _DenseCells:
-    """The dense points in and around an area, as one mean point per cell."""
+    """The surface in an area, and its measured cells around it, as one mean point per larger cell."""
 
     xyz: Floats  # (n, 3) along a Hilbert curve
     n_inside: int  # of the points
-    sigma_m: float  # mean local error of these
+    sigma_m: float  # usual local error of these
     correlation_m: float
+    grid: Grid
+    gap_m: Floats  # (rows, columns) sigma of what may be in gaps
+    gap_share: float  # of the area
 
     @classmethod
-    def around(cls, points: PointDataset, area: Area, width: float) -> _DenseCells:
-        box = np.add(area.polygon.bounds, (-width, -width, width, width))
-        coarsest, finest = np.sqrt(np.prod(box[2:] - box[:2]) / _DENSE_CELLS)
-        grid = Grid.covering(
-            box, np.clip(0.5 * points.correlation_m / metres_per_unit(points.crs)[0], finest, coarsest)
-        )
-        inside = np.zeros(2)  # the number of points, and the sum of their sigmas
+    def around(cls, surface: Surface, area: Area, width: float) -> _DenseCells:
+        box, points = np.add(area.polygon.bounds, (-width, -width, width, width)), surface.points
+        units, (coarsest, finest) = metres_per_unit(points.crs), np.sqrt(np.prod(box[2:] - box[:2]) / _DENSE_CELLS)
+        grid = Grid.covering(box, np.clip(0.5 * points.correlation_m / units[0], finest, coarsest))
+        fine, totals = Grid.covering(box, surface.grid.cell), np.zeros(3)  # inside: cells, those in gaps, points
 
         def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
-            for cell, xyz, own, _ in good_points(points, grid):
-                sigmas_m = own[area.contains(xyz[:, :2])]
-                inside[:] += len(sigmas_m), sigmas_m.sum()
-                yield cell, own, xyz.T
+            for window in map(fine.overlap, surface.list_tiles(fine)):
+                cells, inside = surface.read(window), cells_inside(window, area.polygon)
+                totals[:] += inside.sum(), np.count_nonzero(cells.sigma_gap_m[inside]), cells.count[inside].sum()
+                x, y = np.meshgrid(*window.centres())
+                layers = x, y, cells.height_m / units[2], cells.sigma_local_m, cells.sigma_gap_m
+                values = np.array([one[cells.is_measured | (cells.is_known & inside)] for one in layers])
+                cell, on_grid = grid.cell_numbers(values[:2].T)
+                yield cell, np.ones(len(cell)), values[:, on_grid]
 
-        count, _, means = average_cells(grid, parts(), 3)
+        count, _, means = average_cells(grid, parts(), 5)
         cells = np.argwhere(count)
-        xyz = means[:, *cells[np.argsort(hilbert_index(cells))].T].T
-        return cls(xyz, int(inside[0]), inside[1] / max(inside[0], 1.0), points.correlation_m)
+        found = means[:, *cells[np.argsort(hilbert_index(cells))].T].T
+        sigmas_m = found[area.contains(found[:, :2]) & (found[:, 4] == 0.0), 3]
+        sigma_m, share = float(np.median(sigmas_m)) if len(sigmas_m) else 0.0, totals[1] / max(totals[0], 1.0)
+        return cls(found[:, :3], int(totals[2]), sigma_m, points.correlation_m, grid, np.nan_to_num(means[4]), share)
 
     def shared_error(self, area_m2: float, off_m: Floats, sector: Ints) -> float:
         """One sigma of the mean height in the area, m, from errors that leaving out single points cannot show.
@@ -185,6 +197,15 @@ class _Site:
         is_wall = self.xyz[:, 2] - inner[nearest, 2] > _STEEPEST_PILE * away_m + _LOWEST_WALL_M
         return np.where(is_wall, inner[nearest, 2], self.xyz[:, 2])
 
+    @property
+    def unseen_m(self) -> Floats:
+        """(m,) sigmas of the cells at walls and in gaps."""
+        sigma_m = _unseen_error(self.xyz, self.cells)
+        if self.dense:
+            cell, on_grid = self.dense.grid.cell_numbers(self.cells / self.metres[:2] + self.corner)
+            sigma_m[on_grid] = np.maximum(sigma_m[on_grid], self.dense.gap_m.ravel()[cell])
+        return sigma_m
+
     def surface(self, used: Bools) -> Floats:
         """(m,) heights of the cells from some of the points; NaN where none are around."""
         try:
@@ -200,17 +221,25 @@ class _Site:
 
 
 def measure_each(
-    points: PointDataset, areas: Sequence[Area], scale: ScaleErrors, base: VolumeBase = GroundBase.PLANE
+    points: PointDataset,
+    areas: Sequence[Area],
+    scale: ScaleErrors,
+    base: VolumeBase = GroundBase.PLANE,
+    surface: Surface | None = None,
 ) -> tuple[list[Volume], list[SkippedOutline]]:
-    """The volume of each area, and the areas without one. A raster as `base` must have the CRS of the points."""
-    index, ground = _PointIndex(points), GroundScale(points.crs)
+    """The volume of each area, and the areas without one. A raster as `base` must have the CRS of the points.
+
+    Dense points count through their `surface`. Sparse ones are too far apart for cells, and are joined by triangles.
+    """
+    index, ground, work = _PointIndex(points), GroundScale(points.crs), Work()
+    surface = (surface or Surface.open(points, work)) if points.is_dense else None
     others = shapely.STRtree([area.polygon for area in areas])
     narrowest = _NARROWEST_M / ground.at(points.middle)[0]
     found: dict[int, Volume | SkippedOutline] = {}
     for number in sorted(range(len(areas)), key=lambda number: points.files_within(areas[number].polygon.bounds)):
         area, (low, high) = areas[number], np.reshape(areas[number].polygon.bounds, (2, 2))
         width = max(_RING_SHARE * float(np.sqrt(np.prod(high - low))), narrowest)
-        dense = _DenseCells.around(points, area, width) if points.is_dense else None
+        dense = _DenseCells.around(surface, area, width) if surface else None
         xyz = dense.xyz if dense else index.within(low - width, high + width)
         inside = area.contains(xyz[:, :2])
         ring = _ground_around(area, xyz[:, :2], inside, width, others)
@@ -280,10 +309,13 @@ def _measure(points: PointDataset, site: _Site, base: VolumeBase, scale: ScaleEr
     found, variance = _integrate(site, heights, below, shared_m)
     sigma = np.sqrt(variance + found**2 * ((3.0 * scale.map) ** 2 + scale.heights**2))
     (net, cut, fill), (sigma_net, sigma_cut, sigma_fill) = found.tolist(), sigma.tolist()
+    doubts = [_doubt_base(base, ground, site.cells, below.heights, above)]
+    if site.dense and (share := site.dense.gap_share) > _MOST_FILLED:
+        doubts.append(f"{share:.0%} of it is filled, not measured; the sigma allows for what may stand there")
     return Volume(
         site.area.name, net, sigma_net, area_m2, site.dense.n_inside if site.dense else int(site.inside.sum()),
         cut, sigma_cut, fill, sigma_fill, base.name if isinstance(base, Path) else str(base),
-        _doubt_base(base, ground, site.cells, below.heights, above),
+        ". ".join(filter(None, doubts)),
     )  # fmt: skip
 
 
@@ -325,7 +357,7 @@ def _integrate(site: _Site, heights: Floats, below: BaseSurface, shared_m: float
     variance = jackknife_variance(others) + lost**2
     if below.variants:
         variance += jackknife_variance([site.volumes(heights - other) for other in below.variants])
-    for shift_m in (_unseen_error(site.xyz, site.cells), np.hypot(below.sigma_m, shared_m)):
+    for shift_m in (site.unseen_m, np.hypot(below.sigma_m, shared_m)):
         variance += np.max([(site.volumes(above + sign * shift_m) - found) ** 2 for sign in (-1.0, 1.0)], axis=0)
     # Where the surface is the base, its noise adds 0.4 sigma to both cut and fill. This kernel has that mean there.
     noise_m = max(float(np.sqrt(np.nanmedian(jackknife_variance(surfaces)))), 1e-9)

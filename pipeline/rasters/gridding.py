@@ -163,6 +163,12 @@ def _membrane(layer: AnyArray) -> AnyArray:
     return np.where(known, values, filled)
 
 
+def find_wide_gaps(known: Bools, spacing_cells: float = 1.0) -> Bools:
+    """The cells without a value, but for those that only lie between neighbouring points."""
+    radius = min(round(_CHANCE_CELLS * max(spacing_cells, 1.0)), REACH_CELLS)
+    return np.asarray(cv2.morphologyEx(known.view(np.uint8), cv2.MORPH_CLOSE, disc(radius)) == 0)
+
+
 def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) -> tuple[Singles, Singles]:
     """Fills the NaN cells and keeps walls upright; also gives the sigma that filling adds. `cell` has their unit.
 
@@ -171,7 +177,7 @@ def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) 
     """
     height, known = height.astype(np.float32), np.isfinite(height)
     distance, sigma = gap_distance(~known), np.zeros(height.shape, np.float32)
-    near = cv2.morphologyEx(known.view(np.uint8), cv2.MORPH_CLOSE, disc(_CHANCE_CELLS)) > 0
+    near = ~find_wide_gaps(known)
     far = distance > (np.inf if coarse is None else REACH_CELLS)
     for region, is_hidden in ((near, False), (~far, True), (~far, False)):
         if not (gap := region & np.isnan(height)).any():
@@ -247,7 +253,7 @@ def _interpolate_sides(sides: Singles, cells: Singles, cell: float, *, is_hidden
         return np.where(is_undecided, np.nan, level[0] + mean), np.nan_to_num(scatter)
 
 
-def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
+def resample(values: AnyArray, source: Grid, target: Grid, *, nearest: bool = False) -> Singles:
     """Interpolates values (rows, columns[, bands]) on another grid; those at the border continue beyond it."""
     scale = target.cell / source.cell
     left, top = np.array([target.west - source.west, source.north - target.north]) / source.cell + 0.5 * scale - 0.5
@@ -255,7 +261,7 @@ def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
         np.asarray(values, np.float32),
         np.array([[scale, 0.0, left], [0.0, scale, top]]),
         (target.columns, target.rows),
-        flags=cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP,
+        flags=(cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR) | cv2.WARP_INVERSE_MAP,
         borderMode=cv2.BORDER_REPLICATE,
     )
     return np.asarray(found, np.float32)

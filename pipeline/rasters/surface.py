@@ -1,39 +1,43 @@
-"""The surface model: a grid of heights with their errors, window by window."""
+"""The one surface of a site: heights with their errors, computed tile by tile and kept.
+
+    surface = Surface.open(points, work, source)   # in an export: `Exporter._surface_model(job)`
+    surface.prepare(work, area)                    # optional: computes the missing tiles in parallel
+    cells = surface.read(window)                   # any Grid, also in a worker; a Surface can be pickled
+
+The raster, the orthophoto, the mesh, volumes and the report read it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 import cv2
 import numpy as np
+import shapely
 from pyproj import CRS
 
+from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.manifests import Records
 from pipeline.engine.progress import say
 from pipeline.engine.verdict import Judgement
+from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
-from pipeline.geometry.arrays import Floats, Singles
+from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
-from pipeline.rasters.clipping import clip_tiles, crop_grid
+from pipeline.rasters.array_store import ArrayStore
+from pipeline.rasters.clipping import clip_tiles, crop_grid, touches
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid, check_size
-from pipeline.rasters.gridding import (
-    REACH_CELLS,
-    STEP_CELLS,
-    Layer,
-    PointCells,
-    fill_gaps,
-    fill_surface,
-    find_outline,
-    resample,
-)
+from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
+from pipeline.rasters.ortho.sight import Relief
+from pipeline.rasters.surface_overview import SurfaceOverview, build_overview
+from pipeline.rasters.unseen import DepthMap
 from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls
-from pipeline.rasters.water import find_water_floor
 
 # Points in a usual cell; edges of cells are one of these times a power of ten.
 _POINTS_PER_CELL, _EDGES = 4.0, (1.0, 2.0, 5.0)
@@ -41,16 +45,10 @@ TILE_CELLS = 1024
 MOST_HEIGHTS = 1_000_000_000
 """The most cells of a surface or terrain model."""
 SIGMA_BAND = Band("sigma_height", "m, one sigma, including common errors of the map")
-# Wide gaps and the outline come from one coarse grid: its cells in distances between points, and their largest number.
-_COARSE_CELLS, _MOST_COARSE_CELLS = 2.0, 2_000_000
-# Bays of the map with up to this radius belong to it, in coarse cells.
-_BAY_CELLS = 8
 # Below a quarter, the outline keeps the corners of the coarse cells, and so every point.
 _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
-# Below any point; infinity cannot be interpolated.
-_NO_FLOOR_M = -1e9
 
 
 def check_good_points(points: PointDataset) -> None:
@@ -82,69 +80,139 @@ def covered_tiles(points: PointDataset, grid: Grid, size: int = TILE_CELLS) -> l
     return [tile for tile in grid.tiles(size) if points.files_within(tile.padded(1).box)]
 
 
-def write_surface(
-    points: PointDataset,
-    path: Path,
-    cell: float | None = None,
-    work: Work | None = None,
-    verdict: Judgement | None = None,
-) -> Grid:
-    """Writes the surface model: height, its sigma, and the number of points, which is 0 in filled cells."""
-    check_good_points(points)
-    work, usual = work or Work(), cell_size(points, 1.0)
-    grid = crop_grid(Grid.covering(points.box, cell or usual), points.area)
-    check_size(grid, points.crs, MOST_HEIGHTS)
-    if grid.cell < usual / 2.0:
-        say(
-            "warning: most cells are filled, because they are smaller than the distance between the points; "
-            f"--cell {usual * metres_per_unit(points.crs)[0]:.2g} suits these points"
-        )
-    bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
-    coarse = _CoarseSurface.from_points(points, max(grid.cell, _COARSE_CELLS * usual), work)
-    windows = [tile for tile in grid.tiles(TILE_CELLS) if coarse.touches(tile)]
-    tiles = work.map_each(partial(_surface_tile, points, coarse, usual), windows, "tiles of the surface")
-    write_cog(path, points.crs, grid, bands, clip_tiles(tiles, points.area), verdict=verdict)
-    return grid
+@dataclass(frozen=True, slots=True)
+class SurfaceSource:
+    """What a run adds to its points."""
+
+    cache: Path  # of the run
+    digest: str  # of the stored points, and of the depth maps
+    maps: Sequence[DepthMap] = ()  # in the CRS of the points
+
+    @classmethod
+    def of_run(
+        cls, cache: Path, records: Records, points: PointDataset, maps: Sequence[DepthMap]
+    ) -> SurfaceSource | None:
+        """None if no record says which points these are."""
+        stage, name = ("dense", "dense") if points.is_dense else ("fuse", "points")
+        digest = records.get(stage, {}).get("outputs", {}).get(name, {}).get("sha256")
+        return cls(cache, digest, maps) if digest else None
 
 
 @dataclass(frozen=True, slots=True)
-class _CoarseSurface:
-    """The whole map, without gaps; all arrays are (rows, columns)."""
+class SurfaceCells:
+    """A window of the surface. The arrays are (rows, columns), and have a value everywhere."""
 
+    height_m: Singles  # z of the CRS, times its unit
+    sigma_m: Singles  # of the height, with what the whole map shares
+    sigma_local_m: Singles  # without that
+    sigma_gap_m: Singles  # the part of it that a wide gap adds; 0 between neighbouring points
+    count: Singles  # of the points
+    within: Singles  # 1 inside the outline of the points; beyond it, heights are only continued
+
+    @property
+    def is_measured(self) -> Bools:
+        """The cells with points."""
+        return self.count > 0.0
+
+    @property
+    def is_known(self) -> Bools:
+        """The cells that are measured or filled. All others are missing."""
+        return self.within > 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class Surface:
+    """The surface through all points of a map."""
+
+    points: PointDataset
+    spacing: float  # usual distance between the points, in the unit of the CRS; the default cell
     grid: Grid
-    height_m: Singles
-    sigma_local_m: Singles
-    sigma_common_m: Singles
-    floor_m: Singles  # points below it are reflections
-    inside: Singles  # 1 within the outline, else 0
+    overview: SurfaceOverview
+    store: ArrayStore
 
     @classmethod
-    def from_points(cls, points: PointDataset, cell: float, work: Work) -> _CoarseSurface:
-        area = np.prod(np.subtract(points.box[2:], points.box[:2]))
-        grid = Grid.covering(points.box, max(cell, float(np.sqrt(area / _MOST_COARSE_CELLS))))
-        layers = np.full((3, *grid.shape), np.nan, np.float32)
-        tiles = covered_tiles(points, grid, TILE_CELLS // 4)
-        found = work.map_each(partial(_lowest_layers, points), tiles, "outline of the surface")
-        for tile, values in zip(tiles, found, strict=True):
-            layers[:, *grid.slices(tile)] = values
-        cell_m = grid.cell * metres_per_unit(points.crs)[0]
-        floor_m = np.maximum(find_water_floor(layers[0], cell_m, is_dense=points.is_dense), _NO_FLOOR_M)
-        height_m, added_m = fill_surface(np.where(layers[0] > floor_m, layers[0], np.nan), cell_m)
-        local_m, common_m = (fill_gaps(layer)[0].astype(np.float32) for layer in layers[1:])
-        inside = find_outline(np.isfinite(layers[0]), _BAY_CELLS).astype(np.float32)
-        return cls(grid, height_m, np.hypot(local_m, added_m), common_m, floor_m, inside)
+    def open(cls, points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
+        """The surface in its default cells. Without a source, nothing is kept; tiles then last as long as `work`."""
+        maps = source.maps if source else ()
+        what = [source.digest if source else [*map(str, points.files)], len(maps), points.is_dense, points.rows]
+        key = digest_json([what, points.bounds, points.crs.to_wkt(), TILE_CELLS, source_digest()])[:16]
+        store = ArrayStore(tuple(one / "surfaces" / key for one in (source and source.cache, work.scratch) if one))
+        store.make_room()
+        if (stored := store.load("spacing")) is None:
+            stored = store.save("spacing", np.array([cell_size(points, 1.0)], np.float32))
+        spacing = float(f"{stored[0]:.1g}")
+        coarse = SurfaceOverview.plan_grid(points, spacing)
+        if (layers := store.load("overview")) is None:
+            layers = store.save("overview", build_overview(points, coarse, maps, work))
+        return cls(points, spacing, Grid.covering(points.box, spacing), SurfaceOverview(coarse, *layers), store)
 
-    def touches(self, window: Grid) -> bool:
-        part = self.grid.overlap(Grid.covering(window.box, self.grid.cell).padded(1))
-        return bool(self.inside[self.grid.slices(part)].any())
+    def with_cell(self, cell: float | None) -> Surface:
+        """The same surface in other cells, in the unit of the CRS."""
+        return replace(self, grid=Grid.covering(self.points.box, cell or self.spacing))
+
+    @property
+    def relief(self) -> Relief:
+        """The heights of the overview, without spikes."""
+        height = self.overview.height_m / np.float32(metres_per_unit(self.points.crs)[0])
+        return Relief(self.overview.grid, np.asarray(cv2.medianBlur(height, 3), np.float32))
+
+    def prepare(self, work: Work, area: shapely.Geometry | None = None) -> None:
+        """Computes the tiles that are not kept yet, or those of them in an area."""
+        tiles = self.list_tiles(crop_grid(self.grid, area))
+        missing = [tile for tile in tiles if touches(tile, area) and not self.store.has(self._name(tile))]
+        if missing:
+            list(work.map_each(self._keep, missing, "tiles of the surface"))
+
+    def list_tiles(self, window: Grid) -> list[Grid]:
+        """The tiles that have known cells and overlap a window of the grid."""
+        rows, columns = self.grid.slices(self.grid.overlap(window))
+        tiles = (
+            self.grid.overlap(self.grid.window(row, column, TILE_CELLS, TILE_CELLS))
+            for row in range(rows.start - rows.start % TILE_CELLS, rows.stop, TILE_CELLS)
+            for column in range(columns.start - columns.start % TILE_CELLS, columns.stop, TILE_CELLS)
+        )
+        return [tile for tile in tiles if min(window.overlap(tile).shape) and self.overview.touches(tile)]
+
+    def read(self, window: Grid) -> SurfaceCells:
+        """The cells of any grid. If they are not those of the surface, the heights are interpolated."""
+        rows, columns = self.grid.slices(window)
+        own = self.grid.window(rows.start, columns.start, *window.shape)
+        if np.abs(np.subtract(own.box, window.box)).max() < 1e-3 * own.cell:
+            return SurfaceCells(*self._read(own))
+        around = Grid.covering(window.box, own.cell).padded(1)
+        height_m, *others = self._read(around)
+        smooth_m, sharp_m = (resample(height_m, around, window, nearest=nearest) for nearest in (False, True))
+        # Walls stay upright.
+        is_slope = np.abs(smooth_m - sharp_m) < own.cell * metres_per_unit(self.points.crs)[0]
+        layers = (resample(layer, around, window, nearest=True) for layer in others)
+        return SurfaceCells(np.where(is_slope, smooth_m, sharp_m), *layers)
+
+    def _read(self, window: Grid) -> Singles:
+        wide, tiles = self.overview, self.list_tiles(window)
+        layers = np.zeros((len(fields(SurfaceCells)), *window.shape), np.float32)
+        if sum(np.prod(window.overlap(tile).shape) for tile in tiles) < np.prod(window.shape):
+            whole_m = np.hypot(wide.sigma_local_m, wide.sigma_common_m)
+            for layer, values in zip(layers, (wide.height_m, whole_m, *[wide.sigma_local_m] * 2), strict=False):
+                layer[:] = resample(values, wide.grid, window)
+        for tile in tiles:
+            part = window.overlap(tile)
+            layers[:, *window.slices(part)] = self._load(tile)[:, *tile.slices(part)]
+        return layers
+
+    def _name(self, tile: Grid) -> str:
+        return "{!r}_{}_{}".format(float(tile.cell), *(part.start for part in self.grid.slices(tile)))
+
+    def _load(self, tile: Grid) -> Singles:
+        kept = self.store.load(self._name(tile))
+        return self.store.save(self._name(tile), _compute_tile(self, tile)) if kept is None else kept
+
+    def _keep(self, tile: Grid) -> None:
+        self._load(tile)
 
 
-def _lowest_layers(points: PointDataset, grid: Grid) -> Floats:
-    cells = PointCells.from_points(points, grid, Layer.LOWEST, grid.cell * metres_per_unit(points.crs)[0])
-    return np.array([cells.height_m, cells.point_sigma_m, cells.sigma_common_m])
-
-
-def _surface_tile(points: PointDataset, coarse: _CoarseSurface, spacing: float, window: Grid) -> RasterTile:
+def _compute_tile(surface: Surface, window: Grid) -> Singles:
+    """The layers of `SurfaceCells`."""
+    points, spacing, coarse = surface.points, surface.spacing, surface.overview
     grid, units = window.padded(REACH_CELLS + WALL_MARGIN_CELLS), metres_per_unit(points.crs)
     # The distance between the points separates walls from slopes, however small the cells are.
     cell_m = max(grid.cell, spacing) * units[0]
@@ -154,19 +222,54 @@ def _surface_tile(points: PointDataset, coarse: _CoarseSurface, spacing: float, 
         for layer in (coarse.height_m, coarse.sigma_local_m, coarse.sigma_common_m, coarse.floor_m, coarse.inside)
     )
     measured = cells.height_m > floor_m
-    rough_m, added_m = fill_surface(np.where(measured, cells.height_m, np.nan), cell_m, wide_m)
+    is_gap = find_wide_gaps(measured, spacing / grid.cell)
+    guess_m, ray_m = (resample(layer, coarse.grid, grid, nearest=True) for layer in (coarse.guess_m, coarse.ray_m))
+    rough_m, added_m = fill_surface(np.select([measured, is_gap], [cells.height_m, guess_m], np.nan), cell_m, wide_m)
     height_m = rough_m
     # Sparse points, or large cells, are too coarse to show where a wall runs.
     if points.is_dense and grid.cell < _WALL_SPACINGS * spacing:
         height_m = straighten_walls(np.asarray(cv2.medianBlur(rough_m, 3), np.float32), cell_m)
-    own_m = np.where(measured, np.hypot(cells.sigma_local_m, cells.sigma_common_m), np.hypot(wide_sigma_m, common_m))
+    # Unseen is not flat: anything may stand in a gap, up to the lowest ray. That lies within two sigma.
+    added_m = np.fmax(added_m, is_gap * np.abs(ray_m - height_m) / 2.0)
+    own_m, common_m = np.where(measured, (cells.sigma_local_m, cells.sigma_common_m), (wide_sigma_m, common_m))
     # A wall may stand one cell farther in or out.
     rise_m = cv2.morphologyEx(height_m, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
     wall_m = np.maximum(rise_m * (rise_m > STEP_CELLS * cell_m), np.abs(height_m - rough_m)) / 2.0
-    sigma_m = np.sqrt(own_m**2 + added_m**2 + wall_m**2)
-    values = np.array([height_m / units[2], sigma_m, cells.count * measured], np.float32)
-    at = grid.slices(window)
-    return RasterTile(window, values[:, *at], inside[at] > _LEAST_INSIDE)
+    local_m, within = np.sqrt(own_m**2 + added_m**2 + wall_m**2), measured | (inside > _LEAST_INSIDE)
+    layers = height_m, np.hypot(local_m, common_m), local_m, added_m * is_gap, cells.count * measured, within
+    return np.array([layer[grid.slices(window)] for layer in layers], np.float32)
+
+
+def write_surface(
+    points: PointDataset | Surface,
+    path: Path,
+    cell: float | None = None,
+    work: Work | None = None,
+    verdict: Judgement | None = None,
+    area: shapely.Geometry | None = None,
+) -> Grid:
+    """Writes the surface model: height, its sigma, and the number of points, which is 0 in filled cells."""
+    work = work or Work()
+    surface = (points if isinstance(points, Surface) else Surface.open(points, work)).with_cell(cell)
+    points, area = surface.points, area or surface.points.area
+    check_good_points(points)
+    grid, units = crop_grid(surface.grid, area), metres_per_unit(points.crs)
+    check_size(grid, points.crs, MOST_HEIGHTS)
+    if grid.cell < surface.spacing / 2.0:
+        say(
+            "warning: most cells are filled, because they are smaller than the distance between the points; "
+            f"--cell {surface.spacing * units[0]:.2g} suits these points"
+        )
+    surface.prepare(work, area)
+
+    def read(window: Grid) -> RasterTile:
+        cells = surface.read(window)
+        return RasterTile(window, np.array([cells.height_m / units[2], cells.sigma_m, cells.count]), cells.is_known)
+
+    bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
+    tiles = (read(grid.overlap(tile)) for tile in surface.list_tiles(grid) if touches(tile, area))
+    write_cog(path, points.crs, grid, bands, clip_tiles(tiles, area), verdict=verdict)
+    return grid
 
 
 def write_grid(

@@ -10,25 +10,26 @@ from typing import Any
 
 import cv2
 import numpy as np
-import pyarrow as pa
 
 from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
+from pipeline.engine.work import Work
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
 from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import horizontal_part, unit_symbols
-from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
-from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import fill_gaps, resample
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
-from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, survey_site
+from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, view_site
+from pipeline.rasters.surface import Surface, SurfaceCells, SurfaceSource
+from pipeline.rasters.unseen import list_depth_maps
 from pipeline.readers.photos.image_decoding import halve_to
 from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits, plotly_float32
 from pipeline.report.run_data import RunData
@@ -41,7 +42,8 @@ _LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
 _BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
 _BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
 _LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
-_FEWEST_POINTS = 4  # fewer in a cell do not show how rough it is
+_FILLED_GREY = 170
+MEASURED, FILLED, MISSING = 1, 2, 3
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -63,8 +65,9 @@ class SurfaceLayer(MapLayer):
 
     values: Singles
     is_measured: Bools  # whether the cell or one of its eight neighbours has a point
-    sigmas_m: Singles | None  # of the points, and from relief and gaps within a cell; None for an unusable map
+    sigmas_m: Singles | None  # None for an unusable map
     area_m2: float
+    kinds: Bytes
 
 
 def find_surface(layers: Sequence[MapLayer]) -> SurfaceLayer:
@@ -97,8 +100,11 @@ def build_map_layers(
     flight = replace(run.flight, images=run.images).subset(run.mapped)
     points = dense or run.points
     sample = sample_points(dense, (*SITE_COLUMNS, "sigma_z_m"), _MOST_DENSE_POINTS) if dense else run.point_sample
+    transform, work = run.map_frame.transform or local_output_transform("local"), Work()
+    maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if dense else []
+    model = Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
     try:
-        site = survey_site(flight, run.map_frame.transform or local_output_transform("local"), sample, sample.num_rows)
+        site = view_site(flight, transform, sample, sample.num_rows, model.relief)
     except EmptyResultError:
         return ()
     wanted = site.overlap > 0.0
@@ -112,7 +118,8 @@ def build_map_layers(
     pixel = max(pixel, site.resolution)
     zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
     grid = Grid.covering(extent.box, pixel * zoom)
-    drape = Drape.from_points([sample], site.units_m, grid, site.relief)
+    heights = model.with_cell(grid.cell).read(grid)
+    drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
     photo, xy = _orthophoto(run, site, drape, zoom), numpy_columns(sample, ("x", "y"))
     if photo and photo.picture is not None:
         shown = photo.picture.reshape(-1, 4)[photo.grid.cell_numbers(xy)[0], 3]
@@ -133,7 +140,7 @@ def build_map_layers(
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
     )[: 2 if run.has_place else 1]
-    surface = _shaded_surface(site, drape, points, sample, resample(fill_gaps(of_points)[0], extent, grid))
+    surface = _shaded_surface(site, drape, heights, points, xy)
     return (
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
@@ -165,40 +172,26 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
     return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
 
 
-def _cell_heights(site: CoarseSite, drape: Drape, sample: pa.Table) -> tuple[Singles, Singles]:
-    """The mean height of the points in each cell, in their unit, and how far places in the cell differ from it, m.
-
-    The drape lies on the highest points, so their noise lifts it. It only stands in for cells with few points;
-    their places may have any height of the cells around.
-    """
-    good = sample.filter(numpy_column(sample, "quality") < WORST_QUALITY)
-    cells, inside = drape.grid.cell_numbers(numpy_columns(good, ("x", "y")))
-    top = drape.measured * (site.units_m[0] / site.units_m[2])
-    above = numpy_column(good, "z")[inside] - top.ravel()[cells]
-    count, total, squares = (np.bincount(cells, one, top.size).reshape(top.shape) for one in (None, above, above**2))
-    mean = total / np.maximum(count, 1)
-    spread_m = np.sqrt(np.maximum(squares - total * mean, 0.0) / np.maximum(count - 1, 1)) * site.units_m[2]
-    relief_m = 0.5 * cv2.morphologyEx(drape.measured, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) * site.units_m[0]
-    spread_m = np.where(count < _FEWEST_POINTS, np.maximum(spread_m, relief_m), spread_m)
-    return (top + mean).astype(np.float32), spread_m.astype(np.float32)
-
-
 def _shaded_surface(
-    site: CoarseSite, drape: Drape, points: PointDataset, sample: pa.Table, sigmas_m: AnyArray
+    site: CoarseSite, drape: Drape, cells: SurfaceCells, points: PointDataset, xy: Floats
 ) -> SurfaceLayer:
-    """Heights as colours, lit by a sun; `sigmas_m` are those of the points near each cell."""
-    shown, (height, spread_m) = site.covers(drape.grid), _cell_heights(site, drape, sample)
-    values, has_points = np.where(shown, height, np.nan), np.zeros(shown.shape, np.uint8)
-    has_points.flat[drape.grid.cell_numbers(numpy_columns(sample, ("x", "y")))[0]] = 1
+    """Heights as colours, lit by a sun. Wide gaps that are filled are grey."""
+    in_site, height = site.covers(drape.grid), cells.height_m / np.float32(site.units_m[2])
+    has_points = cells.is_measured.astype(np.uint8)
+    has_points.flat[drape.grid.cell_numbers(xy)[0]] = 1
     is_near = cv2.dilate(has_points, np.ones((3, 3), np.uint8)) > 0
+    shown = in_site & (cells.is_known | is_near)
+    values = np.where(shown, height, np.nan)
     east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
     light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
+    colours = np.where(is_near[..., None], colours, _FILLED_GREY)
     picture = _with_alpha(colours * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None], shown)
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
-        is_measured=is_near, sigmas_m=np.hypot(sigmas_m, spread_m).astype(np.float32),
-        area_m2=float(np.count_nonzero(shown) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
+        is_measured=is_near, sigmas_m=cells.sigma_m,
+        area_m2=float(np.count_nonzero(in_site) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
+        kinds=np.select([~in_site, ~shown, is_near], [0, MISSING, MEASURED], FILLED).astype(np.uint8),
     )  # fmt: skip
 
 

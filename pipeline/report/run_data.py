@@ -107,7 +107,9 @@ class RunData:
     @cached_property
     def dense_points(self) -> PointDataset | None:
         """The dense points; None if there are none."""
-        return PointDataset(self.paths["dense"] / DENSE_POINTS) if "dense" in self.records else None
+        if "dense" not in self.records:
+            return None
+        return PointDataset(self.paths["dense"] / DENSE_POINTS, self.recorded.dense.correlation_m)
 
     @cached_property
     def point_sample(self) -> pa.Table:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cache
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from pipeline.exports.temporary_folders import safely_named
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
+from pipeline.geometry.arrays import Bools
 from pipeline.images.image_files import image_files
 from pipeline.measuring.areas import clip_contours, clip_terrain, read_area
 from pipeline.points.geoparquet import PointDataset
@@ -42,9 +44,10 @@ from pipeline.points.reprojection import points_transform
 from pipeline.points.selection import SelectedPoints, empty_area_error, select_area, select_quality
 from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import trace_contours
+from pipeline.rasters.coverage import Coverage, count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
-from pipeline.rasters.surface import MOST_HEIGHTS
+from pipeline.rasters.surface import MOST_HEIGHTS, Surface
 from pipeline.rasters.terrain import TerrainModel, build_terrain
 from pipeline.readers.text.outlines import outline_files
 from stages.commands.export_report import export_report, list_report_sources
@@ -59,6 +62,7 @@ from stages.runs.results import (
     open_points,
     open_result,
 )
+from stages.runs.surfaces import load_posed_photos, open_surface
 from stages.runs.workflow import stored_configuration
 
 _LITTLE_GROUND = 0.15
@@ -179,9 +183,27 @@ class Exporter:
 
     def _surface(self, job: _Job) -> str:
         with job.new_file() as path:
-            grid = job.write(job.points, path, job.cell, job.work)
+            surface = self._surface_model(job).with_cell(job.cell)
+            grid = job.write(surface, path, job.cell, job.work, area=job.points.area)
             write_surface_style(job.points, path)
-        return f"surface from {job.source}, {job.describe(grid)}"
+            coverage = self._coverage(job, grid, lambda tile: attrgetter("is_measured", "is_known")(surface.read(tile)))
+        return f"surface from {job.source}, {job.describe(grid)}; {coverage}"
+
+    def _surface_model(self, job: _Job) -> Surface:
+        """The surface of the whole map in its default cells, with the CRS and the quality of the job."""
+        return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
+
+    def _coverage(self, job: _Job, grid: Grid, read: Callable[[Grid], tuple[Bools, Bools]]) -> Coverage:
+        # It imports numba, which is slow.
+        from pipeline.rasters.ortho.views import outline_site  # noqa: PLC0415
+
+        covers = None
+        # The surface of a wall or a room has no site around it.
+        with suppress(EmptyResultError):
+            if flight := load_posed_photos(self._folder):
+                relief = self._surface_model(job).relief
+                covers = outline_site(flight, self._transform(job.whole), job.points, relief).covers
+        return count_coverage(grid, read, covers, job.points.area)
 
     def _terrain(self, job: _Job) -> str:
         grid = None if job.cell is None else crop_grid(Grid.covering(job.points.box, job.cell), job.points.area)
@@ -192,7 +214,12 @@ class Exporter:
             grid = grid or crop_grid(terrain.grid, job.points.area)
             job.write(terrain, path, grid, job.work, area=job.points.area)
             write_surface_style(SelectedPoints(job.points, terrain.is_ground), path)
-        return f"terrain from {job.source}, {job.describe(grid)}; {1.0 - terrain.measured_share:.0%} filled"
+            own = crop_grid(terrain.grid, job.points.area)
+            layers = terrain.measured, terrain.mapped
+            coverage = self._coverage(
+                job, own, lambda tile: (layers[0][at := terrain.grid.slices(tile)], layers[1][at])
+            )
+        return f"terrain from {job.source}, {job.describe(grid)}; {coverage}"
 
     def _contours(self, job: _Job) -> str:
         with job.new_file() as path:
@@ -218,7 +245,7 @@ class Exporter:
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
             beside = SIGMA_FILE.beside(path)
-            options = {"lossless": True} if job.request.lossless else {}
+            options = {"lossless": job.request.lossless, "surface": self._surface_model(job)}
             return job.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache, **options)
 
     def _tiles(self, job: _Job) -> str:

@@ -40,18 +40,20 @@ def measure_run(
     import numpy as np  # noqa: PLC0415
 
     from pipeline.engine.tables import read_table  # noqa: PLC0415
+    from pipeline.engine.work import Work  # noqa: PLC0415
     from pipeline.flight import relative_poses_from_table  # noqa: PLC0415
     from pipeline.measuring.areas import place_outlines  # noqa: PLC0415
     from pipeline.measuring.volume import ScaleErrors, measure_each, no_volume_error  # noqa: PLC0415
     from pipeline.points.selection import select_quality  # noqa: PLC0415
     from pipeline.readers.text.outlines import read_outlines  # noqa: PLC0415
+    from stages.runs.surfaces import open_surface  # noqa: PLC0415
 
     folder = RunFolder(run)
     check_unit(folder.facts.ingest, "a volume", run)
     outlines, unread = read_outlines(area)
     check_unchanged(folder, "relative_poses", "refined_cameras")
     points = _open_points_like(run, base) if isinstance(base, Path) else open_points(run, crs, dense=None)
-    points = select_quality(points, max_quality)
+    whole, points = points, select_quality(points, max_quality)
     relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
     cameras = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
     scale = ScaleErrors.from_flight(relative.values(), (np.reshape(one, (10, 10)) for one in cameras))
@@ -61,9 +63,11 @@ def measure_run(
         scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
     areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
     with TemporaryDirectory() as scratch:
-        counter = Path(scratch) / "done"
+        counter, work = Path(scratch) / "done", Work(None, ProgressReporter(), Path(scratch))
+        surface = open_surface(folder, whole, work, max_quality) if points.is_dense and areas else None
+        measure = partial(measure_each, points, scale=scale, base=base, surface=surface)
         with ProgressReporter().progress("volume", "outlines", len(areas), counter):
-            found, uncovered = run_counted(counter, partial(measure_each, points, scale=scale, base=base), areas)
+            found, uncovered = run_counted(counter, measure, areas)
     check_same_results(folder)
     skipped = [*unplaced, *uncovered, *unread]
     if not found:

@@ -68,7 +68,7 @@ def test_a_folder_of_masks_goes_by_the_names_of_the_photos(tmp_path: Path) -> No
 
 
 def test_masks_of_cameras_and_photos_add_to_what_is_fixed(tmp_path: Path) -> None:
-    right = FixedPattern(None, np.tile(np.arange(10) == 9, (10, 1))).save(tmp_path / "images")
+    right = FixedPattern(None, np.tile(np.arange(80) >= 72, (60, 1))).save(tmp_path / "images")
     named = write_mask(tmp_path / "photos/100/legs.png", 0.2, (40, 30)), write_mask(tmp_path / "x.png", 0.3, (160, 90))
     write_mask(tmp_path / "photos/100/a_mask.png", 0.5)
     assert masked_shares(tmp_path, named, f"run://images/{right}") == ([0.6, 0.3, 0.3, 0.4], [])

@@ -6,34 +6,26 @@ Every filter has a limited reach, so that neighbouring tiles agree.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from dataclasses import InitVar, dataclass, replace
 from functools import partial
 
 import cv2
 import numpy as np
-import pyarrow as pa
 
-from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
-from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import (
-    REACH_CELLS,
     STEP_CELLS,
-    Layer,
-    average_cells,
     blur_between_walls,
     disc,
-    fill_surface,
     gap_distance,
-    resample,
 )
 from pipeline.rasters.ortho.sight import Relief, find_hidden
-from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls
+from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.
-MARGIN_CELLS = WALL_MARGIN_CELLS + REACH_CELLS
+MARGIN_CELLS = 112
 """How far beyond a tile the surface must be known."""
 _OVERHANG_CELLS, _NEAR_CELLS = 2, 96
 # In larger cells, a house would pass for noise: walls are found, and heights blurred, as in cells of this size.
@@ -60,27 +52,23 @@ class Drape:
     beyond: Relief | None = None  # what blocks a view beyond the grid
 
     @classmethod
-    def from_points(cls, points: Iterable[pa.Table], units_m: Floats, grid: Grid, coarse: Relief | Singles) -> Drape:
-        """The surface through the highest points; `coarse` counts in large gaps, and beyond the grid."""
-        top = _highest_points(points, units_m, grid)
-        coarse = coarse if isinstance(coarse, Relief) else Relief(grid, coarse)
-        # A coarse cell at a wall mixes the roof and the ground.
-        low, high = (one(coarse.height, np.ones((3, 3), np.uint8)) for one in (cv2.erode, cv2.dilate))
-        filled, filling = fill_surface(top, grid.cell, resample(low, coarse.grid, grid))
-        raw, step = straighten_walls(filled, grid.cell), STEP_CELLS * grid.cell
-        is_gap = gap_distance(np.isnan(top)) > _OPEN_CELLS
+    def from_surface(cls, cells: SurfaceCells, unit_m: float, grid: Grid, coarse: Relief) -> Drape:
+        """From the surface on a grid; `coarse` counts beyond it."""
+        raw, step = cells.height_m / np.float32(unit_m), STEP_CELLS * grid.cell
+        is_gap = gap_distance(~cells.is_measured) > _OPEN_CELLS
         # Noise would bend the straight lines on a roof.
-        blur_cell = min(grid.cell, _COARSEST_BLUR_M / units_m[0])
+        blur_cell = min(grid.cell, _COARSEST_BLUR_M / unit_m)
         plain = blur_between_walls(raw, blur_cell, blur_cell / grid.cell)
         # The edge of a roof stays straight if all of it is projected at the height of the roof.
         wider = cv2.dilate(plain, disc(_OVERHANG_CELLS))
         height = plain + np.clip(2.0 * (wider - plain) / step - 1.0, 0.0, 1.0) * (wider - plain)
         height, levels, side = _erect_walls(height, grid.cell)
-        variance = cv2.GaussianBlur((filled - height) ** 2, (7, 7), 0.0) + filling**2
+        variance = cv2.GaussianBlur((raw - height) ** 2, (7, 7), 0.0) + (cells.sigma_gap_m / np.float32(unit_m)) ** 2
         # Smoothing rounds the corners of roofs, but they still hide the ground.
         corners = cv2.dilate(cv2.medianBlur(raw, 3), disc(_OVERHANG_CELLS))
         near = np.where(corners > height + _WALL_CELLS * grid.cell, corners, height).astype(np.float32)
-        beyond = Relief(coarse.grid, np.asarray(high, np.float32))
+        # A coarse cell at a wall has the height of the ground.
+        beyond = Relief(coarse.grid, np.asarray(cv2.dilate(coarse.height, np.ones((3, 3), np.uint8)), np.float32))
         return cls(grid, height, np.sqrt(variance), raw, levels, side, is_gap, near, None, beyond)
 
     @property
@@ -115,22 +103,6 @@ class Drape:
         """Some cells of a window, and those within `reach` cells that do not lie above them on a roof."""
         height, square = self.height[self.grid.slices(window)], np.ones((2 * reach + 1,) * 2, np.uint8)
         return np.asarray(height < cv2.dilate(np.where(mask, height, -np.inf), square) + _WALL_CELLS * self.grid.cell)
-
-
-def _highest_points(points: Iterable[pa.Table], units_m: Floats, grid: Grid) -> Singles:
-    """The height in each cell, or NaN. Points of the worst quality count only where no other is near."""
-
-    def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
-        for table in points:
-            cells, inside = grid.cell_numbers(numpy_columns(table, ("x", "y")))
-            cells += grid.rows * grid.columns * (numpy_column(table, "quality")[inside] >= WORST_QUALITY)
-            heights = numpy_column(table, "z")[inside] * (units_m[2] / units_m[0])
-            yield cells, np.full(len(cells), 0.5 * grid.cell), heights[None]
-
-    # The worst points have a second grid, below the first.
-    both = replace(grid, rows=2 * grid.rows)
-    good, worst = average_cells(both, parts(), 1, Layer.HIGHEST)[2].astype(np.float32).reshape(2, *grid.shape)
-    return np.where(cv2.dilate(np.isfinite(good).astype(np.uint8), disc(2)), good, worst)
 
 
 def _erect_walls(height: AnyArray, cell: float) -> tuple[Singles, tuple[Singles, Singles], Singles]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,18 +17,18 @@ from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, nu
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Singles
-from pipeline.geometry.cameras import Camera
-from pipeline.images.fixed_pattern import shows_scene
-from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import average_cells, disc, fill_gaps, fill_surface, find_outline, resample
+from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outline, resample
 from pipeline.rasters.ortho.drape import crop, enclose
 from pipeline.rasters.ortho.sight import Relief
+from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 
 SITE_COLUMNS = ("x", "y", "z", "quality", "sigma_x_m", "sigma_y_m", "depth_m")
-"""The columns of the points that `survey_site` needs."""
+"""The columns of the points that `view_site` needs."""
 
+# Enough for several in each cell, also with little overlap.
+_POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 1_500_000
 _CELLS_PER_PHOTO = 32  # along its longer side
 _MOST_CELLS = 4_000_000
 # Bays as wide as a photo belong to the site: woods and water have hardly any points.
@@ -44,31 +44,6 @@ _LEAST_SHARE = 0.1  # of the points, that the other views must show
 _BORDER_SHARE = 0.08
 # On a roof above `_LOWEST_ROOF_M`, one photo is taken unless another is `_ROOF_MERIT` times as good.
 _LOWEST_ROOF_M, _ROOF_MERIT = 2.0, 1.5
-
-
-@dataclass(frozen=True, slots=True)
-class PlacedPhoto:
-    """A photo in the coordinates of the map, where heights have the unit of x and y."""
-
-    image: ImageFile
-    camera: Camera
-    centre: Floats  # (3,)
-    # (3, 3) to metres. Within one photo, the curvature of the earth and of the projection is far below a pixel.
-    cam_from_map: Floats
-
-    def project(self, places: Floats) -> Floats:
-        """The pixels (..., 2) of places (..., 3)."""
-        return self.camera.project((places - self.centre) @ self.cam_from_map.T)
-
-    def simplify(self) -> PlacedPhoto:
-        """Without rolling shutter and residual distortion: a few pixels off, and much quicker to project."""
-        return replace(self, camera=replace(self.camera, turn_rad=(0.0, 0.0, 0.0), residual_distortion=()))
-
-    def inset(self, pixels: Floats) -> Floats:
-        """How far pixels (..., 2) are from the border, as a share of the size; 0 outside, and in a mask."""
-        u, v = (pixels[..., 0] + 0.5) / self.camera.width, (pixels[..., 1] + 0.5) / self.camera.height
-        clear = shows_scene(self.image, pixels.reshape(-1, 2), (self.camera.width, self.camera.height))
-        return np.fmax(0.5 - np.maximum(np.abs(u - 0.5), np.abs(v - 0.5)), 0.0) * clear.reshape(u.shape)
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,29 +108,33 @@ def sample_points(points: PointDataset, columns: Sequence[str], most: int) -> pa
     return pa.concat_tables(tables if step == 1 else (table.take(np.arange(0, len(table), step)) for table in tables))
 
 
-def survey_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total: int) -> CoarseSite:
-    """The site from an even sample of its `total` points; raises an EmptyResultError if no photo looks down on it."""
+def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total: int, relief: Relief) -> CoarseSite:
+    """The site from an even sample of its `total` points, and the relief of the surface.
+
+    Raises an EmptyResultError if no photo looks down on it.
+    """
     units_m = metres_per_unit(transform.crs)
     if not flight.refined_poses:
         raise _no_ground("no photo is mapped")
-    xyz = numpy_columns(sample, ("x", "y", "z")) * (units_m / units_m[0])
+    xy = numpy_columns(sample, ("x", "y"))
     distance = float(np.median(numpy_column(sample, "depth_m")) / units_m[0])
     fields = [max(camera.width, camera.height) / camera.focal_px for camera in flight.cameras.values()]
-    low, high = np.array([(xyz[:, axis].min(), xyz[:, axis].max()) for axis in range(2)]).T
+    low, high = np.array([(xy[:, axis].min(), xy[:, axis].max()) for axis in range(2)]).T
     finest = np.sqrt(np.prod(high - low) / _MOST_CELLS)
     cell = max(distance * np.median(fields) / _CELLS_PER_PHOTO, finest)
     grid = Grid.covering((*low, *high), float(cell)).padded(_MARGIN_CELLS)
-    cells, _ = grid.cell_numbers(xyz)
+    cells, _ = grid.cell_numbers(xy)
     sigma = np.hypot(numpy_column(sample, "sigma_x_m"), numpy_column(sample, "sigma_y_m"))
-    count, _, means = average_cells(grid, [(cells, np.ones(len(cells)), np.array([xyz[:, 2], sigma]))], 2)
+    count, _, means = average_cells(grid, [(cells, np.ones(len(cells)), sigma[None])], 1)
+    means_of_relief = cv2.blur(relief.height, (int(grid.cell / relief.grid.cell) | 1,) * 2)
     height, sigma_m = (
         np.asarray(cv2.medianBlur(layer.astype(np.float32), 3), np.float32)
-        for layer in (fill_surface(means[0], 0.25 * grid.cell)[0], fill_gaps(means[1])[0])
+        for layer in (resample(means_of_relief, relief.grid, grid), fill_gaps(means[0])[0])
     )
     covered = _outline(count > 0)
     ground = np.dstack([*np.meshgrid(*grid.centres()), height])
     limits = (float(height.min()), float(height.max()), _COARSEST * distance)
-    found = (_view(photo, grid, ground, covered, limits) for photo in _place_photos(flight, transform))
+    found = (_view(photo, grid, ground, covered, limits) for photo in place_photos(flight, transform))
     views = tuple(view for view in found if view)
     overlap = np.zeros(grid.shape, np.float32)
     for view in views:
@@ -163,12 +142,18 @@ def survey_site(flight: Flight, transform: FrameTransform, sample: pa.Table, tot
     if (share := count[overlap > 0.0].sum() / len(cells)) < _LEAST_SHARE:
         raise _no_ground(f"the photos look down on only {share:.0%} of the points")
     apart = float(cell / np.sqrt(np.median(count.ravel()[cells])))
-    fine = Grid.covering(grid.box, float(max(min(2.0 * apart, cell), 2.0 * finest)))
-    heights = average_cells(fine, [(fine.cell_numbers(xyz)[0], np.ones(len(xyz)), xyz[None, :, 2])], 1)[2][0]
-    relief = Relief(fine, np.asarray(cv2.medianBlur(fill_surface(heights, fine.cell)[0], 3), np.float32))
     spacing = apart * math.sqrt(sample.num_rows / total)
     resolution = float(np.median([view.resolution for view in views]))
     return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, spacing, float(share), relief)
+
+
+def outline_site(flight: Flight, transform: FrameTransform, points: PointDataset, relief: Relief) -> CoarseSite:
+    """The site of a flight as its orthophoto shows it."""
+    most = min(_POINTS_PER_PHOTO * max(len(flight.images), 1), _MOST_POINTS)
+    site = trim_rim(view_site(flight, transform, sample_points(points, SITE_COLUMNS, most), points.rows, relief))
+    # Arrow would keep the memory of the sample.
+    pa.default_memory_pool().release_unused()
+    return site
 
 
 def trim_rim(site: CoarseSite) -> CoarseSite:
@@ -219,15 +204,6 @@ def _outline(measured: Bools) -> Bools:
     closed = find_outline(measured, _BAY_CELLS).astype(np.uint8)
     solid = cv2.bitwise_and(closed, cv2.dilate(cv2.erode(closed, disc(2)), disc(5)))
     return np.asarray(solid if solid.any() else closed) > 0
-
-
-def _place_photos(flight: Flight, transform: FrameTransform) -> Iterator[PlacedPhoto]:
-    units_m = metres_per_unit(transform.crs)
-    stretch, in_enu = units_m / units_m[0], np.array([pose.centre for pose in flight.refined_poses.values()])
-    centres = transform.crs_from_enu(in_enu) * stretch
-    enu_from_map = np.linalg.inv(transform.jacobian(in_enu) * stretch[:, None])
-    for k, (name, pose) in enumerate(flight.refined_poses.items()):
-        yield PlacedPhoto(flight.images[name], flight.cameras[name], centres[k], pose.rotation.T @ enu_from_map[k])
 
 
 def _view(

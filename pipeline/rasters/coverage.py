@@ -1,0 +1,59 @@
+"""How much of a site is measured, filled and missing in a raster. These three words mean the same everywhere."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import astuple, dataclass
+
+import numpy as np
+import shapely
+
+from pipeline.geometry.arrays import Bools
+from pipeline.rasters.clipping import cells_inside, touches
+from pipeline.rasters.grid import Grid
+
+_TILE_CELLS = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """Numbers of cells."""
+
+    measured: int  # with a point
+    filled: int  # with a value, but without a point
+    missing: int  # in the site, but without a value
+
+    @classmethod
+    def count(cls, measured: Bools, known: Bools, wanted: Bools, inside: Bools) -> Coverage:
+        """Of the cells `inside` an area; `known` have a value, and `wanted` belong to the site."""
+        kinds = known & measured, known & ~measured, wanted & ~known
+        return cls(*(int(np.count_nonzero(kind & inside)) for kind in kinds))
+
+    @classmethod
+    def join(cls, parts: Iterable[Coverage]) -> Coverage:
+        """The sum of some tiles."""
+        return cls(*np.sum([(0, 0, 0), *map(astuple, parts)], axis=0).tolist())
+
+    @property
+    def missing_share(self) -> float:
+        """Of the site."""
+        return self.missing / max(sum(astuple(self)), 1)
+
+    def __str__(self) -> str:
+        measured, filled, missing = np.divide(astuple(self), max(sum(astuple(self)), 1))
+        return f"{measured:.1%} measured, {filled:.1%} filled, {missing:.1%} missing"
+
+
+def count_coverage(
+    grid: Grid,
+    read: Callable[[Grid], tuple[Bools, Bools]],
+    covers: Callable[[Grid], Bools] | None,
+    area: shapely.Geometry | None,
+) -> Coverage:
+    """`read` gives the measured and the known cells of a window, and `covers` those of the site, if it is known."""
+
+    def count(tile: Grid) -> Coverage:
+        measured, known = read(tile)
+        return Coverage.count(measured, known, covers(tile) if covers else known, cells_inside(tile, area))
+
+    return Coverage.join(count(tile) for tile in grid.tiles(_TILE_CELLS) if touches(tile, area))

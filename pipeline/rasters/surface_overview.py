@@ -1,0 +1,99 @@
+"""The surface of the whole map in coarse cells. It decides what no tile can: the outline, water, and wide gaps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+import cv2
+import numpy as np
+from scipy.ndimage import distance_transform_edt
+
+from pipeline.engine.work import Work
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import Layer, PointCells, average_cells, disc, fill_gaps, fill_surface, find_outline
+from pipeline.rasters.unseen import DepthMap, search_gaps
+from pipeline.rasters.water import find_water_floor
+
+# Its cells in distances between points, and their largest number.
+_SPACINGS, _MOST_CELLS = 2.0, 2_000_000
+_TILE_CELLS = 256
+# Bays of the map with up to this radius belong to it, in cells.
+_BAY_CELLS = 8
+# Below any point; infinity cannot be interpolated.
+_NO_FLOOR_M = -1e9
+
+
+@dataclass(frozen=True, slots=True)
+class SurfaceOverview:
+    """The whole map, without gaps; all arrays are (rows, columns)."""
+
+    grid: Grid
+    height_m: Singles  # of the lowest layer of points
+    sigma_local_m: Singles
+    sigma_common_m: Singles
+    floor_m: Singles  # points below it are reflections
+    inside: Singles  # 1 within the outline, else 0
+    guess_m: Singles  # the height of cells without points, where depth maps agree on it; else NaN
+    ray_m: Singles  # of the lowest ray that has passed above a cell; NaN without depth maps
+
+    @staticmethod
+    def plan_grid(points: PointDataset, spacing: float) -> Grid:
+        """The cells for points with this usual distance."""
+        area = np.prod(np.subtract(points.box[2:], points.box[:2]))
+        return Grid.covering(points.box, max(_SPACINGS * spacing, float(np.sqrt(area / _MOST_CELLS))))
+
+    def touches(self, window: Grid) -> bool:
+        """Whether a part of a window lies within the outline."""
+        part = self.grid.overlap(Grid.covering(window.box, self.grid.cell).padded(1))
+        return bool(self.inside[self.grid.slices(part)].any())
+
+
+def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], work: Work) -> Singles:
+    """The layers of a `SurfaceOverview`."""
+    layers = np.full((4, *grid.shape), np.nan, np.float32)
+    tiles = [tile for tile in grid.tiles(_TILE_CELLS) if points.files_within(tile.padded(1).box)]
+    found = work.map_each(partial(_lowest_layers, points), tiles, "outline of the surface")
+    for tile, values in zip(tiles, found, strict=True):
+        layers[:, *grid.slices(tile)] = values
+    (lowest_m, *sigmas_m, worst_m), unit_m = layers, float(metres_per_unit(points.crs)[0])
+    floor_m = np.maximum(find_water_floor(lowest_m, grid.cell * unit_m, is_dense=points.is_dense), _NO_FLOOR_M)
+    measured_m = np.where(lowest_m > floor_m, lowest_m, np.nan)
+    ray_m, agreed_m = np.full((2, *grid.shape), np.nan, np.float32)
+    if maps:
+        ray_m, agreed_m = (unit_m * one for one in search_gaps(grid, measured_m / unit_m, maps, work))
+        agreed_m = _smooth_patches(np.where(agreed_m > floor_m, agreed_m, np.nan), measured_m)
+    inside = find_outline(np.isfinite(lowest_m), _BAY_CELLS)
+    # The worst points would show as spikes. Beyond the outline, they still tell the orthophoto where the ground is.
+    guess_m = np.fmin(agreed_m, np.where(cv2.dilate(inside.view(np.uint8), disc(1)), np.nan, worst_m))
+    height_m, added_m = fill_surface(np.fmin(measured_m, guess_m), grid.cell * unit_m)
+    local_m, common_m = (fill_gaps(layer)[0] for layer in sigmas_m)
+    return np.array([height_m, np.hypot(local_m, added_m), common_m, floor_m, inside, guess_m, ray_m], np.float32)
+
+
+def _smooth_patches(agreed_m: Singles, measured_m: Singles) -> Singles:
+    """The heights on which depth maps agree, where they fill most of a part of a gap. Single cells agree by chance."""
+    both, is_gap = np.fmin(measured_m, agreed_m), np.isnan(measured_m)
+    is_patch = cv2.medianBlur(np.isfinite(agreed_m).view(np.uint8), 5) > 0
+    if not is_patch.any():
+        return np.full_like(agreed_m, np.nan)
+    is_patch = cv2.dilate(is_patch.view(np.uint8), disc(1)) & np.isfinite(agreed_m) | is_patch
+    nearest = distance_transform_edt(np.isnan(both), return_distances=False, return_indices=True)
+    return np.where(is_patch & is_gap, cv2.medianBlur(both[*nearest], 5), np.nan)
+
+
+def _lowest_layers(points: PointDataset, grid: Grid) -> Floats:
+    """The height of the good points and its two sigmas, and the mean height of all sparse points."""
+    units = metres_per_unit(points.crs)
+    cells = PointCells.from_points(points, grid, Layer.LOWEST, grid.cell * units[0])
+
+    def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
+        for xyz in map(coordinates, () if points.is_dense else points.within(grid.box, ())):
+            cell, inside = grid.cell_numbers(xyz)
+            yield cell, np.ones(len(cell)), xyz[None, inside, 2] * units[2]
+
+    return np.array([cells.height_m, cells.point_sigma_m, cells.sigma_common_m, average_cells(grid, parts(), 1)[2][0]])

@@ -129,6 +129,7 @@ class Surface:
     grid: Grid
     overview: SurfaceOverview
     store: ArrayStore
+    maps: Sequence[DepthMap]
 
     @classmethod
     def open(cls, points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
@@ -144,7 +145,7 @@ class Surface:
         coarse = SurfaceOverview.plan_grid(points, spacing)
         if (layers := store.load("overview")) is None:
             layers = store.save("overview", build_overview(points, coarse, maps, work))
-        return cls(points, spacing, Grid.covering(points.box, spacing), SurfaceOverview(coarse, *layers), store)
+        return cls(points, spacing, Grid.covering(points.box, spacing), SurfaceOverview(coarse, *layers), store, maps)
 
     def with_cell(self, cell: float | None) -> Surface:
         """The same surface in other cells, in the unit of the CRS."""

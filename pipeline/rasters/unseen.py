@@ -4,28 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
-from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.images.cache import read_preview
+from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import disc
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 
 # Every second row and column gives a ray.
 _STRIDE = 2
-# A depth with a larger sigma, as a share of it, is a guess across something that did not match.
-_GUESS_SIGMA = 0.1
+# A depth whose sigma exceeds the usual one by more than this share of it is a guess across an edge or a tree.
+_GUESS_SIGMA = 0.035
 # A ray counts as measured if it ends at the points, with at most this multiple of the usual sigma of such rays.
 _USUAL_SIGMAS = 1.5
 # Maps agree on a height within this share of their depth.
 _SAME_SHARE = 0.01
+# A hole fills most of a square of this size. Depths are continued in steps of this share, from this least one.
+_HOLE_PX, _LEVEL_SHARE, _LEAST_M = 15, 0.03, 1e-3
+# What has less than this share of the depth of a place is another surface.
+_NEARER_SHARE = 0.85
 # Directions around a camera, and the most steps along one.
 _SPOKES, _MOST_RINGS = 1024, 2048
 
@@ -36,6 +44,14 @@ class DepthMap:
 
     path: Path
     photo: PlacedPhoto
+
+    def hides(self, places: Floats, cache: Path) -> Bools:
+        """Whether something much nearer probably covers places (n, 3) that lie in a hole of this map."""
+        photo, depth_m = self.photo, continue_depths(self.path, self.photo.image, cache)
+        size = np.array(depth_m.shape[::-1])
+        pixels = np.nan_to_num(photo.project(places)) * size / (photo.camera.width, photo.camera.height)
+        u, v = np.clip(pixels, 0, size - 1).astype(np.int64).T
+        return depth_m[v, u] < _NEARER_SHARE * ((places - photo.centre) @ photo.cam_from_map[2])
 
 
 def list_depth_maps(flight: Flight, transform: FrameTransform, folder: Path) -> list[DepthMap]:
@@ -71,9 +87,30 @@ def search_gaps(grid: Grid, measured: Singles, maps: Sequence[DepthMap], work: W
     return lowest_ray, _agree(grid, np.concatenate(cells), *np.hstack(heights))
 
 
+def _is_fair(shares: Singles) -> Bools:
+    """Which depths are no wild guesses, by their sigmas as shares of them. Much of each comes from poses and lens."""
+    known = shares[np.isfinite(shares)]
+    return shares < np.hypot(np.quantile(known, 0.25) if known.size else 0.0, _GUESS_SIGMA)
+
+
+@lru_cache(maxsize=32)
+def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
+    """Rough depths (height, width) in the wide holes of a depth map, m; infinite elsewhere.
+
+    Each surface goes on up to the next edge in the photo. So a roof is known to go on where only one photo sees it.
+    """
+    depth_m, sigma_m = (layer[::_STRIDE, ::_STRIDE] for layer in read_depth_map(path))
+    in_hole = cv2.dilate(cv2.medianBlur(np.isnan(depth_m).view(np.uint8), _HOLE_PX), disc(_HOLE_PX)) > 0
+    levels = np.where(_is_fair(sigma_m / depth_m), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(np.int32)
+    levels = cv2.watershed(cv2.resize(read_preview(image, cache), depth_m.shape[::-1]), levels)
+    # Lines between the levels have none.
+    levels = np.where(levels > 0, levels, cv2.dilate(levels.astype(np.float32), np.ones((3, 3), np.uint8)))
+    return np.where(in_hole & (levels > 0), _LEAST_M * np.exp(_LEVEL_SHARE * levels), np.inf).astype(np.float32)
+
+
 def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     photo, (depth_m, sigma_m) = depth_map.photo, read_depth_map(depth_map.path)
-    pixels = _STRIDE * np.argwhere((sigma_m < _GUESS_SIGMA * depth_m)[::_STRIDE, ::_STRIDE])
+    pixels = _STRIDE * np.argwhere(_is_fair((sigma_m / depth_m)[::_STRIDE, ::_STRIDE]))
     depths_m, shares = depth_m[*pixels.T], sigma_m[*pixels.T] / depth_m[*pixels.T]
     in_photo = to_full_pixels(pixels[:, ::-1], depth_m.shape[::-1], (photo.camera.width, photo.camera.height))
     sights = np.nan_to_num((photo.camera.rays(in_photo) * depths_m[:, None]) @ np.linalg.inv(photo.cam_from_map).T)

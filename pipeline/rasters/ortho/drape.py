@@ -96,6 +96,10 @@ class Drape:
         """Whether the surface lies between each of some cells and a higher point (3,)."""
         places = self.places(rows, columns)
         places[:, 2] += 0.5 * STEP_CELLS * self.grid.cell
+        return self.covers(places, eye)
+
+    def covers(self, places: Floats, eye: Floats) -> Bools:
+        """As `hides`, for any places (n, 3)."""
         near = Relief(self.grid, self.obstacles)
         return find_hidden([near, self.beyond] if self.beyond else [near], places, eye)
 

@@ -28,6 +28,8 @@ _MARGIN_CELLS = 60
 _LAST_RESORT = 1e-8
 # The outline of a roof is not exact, so a photo loses merit so near to what is hidden in it.
 _DOUBT_CELLS, _DOUBT = 8, 0.1
+# What is lower is no wall.
+_LOWEST_WALL_CELLS = 30
 # Photos are warped in blocks, most of which need only one or two of them.
 _BLOCK_PX = 384
 
@@ -57,7 +59,11 @@ def render_mosaic(
         chosen[holes] = _NO_PHOTO
         strips = drape.widen(grid, unseen, _DOUBT_CELLS // 2) & (trust < 1.0)
         # A narrow strip would show the roof before it again. At the height of this roof it shows the ground beyond.
-        drape = drape.lift(grid, strips & ~holes, 2 * radius)
+        lifted = drape.lift(grid, strips & ~holes, 2 * radius)
+        # In a lane, it would show the opposite wall.
+        walls = _find_walls(site, drape, lifted, grid, chosen * strips + _NO_PHOTO * ~strips)
+        chosen[cv2.morphologyEx((walls & unseen).view(np.uint8), cv2.MORPH_OPEN, disc(_HOLE_CELLS[0])) > 0] = _NO_PHOTO
+        drape = drape.lift(grid, strips & ~holes & ~walls, 2 * radius) if walls.any() else lifted
     sums = np.zeros((tile.rows * zoom, tile.columns * zoom, bands), np.float32)
     weights = np.zeros(sums.shape[:2], np.float32)
     for number in np.flatnonzero(np.bincount(chosen.ravel() + 1)[1:]):
@@ -124,6 +130,20 @@ def _find_holes(drape: Drape, grid: Grid, unseen: Bools, radius: int) -> Bools:
     return np.asarray(cv2.morphologyEx(holes, cv2.MORPH_CLOSE, disc(3)) > 0)
 
 
+def _find_walls(site: CoarseSite, drape: Drape, lifted: Drape, grid: Grid, chosen: Ints) -> Bools:
+    """The lifted cells whose rays would meet something else before they come down to the height of the ground."""
+    at, walls = drape.grid.slices(grid), np.zeros(grid.shape, np.bool_)
+    chosen = np.where(lifted.height[at] > drape.height[at] + _LOWEST_WALL_CELLS * grid.cell, chosen, _NO_PHOTO)
+    for number in np.flatnonzero(np.bincount(chosen.ravel() + 1)[1:]):
+        cells, eye = np.nonzero(chosen == number), site.views[number].photo.centre
+        rows, columns = (index + part.start for index, part in zip(cells, at, strict=True))
+        sights = lifted.places(rows, columns) - eye
+        ends = eye + sights * ((drape.height[rows, columns] - eye[2]) / np.minimum(sights[:, 2], -grid.cell))[:, None]
+        ends[:, 2] += _LOWEST_WALL_CELLS * grid.cell
+        walls[cells] = drape.covers(ends, eye)
+    return walls
+
+
 def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints]) -> tuple[Bools, Bools]:
     """Whether some cells of a window lie within a photo, and whether they are hidden."""
     rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
@@ -132,6 +152,8 @@ def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[In
     hidden = np.zeros_like(inside)
     if inside.any():
         hidden[inside] = drape.hides(rows[inside], columns[inside], photo.centre)
+    if view.hides and (unseen := inside & ~hidden & drape.is_gap[rows, columns]).any():
+        hidden[unseen] = view.hides(places[unseen])
     return inside, hidden
 
 

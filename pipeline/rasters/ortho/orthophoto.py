@@ -31,6 +31,7 @@ from pipeline.rasters.ortho.mosaic import position_sigmas, render_mosaic
 from pipeline.rasters.ortho.views import (
     CoarseSite,
     GroundView,
+    add_depth_maps,
     keep_roofs_whole,
     outline_site,
 )
@@ -98,7 +99,7 @@ def write_orthophoto(
         site = prefer_sharp_photos(balance_exposure(site, colours), details)
     else:
         bands = equalise_exposures(bands, site, work)
-    site = keep_roofs_whole(site)
+    site = add_depth_maps(keep_roofs_whole(site), surface.maps, cache)
     surface = surface.with_cell(surface_grid.cell if surface_grid.cell > _DEFAULT_CELLS * surface.spacing else None)
     surface.prepare(work, points.area and points.area.buffer(MARGIN_CELLS * surface_grid.cell))
     job, tile_px = _TileJob(surface, points.area, bands, zoom, sigma_cells), _TILE_PX[zoom]

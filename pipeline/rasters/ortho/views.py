@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import cv2
@@ -23,6 +25,7 @@ from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outli
 from pipeline.rasters.ortho.drape import crop, enclose
 from pipeline.rasters.ortho.sight import Relief
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
+from pipeline.rasters.unseen import DepthMap
 
 SITE_COLUMNS = ("x", "y", "z", "quality", "sigma_x_m", "sigma_y_m", "depth_m")
 """The columns of the points that `view_site` needs."""
@@ -57,6 +60,7 @@ class GroundView:
     merit: Singles  # higher for a steeper and finer view
     resolution: float  # size of its finer pixels on the ground, in the unit of the map
     gain: Singles | None = None  # (rows, columns, 3) factors that balance its exposure
+    hides: Callable[[Floats], Bools] | None = None  # whether something that is not in the surface covers places (n, 3)
 
     def least_px(self, pixel: float) -> int:
         """The longer side that the photo needs for pixels of this size on the ground."""
@@ -165,6 +169,12 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
         steepest[rows, columns] = np.maximum(steepest[rows, columns], angle * (view.inset > 0.0))
     least = min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest[site.overlap > 0.0], 0.9)))
     return replace(site, overlap=site.overlap * find_outline(steepest > least, _RIM_CELLS))
+
+
+def add_depth_maps(site: CoarseSite, maps: Sequence[DepthMap], cache: Path) -> CoarseSite:
+    """The site whose views know what their depth maps say of hidden places; `cache` has the previews."""
+    tests = {one.photo.image: partial(one.hides, cache=cache) for one in maps}
+    return replace(site, views=tuple(replace(view, hides=tests.get(view.photo.image)) for view in site.views))
 
 
 def keep_roofs_whole(site: CoarseSite) -> CoarseSite:

@@ -1,0 +1,98 @@
+"""Photos of a park that matching cannot measure everywhere: trees in the wind, plain roofs and a plain yard."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from itertools import product
+from pathlib import Path
+
+import cv2
+import numpy as np
+import rasterio
+from scipy.spatial.transform import Rotation
+
+from pipeline.geometry.arrays import Floats
+
+WIDTH, HEIGHT, FOCAL_PX, FLYING_M = 720, 540, 560.0, 45.0
+EXACT = ("ingest.pose_sigma_m=0.001", "ingest.pose_sigma_deg=0.001", "refine.mode=none")
+YARD_M = 4.0  # half the edge of the plain yard in the middle
+
+
+@dataclass(frozen=True)
+class Park:
+    """Level ground at height 0."""
+
+    seed: int
+    trees: Floats  # (n, 3) east, north and radius; a crown is a ball that reaches down to 1 m
+    sheds: Floats  # (n, 4) east, north, half the edge, and height
+
+    @classmethod
+    def from_seed(cls, seed: int) -> Park:
+        rng = np.random.default_rng(seed)
+        places = rng.permutation([at for at in product((-16.0, 0.0, 16.0), repeat=2) if any(at)])
+        places += rng.uniform(-1.5, 1.5, places.shape)
+        trees = np.column_stack([places[:4], rng.uniform(2.5, 5.0, 4)])
+        return cls(seed, trees, np.column_stack([places[4:], rng.uniform((2.0, 3.0), (4.5, 7.0), (4, 2))]))
+
+    def cast(self, start: Floats, rays: Floats) -> tuple[Floats, Floats]:
+        """The points (..., 3) that rays downwards hit, and what they are: 0 ground, 1 tree, 2 shed."""
+        reach = -start[..., 2] / rays[..., 2]
+        kind, square = np.zeros(reach.shape, int), np.sum(rays**2, axis=-1)
+        with np.errstate(all="ignore"):
+            for east, north, radius in self.trees:
+                to = np.subtract((east, north, radius + 1.0), start)
+                along = np.sum(to * rays, axis=-1) / square
+                hit = along - np.sqrt(along**2 - (np.sum(to**2, axis=-1) - radius**2) / square)
+                kind, reach = np.where(hit < reach, 1, kind), np.fmin(reach, hit)
+            for east, north, half, high in self.sheds:
+                corners = (east - half, north - half, 0.0), (east + half, north + half, high)
+                low, top = (np.subtract(corner, start) / rays for corner in corners)
+                enter, leave = np.minimum(low, top).max(axis=-1), np.maximum(low, top).min(axis=-1)
+                hit = np.where(enter < leave, enter, np.inf)
+                kind, reach = np.where(hit < reach, 2, kind), np.fmin(reach, hit)
+        return start + reach[..., None] * rays, kind
+
+    def write(self, folder: Path) -> list[object]:
+        """Writes photos, poses and camera; returns the arguments of `run` for them."""
+        (folder / "photos").mkdir(parents=True)
+        rng, rows = np.random.default_rng(self.seed), ["image,x_m,y_m,z_m,qx,qy,qz,qw"]
+        lens = {"width": WIDTH, "height": HEIGHT, "fx": FOCAL_PX, "fy": FOCAL_PX, "cx": 359.5, "cy": 269.5}
+        u, v = np.meshgrid(np.arange(WIDTH) - lens["cx"], np.arange(HEIGHT) - lens["cy"])
+        lawn = _texture(rng, (1200, 1200))
+        for number, at in enumerate(product((-13.0, 0.0, 13.0), repeat=2)):
+            turn = Rotation.from_rotvec(rng.normal(0.0, 0.03, 3)) * Rotation.from_euler("x", np.pi)
+            eye, rays = np.array([*at, FLYING_M]), np.dstack([u, v, np.full_like(u, FOCAL_PX)]) @ turn.as_matrix().T
+            hit, kind = self.cast(eye, rays)
+            ground = 130.0 + cv2.remap(lawn, *cv2.split((hit[..., :2] / 0.1 + 600.0).astype("f4")), cv2.INTER_LINEAR)
+            ground[np.abs(hit[..., :2]).max(axis=-1) < YARD_M] = 150.0
+            shed = np.where(np.isclose(hit[..., 2, None], self.sheds[:, 3]).any(axis=-1), 215.0, 70.0)
+            # The leaves have moved since the last photo.
+            grey = np.choose(kind, [ground, 80.0 + _texture(rng, kind.shape), shed])
+            grey = cv2.GaussianBlur(grey, (0, 0), 0.6) + rng.normal(0.0, 1.5, grey.shape)
+            cv2.imwrite(str(folder / "photos" / f"{number}.png"), grey.clip(0, 255).astype(np.uint8))
+            rows.append(",".join(map(str, [f"{number}.png", *eye, *turn.as_quat()])))
+        (folder / "poses.csv").write_text("\n".join(rows))
+        (folder / "camera.yaml").write_text(json.dumps(lens))
+        files = "--photos", folder / "photos", "--logs", folder / "poses.csv", "--camera", folder / "camera.yaml"
+        return [*files, *(word for one in EXACT for word in ("--set", one))]
+
+    def compare(self, surface: Path) -> dict[str, Floats]:
+        """The errors and sigmas (2, n) of some kinds of cells of an exported surface, within the park."""
+        with rasterio.open(surface) as file:
+            height, sigma, count = file.read().reshape(3, -1)
+            xy = np.column_stack(file.xy(*np.indices(file.shape).reshape(2, -1)))
+        top, kind = self.cast(np.column_stack([xy, np.full(len(xy), FLYING_M)]), np.array([1e-9, 1e-9, -1.0]))
+        away, measured = np.abs(xy).max(axis=1), count > 0
+        gap = cv2.morphologyEx(measured.reshape(file.shape).view("u1"), cv2.MORPH_CLOSE, np.ones((5, 5))).ravel() == 0
+        kinds = {
+            "measured": measured, "filled": ~measured, "filled, in wide gaps": gap, "filled, trees": ~measured & (kind == 1),
+            "plain roofs": kind == 2, "plain yard": away < YARD_M,
+        }  # fmt: skip
+        both, known = np.array([height - top[:, 2], sigma]), np.isfinite(height) & (away < 24.0)
+        return {name: both[:, cells & known] for name, cells in kinds.items()}
+
+
+def _texture(rng: np.random.Generator, shape: tuple[int, ...]) -> Floats:
+    layers = [cv2.GaussianBlur(rng.normal(size=shape).astype("f4"), (0, 0), sigma) for sigma in (1.0, 3.0, 9.0)]
+    return sum(14.0 * one / one.std() for one in layers)

@@ -170,7 +170,7 @@ def _summarize(context: Context, plans: Sequence[ViewPlan], yields: Sequence[Pho
     if filled < _POOR_FILL and (hint := _refine_hint(context)):
         context.warn(f"only {100.0 * filled:.0f} % of the pixels have a depth; {hint}")
     return (
-        f"depth maps for {maps} of {pluralize(photos, 'photo')}, {100.0 * filled:.0f} % filled; "
+        f"depth maps for {maps} of {pluralize(photos, 'photo')}, {100.0 * filled:.0f} % of their pixels; "
         f"{rows} dense points, {spacing_m:.2g} m apart"
     )
 

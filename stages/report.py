@@ -44,6 +44,9 @@ def run(config: ReportConfig, context: Context) -> str:
     )
     results: list[Any] = list(context.map_each(operator.call, halves, "halves"))
     opening, (found, sections) = results
+    if opening.gaps:
+        issues = sorted([*opening.gaps.list_issues(), *found["distrust"]], key=lambda issue: issue.rank != "serious")
+        found |= {"gaps": opening.gaps, "distrust": issues}
     (folder / "index.html").write_text(render_page(found, [opening, *sections], letterhead), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):
         _keep_page_with_photos(context)

@@ -26,11 +26,13 @@ def write_contours_gpkg(contours: Contours, path: Path, verdict: Judgement | Non
 
 
 def write_contours_dxf(contours: Contours, path: Path, verdict: Judgement | None = None) -> None:
-    """Writes a drawing with the layers CONTOUR and CONTOUR_INDEX."""
+    """Writes a drawing with the layers CONTOUR, CONTOUR_INDEX and CONTOUR_FILLED."""
     import pyogrio  # noqa: PLC0415 - imports pandas, which takes a second
 
     lines = contours.lines
     layers = np.where(lines.column("is_index").to_numpy(), "CONTOUR_INDEX", "CONTOUR")
+    if "is_filled" in lines.column_names:
+        layers = np.where(lines.column("is_filled").to_numpy(), "CONTOUR_FILLED", layers)
     try:
         pyogrio.raw.write(
             path, lines.column("geometry").to_numpy(), [layers.astype(object)], ["Layer"], driver="DXF",

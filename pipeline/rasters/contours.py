@@ -6,13 +6,14 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 
 import contourpy
 import numpy as np
 import pyarrow as pa
 import shapely
 from pyproj import CRS
-from scipy.ndimage import gaussian_filter
+from scipy.ndimage import gaussian_filter, median_filter
 
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
@@ -30,6 +31,7 @@ _USUAL_LEVELS, _MOST_LEVELS, _INDEX_EVERY = 40, 2000, 5
 _SMOOTHING, _TOLERANCE = 1.2, 0.05
 # Shorter lines are noise, in cells: any, and those at the edge of a large map. Loops may be, up to the last length.
 _SHORTEST, _LONGEST_NOISE = (8.0, 20.0), 100.0
+_PART_CORNERS = 21
 _FOOT_M = 0.3048
 
 
@@ -37,7 +39,7 @@ _FOOT_M = 0.3048
 class Contours:
     """Lines of equal height."""
 
-    lines: pa.Table  # geometry (WKB with z), elevation, label, is_index, sigma_m, filled_share
+    lines: pa.Table  # geometry (WKB with z), elevation, label, is_index, is_filled, sigma_m, filled_share
     crs: CRS
     interval: str  # with its unit
 
@@ -127,17 +129,25 @@ def _join_level(
     terrain: TerrainModel, levels: _Levels, cell: float, number: int, pieces: list[shapely.LineString]
 ) -> Iterator[dict[str, object]]:
     grid, z = terrain.grid, round(number * levels.z_per_step, 9)
+    interval_m = levels.z_per_step * metres_per_unit(terrain.crs)[2]
     for joined in shapely.get_parts(shapely.line_merge(shapely.MultiLineString(pieces), directed=True)):
         xy = (shapely.get_coordinates(joined) + 0.5) * (grid.cell, -grid.cell) + (grid.west, grid.north)
-        line = shapely.LineString(xy)
-        if not _is_noise(terrain, line, z, levels.z_per_step, cell):
+        if _is_noise(terrain, shapely.LineString(xy), z, levels.z_per_step, cell):
+            continue
+        unseen_m = np.zeros(len(xy)) if terrain.unseen_m is None else terrain.sample(terrain.unseen_m, xy)
+        # A line is a guess where the ground may be half an interval higher. Few corners of a kind make no part.
+        is_filled = median_filter(2.0 * unseen_m > interval_m, _PART_CORNERS, mode="nearest")
+        for first, last in pairwise([0, *np.flatnonzero(np.diff(is_filled[:-1])) + 1, len(xy) - 1]):
+            part, line = xy[first : last + 1], shapely.LineString(xy[first : last + 1])
+            sigmas_m = np.hypot(terrain.sample(terrain.sigma_m, part), unseen_m[first : last + 1])
             yield {
                 "geometry": shapely.to_wkb(shapely.force_3d(line.simplify(_TOLERANCE * cell), z), flavor="iso"),
                 "elevation": z,
                 "label": f"{number * levels.step:.10g} {levels.unit}",
                 "is_index": number % _INDEX_EVERY == 0,
-                "sigma_m": round(float(terrain.sample(terrain.sigma_m, xy).mean()), 3),
-                "filled_share": round(1.0 - float(terrain.sample(terrain.measured, xy).mean()), 2),
+                "is_filled": bool(is_filled[first]),
+                "sigma_m": round(float(sigmas_m.mean()), 3),
+                "filled_share": round(1.0 - float(terrain.sample(terrain.measured, part).mean()), 2),
             }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -27,7 +27,15 @@ from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import fill_gaps, find_outline, gap_distance, resample
 from pipeline.rasters.ground import GROUND_M, find_ground
-from pipeline.rasters.surface import MOST_HEIGHTS, SIGMA_BAND, TILE_CELLS, cell_size, check_good_points, covered_tiles
+from pipeline.rasters.surface import (
+    MOST_HEIGHTS,
+    SIGMA_BAND,
+    TILE_CELLS,
+    Surface,
+    cell_size,
+    check_good_points,
+    covered_tiles,
+)
 
 # Cells below `_FINEST_M` show grass, not terrain. A small site still gets `_FEWEST_ACROSS` cells across.
 _FINEST_M, _FEWEST_ACROSS = 0.5, 100
@@ -59,6 +67,7 @@ class TerrainModel:
     sigma_m: Floats  # with it
     measured: Bools  # cells with ground points; all others are filled
     mapped: Bools  # cells with any points, or between them
+    unseen_m: Floats | None = None  # sigma of what may stand in the wide gaps of the surface
 
     @property
     def measured_share(self) -> float:
@@ -105,6 +114,15 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
         model[:, *grid.slices(window)] = height_m / units[2], local_m, np.hypot(local_m, common_m)
         mapped[grid.slices(window)] |= resample(overview.mapped, overview.grid, window) > 0.5
     return TerrainModel(grid, points.crs, model[0], model[1], model[2], measured, mapped)
+
+
+def add_unseen(terrain: TerrainModel, surface: Surface, work: Work) -> TerrainModel:
+    """The model with the sigmas of the places where no photo has measured anything, not even a roof or a tree."""
+    surface, unseen_m = surface.with_cell(terrain.grid.cell), _on_disk(terrain.grid.shape, np.float32)
+    surface.prepare(work, shapely.box(*terrain.grid.box))
+    for window in terrain.grid.tiles(TILE_CELLS):
+        unseen_m[terrain.grid.slices(window)] = surface.read(window).sigma_gap_m
+    return replace(terrain, unseen_m=unseen_m)
 
 
 def _on_disk(shape: tuple[int, ...], dtype: type) -> AnyArray:

@@ -25,7 +25,7 @@ from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 # Every second row and column gives a ray.
 _STRIDE = 2
 # A depth whose sigma exceeds the usual one by more than this share of it is a guess across an edge or a tree.
-_GUESS_SIGMA = 0.035
+_GUESS_SIGMA = 0.04
 # A ray counts as measured if it ends at the points, with at most this multiple of the usual sigma of such rays.
 _USUAL_SIGMAS = 1.5
 # Maps agree on a height within this share of their depth.

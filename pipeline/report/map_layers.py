@@ -10,8 +10,9 @@ from typing import Any
 
 import cv2
 import numpy as np
+import shapely
 
-from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.errors import EmptyResultError, InputError, require
 from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
 from pipeline.engine.work import Work
@@ -23,15 +24,26 @@ from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.clipping import cells_inside
+from pipeline.rasters.coverage import Coverage
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
-from pipeline.rasters.ortho.views import SITE_COLUMNS, CoarseSite, GroundView, sample_points, view_site
+from pipeline.rasters.ortho.views import (
+    SITE_COLUMNS,
+    CoarseSite,
+    GroundView,
+    add_depth_maps,
+    sample_points,
+    trim_rim,
+    view_site,
+)
 from pipeline.rasters.surface import Surface, SurfaceCells, SurfaceSource
 from pipeline.rasters.unseen import list_depth_maps
 from pipeline.readers.photos.image_decoding import halve_to
 from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits, plotly_float32
+from pipeline.report.quality_checks import MapGaps
 from pipeline.report.run_data import RunData
 
 _SPARSE_PIXELS = 500_000  # of the orthophoto
@@ -42,8 +54,7 @@ _LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
 _BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
 _BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
 _LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
-_FILLED_GREY = 170
-MEASURED, FILLED, MISSING = 1, 2, 3
+_FILLED_GREY, _MISSING_PINK = 170, (250, 205, 215)
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -67,7 +78,7 @@ class SurfaceLayer(MapLayer):
     is_measured: Bools  # whether the cell or one of its eight neighbours has a point
     sigmas_m: Singles | None  # None for an unusable map
     area_m2: float
-    kinds: Bytes
+    gaps: MapGaps | None = None
 
 
 def find_surface(layers: Sequence[MapLayer]) -> SurfaceLayer:
@@ -92,9 +103,17 @@ def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[st
 
 
 def build_map_layers(
-    run: RunData, dense: PointDataset | None = None, *, for_print: bool = False, box: Sequence[float] | None = None
+    run: RunData,
+    dense: PointDataset | None = None,
+    *,
+    for_print: bool = False,
+    box: Sequence[float] | None = None,
+    area: shapely.Geometry | None = None,
 ) -> tuple[MapLayer, ...]:
-    """The layers, the first of which is shown; none if the flight shows no ground, or none in the `box`."""
+    """The layers, the first of which is shown; none if the flight shows no ground, or none in the `box`.
+
+    Gaps are counted within `area`.
+    """
     if run.points is None:
         return ()
     flight = replace(run.flight, images=run.images).subset(run.mapped)
@@ -104,7 +123,7 @@ def build_map_layers(
     maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if dense else []
     model = Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
     try:
-        site = view_site(flight, transform, sample, sample.num_rows, model.relief)
+        site = add_depth_maps(view_site(flight, transform, sample, sample.num_rows, model.relief), maps, run.cache)
     except EmptyResultError:
         return ()
     wanted = site.overlap > 0.0
@@ -140,7 +159,13 @@ def build_map_layers(
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
     )[: 2 if run.has_place else 1]
-    surface = _shaded_surface(site, drape, heights, points, xy)
+    in_site, in_area = trim_rim(site).covers(grid), cells_inside(grid, area)
+    surface = _shaded_surface(site, drape, heights, points, xy, in_site)
+    drawn = require(photo.picture)[zoom // 2 :: zoom, zoom // 2 :: zoom, 3] > 0 if photo else in_site
+    of_surface, of_photo = (
+        Coverage.count(heights.is_measured, known, in_site, in_area) for known in (np.isfinite(surface.values), drawn)
+    )
+    surface = replace(surface, gaps=MapGaps(grid.cell * site.units_m[0], of_surface, of_photo.missing_share))
     return (
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
@@ -173,25 +198,24 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
 
 
 def _shaded_surface(
-    site: CoarseSite, drape: Drape, cells: SurfaceCells, points: PointDataset, xy: Floats
+    site: CoarseSite, drape: Drape, cells: SurfaceCells, points: PointDataset, xy: Floats, wanted: Bools
 ) -> SurfaceLayer:
-    """Heights as colours, lit by a sun. Wide gaps that are filled are grey."""
-    in_site, height = site.covers(drape.grid), cells.height_m / np.float32(site.units_m[2])
-    has_points = cells.is_measured.astype(np.uint8)
+    """Heights as colours, lit by a sun. Wide gaps are grey if they are filled, and pink if `wanted` and missing."""
+    height, has_points = cells.height_m / np.float32(site.units_m[2]), cells.is_measured.astype(np.uint8)
     has_points.flat[drape.grid.cell_numbers(xy)[0]] = 1
     is_near = cv2.dilate(has_points, np.ones((3, 3), np.uint8)) > 0
-    shown = in_site & (cells.is_known | is_near)
-    values = np.where(shown, height, np.nan)
+    known = site.covers(drape.grid) & (cells.is_known | is_near)
+    values = np.where(known, height, np.nan)
     east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
     light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
-    colours = np.where(is_near[..., None], colours, _FILLED_GREY)
-    picture = _with_alpha(colours * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None], shown)
+    is_filled = (cells.sigma_gap_m > 0.0) & ~is_near
+    colours = np.where(is_filled[..., None], _FILLED_GREY, colours) * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None]
+    picture = _with_alpha(np.where(known[..., None], colours, _MISSING_PINK), known | wanted)
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
         is_measured=is_near, sigmas_m=cells.sigma_m,
-        area_m2=float(np.count_nonzero(in_site) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
-        kinds=np.select([~in_site, ~shown, is_near], [0, MISSING, MEASURED], FILLED).astype(np.uint8),
+        area_m2=float(np.count_nonzero(known | wanted) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
 
 

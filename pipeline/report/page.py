@@ -32,6 +32,7 @@ from pipeline.report.figures import (
 )
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, build_tool_data, find_surface
+from pipeline.report.quality_checks import MapGaps
 from pipeline.report.run_data import RunData, delivered_checkpoints
 from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
 
@@ -322,6 +323,7 @@ class Section:
     opens_page: bool = False  # whether its figures stand at the top, before the summary
     tools: Mapping[str, Any] | None = None  # the data of the tools on its map
     area_m2: float | None = None  # of its map
+    gaps: MapGaps | None = None  # likewise
 
 
 def build_map_section(run: RunData, layers: Sequence[MapLayer]) -> Section:
@@ -329,7 +331,8 @@ def build_map_section(run: RunData, layers: Sequence[MapLayer]) -> Section:
     section = Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True)
     if not layers or run.points is None:
         return section
-    return replace(section, tools=build_tool_data(run.points, layers), area_m2=find_surface(layers).area_m2)
+    surface = find_surface(layers)
+    return replace(section, tools=build_tool_data(run.points, layers), area_m2=surface.area_m2, gaps=surface.gaps)
 
 
 def build_other_sections(run: RunData) -> list[Section]:

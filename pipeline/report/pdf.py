@@ -35,7 +35,7 @@ _MOST_PAGES = 4
 _MOST_ROWS, _FEWEST_ROWS = 150, 3
 _CAPTIONS = {
     "orthophoto": "The site from above, at reduced resolution.",
-    "shaded surface": "Heights of the surface. Gaps, as in water or trees, are filled from their rim.",
+    "shaded surface": "Heights of the surface. Grey is filled, not measured: a tree or a roof may stand there. Pink is missing.",
     "points": "The points from above.",
 }
 
@@ -68,7 +68,9 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
             write_print_map(run, layer, options.outlines, folder / f"map_{number}.jpg") | _legend(layer)
             for number, layer in enumerate(layers)
         ]
-        overview = asdict(build_overview(numbers, surface.area_m2 if surface else None))
+        overview = asdict(
+            build_overview(numbers | {"gaps": surface and surface.gaps}, surface.area_m2 if surface else None)
+        )
         overview, maps, tables = label_lengths((overview, maps, tables), has_unit=numbers["has_unit"])
         content = {
             "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
@@ -82,8 +84,10 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
 
 def _layers(run: RunData, boundary: Sequence[Area]) -> list[MapLayer]:
     """The layers that have a picture."""
-    box = shapely.total_bounds([one.polygon for one in boundary]).tolist() if boundary else None
-    layers = build_map_layers(run, run.dense_points, for_print=True, box=box) or (draw_points(run),)
+    area = shapely.union_all([one.polygon for one in boundary]) if boundary else None
+    layers = build_map_layers(run, run.dense_points, for_print=True, box=area and area.bounds, area=area) or (
+        draw_points(run),
+    )
     pictures = [enlarge_layer(one) for one in layers if one.picture is not None]
     pictures = [clip_layer(one, boundary) if boundary else one for one in pictures]
     if not np.any(require(pictures[-1].picture)):

@@ -10,6 +10,7 @@ from typing import Any
 from pipeline.engine.facts import OWN_SWEEPS
 from pipeline.engine.progress import pluralize
 from pipeline.engine.verdict import Judgement
+from pipeline.rasters.coverage import Coverage
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
 from pipeline.report.run_data import RunData, required_checkpoints
@@ -22,6 +23,8 @@ MASKED_SHARE = 0.3  # of the depths; more rejected ones are reported
 UNCOMMON_SHARE = 0.5  # of the pixels; more that another method lacks are reported
 _SHIFT_M = 0.05  # a shift of the points below 5 cm is not reported
 _SHIFT_SIGMAS = 3.0  # nor is one that chance explains
+_HOLE_SHARE = 0.01  # of the orthophoto; larger holes are reported
+_MISSING_SHARE = 0.1  # of the surface, which lacks a narrow rim of every site
 
 Numbers = Mapping[str, Any]
 
@@ -33,6 +36,30 @@ class QualityIssue:
     rule: str
     rank: str  # one of RANKS
     text: str
+
+
+@dataclass(frozen=True, slots=True)
+class MapGaps:
+    """What the map of the report lacks."""
+
+    cell_m: float
+    surface: Coverage
+    orthophoto_share: float  # that is missing
+
+    def __str__(self) -> str:
+        holes = (
+            f" In the orthophoto, {self.orthophoto_share:.1%} is missing."
+            if self.orthophoto_share > _HOLE_SHARE
+            else ""
+        )
+        return f"Heights in cells of {self.cell_m:.2g} m: {self.surface}.{holes}"
+
+    def list_issues(self) -> list[QualityIssue]:
+        """A caution if much is missing."""
+        if self.orthophoto_share <= _HOLE_SHARE and self.surface.missing_share <= _MISSING_SHARE:
+            return []
+        text = f"The map has holes. {self} The shaded surface is grey where it is filled, and pink where it is missing."
+        return [QualityIssue("holes", CAUTION, text)]
 
 
 def find_issues(run: RunData, numbers: Numbers) -> list[QualityIssue]:

@@ -71,6 +71,8 @@ def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
     flown, dense = numbers["flown"], numbers["came_out"].get("dense")
     mapped = flown["usable"] if flown.get("mapped") is None else flown["mapped"]
     yield "Area", f"{format_area(area_m2)}, from {mapped} of {flown['frames']} photos"
+    if gaps := numbers.get("gaps"):
+        yield "Coverage", str(gaps)
     if flown["date"]:
         yield "Flown on", flown["date"]
     if gsd_m := flown["gsd_m"]["median"]:

@@ -48,7 +48,7 @@ from pipeline.rasters.coverage import Coverage, count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import MOST_HEIGHTS, Surface
-from pipeline.rasters.terrain import TerrainModel, build_terrain
+from pipeline.rasters.terrain import TerrainModel, add_unseen, build_terrain
 from pipeline.readers.text.outlines import outline_files
 from stages.commands.export_report import export_report, list_report_sources
 from stages.commands.export_requests import Export, ExportRequest
@@ -223,10 +223,15 @@ class Exporter:
 
     def _contours(self, job: _Job) -> str:
         with job.new_file() as path:
-            contours = trace_contours(self._terrain_model(job), job.request.interval, job.cell, job.work)
+            terrain = self._terrain_model(job)
+            if job.points.is_dense:
+                terrain = add_unseen(terrain, self._surface_model(job), job.work)
+            contours = trace_contours(terrain, job.request.interval, job.cell, job.work)
             contours = clip_contours(contours, job.points.area)
             job.write(contours, path)
-        return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {job.source}"
+        filled = sum(contours.lines.column("is_filled").to_pylist())
+        remark = f"; {filled} of them cross filled gaps" if filled else ""
+        return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {job.source}{remark}"
 
     def _orthophoto(self, job: _Job) -> str:
         # It imports numba, which is slow.

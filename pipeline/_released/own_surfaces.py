@@ -11,10 +11,9 @@ from pipeline.flight import Flight, numpy_columns
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats, Singles
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import Layer, average_cells, fill_surface, resample
 from pipeline.rasters.ortho.drape import Drape
-from pipeline.rasters.ortho.sight import Relief
 from pipeline.rasters.ortho.views import CoarseSite, view_site
 from pipeline.rasters.surface import SurfaceCells
 from pipeline.rasters.walls import straighten_walls

@@ -11,7 +11,7 @@ from pyproj import CRS
 
 from pipeline.engine.errors import UsageError
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 
 MOST_CELLS = 4_000_000_000
 """The largest raster; docs/exports.md states it."""
@@ -87,6 +87,14 @@ class Grid:
         row, column = (np.floor(index).astype(np.int64) for index in self.locate(xy))
         inside = (row >= 0) & (row < self.rows) & (column >= 0) & (column < self.columns)
         return (row * self.columns + column)[inside], inside
+
+
+@dataclass(frozen=True, slots=True)
+class Relief:
+    """Heights (rows, columns) without gaps, in the unit of x and y."""
+
+    grid: Grid
+    height: Singles
 
 
 def check_size(grid: Grid, crs: CRS, most: int = MOST_CELLS) -> None:

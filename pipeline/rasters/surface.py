@@ -32,9 +32,8 @@ from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.clipping import clip_tiles, crop_grid, touches
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
-from pipeline.rasters.grid import Grid, check_size
+from pipeline.rasters.grid import Grid, Relief, check_size
 from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
-from pipeline.rasters.ortho.sight import Relief
 from pipeline.rasters.surface_overview import SurfaceOverview, build_overview
 from pipeline.rasters.unseen import DepthMap
 from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls

@@ -12,7 +12,7 @@ from scipy.ndimage import distance_transform_edt
 
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import Layer, PointCells, average_cells, disc, fill_gaps, fill_surface, find_outline
@@ -55,7 +55,7 @@ class SurfaceOverview:
 
 def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], work: Work) -> Singles:
     """The layers of a `SurfaceOverview`."""
-    layers = np.full((4, *grid.shape), np.nan, np.float32)
+    layers: AnyArray = np.full((4, *grid.shape), np.nan, np.float32)
     tiles = [tile for tile in grid.tiles(_TILE_CELLS) if points.files_within(tile.padded(1).box)]
     found = work.map_each(partial(_lowest_layers, points), tiles, "outline of the surface")
     for tile, values in zip(tiles, found, strict=True):

@@ -71,7 +71,7 @@ class _Sight:
     heights: Floats  # (2, n) the highest there, and within what another map would agree
 
 
-def search_gaps(grid: Grid, measured: Singles, maps: Sequence[DepthMap], work: Work) -> tuple[Singles, Singles]:
+def search_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: Work) -> tuple[Singles, Singles]:
     """The lowest ray above each cell, and the height on which most maps agree, or NaN.
 
     `measured` (rows, columns) is the height of the points, or NaN. Heights have the unit of x and y.
@@ -101,7 +101,9 @@ def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
     """
     depth_m, sigma_m = (layer[::_STRIDE, ::_STRIDE] for layer in read_depth_map(path))
     in_hole = cv2.dilate(cv2.medianBlur(np.isnan(depth_m).view(np.uint8), _HOLE_PX), disc(_HOLE_PX)) > 0
-    levels = np.where(_is_fair(sigma_m / depth_m), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(np.int32)
+    levels: AnyArray = np.where(_is_fair(sigma_m / depth_m), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(
+        np.int32
+    )
     levels = cv2.watershed(cv2.resize(read_preview(image, cache), depth_m.shape[::-1]), levels)
     # Lines between the levels have none.
     levels = np.where(levels > 0, levels, cv2.dilate(levels.astype(np.float32), np.ones((3, 3), np.uint8)))
@@ -112,7 +114,7 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     photo, (depth_m, sigma_m) = depth_map.photo, read_depth_map(depth_map.path)
     pixels = _STRIDE * np.argwhere(_is_fair((sigma_m / depth_m)[::_STRIDE, ::_STRIDE]))
     depths_m, shares = depth_m[*pixels.T], sigma_m[*pixels.T] / depth_m[*pixels.T]
-    in_photo = to_full_pixels(pixels[:, ::-1], depth_m.shape[::-1], (photo.camera.width, photo.camera.height))
+    in_photo = to_full_pixels(1.0 * pixels[:, ::-1], depth_m.shape[::-1], (photo.camera.width, photo.camera.height))
     sights = np.nan_to_num((photo.camera.rays(in_photo) * depths_m[:, None]) @ np.linalg.inv(photo.cam_from_map).T)
     cell, on_grid = grid.cell_numbers(photo.centre + sights)
     sights, shares = sights[on_grid], shares[on_grid]

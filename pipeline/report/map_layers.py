@@ -12,7 +12,8 @@ import cv2
 import numpy as np
 import shapely
 
-from pipeline.engine.errors import EmptyResultError, InputError, require
+from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.facts import require
 from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
 from pipeline.engine.work import Work

@@ -35,7 +35,7 @@ _MOST_PAGES = 4
 _MOST_ROWS, _FEWEST_ROWS = 150, 3
 _CAPTIONS = {
     "orthophoto": "The site from above, at reduced resolution.",
-    "shaded surface": "Heights of the surface. Grey is filled, not measured: a tree or a roof may stand there. Pink is missing.",
+    "shaded surface": "Heights of the surface. Grey is filled, and may hide a tree or a roof. Pink is missing.",
     "points": "The points from above.",
 }
 

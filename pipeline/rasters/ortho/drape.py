@@ -14,14 +14,14 @@ import cv2
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import (
     STEP_CELLS,
     blur_between_walls,
     disc,
     gap_distance,
 )
-from pipeline.rasters.ortho.sight import Relief, find_hidden
+from pipeline.rasters.ortho.sight import find_hidden
 from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.

@@ -3,26 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats, Singles
-from pipeline.rasters.grid import Grid
+from pipeline.geometry.arrays import Bools, Floats
+from pipeline.rasters.grid import Relief
 
 # Dense points lie about twice as far apart, as the camera sees them.
 _RAY_RAD = 0.001
 # cv2.remap takes less than 32,767 rows and columns.
 _RAYS_AT_ONCE, _MOST_STEPS = 256, 30_000
-
-
-@dataclass(frozen=True, slots=True)
-class Relief:
-    """Heights (rows, columns) without gaps, in the unit of x and y."""
-
-    grid: Grid
-    height: Singles
 
 
 def find_hidden(reliefs: Sequence[Relief], places: Floats, eye: Floats) -> Bools:

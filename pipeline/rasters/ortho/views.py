@@ -20,10 +20,9 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outline, resample
 from pipeline.rasters.ortho.drape import crop, enclose
-from pipeline.rasters.ortho.sight import Relief
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.rasters.unseen import DepthMap
 

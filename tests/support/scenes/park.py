@@ -86,8 +86,8 @@ class Park:
         away, measured = np.abs(xy).max(axis=1), count > 0
         gap = cv2.morphologyEx(measured.reshape(file.shape).view("u1"), cv2.MORPH_CLOSE, np.ones((5, 5))).ravel() == 0
         kinds = {
-            "measured": measured, "filled": ~measured, "filled, in wide gaps": gap, "filled, trees": ~measured & (kind == 1),
-            "plain roofs": kind == 2, "plain yard": away < YARD_M,
+            "measured": measured, "filled": ~measured, "filled, in wide gaps": gap,
+            "filled, trees": ~measured & (kind == 1), "plain roofs": kind == 2, "plain yard": away < YARD_M,
         }  # fmt: skip
         both, known = np.array([height - top[:, 2], sigma]), np.isfinite(height) & (away < 24.0)
         return {name: both[:, cells & known] for name, cells in kinds.items()}

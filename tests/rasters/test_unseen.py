@@ -1,0 +1,163 @@
+"""The kept surface, and what it says of places without points."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from itertools import product
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+import shapely
+
+from pipeline.engine.export_settings import ContourInterval
+from pipeline.engine.work import Work
+from pipeline.geometry.cameras import Camera
+from pipeline.images.image_files import ImageFile
+from pipeline.measuring.areas import Area
+from pipeline.measuring.volume import ScaleErrors, measure_each
+from pipeline.rasters import surface as surface_module
+from pipeline.rasters.contours import trace_contours
+from pipeline.rasters.coverage import count_coverage
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.placed_photos import PlacedPhoto
+from pipeline.rasters.surface import Surface, SurfaceSource
+from pipeline.rasters.terrain import add_unseen, build_terrain
+from pipeline.rasters.unseen import DepthMap
+from pipeline.stereo.depth_files import write_depth_map
+from tests.support.flights import epitransfer
+from tests.support.scenes.park import Park
+from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, write_heights
+from tests.support.scenes.town_photos import store_photo
+
+TREE, SHED = (-8.0, 0.0), (8.0, 0.0)
+PARK = Park(0, np.array([[*TREE, 3.0]]), np.array([[*SHED, 3.0, 4.0]]))
+CAMERA, DOWN = Camera("pinhole", 400, 400, 330.0, 330.0, 199.5, 199.5), np.diag([1.0, -1.0, -1.0])
+XY = np.mgrid[-15.9:16:0.2, -11.9:12:0.2].reshape(2, -1).T
+# No point lies below the tree, or on the plain roof.
+SEEN = XY[(np.hypot(*(XY - TREE).T) > 3.0) & (np.abs(XY - SHED).max(axis=1) > 3.0)]
+RAYS = CAMERA.rays(np.mgrid[:400, :400].T.astype(float)) @ DOWN
+
+
+def depth_maps(folder: Path) -> list[DepthMap]:
+    """Exact but for the tree, through which they guess the ground, with a large sigma."""
+    maps = []
+    for number, at in enumerate(product((-10.0, 0.0, 10.0), (-8.0, 8.0))):
+        hit, kind = PARK.cast(np.array([*at, 40.0]), RAYS)
+        write_depth_map(folder / f"{number}.tif", 40.0 - hit[..., 2] * (kind != 1), np.where(kind == 1, 13.0, 0.05))
+        photo = PlacedPhoto(ImageFile("", ""), CAMERA, np.array([*(CORNER + at), 40.0]), DOWN)
+        maps.append(DepthMap(folder / f"{number}.tif", photo))
+    return maps
+
+
+@pytest.fixture(scope="module")
+def surface(tmp_path_factory: pytest.TempPathFactory) -> Surface:
+    folder = tmp_path_factory.mktemp("park")
+    points = write_heights(folder / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
+    return Surface.open(points, Work(), SurfaceSource(folder / "cache", "a", depth_maps(folder)))
+
+
+def around(middle: tuple[float, float], half_m: float) -> Grid:
+    return Grid.covering((*(CORNER + middle - half_m), *(CORNER + middle + half_m)), 0.2)
+
+
+def test_a_plain_roof_is_filled_at_its_height(surface: Surface) -> None:
+    roof = surface.read(around(SHED, 2.2))
+    assert not roof.is_measured.any()
+    np.testing.assert_allclose(roof.height_m, 4.0, atol=0.1)
+
+
+def test_two_sigma_reach_the_top_of_an_unseen_tree_but_not_far_above(surface: Surface) -> None:
+    middle, lawn = surface.read(around(TREE, 0.5)), surface.read(around((0.0, 0.0), 2.0))
+    assert np.abs(middle.height_m).max() < 0.2
+    # The crown ends at 7 m.
+    assert 7.0 < 2.0 * middle.sigma_m.min() < 2.0 * middle.sigma_m.max() < 16.0
+    np.testing.assert_allclose(lawn.sigma_m, NOISE_M, rtol=0.01)
+
+
+def test_volumes_allow_for_the_tree(surface: Surface) -> None:
+    discs = [shapely.Point(CORNER + at).buffer(4.0) for at in (TREE, (0.0, 6.0))]
+    areas = [Area("", (shapely.get_coordinates(one),)) for one in discs]
+    (tree, lawn), _ = measure_each(surface.points, areas, ScaleErrors(0.0, 0.0), surface=surface)
+    true_m3 = np.pi * 3.0**2 * (4.0 + 2.0)
+    assert 0.7 < (true_m3 - tree.volume_m3) / tree.sigma_m3 < 2.5
+    assert "is filled" in tree.warning
+    assert lawn.sigma_m3 < 1.0
+    assert not lawn.warning
+
+
+def test_a_contour_is_marked_where_it_crosses_the_tree(surface: Surface) -> None:
+    terrain = add_unseen(build_terrain(surface.points, Work()), surface, Work())
+    lines = trace_contours(replace(terrain, height=terrain.height + 0.08), ContourInterval(1.0, False), None, Work())
+    before, below, behind = lines.lines.to_pylist()
+    assert (before["is_filled"], below["is_filled"], behind["is_filled"]) == (False, True, False)
+    assert shapely.from_wkb(below["geometry"]).length == pytest.approx(6.0, abs=1.0)
+    assert below["sigma_m"] > 2.0 > 10.0 * before["sigma_m"]
+
+
+def test_the_shares_are_those_of_the_areas(surface: Surface) -> None:
+    def read(window: Grid):
+        return surface.read(window).is_measured, surface.read(window).is_known
+
+    area = shapely.box(*np.add(CORNER, [(-16.0, -12.0), (24.0, 12.0)]).ravel())
+    found = count_coverage(around((0.0, 0.0), 30.0), read, lambda window: np.ones(window.shape, bool), area)
+    cells_m2 = np.array([found.measured, found.filled, found.missing]) * 0.2**2
+    np.testing.assert_allclose(cells_m2, (32 * 24 - 9 * np.pi - 36, 9 * np.pi + 36, 8 * 24), rtol=0.03)
+
+
+def test_a_surface_is_computed_once_and_survives_its_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    points, calls = write_heights(tmp_path / "points", XY[::7], XY[::7, 0]), []
+    for name in ("_compute_tile", "build_overview"):
+        real = getattr(surface_module, name)
+        monkeypatch.setattr(surface_module, name, lambda *given, real=real: calls.append(real) or real(*given))
+
+    def computed(digest: str = "a", cell: float | None = None, cache: str = "cache") -> int:
+        calls.clear()
+        found = Surface.open(points, work := Work(), SurfaceSource(tmp_path / cache, digest)).with_cell(cell)
+        found.prepare(work)
+        np.testing.assert_allclose(found.read(around((5.0, 0.0), 0.0)).height_m, 5.0, atol=0.5)
+        return len(calls)
+
+    assert [computed(), computed(), computed(cell=1.0), computed(cell=1.0), computed("b")] == [2, 0, 1, 0, 2]
+    for file in (tmp_path / "cache").glob("*/*/*"):
+        file.write_bytes(file.read_bytes()[:-5])
+    assert [computed(), computed()] == [2, 0]
+    for digest in "cdefg":
+        computed(digest)
+    assert len(list((tmp_path / "cache/surfaces").iterdir())) == 4
+    shutil.rmtree(tmp_path / "cache")
+    (tmp_path / "cache").write_text("no folder can be made here")
+    assert computed() == 2
+
+
+def test_a_roof_goes_on_in_the_hole_of_a_depth_map(tmp_path: Path) -> None:
+    hall = Park(0, np.zeros((0, 3)), np.array([[6.0, 0.0, 5.0, 12.0]]))
+    hit, kind = hall.cast(np.array([0.0, 0.0, 40.0]), RAYS)
+    depth_m = np.where(np.arange(400) > 280, np.nan, 40.0 - hit[..., 2])
+    write_depth_map(tmp_path / "depth.tif", depth_m, 0.001 * depth_m)
+    image = store_photo(tmp_path / "photo.png", cv2.merge([(60 + 60 * kind).astype(np.uint8)] * 3))
+    found = DepthMap(tmp_path / "depth.tif", PlacedPhoto(image, CAMERA, np.array([0.0, 0.0, 40.0]), DOWN))
+    # The roof hides the ground up to 15.7 m.
+    places = np.array([[14.0, 0.0, 0.0], [17.0, 0.0, 0.0], [14.0, 9.0, 0.0], [10.0, 0.0, 12.0]])
+    assert found.hides(places, tmp_path).tolist() == [True, False, False, False]
+
+
+@pytest.mark.slow
+def test_a_park_from_its_photos(tmp_path: Path) -> None:
+    park, run = Park.from_seed(1), tmp_path / "run"
+    done = epitransfer("run", *park.write(tmp_path), "--out", run, "--dense", "--jobs", 1)
+    assert done.returncode == 0, done.stderr
+    assert "% measured" in (run / "report/index.html").read_text(encoding="utf-8")
+    assert "% missing" in epitransfer("export", run, "--to", tmp_path / "a.tif", "--jobs", 1).stdout
+    # The report and the export share one overview.
+    assert len(list(run.glob(".epitransfer/cache/surfaces/*/overview"))) == 1
+    cells = park.compare(tmp_path / "a.tif")
+    error, sigma = np.abs(cells["filled"])
+    assert np.mean(error < 2.0 * sigma) > 0.9
+    error, sigma = np.abs(cells["filled, trees"])
+    assert 1.0 < np.median(error / sigma) < 2.0
+    assert np.mean(np.abs(cells["plain roofs"][0]) < 0.5) > 0.85
+    assert np.median(cells["measured"][1]) < 1.1 * np.median(pq.read_table(run / "dense/points")["sigma_z_m"])

@@ -3,10 +3,12 @@
 usage: python -m benchmarks.simulated.surfaces example EXAMPLE RUN
        python -m benchmarks.simulated.surfaces hillside
        python -m benchmarks.simulated.surfaces piles FLIGHTS
+       python -m benchmarks.simulated.surfaces park SEED...
 
 example   a run of `epitransfer example`, with its sparse and its dense points
 hillside  generated points with trees, a hall and steep ground, which the example lacks
 piles     simulated flights over cones, each with new errors of log, lens, shutter and matches
+park      the surface from rendered photos of trees in the wind and plain roofs; seed 0 was used for tuning
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ import shapely
 
 from benchmarks.simulated.changes import Site as GentleSite
 from benchmarks.simulated.changes import fly
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.engine.work import Work
 from pipeline.flight import relative_poses_from_table
@@ -37,7 +40,10 @@ from pipeline.rasters.terrain import build_terrain
 from pipeline.simulation.site import UNDULATION_M, Site
 from pipeline.simulation.solids import Building
 from stages.runs.results import has_dense_points, open_points
+from stages.runs.surfaces import open_surface
+from tests.support.flights import epitransfer
 from tests.support.scenes import terrain_scenes
+from tests.support.scenes.park import Park
 
 # East, north and radius, m. They rise by 27 degrees.
 CONES = ((-6.0, 12.0, 5.0), (18.0, 6.0, 7.0), (12.0, 32.0, 9.0))
@@ -60,7 +66,9 @@ def measure(run: Path, points: PointDataset, outlines: list[shapely.Polygon]) ->
     relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
     lenses = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
     scale = ScaleErrors.from_flight(relative.values(), np.reshape(lenses, (-1, 10, 10)))
-    found = (measure_each(points, [Area("", (shapely.get_coordinates(one),))], scale)[0] for one in outlines)
+    surface = open_surface(RunFolder(run), points, Work()) if points.is_dense else None
+    areas = (Area("", (shapely.get_coordinates(one),)) for one in outlines)
+    found = (measure_each(points, [area], scale, surface=surface)[0] for area in areas)
     return np.array([(one[0].volume_m3, one[0].sigma_m3) if one else (np.nan, np.nan) for one in found]).T
 
 
@@ -147,6 +155,18 @@ def piles(work: Path, flights: int) -> None:
     show(f"{flights} flights: volumes of cones", *np.hstack(volumes), "%")
 
 
+def parks(work: Path, seeds: list[int]) -> None:
+    """The measured and the filled cells of the surface."""
+    found = []
+    for seed in seeds:
+        park, folder = Park.from_seed(seed), work / str(seed)
+        epitransfer("run", *park.write(folder), "--out", folder / "run", "--dense", "--to", "dense").check_returncode()
+        epitransfer("export", folder / "run", "--to", folder / "surface.tif").check_returncode()
+        found.append(park.compare(folder / "surface.tif"))
+    for name in found[0]:
+        show(name, *np.hstack([one[name] for one in found]), "m")
+
+
 def main() -> None:
     """Prints the rows of one part."""
     print("| | number | median error | median sigma | within one sigma | within two |\n" + "|---" * 6 + "|")
@@ -159,6 +179,8 @@ def main() -> None:
                 hillside(Path(work))
             case ["piles", flights]:
                 piles(Path(work), int(flights))
+            case ["park", *seeds] if seeds:
+                parks(Path(work), [*map(int, seeds)])
             case _:
                 sys.exit(__doc__)
 

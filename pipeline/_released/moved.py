@@ -182,6 +182,7 @@ MOVED = {
     "pipeline.points.reprojection:facts_from_points": "pipeline._released.facts",
     "pipeline.points.robust_fit": "pipeline.geometry.robust_fit",
     "pipeline.points.surface": "pipeline.rasters.surface",
+    "pipeline.points.surface:fill_gaps": "pipeline.rasters.gridding",
     "pipeline.points.surface:good_points": "pipeline.rasters.gridding",
     "pipeline.points.surface_changes": "pipeline.measuring.changes",
     "pipeline.points.tiling:split_by_tile": "pipeline._released.functions",

@@ -28,15 +28,13 @@ def survey_site(flight: Flight, transform: FrameTransform, sample: pa.Table, tot
     return view_site(flight, transform, sample, total, Relief(grid, height))
 
 
-def _drape_from_points(points: Iterable[pa.Table], units_m: Floats, grid: Grid, coarse: Relief | Singles) -> Drape:
+def drape_from_points(points: Iterable[pa.Table], units_m: Floats, grid: Grid, coarse: Relief | Singles) -> Drape:
+    """The surface through the highest points; `coarse` counts in large gaps, and beyond the grid."""
     coarse, top = coarse if isinstance(coarse, Relief) else Relief(grid, coarse), _highest(points, units_m, grid)
     height, sigma = fill_surface(top, grid.cell, resample(coarse.height, coarse.grid, grid))
     layers = np.array([straighten_walls(height, grid.cell), sigma, sigma, sigma]) * units_m[0]
     cells = SurfaceCells(*np.array([*layers, np.isfinite(top), np.ones_like(top)], np.float32))
     return Drape.from_surface(cells, float(units_m[0]), grid, coarse)
-
-
-drape_from_points = staticmethod(_drape_from_points)
 
 
 def _highest(points: Iterable[pa.Table], units_m: Floats, grid: Grid) -> Floats:

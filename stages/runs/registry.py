@@ -41,7 +41,7 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        16,
+        17,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -144,7 +144,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        15,
+        16,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),

@@ -21,11 +21,14 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.cameras import READOUT, Camera
 from pipeline.geometry.matches import SeenLens
+from pipeline.images.image_files import ImageFile
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.ortho import views
 from pipeline.rasters.ortho.drape import Drape
 from pipeline.readers.text.control_points import parse_control_points
 from tests.support.files.point_files import COMPOUND
 from tests.support.scenes.terrain_scenes import write_heights
+from tests.support.scenes.town_photos import LOCAL, TOWER_M, build_town
 from tests.support.scenes.volume_scenes import EXACT, areas, ring, site
 from tests.support.truth.flight_truth import FlightTruth
 
@@ -72,6 +75,13 @@ def test_a_drape_gives_its_highest_places_on_demand():
     highest = maximum_filter(height, 193)
     for drape in (Drape(*layers), Drape(*layers, highest), replace(Drape(*layers, highest=highest), sigma=height)):
         np.testing.assert_array_equal(drape.highest, highest)
+
+
+def test_the_site_and_the_drape_still_come_from_points(tmp_path):
+    town = build_town(tmp_path, LOCAL, lambda _: ImageFile("", ""))
+    site = views.survey_site(town.flight, LOCAL, views.sample_points(town.points, views.SITE_COLUMNS, 5000), 20_000)
+    drape = Drape.from_points(town.points.tables(), site.units_m, Grid(0.0, 10.0, 0.25, 40, 60), site.relief)
+    assert (len(site.views), drape.height[20, 20], drape.height[20, 55]) == (6, pytest.approx(TOWER_M), 0.0)
 
 
 def test_distortion_is_that_of_opencv():

@@ -169,11 +169,14 @@ def find_wide_gaps(known: Bools, spacing_cells: float = 1.0) -> Bools:
     return np.asarray(cv2.morphologyEx(known.view(np.uint8), cv2.MORPH_CLOSE, disc(radius)) == 0)
 
 
-def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) -> tuple[Singles, Singles]:
+def fill_surface(
+    height: AnyArray, cell: float, coarse: AnyArray | None = None, width: float | None = None
+) -> tuple[Singles, Singles]:
     """Fills the NaN cells and keeps walls upright; also gives the sigma that filling adds. `cell` has their unit.
 
     A gap between a roof and the ground gets the height of the ground: it lacks points because the house hides it.
     Beyond REACH_CELLS the `coarse` heights count, so that tiles agree. Without them, the reach has no limit.
+    If cells are smaller than the distance between the points, `cell` is that distance, and `width` their edge.
     """
     height, known = height.astype(np.float32), np.isfinite(height)
     distance, sigma = gap_distance(~known), np.zeros(height.shape, np.float32)
@@ -200,7 +203,7 @@ def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) 
     # Single rays leave streaks.
     if not near.all():
         height = np.where(near, height, blur_between_walls(height, cell))
-    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * cell) * distance)
+    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * (width or cell)) * distance)
 
 
 def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:

@@ -48,6 +48,8 @@ SIGMA_BAND = Band("sigma_height", "m, one sigma, including common errors of the 
 _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
+# The folder in a cache. Runs from before this version of ingest are archives: reading adds nothing to them.
+_FOLDER, _INGEST_WITH_SURFACES = "surfaces", 17
 
 
 def check_good_points(points: PointDataset) -> None:
@@ -83,7 +85,7 @@ def covered_tiles(points: PointDataset, grid: Grid, size: int = TILE_CELLS) -> l
 class SurfaceSource:
     """What a run adds to its points."""
 
-    cache: Path  # of the run
+    cache: Path | None  # of the run; None if it must stay as it is
     digest: str  # of the stored points, and of the depth maps
     maps: Sequence[DepthMap] = ()  # in the CRS of the points
 
@@ -94,7 +96,8 @@ class SurfaceSource:
         """None if no record says which points these are."""
         stage, name = ("dense", "dense") if points.is_dense else ("fuse", "points")
         digest = records.get(stage, {}).get("outputs", {}).get(name, {}).get("sha256")
-        return cls(cache, digest, maps) if digest else None
+        is_archived = records.get("ingest", {}).get("version", 0) < _INGEST_WITH_SURFACES
+        return cls(None if is_archived and not (cache / _FOLDER).is_dir() else cache, digest, maps) if digest else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +139,7 @@ class Surface:
         maps = source.maps if source else ()
         what = [source.digest if source else [*map(str, points.files)], len(maps), points.is_dense, points.rows]
         key = digest_json([what, points.bounds, points.crs.to_wkt(), TILE_CELLS, source_digest()])[:16]
-        store = ArrayStore(tuple(one / "surfaces" / key for one in (source and source.cache, work.scratch) if one))
+        store = ArrayStore(tuple(one / _FOLDER / key for one in (source and source.cache, work.scratch) if one))
         store.make_room()
         if (stored := store.load("spacing")) is None:
             stored = store.save("spacing", np.array([cell_size(points, 1.0)], np.float32))
@@ -224,7 +227,8 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
     measured = cells.height_m > floor_m
     is_gap = find_wide_gaps(measured, spacing / grid.cell)
     guess_m, ray_m = (resample(layer, coarse.grid, grid, nearest=True) for layer in (coarse.guess_m, coarse.ray_m))
-    rough_m, added_m = fill_surface(np.select([measured, is_gap], [cells.height_m, guess_m], np.nan), cell_m, wide_m)
+    known_m = np.select([measured, is_gap], [cells.height_m, guess_m], np.nan)
+    rough_m, added_m = fill_surface(known_m, cell_m, wide_m, grid.cell * units[0])
     height_m = rough_m
     # Sparse points, or large cells, are too coarse to show where a wall runs.
     if points.is_dense and grid.cell < _WALL_SPACINGS * spacing:

@@ -45,8 +45,8 @@ _TILE_VALUES = 3 * 3072**2
 _SIGMA_PX = 24
 # Above this share of the site, the holes get a note.
 _MISSING_SHARE = 0.01
-# Up to this multiple of the default cell, the photos are projected on the default surface.
-_DEFAULT_CELLS = 2.0
+# If the cells that suit the pixels are within this factor of the default ones, the default surface is used.
+_SAME_CELLS = 1.5
 _SIGMA_BANDS = (
     Band("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
     Band("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
@@ -100,7 +100,8 @@ def write_orthophoto(
     else:
         bands = equalise_exposures(bands, site, work)
     site = add_depth_maps(keep_roofs_whole(site), surface.maps, cache)
-    surface = surface.with_cell(surface_grid.cell if surface_grid.cell > _DEFAULT_CELLS * surface.spacing else None)
+    if not 1.0 / _SAME_CELLS < surface_grid.cell / surface.grid.cell < _SAME_CELLS:
+        surface = surface.with_cell(surface_grid.cell)
     surface.prepare(work, points.area and points.area.buffer(MARGIN_CELLS * surface_grid.cell))
     job, tile_px = _TileJob(surface, points.area, bands, zoom, sigma_cells), _TILE_PX[zoom]
     while tile_px**2 * len(bands.names) > _TILE_VALUES and tile_px % (2 * zoom * sigma_cells) == 0:

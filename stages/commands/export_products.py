@@ -66,8 +66,10 @@ from stages.runs.surfaces import load_posed_photos, open_surface
 from stages.runs.workflow import stored_configuration
 
 _LITTLE_GROUND = 0.15
+# Their writers take the arguments of `write_orthophoto`.
+_MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATURE)
 # Metres of the map around an area that a product needs: for what hides it, and for the gaps at its edge.
-_MARGINS_M = {Product.SURFACE: 15.0, Product.ORTHOPHOTO: 50.0, Product.MESH: 15.0}
+_MARGINS_M = {Product.SURFACE: 15.0, Product.MESH: 15.0} | dict.fromkeys(_MOSAICS, 50.0)
 # The ground filter looks 50 m far to tell a roof from a hill.
 _GROUND_MARGIN_M = 50.0
 
@@ -131,11 +133,11 @@ class Exporter:
         write = {
             Product.SURFACE: self._surface,
             Product.TERRAIN: self._terrain if request.is_raster else self._ground_points,
-            Product.ORTHOPHOTO: self._tiles if request.format.kind is FormatKind.TILES else self._orthophoto,
+            **dict.fromkeys(_MOSAICS, self._tiles if request.format.kind is FormatKind.TILES else self._orthophoto),
             Product.MESH: self._mesh,
             Product.CONTOURS: self._contours,
         }.get(request.product, self._points)
-        if request.product in (Product.ORTHOPHOTO, Product.MESH):
+        if request.product in (*_MOSAICS, Product.MESH):
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
@@ -250,7 +252,7 @@ class Exporter:
         flight = flight.subset(mapped_frames(depths, flight.pairs))
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
-            beside = SIGMA_FILE.beside(path)
+            beside = SIGMA_FILE.beside(path) if SIGMA_FILE in job.format.companions else None
             options = {"lossless": job.request.lossless, "surface": self._surface_model(job)}
             return job.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache, **options)
 

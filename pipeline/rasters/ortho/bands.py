@@ -18,6 +18,7 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands, read_bands_with_tags, read_reduced
+from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.ortho.drape import halve_values
 from pipeline.rasters.ortho.exposure import measure_steps, median_of_known, sample_values
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
@@ -46,6 +47,12 @@ class OrthoBands:
     meaning: str = field(default="colours, with balanced exposure", compare=False)
     # By the location of a photo: its black levels and factors, (2, bands).
     corrections: Mapping[str, Singles] = field(default_factory=dict, compare=False)
+    calibrated: PhotoValues | None = field(default=None, compare=False)
+
+    @classmethod
+    def from_values(cls, values: PhotoValues) -> OrthoBands:
+        """Bands that nothing balances or scales."""
+        return cls(values.names, "float32", are_colours=False, meaning=values.meaning, calibrated=values)
 
     @property
     def dtype(self) -> str:
@@ -55,6 +62,8 @@ class OrthoBands:
     def read(self, cell: float, view: GroundView) -> AnyArray:
         """The values (height, width, bands) of a photo, halved until a cell has less than two of its pixels."""
         image, least_px = view.photo.image, view.least_px(cell)
+        if self.calibrated:
+            return np.atleast_3d(halve_values(self.calibrated.read(image), least_px))
         if self.are_colours:
             return read_reduced(image, least_px)
         values = np.atleast_3d(halve_values(_as_floats(self, image, read_bands(image)), least_px))

@@ -20,6 +20,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import read_preview
 from pipeline.points.geoparquet import PointDataset
+from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.clipping import cells_inside, clip_tiles, crop_grid, touches
 from pipeline.rasters.coverage import Coverage
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
@@ -69,7 +70,7 @@ def write_orthophoto(
     points: PointDataset,
     transform: FrameTransform,
     path: Path,
-    sigma_path: Path,
+    sigma_path: Path | None,
     cell: float | None,
     work: Work,
     cache: Path,
@@ -77,13 +78,14 @@ def write_orthophoto(
     *,
     lossless: bool = False,
     surface: Surface | None = None,
+    values: PhotoValues | None = None,
 ) -> str:
     """Writes both rasters from the mapped photos, in the CRS of the points; returns a summary.
 
     `cell` is in the unit of the CRS; by default it is the ground resolution of the photos. `cache` is that of the run,
-    and so is `surface`.
+    and so is `surface`. With `values`, the raster holds these as floats.
     """
-    flight, bands = select_photos(flight)
+    flight, bands = (flight, OrthoBands.from_values(values)) if values else select_photos(flight)
     surface = surface or Surface.open(points, work)
     site = outline_site(flight, transform, points, surface.relief)
     cell = cell or float(f"{site.resolution:.2g}")
@@ -97,7 +99,7 @@ def write_orthophoto(
     if bands.are_colours:
         colours, details = zip(*work.map_each(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
         site = prefer_sharp_photos(balance_exposure(site, colours), details)
-    else:
+    elif not values:
         bands = equalise_exposures(bands, site, work)
     site = add_depth_maps(keep_roofs_whole(site), surface.maps, cache)
     if not 1.0 / _SAME_CELLS < surface_grid.cell / surface.grid.cell < _SAME_CELLS:
@@ -125,14 +127,15 @@ def write_orthophoto(
             )  # fmt: skip
 
     options = {"compress": "jpeg", "quality": 92} if bands.are_colours and not lossless else None
-    layers, tags = [Band(name) for name in bands.names], {"VALUES": bands.meaning}
+    layers, tags = [Band(name, values.unit if values else "") for name in bands.names], {"VALUES": bands.meaning}
     pictures, alpha = clip_tiles(tiles(), points.area), lossless and bands.are_colours
     write_cog(
         path, points.crs, grid, layers, pictures, dtype=bands.dtype, options=options, verdict=verdict, tags=tags,
         alpha=alpha,
     )  # fmt: skip
     sigmas = list(clip_tiles(sigmas, points.area, touching=True))
-    write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas, verdict=verdict)
+    if sigma_path:
+        write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas, verdict=verdict)
     known = np.concatenate([tile.values[0][np.isfinite(tile.values[0])] for tile in sigmas])
     coverage = Coverage.join(coverages)
     if min(1.0 - coverage.missing_share, site.share) < 0.5:

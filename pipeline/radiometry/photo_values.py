@@ -1,0 +1,20 @@
+"""What a map of measured values needs to know of its photos."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from pipeline.geometry.arrays import Singles
+from pipeline.images.image_files import ImageFile
+
+
+@dataclass(frozen=True, slots=True)
+class PhotoValues:
+    """The calibrated values of photos. A map takes them as they are, with no balance."""
+
+    names: tuple[str, ...]  # of the bands
+    unit: str
+    meaning: str  # for the file's tag VALUES
+    # Picklable. The values (height, width, bands) of the whole upright photo, at any size; NaN where unknown.
+    read: Callable[[ImageFile], Singles]

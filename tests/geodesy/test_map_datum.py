@@ -122,8 +122,9 @@ def adjust(
     _, shifted = shift_priors(log, control, dict(list(log.logged_poses.items())[:-1]), log.cameras)
     found = refine_flight(shifted, [tracks], covisible_pairs(log), control=control)
     refined = {name: frame.placed for name, frame in found.frames.items()}
+    warnings = check_gcps(control, shifted, found, "")[1]
     far = find_contradictions(measure_shift(log, refined, ""), Datums(frozenset({Cause.DATUM})))
-    warnings = check_gcps(control, shifted, found, "")[1] + [describe_contradictions([one]) for one in far]
+    warnings += [describe_contradictions([one]) for one in far]
     return np.array([refined[name].centre - pose.centre for name, pose in truth.items()]), warnings
 
 

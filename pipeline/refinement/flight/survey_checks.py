@@ -21,6 +21,7 @@ from pipeline.refinement.control.gcp_solver import (
     describe_mistakes,
     gcp_statistics,
     reprojection_errors_px,
+    warn_of_shift,
 )
 from pipeline.refinement.control.limits import ROW_WIDTH
 from pipeline.refinement.flight.refined_flight import RefinedFlight
@@ -43,6 +44,9 @@ def check_gcps(
     unheld = SurveyedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
     before_px = reprojection_errors_px(unheld.flight, seen.frames, seen.surveyed_m, seen.pixels)
     residuals, warnings = check_control_points(seen, before_px, np.zeros(3), where, is_held=True, unheld=unheld)
+    moved = np.mean([refined.frames[name].placed.centre - pose.centre for name, pose in logged.items()], axis=0)
+    sigma = np.median([np.hypot(p.common.position_m, p.own.position_m) for p in logged.values()], axis=0)
+    sigma = np.hypot(sigma, np.median([pose.datum_sigma_m for pose in logged.values()], axis=0))
     left_out = {
         one.name: {"error_m": one.error_m.tolist(), "sigma_m": one.sigma_m.tolist()} for one in refined.left_out
     }
@@ -57,7 +61,7 @@ def check_gcps(
         }
     layout = _judge_layout(seen, statistics["rejected"])
     warnings += [text for key, text in _LAYOUT_WARNINGS.items() if layout[key]]
-    return statistics | layout | {"left_out": left_out}, warnings
+    return statistics | layout | {"left_out": left_out}, warnings + warn_of_shift("flight", moved, sigma)
 
 
 def _judge_layout(seen: SurveyedFlight, rejected: Sequence[str]) -> dict[str, bool]:

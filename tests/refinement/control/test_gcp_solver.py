@@ -221,7 +221,7 @@ def test_exchanged_axes_and_another_zone_are_refused_before(head: str, x: float,
         _places_in_enu(
             listed, EnuFrame(37.5, -78.3, 120.0), ELLIPSOIDAL, None, ELLIPSOIDAL, "score.control_height_datum"
         )
-    assert "order of x and y" in told.value.hint
+    assert ("its zone" if head == "EPSG:32618" else "x and y are swapped") in told.value.hint
 
 
 def test_too_few_points_are_refused() -> None:

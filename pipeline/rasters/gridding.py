@@ -163,15 +163,24 @@ def _membrane(layer: AnyArray) -> AnyArray:
     return np.where(known, values, filled)
 
 
-def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) -> tuple[Singles, Singles]:
+def find_wide_gaps(known: Bools, spacing_cells: float = 1.0) -> Bools:
+    """The cells without a value, but for those that only lie between neighbouring points."""
+    radius = min(round(_CHANCE_CELLS * max(spacing_cells, 1.0)), REACH_CELLS)
+    return np.asarray(cv2.morphologyEx(known.view(np.uint8), cv2.MORPH_CLOSE, disc(radius)) == 0)
+
+
+def fill_surface(
+    height: AnyArray, cell: float, coarse: AnyArray | None = None, width: float | None = None
+) -> tuple[Singles, Singles]:
     """Fills the NaN cells and keeps walls upright; also gives the sigma that filling adds. `cell` has their unit.
 
     A gap between a roof and the ground gets the height of the ground: it lacks points because the house hides it.
     Beyond REACH_CELLS the `coarse` heights count, so that tiles agree. Without them, the reach has no limit.
+    If cells are smaller than the distance between the points, `cell` is that distance, and `width` their edge.
     """
     height, known = height.astype(np.float32), np.isfinite(height)
     distance, sigma = gap_distance(~known), np.zeros(height.shape, np.float32)
-    near = cv2.morphologyEx(known.view(np.uint8), cv2.MORPH_CLOSE, disc(_CHANCE_CELLS)) > 0
+    near = ~find_wide_gaps(known)
     far = distance > (np.inf if coarse is None else REACH_CELLS)
     for region, is_hidden in ((near, False), (~far, True), (~far, False)):
         if not (gap := region & np.isnan(height)).any():
@@ -194,7 +203,7 @@ def fill_surface(height: AnyArray, cell: float, coarse: AnyArray | None = None) 
     # Single rays leave streaks.
     if not near.all():
         height = np.where(near, height, blur_between_walls(height, cell))
-    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * cell) * distance)
+    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * (width or cell)) * distance)
 
 
 def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:
@@ -247,7 +256,7 @@ def _interpolate_sides(sides: Singles, cells: Singles, cell: float, *, is_hidden
         return np.where(is_undecided, np.nan, level[0] + mean), np.nan_to_num(scatter)
 
 
-def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
+def resample(values: AnyArray, source: Grid, target: Grid, *, nearest: bool = False) -> Singles:
     """Interpolates values (rows, columns[, bands]) on another grid; those at the border continue beyond it."""
     scale = target.cell / source.cell
     left, top = np.array([target.west - source.west, source.north - target.north]) / source.cell + 0.5 * scale - 0.5
@@ -255,7 +264,7 @@ def resample(values: AnyArray, source: Grid, target: Grid) -> Singles:
         np.asarray(values, np.float32),
         np.array([[scale, 0.0, left], [0.0, scale, top]]),
         (target.columns, target.rows),
-        flags=cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP,
+        flags=(cv2.INTER_NEAREST if nearest else cv2.INTER_LINEAR) | cv2.WARP_INVERSE_MAP,
         borderMode=cv2.BORDER_REPLICATE,
     )
     return np.asarray(found, np.float32)

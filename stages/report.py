@@ -18,6 +18,7 @@ from pipeline.report.run_data import RunData
 from stages.runs.archived_runs import describe_earlier_points
 from stages.runs.results import has_dense_points
 from stages.runs.settings import ReportConfig
+from stages.runs.workflow import temperature_settings
 
 if TYPE_CHECKING:
     from pipeline.report.page import Section
@@ -36,7 +37,8 @@ def run(config: ReportConfig, context: Context) -> str:
     if differences := describe_earlier_points(records):
         records["fuse"] = {**records["fuse"], "warnings": [*records["fuse"]["warnings"], *differences]}
     _show_crs_of_points(context, records)
-    run_data = RunData({name: path for name, path in paths.items() if path.exists()}, records)
+    paths = {name: path for name, path in paths.items() if path.exists()}
+    run_data = RunData(paths, records, temperature_settings(context.configuration))
     folder = context.output_path("report")
     halves: tuple[Callable[[], Any], ...] = (
         partial(_write_map, run_data, config.title, folder),

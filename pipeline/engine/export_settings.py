@@ -76,6 +76,30 @@ def parse_base(given: str | float | Path | None) -> VolumeBase:
     )  # fmt: skip
 
 
+class TemperatureConfig(BaseModel):
+    """How thermal photos become temperatures, in the export and in the report. By default, as each photo says."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, allow_inf_nan=False)
+
+    emissivity: float | None = Field(default=None, ge=0.1, le=1.0, description="Emissivity of the ground (1)")
+    reflected_c: float | None = Field(
+        default=None, ge=-100.0, le=500.0, description="Apparent temperature of the sky that the ground reflects (°C)"
+    )
+    air_c: float | None = Field(default=None, ge=-60.0, le=80.0, description="Temperature of the air (°C)")
+    distance_m: float | None = Field(
+        default=None, ge=0.0, le=2000.0, description="Distance from the camera to the ground, for what air absorbs (m)"
+    )
+    humidity_percent: float | None = Field(
+        default=None, ge=0.0, le=100.0, description="Relative humidity; only for FLIR's JPEGs (%)"
+    )
+    tiff_scale: float | None = Field(
+        default=None, gt=0.0, description="Degrees per unit of a TIFF's values; default: from its tags or values (K)"
+    )
+    tiff_offset_c: float | None = Field(
+        default=None, description="Temperature of the value 0 in a TIFF: -273.15 for kelvins; default: 0 (°C)"
+    )
+
+
 class ExportFile(BaseModel):
     """One file of a workflow, with the options of `epitransfer export`."""
 

@@ -98,16 +98,22 @@ def write_surface_style(points: PointDataset, raster: Path) -> None:
 def raster_renderer(values: AnyArray, unit: str = "") -> str:
     """The element of a QGIS style that colours the first band of a raster; `values` (n,) is a sample of it."""
     stops = np.unique(np.round(np.quantile(values.astype(float), np.linspace(0.02, 0.98, len(_HEIGHT_COLOURS))), 3))
-    items = "".join(
-        '<item value="{0}" label="{0:g} {unit}" alpha="255" color="#{1:02x}{2:02x}{3:02x}"/>'.format(
-            stop, *map(int, colour.split(",")), unit=unit
-        )
-        for stop, colour in zip(stops.tolist(), _HEIGHT_COLOURS, strict=False)
-    )
+    colours = ("#" + bytes(map(int, colour.split(","))).hex() for colour in _HEIGHT_COLOURS)
+    return ramp_renderer(list(zip(stops.tolist(), colours, strict=False)), unit)
+
+
+def write_ramp_style(raster: Path, stops: Sequence[tuple[float, str]], unit: str = "") -> None:
+    """Writes a style beside a raster; `stops` are rising values with their colours, such as "#ff8000"."""
+    STYLE_FILE.beside(raster).write_text(_QML.format(ramp_renderer(stops, unit)), encoding="utf-8")
+
+
+def ramp_renderer(stops: Sequence[tuple[float, str]], unit: str = "") -> str:
+    """As `raster_renderer`, with the stops of `write_ramp_style`."""
+    items = "".join(f'<item value="{at}" label="{at:g} {unit}" alpha="255" color="{colour}"/>' for at, colour in stops)
     return (
         '<pipe><rasterrenderer type="singlebandpseudocolor" band="1" opacity="1" alphaBand="-1"><rastershader>'
-        f'<colorrampshader colorRampType="INTERPOLATED" classificationMode="1" clip="0" minimumValue="{stops[0]}" '
-        f'maximumValue="{stops[-1]}">{items}</colorrampshader></rastershader></rasterrenderer></pipe>'
+        f'<colorrampshader colorRampType="INTERPOLATED" classificationMode="1" clip="0" minimumValue="{stops[0][0]}" '
+        f'maximumValue="{stops[-1][0]}">{items}</colorrampshader></rastershader></rasterrenderer></pipe>'
     )
 
 

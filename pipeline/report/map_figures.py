@@ -104,7 +104,7 @@ def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
         # The flight would cover the picture.
         marks = [*(line | {"visible": "legendonly"} for line in traces), *marks]
         rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
-        caption = "A preview. Drag to move, scroll to zoom."
+        caption = " ".join(filter(None, (layers[0].caption, "A preview. Drag to move, scroll to zoom.")))
         return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(run, layout, layers), 570)
     if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
@@ -126,7 +126,7 @@ def _layer_trace(layer: MapLayer) -> dict[str, Any]:
     edge, shift = step * grid.cell, 0.5 * (step - 1) * grid.cell
     return heatmap(
         layer.values[::step, ::step].astype(np.float64), (grid.west - shift, grid.north + shift), (edge, -edge),
-        colour_limits(layer.values), SEQUENTIAL_COLORMAP, layer.quantity,
+        *layer.colour_scale, layer.quantity,
         f"%{{x:,.1f}}, %{{y:,.1f}}<br>{layer.quantity}: %{{z:.3~f}}<extra></extra>",
         name=layer.name, opacity=float(layer.picture is None),
         # The tools read finer heights.

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import cv2
 import numpy as np
 import shapely
 
-from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
 from pipeline.engine.facts import require
 from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
@@ -25,12 +26,16 @@ from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
+from pipeline.radiometry.photo_values import PhotoValues
+from pipeline.radiometry.temperature import read_measurement
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.coverage import Coverage
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.ortho.bands import OrthoBands
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
+from pipeline.rasters.ortho.temperatures import survey_temperatures
 from pipeline.rasters.ortho.views import (
     SITE_COLUMNS,
     CoarseSite,
@@ -69,6 +74,17 @@ class MapLayer:
     picture: Bytes | None = None  # (rows, columns, 4) red, green, blue, alpha
     values: Singles | None = None  # (rows, columns); NaN for none
     quantity: str = ""  # what the values are, with their unit
+    colours: Sequence[tuple[float, str]] = ()  # values with their colours; none for the usual ones
+    caption: str = ""  # what a reader must know of these values
+
+    @property
+    def colour_scale(self) -> tuple[tuple[float, float], Bytes]:
+        """The values at the ends of its legend, and the colours (256, 3) between them."""
+        if not self.colours:
+            return colour_limits(require(self.values)), SEQUENTIAL_COLORMAP
+        stops, colours = zip(*((at, list(bytes.fromhex(colour[1:]))) for at, colour in self.colours), strict=True)
+        channels = [np.interp(np.linspace(stops[0], stops[-1], 256), stops, one) for one in np.transpose(colours)]
+        return (stops[0], stops[-1]), np.column_stack(channels).round().astype(np.uint8)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,6 +184,7 @@ def build_map_layers(
     )
     surface = replace(surface, gaps=MapGaps(grid.cell * site.units_m[0], of_surface, of_photo.missing_share))
     return (
+        *_measured_layers(run, site, drape, zoom),
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
@@ -196,6 +213,27 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
     balanced = balance_exposure(replace(site, views=tuple(views)), colours)
     mosaic = render_mosaic(balanced, drape, grid, zoom, 3, lambda view: pictures[view.photo.image])
     return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
+
+
+def _measured_layers(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> Iterator[MapLayer]:
+    """The temperatures, if the photos have them. Their export says why others do not."""
+    with suppress(InputError, MissingInformationError):
+        # One photo shows whether it is worth reading all.
+        read_measurement(run.temperature, site.views[len(site.views) // 2].photo.image)
+        survey = survey_temperatures(site, run.temperature, Work())
+        caption = ". ".join(text[0].upper() + text[1:] for text in (survey.values.meaning, *survey.warnings))
+        layer = MapLayer("temperature", drape.grid, None, None, "temperature (°C)", survey.colours, f"{caption}.")
+        yield _draw_values(layer, survey.site, drape, zoom, survey.values)
+
+
+def _draw_values(layer: MapLayer, site: CoarseSite, drape: Drape, zoom: int, values: PhotoValues) -> MapLayer:
+    """A layer with the mosaic of one band, as values and as their picture."""
+    grid = drape.grid
+    pixels = Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
+    mosaic = render_mosaic(site, drape, grid, zoom, 1, partial(OrthoBands.from_values(values).read, pixels.cell))
+    (limits, scale), band = layer.colour_scale, mosaic.values[..., 0]
+    picture = _with_alpha(apply_colormap(band.astype(np.float64), *limits, scale), mosaic.valid)
+    return replace(layer, grid=pixels, picture=picture, values=np.where(mosaic.valid, band, np.nan))
 
 
 def _shaded_surface(

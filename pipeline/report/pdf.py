@@ -22,7 +22,7 @@ from pipeline.engine.verdict import Judgement, is_unusable
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
 from pipeline.readers.text.outlines import SkippedOutline
-from pipeline.report.figures import MISSING, SEQUENTIAL_COLORMAP, colour_limits, format_number
+from pipeline.report.figures import MISSING, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
 from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
@@ -99,12 +99,13 @@ def _layers(run: RunData, boundary: Sequence[Area]) -> list[MapLayer]:
 
 
 def _legend(layer: MapLayer) -> dict[str, Any]:
+    heading = "Heights" if isinstance(layer, SurfaceLayer) else layer.name[0].upper() + layer.name[1:]
+    texts = {"heading": heading, "caption": layer.caption or _CAPTIONS[layer.name]}
     if layer.values is None:
-        return {"caption": _CAPTIONS[layer.name], "colours": None}
-    stops = SEQUENTIAL_COLORMAP[np.linspace(0, 255, 16).astype(int)].tolist()
-    low, high = (f"{value:,.1f}" for value in colour_limits(layer.values))
-    colours = {"stops": stops, "low": low, "high": high, "quantity": layer.quantity}
-    return {"caption": _CAPTIONS[layer.name], "colours": colours}
+        return texts | {"colours": None}
+    limits, scale = layer.colour_scale
+    stops, (low, high) = scale[np.linspace(0, 255, 16).astype(int)].tolist(), (f"{value:,.1f}" for value in limits)
+    return texts | {"colours": {"stops": stops, "low": low, "high": high, "quantity": layer.quantity}}
 
 
 def _volume_table(volumes: Sequence[Volume | SkippedOutline], *, with_sigmas: bool) -> ReportTable:

@@ -14,7 +14,7 @@ from pyarrow import csv
 
 from pipeline.engine.lengths import label_lengths
 from pipeline.exports.spreadsheets import escape_formulas
-from pipeline.exports.styles import height_renderer, quality_renderer, raster_renderer
+from pipeline.exports.styles import height_renderer, quality_renderer, ramp_renderer, raster_renderer
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import unit_symbols
@@ -110,8 +110,9 @@ def _write_raster(layer: MapLayer, folder: Path, *, shown: bool) -> Iterator[_La
     tags = {_PIXEL_SCALE: (grid.cell, grid.cell, 0.0), _TIE_POINT: (0.0, 0.0, 0.0, grid.west, grid.north, 0.0)}
     if layer.values is not None and (known := layer.values[np.isfinite(layer.values)]).size:
         Image.fromarray(layer.values).save(folder / f"{stem}_values.tif", tiffinfo={**tags, _NO_DATA: "nan"})
-        yield _Layer(layer.quantity, f"{stem}_values.tif", "", raster_renderer(known), shown=False)
-    if layer.picture is not None:
+        renderer = ramp_renderer(layer.colours) if layer.colours else raster_renderer(known)
+        yield _Layer(layer.quantity, f"{stem}_values.tif", "", renderer, shown=shown and bool(layer.colours))
+    if layer.picture is not None and not layer.colours:
         Image.fromarray(layer.picture).save(folder / f"{stem}.tif", tiffinfo=tags)
         yield _Layer(layer.name, f"{stem}.tif", "", _PICTURE_RENDERER, shown)
 

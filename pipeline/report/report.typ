@@ -132,7 +132,7 @@
 }
 #for map in report.maps.slice(1) {
   block(breakable: false, above: 7mm, {
-    heading[Heights]
+    heading(map.heading)
     site-map(map, (width: 176mm, height: 115mm))
   })
 }

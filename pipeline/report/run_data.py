@@ -6,7 +6,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.tables import count_rows, open_dataset, parquet_files, read_table, table_errors
@@ -36,6 +37,7 @@ class RunData:
 
     paths: Mapping[str, Path]  # file of each table and folder of each dataset that exists, by name
     records: Mapping[str, Mapping[str, Any]]  # manifest's record of each finished stage
+    temperature: TemperatureConfig = field(default_factory=TemperatureConfig)
 
     @cached_property
     def recorded(self) -> RunFacts:

@@ -63,7 +63,7 @@ from stages.runs.results import (
     open_result,
 )
 from stages.runs.surfaces import load_posed_photos, open_surface
-from stages.runs.workflow import stored_configuration
+from stages.runs.workflow import stored_configuration, temperature_settings
 
 _LITTLE_GROUND = 0.15
 # Their writers take the arguments of `write_orthophoto`.
@@ -94,6 +94,8 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
     key = digest_json([asdict(request) | contents, digest_results(folder), source_digest()])
     if request.product is Product.REPORT:
         key = digest_json([key, list_report_sources(folder)])
+    if request.product in (Product.REPORT, Product.TEMPERATURE):
+        key = digest_json([key, folder.workflow.get("temperature", {})])
     return Provenance(folder, key, renews, same_crs)
 
 
@@ -254,6 +256,8 @@ class Exporter:
         with job.new_file() as path:
             beside = SIGMA_FILE.beside(path) if SIGMA_FILE in job.format.companions else None
             options = {"lossless": job.request.lossless, "surface": self._surface_model(job)}
+            if job.request.product is Product.TEMPERATURE:
+                options["settings"] = temperature_settings(stored_configuration(folder))
             return job.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache, **options)
 
     def _tiles(self, job: _Job) -> str:

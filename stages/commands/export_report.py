@@ -20,7 +20,7 @@ from stages.commands.run_volumes import measure_run, warn_of_outlines
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results, check_unchanged, open_points
 from stages.runs.settings import ReportConfig
-from stages.runs.workflow import stored_configuration
+from stages.runs.workflow import stored_configuration, temperature_settings
 
 # An outline with a larger share of the box around the map is no pile.
 _BOUNDARY_SHARE = 0.25
@@ -69,7 +69,8 @@ def _open_run(folder: RunFolder, points: PointDataset) -> RunData:
     check_unchanged(folder, *(name for name in names if name not in ("images", "matches", "dense")))
     paths = {name: folder.output_path(name) for name in names}
     # A missing table is for its reader to report.
-    return RunData({name: path for name, path in paths.items() if path.suffix or path.exists()}, records)
+    paths = {name: path for name, path in paths.items() if path.suffix or path.exists()}
+    return RunData(paths, records, temperature_settings(stored_configuration(folder)))
 
 
 def _place(file: Path, points: PointDataset) -> list[Area]:

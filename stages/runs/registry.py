@@ -8,7 +8,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from pipeline.engine.export_settings import ExportConfig
+from pipeline.engine.export_settings import ExportConfig, TemperatureConfig
 from pipeline.engine.stage import Stage
 from stages.runs import settings
 
@@ -144,12 +144,13 @@ _STAGES = (
     ),
     Stage(
         "report",
-        16,
+        17,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
+        reads_settings=tuple(f"temperature.{name}" for name in TemperatureConfig.model_fields),
         reads_records=("ingest", "pair", "match", "refine", "depth", "fuse", "dense", "score", "sensitivity"),
         preflight=partial(_call, "report", "preflight"),
         optional_inputs=("points", "dense", "scores", "sensitivity"),
@@ -158,6 +159,6 @@ _STAGES = (
 
 STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
 CONFIG_MODELS: dict[str, type[BaseModel]] = {name: stage.config for name, stage in STAGES.items()}
-CONFIG_MODELS["export"] = ExportConfig  # A section without a stage
+CONFIG_MODELS |= {"temperature": TemperatureConfig, "export": ExportConfig}  # Sections without a stage
 # Not run without a workflow: score needs a reference, and the others are slow.
 OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})

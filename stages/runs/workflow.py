@@ -13,6 +13,7 @@ from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, InputError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.estimates import RunForecast, Workload
 from pipeline.engine.executors import DaskExecutor, import_quickly, local_executor
+from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.progress import ProgressReporter, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, run_stage, stage_state
@@ -62,6 +63,11 @@ def store_configuration(folder: RunFolder, configuration: Configuration) -> None
 def stored_configuration(folder: RunFolder) -> Configuration:
     """The resolved configuration stored in a run folder."""
     return resolve_configuration([("run folder", translate_settings(stored_sections(folder))[0])], CONFIG_MODELS)
+
+
+def temperature_settings(configuration: Configuration) -> TemperatureConfig:
+    """The section `[temperature]`, or its defaults."""
+    return configuration.sections.get("temperature") or TemperatureConfig()
 
 
 def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:

@@ -79,6 +79,14 @@ def measure_steps(site: CoarseSite, values: Sequence[Singles]) -> Singles:
     return np.asarray(np.expm1(np.sqrt(np.mean(_compare(site, logs, _ROUNDS)[1] ** 2, axis=0))), np.float32)
 
 
+def measure_offsets(site: CoarseSite, values: Sequence[Singles]) -> Singles:
+    """(views, bands) by how much the `sample_values` of each photo exceed those of the photos around it."""
+    usual = np.nan_to_num(median_of_known(np.concatenate([one.reshape(-1, one.shape[2]) for one in values]), axis=0))
+    known = [np.isfinite(one).all(axis=2) for one in values]
+    views = tuple(replace(view, inset=view.inset * (1e-6 + ok)) for view, ok in zip(site.views, known, strict=True))
+    return -_compare(replace(site, views=views), [np.nan_to_num(one - usual) for one in values], _ROUNDS)[1]
+
+
 def median_of_known(values: AnyArray, axis: int) -> AnyArray:
     """The median without NaN; NaN if there is nothing else."""
     with catch_warnings(action="ignore"):

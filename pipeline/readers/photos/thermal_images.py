@@ -1,21 +1,31 @@
 """Reads what a thermal camera measured: the counts and constants in JPEGs of FLIR and DJI, and TIFFs of temperatures.
 
-Sources: ExifTool's tables of FLIR's tags; for DJI, public photos and what DJI's own converter makes of them.
+Neither maker publishes its layout. docs/results/temperatures.md compares both with the makers' own results.
 """
 
 from __future__ import annotations
 
 import re
 import struct
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
 
 from pipeline.engine.limits import THERMAL_PIXELS, THERMAL_RECORDS, check_limit
 from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.readers.photos import makers
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
-from pipeline.readers.photos.image_decoding import convert_image_errors, decode_stored_values, open_image
+from pipeline.readers.photos.image_decoding import (
+    convert_image_errors,
+    decode_bands,
+    decode_stored_values,
+    image_format,
+    open_image,
+    read_tiff_xmp,
+)
+from pipeline.readers.photos.photo_tags import Exif, Xmp, find_xmp_packet, read_exif, read_xmp, xmp_number
 
 ZERO_C_K = 273.15
 
@@ -32,6 +42,13 @@ _DJI_DISTANCES_M = np.concatenate([
 ])  # fmt: skip
 # Some cameras leave that table blank. This is the usual value at 5 m.
 _DJI_USUAL_TRANSMISSION = 0.82
+# FLIR's tag gives the kelvins of a count. MicaSense's Altum always has the same.
+_GAIN_TAGS, _GAINS_K = ("Camera:TlinearGain", "flir:TlinearGain"), {"micasense": 0.01}
+_THERMAL_NAMES = r"lwir|therm|temperature"
+# The median of a photo of the ground lies in this range, so Celsius and kelvin cannot be confused.
+_GROUND_C = (-70.0, 120.0)
+# Floats that all lie in this range may be reflectances or an index.
+_SHARES = (-1.0, 2.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +76,9 @@ class FlirConstants:
 class ThermalImage:
     """The measurement of one photo. It covers the whole picture, with as many pixels or fewer."""
 
+    source: str  # the kind of file, for people
     values: AnyArray  # (height, width) counts with `flir`; else the kelvins of a black body that radiates as much
-    conditions: Conditions = Conditions()  # noqa: RUF009 - frozen
+    conditions: Conditions = Conditions()
     flir: FlirConstants | None = None
     transmissions: Floats | None = None  # (2, n) distances in m, and the share of the radiation that comes so far
 
@@ -69,8 +87,63 @@ class ClosedFormatError(UnusablePhotoError):
     """The photo has counts, but only its maker's software knows their temperatures."""
 
 
-def read_thermal_jpeg(data: bytes, where: str) -> ThermalImage | None:
-    """None for a JPEG with only a picture. Raises an UnusablePhotoError if its measurement cannot be used."""
+class UnknownScaleError(UnusablePhotoError):
+    """Nothing says which temperatures the values of a TIFF stand for."""
+
+
+def read_thermal_image(data: bytes, where: str, scale: tuple[float, float] | None = None) -> ThermalImage | None:
+    """None for a photo with only a picture; raises an UnusablePhotoError if its measurement cannot be used.
+
+    `scale` is the factor and the offset that make degrees Celsius of the values of a TIFF or PNG file.
+    """
+    exif = Exif()
+    # Ingest has reported damaged tags. exifread raises many types of exceptions for them.
+    with suppress(Exception):
+        exif = read_exif(data, maker_notes=False)
+    if image_format(data) != "JPEG":
+        return _read_values(data, exif, scale)
+    if (found := _read_jpeg(data, where)) is None:
+        return None
+    # A digital zoom enlarges the picture, but not the counts.
+    top, left = (int(0.5 * (side - 2) * (1.0 - 1.0 / exif.digital_zoom) + 0.5) for side in found.values.shape)
+    return replace(found, values=found.values[top : -top or None, left : -left or None])
+
+
+def _read_values(data: bytes, exif: Exif, scale: tuple[float, float] | None) -> ThermalImage | None:
+    bands, xmp = decode_bands(data), Xmp()
+    with suppress(ValueError):
+        xmp = read_xmp(find_xmp_packet(data) or (read_tiff_xmp(data) if image_format(data) == "TIFF" else b""))
+    height, width, count = bands.values.shape
+    kind = makers.find_band(exif, xmp, width, height).kind
+    stated = (xmp.tags.get(tag, "").split(",") for tag in makers.BAND_TAGS)
+    names = next((one for one in stated if len(one) == count and all(one)), bands.names)
+    named = [k for k, name in enumerate(names) if re.search(_THERMAL_NAMES, name.lower())]
+    if not named and (count > 1 or kind not in (makers.BandKind.THERMAL, makers.BandKind.COLOUR)):
+        return None
+    stored = bands.values[..., named[0] if named else 0]
+    if stored.dtype.itemsize == 1 and not scale:
+        return None
+    with np.errstate(over="ignore", invalid="ignore"):
+        values = np.where(np.isfinite(stored) & ~np.asarray(bands.missing, np.bool_), stored, np.nan).astype(np.float32)
+        gain = xmp_number(xmp, *_GAIN_TAGS) or (_GAINS_K.get(exif.make.lower()) if named else None)
+        if not scale and stored.dtype.kind == "f":
+            scale = _guess_scale(values[np.isfinite(values)], is_thermal=bool(named) or kind is makers.BandKind.THERMAL)
+        elif not scale and gain:
+            scale = gain, -ZERO_C_K
+        if not scale:
+            raise UnknownScaleError(f"{stored.dtype} values from {stored.min():g} to {stored.max():g}, with no unit")
+        source = f"files with °C = {scale[0]:g} x value" + (f" {scale[1]:+g}" if scale[1] else "")
+        return ThermalImage(source.replace("= 1 x", "="), values * scale[0] + (scale[1] + ZERO_C_K))
+
+
+def _guess_scale(floats: AnyArray, *, is_thermal: bool) -> tuple[float, float] | None:
+    if not floats.size or (not is_thermal and _SHARES[0] <= floats.min() <= floats.max() <= _SHARES[1]):
+        return None
+    median = np.median(floats)
+    return next(((1.0, zero) for zero in (0.0, -ZERO_C_K) if _GROUND_C[0] < median + zero < _GROUND_C[1]), None)
+
+
+def _read_jpeg(data: bytes, where: str) -> ThermalImage | None:
     with convert_image_errors(), open_image(data) as image:
         size, segments = image.size, getattr(image, "applist", [])
 
@@ -102,10 +175,15 @@ def _read_flir(data: bytes, where: str) -> ThermalImage | None:
         return struct.unpack_from(_byte_order(camera) + kinds, camera, at)
 
     emissivity, distance_m, reflected_k, air_k, window_k, window, humidity = numbers("6f4xf", 0x20)
-    (r1, b, f), (o, r2), (alpha1, alpha2, beta1, beta2, x) = numbers("3f", 0x58), numbers("if", 0x308), numbers("5f", 0x70)
+    (r1, b, f), (o, r2), (alpha1, alpha2, beta1, beta2, x) = (
+        numbers("3f", 0x58),
+        numbers("if", 0x308),
+        numbers("5f", 0x70),
+    )
     # Some cameras write a share, others per cent.
     percent = humidity if humidity > 2.0 else 100.0 * humidity
     return ThermalImage(
+        "FLIR's counts",
         _read_flir_counts(data[places[_FLIR_COUNTS]], where),
         Conditions(emissivity, reflected_k - ZERO_C_K, air_k - ZERO_C_K, distance_m, percent),
         FlirConstants((r1, r2, b, f, o), (alpha1, alpha2, beta1, beta2, x), window, window_k),
@@ -149,6 +227,7 @@ def _read_dji(counts: bytes, settings: bytes, table: bytes, size: tuple[int, int
     row = header + 2 * (88 if header and words[1] >= 64 else 64)
     shares = words[row + np.arange(len(_DJI_DISTANCES_M))] / _DJI_FULL_TRANSMISSION
     return ThermalImage(
+        "DJI's counts",
         np.frombuffer(counts, "<u2").reshape(shape) / np.float32(_DJI_COUNTS_PER_K),
         Conditions(emissivity, reflected_c, air_c, distance_m, 100.0 * humidity),
         transmissions=np.array([_DJI_DISTANCES_M, np.where(shares > 1.0, _DJI_USUAL_TRANSMISSION, shares)]),

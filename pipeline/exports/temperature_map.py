@@ -1,0 +1,47 @@
+"""Writes the map of temperatures, with its style."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.engine.progress import say
+from pipeline.engine.verdict import Judgement
+from pipeline.engine.work import Work
+from pipeline.exports.styles import write_ramp_style
+from pipeline.flight import Flight
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.ortho.orthophoto import write_orthophoto
+from pipeline.rasters.ortho.temperatures import survey_temperatures
+from pipeline.rasters.ortho.views import outline_site
+from pipeline.rasters.surface import Surface
+
+
+def write_temperature(
+    flight: Flight,
+    points: PointDataset,
+    transform: FrameTransform,
+    path: Path,
+    sigma_path: Path | None,
+    cell: float | None,
+    work: Work,
+    cache: Path,
+    verdict: Judgement | None = None,
+    *,
+    lossless: bool = False,
+    surface: Surface,
+    settings: TemperatureConfig,
+) -> str:
+    """As `write_orthophoto`, in degrees Celsius. Nothing evens out the photos; the summary says how they differ."""
+    survey = survey_temperatures(outline_site(flight, transform, points, surface.relief), settings, work)
+    for warning in survey.warnings:
+        say(f"warning: {warning}")
+    read = {view.photo.image for view in survey.site.views}
+    flight = flight.subset(name for name, image in flight.images.items() if image in read)
+    summary = write_orthophoto(
+        flight, points, transform, path, sigma_path, cell, work, cache, verdict, lossless=lossless, surface=surface,
+        values=survey.values,
+    )  # fmt: skip
+    write_ramp_style(path, survey.colours, survey.values.unit)
+    return f"{summary}; mostly {survey.colours[0][0]:g} to {survey.colours[-1][0]:g} {survey.values.meaning}"

@@ -1,0 +1,122 @@
+"""Prepares thermal photos for the mosaic: which have temperatures, under which conditions, and how they drift."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import astuple, dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError
+from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.engine.progress import pluralize
+from pipeline.engine.work import Work
+from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.images.reading import read_reduced
+from pipeline.radiometry.photo_values import PhotoValues
+from pipeline.radiometry.temperature import convert_to_celsius, read_celsius, read_measurement, spread_colours
+from pipeline.rasters.ortho.exposure import measure_offsets, sample_values
+from pipeline.rasters.ortho.views import CoarseSite, GroundView
+
+# Makers promise an accuracy of 2 K at best. Photos that differ by more get a warning.
+_LARGE_DRIFT_K = 2.0
+# The edges of a picture and of its counts are compared at this size. Their correlation is above 0.4 in real photos, and
+# below 0.3 where the picture shows another field of view.
+_EDGE_SIZE, _LEAST_CORRELATION = (80, 64), 0.3
+_CONDITIONS = ("emissivity {}", "reflected {} °C", "air {} °C", "distance {} m", "humidity {} %")
+
+
+@dataclass(frozen=True, slots=True)
+class ThermalSurvey:
+    """The thermal photos of a site."""
+
+    site: CoarseSite  # with only the photos that have temperatures
+    values: PhotoValues
+    colours: Sequence[tuple[float, str]]  # temperatures and their colours
+    warnings: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Sample:
+    celsius: Singles  # (rows, columns, 1) in the cells of the view
+    source: str
+    conditions: tuple[float, ...]  # those of `Conditions` that its formula uses
+    correlation: float  # with the picture, from which the geometry comes
+
+
+def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Work) -> ThermalSurvey:
+    """Reads all photos of a site; raises the error of one of them if most have no temperatures."""
+    found = list(work.map_each(partial(_sample_photo, settings), site.views, "temperatures"))
+    errors = [one for one in found if isinstance(one, EpiTransferError)]
+    if 2 * len(errors) > len(found):
+        raise errors[0]
+    site = replace(site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _Sample)))
+    samples = [one for one in found if isinstance(one, _Sample)]
+    offsets = measure_offsets(site, [one.celsius for one in samples])[:, 0]
+    worst, span = int(np.abs(offsets).argmax()), float(np.ptp(offsets))
+    name = Path(site.views[worst].photo.image.location).name
+    drift = f"photos drift by {offsets.std():.1f} K (rms), at most {offsets[worst]:+.1f} K in {name}"
+    warnings = []
+    if errors:
+        first = f"{Path(errors[0].where).name}: {errors[0].found}"
+        warnings.append(f"the map leaves out {pluralize(len(errors), 'photo')} without temperatures ({first})")
+    if span > _LARGE_DRIFT_K:
+        warnings.append(
+            f"the photos differ by up to {span:.1f} K for the same ground, and the map shows that as patches. "
+            "The camera drifted, or the weather changed; let the camera warm up before a flight"
+        )
+    if np.median([one.correlation for one in samples]) < _LEAST_CORRELATION:
+        warnings.append(
+            "the temperatures may lie in the wrong places: the pictures of the photos do not show the same as their "
+            "counts. Turn off the camera's zoom, and its blending with the colour photo"
+        )
+    values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {drift}", partial(read_celsius, settings))
+    known = np.concatenate(
+        [one.celsius[view.inset > 0.0].ravel() for view, one in zip(site.views, samples, strict=True)]
+    )
+    return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings))
+
+
+def _sample_photo(settings: TemperatureConfig, view: GroundView) -> _Sample | EpiTransferError:
+    image = view.photo.image
+    try:
+        found = read_measurement(settings, image)
+    except (InputError, MissingInformationError) as error:
+        # A photo that is gone or has changed stops every export.
+        if not error.code.startswith("E-THERMAL"):
+            raise
+        return error
+    celsius = convert_to_celsius(found)
+    if np.isfinite(celsius).mean() < 0.5:
+        return MissingInformationError(
+            "E-THERMAL-05", "no temperature would give the measured radiation", where=image.location,
+            found=_state_conditions([astuple(found.conditions)]),
+            hint="correct these, as in: epitransfer run --out RUN --set temperature.emissivity=0.95",
+        )  # fmt: skip
+    used, correlation = astuple(found.conditions)[: 0 if found.conditions.emissivity == 1.0 else 2], 1.0
+    if found.flir or found.transmissions is not None:
+        used = astuple(found.conditions)[: 5 if found.flir else 4]
+        edges = _find_edges(read_reduced(image, _EDGE_SIZE[0])), _find_edges(found.values)
+        correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
+    return _Sample(sample_values(view, celsius)[..., None], found.source, used, correlation)
+
+
+def _find_edges(picture: AnyArray) -> Singles:
+    """They are the same with any palette."""
+    small = np.atleast_3d(cv2.resize(picture.astype(np.float32), _EDGE_SIZE, interpolation=cv2.INTER_AREA))
+    return np.asarray(np.hypot(*np.gradient(small, axis=(0, 1))).sum(axis=2), np.float32)
+
+
+def _describe(samples: Sequence[_Sample]) -> str:
+    sources = " and ".join(sorted({one.source for one in samples}))
+    conditions = _state_conditions([one.conditions for one in samples])
+    return f"degrees Celsius from {sources}" + (f", with {conditions}" if conditions else "")
+
+
+def _state_conditions(rows: Sequence[tuple[float, ...]]) -> str:
+    """The range of each condition that all photos have."""
+    ranges = (dict.fromkeys(f"{round(end(one), 2):g}" for end in (min, max)) for one in zip(*rows, strict=False))
+    return ", ".join(text.format(" to ".join(ends)) for text, ends in zip(_CONDITIONS, ranges, strict=False))

@@ -18,7 +18,7 @@ from pipeline.geometry.arrays import AnyArray, Singles
 from pipeline.images.reading import read_reduced
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.radiometry.temperature import convert_to_celsius, read_celsius, read_measurement, spread_colours
-from pipeline.rasters.ortho.exposure import measure_offsets, sample_values
+from pipeline.rasters.ortho.exposure import measure_offsets, median_of_known, sample_values
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 
 # Makers promise an accuracy of 2 K at best. Photos that differ by more get a warning.
@@ -45,6 +45,7 @@ class _Sample:
     source: str
     conditions: tuple[float, ...]  # those of `Conditions` that its formula uses
     correlation: float  # with the picture, from which the geometry comes
+    corners_k: float  # by how much its corners are warmer than its middle
 
 
 def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Work) -> ThermalSurvey:
@@ -55,19 +56,10 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
         raise errors[0]
     site = replace(site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _Sample)))
     samples = [one for one in found if isinstance(one, _Sample)]
-    offsets = measure_offsets(site, [one.celsius for one in samples])[:, 0]
-    worst, span = int(np.abs(offsets).argmax()), float(np.ptp(offsets))
-    name = Path(site.views[worst].photo.image.location).name
-    drift = f"photos drift by {offsets.std():.1f} K (rms), at most {offsets[worst]:+.1f} K in {name}"
-    warnings = []
+    drift, warnings = _describe_drift(site, samples)
     if errors:
         first = f"{Path(errors[0].where).name}: {errors[0].found}"
         warnings.append(f"the map leaves out {pluralize(len(errors), 'photo')} without temperatures ({first})")
-    if span > _LARGE_DRIFT_K:
-        warnings.append(
-            f"the photos differ by up to {span:.1f} K for the same ground, and the map shows that as patches. "
-            "The camera drifted, or the weather changed; let the camera warm up before a flight"
-        )
     if np.median([one.correlation for one in samples]) < _LEAST_CORRELATION:
         warnings.append(
             "the temperatures may lie in the wrong places: the pictures of the photos do not show the same as their "
@@ -101,13 +93,34 @@ def _sample_photo(settings: TemperatureConfig, view: GroundView) -> _Sample | Ep
         used = astuple(found.conditions)[: 5 if found.flir else 4]
         edges = _find_edges(read_reduced(image, _EDGE_SIZE[0])), _find_edges(found.values)
         correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
-    return _Sample(sample_values(view, celsius)[..., None], found.source, used, correlation)
+    blocks = cv2.resize(celsius, (5, 5), interpolation=cv2.INTER_AREA)
+    corners_k = float(blocks[::4, ::4].mean() - blocks[2, 2])
+    return _Sample(sample_values(view, celsius)[..., None], found.source, used, correlation, corners_k)
 
 
 def _find_edges(picture: AnyArray) -> Singles:
     """They are the same with any palette."""
     small = np.atleast_3d(cv2.resize(picture.astype(np.float32), _EDGE_SIZE, interpolation=cv2.INTER_AREA))
     return np.asarray(np.hypot(*np.gradient(small, axis=(0, 1))).sum(axis=2), np.float32)
+
+
+def _describe_drift(site: CoarseSite, samples: Sequence[_Sample]) -> tuple[str, list[str]]:
+    """How the photos disagree on the same ground, and a warning if they do so by much."""
+    offsets = measure_offsets(site, [one.celsius for one in samples])[:, 0]
+    worst = int(np.abs(offsets).argmax())
+    name = Path(site.views[worst].photo.image.location).name
+    # Over many photos, the ground is as warm in the corners as in the middle.
+    corners = float(np.nan_to_num(median_of_known(np.array([one.corners_k for one in samples]), axis=0)))
+    drift = (
+        f"photos drift from their neighbours by {offsets.std():.1f} K (rms), at most {offsets[worst]:+.1f} K in {name}, "
+        f"and read {corners:+.1f} K in their corners"
+    )
+    if (largest := max(float(np.ptp(offsets)), abs(corners))) <= _LARGE_DRIFT_K:
+        return drift, []
+    return drift, [
+        f"the same ground differs by up to {largest:.1f} K between photos, and the map shows that as patches. "
+        "The camera may not have been warm, or the weather changed"
+    ]
 
 
 def _describe(samples: Sequence[_Sample]) -> str:

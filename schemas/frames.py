@@ -33,7 +33,7 @@ def sigma_columns(part: str = "") -> tuple[Column, ...]:
 
 FRAMES = TableSchema(
     "frames",
-    5,
+    6,
     "Images with their logged poses.",
     (
         text("frame_id", "File name without extension; for repeated names, the shortest unique path."),
@@ -79,5 +79,6 @@ FRAMES = TableSchema(
             "File with what is fixed in the image and is not matched: a sensor's pattern, a leg, a text, a mask.",
             nullable=True,
         ),
+        text("other_lenses", "Photos of the other lenses at this exposure: JSON, SHA-256 by path.", nullable=True),
     ),
 )

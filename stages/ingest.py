@@ -22,29 +22,36 @@ from pipeline.georeferencing.ingest_findings import (
     photos_with_notes,
     summary,
 )
-from pipeline.georeferencing.ingest_tables import build_tables, clock_row, track_tables
+from pipeline.georeferencing.ingest_tables import IngestTables, build_tables, clock_row, track_tables
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import Mount, select_streams
-from pipeline.georeferencing.photo_poses import georeference
+from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference
+from pipeline.georeferencing.photo_sets import select_best_bands
 from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps, find_calibration
 from pipeline.images.image_files import image_files
 from pipeline.orientation.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.fixed_content import find_fixed_content
+from pipeline.orientation.lens_choice import orient_best_lens
 from pipeline.orientation.log_checks import PositionSource, suggest_mount
 from pipeline.orientation.masks import apply_masks
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import (
+    OrientedTables,
     admit_without_attitude,
     admit_without_position,
     orient_tables,
 )
 from pipeline.orientation.video_timing import align_videos
+from pipeline.radiometry.panels import find_panels
 from pipeline.readers.files import as_list, find_logs, find_masks, find_videos
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.photos.camera_intrinsics import read_calibration
+from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import local_sigmas
 from stages.runs.model_placing import check_placing_files, place_model
 from stages.runs.settings import IngestConfig, MountConfig
+
+_Attempt = tuple[GeoreferencedPhotos, IngestTables, OrientedTables, tuple[str, ...]]
 
 
 def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:
@@ -70,54 +77,64 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         context, extracted, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0
     )
     logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
-    records = ingest.read_photos(context, photos, calibration or next(filter(None, logged), None))
+    of_panels = config.panel_files()
+    given = calibration or next(filter(None, logged), None)
+    every = ingest.read_all_lenses(context, list(dict.fromkeys([*photos, *of_panels])), given)
+    exposures = [(one, *one.other_lenses) for one in select_best_bands(every)[0]]
+    left_out, panels = find_panels(context, exposures, of_panels, config.panel)
     marks, unread = ingest.read_exposure_marks(photos)
-    assignment = assign_marks(records, marks, clock_offset_s or 0.0)
-    placed = georeference(
-        drop_unmeasured_attitudes([*records, *(record for record, _ in images)]),
-        lines,
-        {record.location: stamp for record, stamp in images},
-        clock_offset_s,
-        partial(correct_clock_offset, context, options=options),
-        assignment.mark_by_photo,
-        partial(measure_candidates, context, options=options),
-    )
-    found = build_tables(
-        admit_without_attitude(placed.records),
-        marks=marks,
-        assignment=assignment,
-        position_datum=config.position_datum,
-        position_epoch=config.position_epoch,
-        root=root,
-        height_datum=config.height_datum,
-        geoid=config.geoid,
-        clock_offset_s=clock_offset_s or 0.0,
-        local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
-        log_clocks=[*(clock_row(line, root) for line in lines), *placed.clocks],
-    )
+
+    def orient(records: list[PhotoRecord]) -> tuple[IngestFacts, _Attempt]:
+        assignment = assign_marks(records, marks, clock_offset_s or 0.0)
+        placed = georeference(
+            drop_unmeasured_attitudes([*records, *(record for record, _ in images)]),
+            lines,
+            {record.location: stamp for record, stamp in images},
+            clock_offset_s,
+            partial(correct_clock_offset, context, options=options),
+            assignment.mark_by_photo,
+            partial(measure_candidates, context, options=options),
+        )
+        found = build_tables(
+            admit_without_attitude(placed.records),
+            marks=marks,
+            assignment=assignment,
+            position_datum=config.position_datum,
+            position_epoch=config.position_epoch,
+            root=root,
+            height_datum=config.height_datum,
+            geoid=config.geoid,
+            clock_offset_s=clock_offset_s or 0.0,
+            local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
+            log_clocks=[*(clock_row(line, root) for line in lines), *placed.clocks],
+        )
+        lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
+        sweeps = context.output_path("sweeps")
+        written = extract_sweeps(context, sweeps, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
+        facts = collect_facts(found, placed, root) | IngestFacts(sweep_points=written)
+        for line in lines:
+            if CONVERSION in line.log.metadata:
+                facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
+        _check_before_orientation(context, facts)
+        both = zip(placed.records, found.records, strict=True)
+        problems = ["; ".join(dict.fromkeys(filter(None, (one.pose_problem for one in pair)))) for pair in both]
+        files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
+        frames = admit_without_position(found.frames, found.records, has_log=any(line.track for line in lines))
+        frames, fixed = find_fixed_content(context, frames, files(frames), extracted, options)
+        source, masks = PositionSource.of(found.records), find_masks(photos, config.masks)
+        frames, of_masks = apply_masks(context, frames, found.cameras, files(frames), masks, root, extracted)
+        oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options, source)
+        return facts | IngestFacts.of(oriented.facts), (placed, found, oriented, (*fixed, *of_masks))
+
+    every = [record for record in every if record.location not in left_out]
+    facts, (placed, found, oriented, warnings) = orient_best_lens(context, every, orient)
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
     context.write("clocks", found.clocks)
-    lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-    sweeps = context.output_path("sweeps")
-    written = extract_sweeps(context, sweeps, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
-    facts = collect_facts(found, placed, root) | IngestFacts(sweep_points=written)
-    for line in lines:
-        if CONVERSION in line.log.metadata:
-            facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
-    _check_before_orientation(context, facts)
-    both = zip(placed.records, found.records, strict=True)
-    problems = ["; ".join(dict.fromkeys(filter(None, (one.pose_problem for one in pair)))) for pair in both]
-    files = partial(image_files, photo_root=root, run_images=extracted, cache=context.cache)
-    frames = admit_without_position(found.frames, found.records, has_log=any(line.track for line in lines))
-    frames, fixed = find_fixed_content(context, frames, files(frames), extracted, options)
-    source, masks = PositionSource.of(found.records), find_masks(photos, config.masks)
-    frames, of_masks = apply_masks(context, frames, found.cameras, files(frames), masks, root, extracted)
-    oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options, source)
-    for text in (*fixed, *of_masks, *oriented.warnings):
+    for text in (*warnings, *oriented.warnings):
         context.warn(text)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
-    tables, facts = oriented.tables, facts | IngestFacts.of(oriented.facts)
+    tables, facts = oriented.tables, facts | (IngestFacts(panels=panels) if panels else IngestFacts())
     if facts.placement:
         tables, facts = place_model(context, tables, facts, config.geoid)
     for name, table in tables.items():

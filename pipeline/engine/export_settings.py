@@ -31,6 +31,14 @@ class Product(StrEnum):
     REPORT = "report"
 
 
+class Index(StrEnum):
+    """The vegetation indices."""
+
+    NDVI = "ndvi"
+    NDRE = "ndre"
+    GNDVI = "gndvi"
+
+
 @dataclass(frozen=True, slots=True)
 class ContourInterval:
     """The difference in height between contours."""
@@ -114,6 +122,7 @@ class ExportFile(BaseModel):
     area: str | None = Field(default=None, json_schema_extra={"path": True})
     base: float | str | None = Field(default=None, json_schema_extra={"path": True, "words": list(GroundBase)})
     lossless: bool = False
+    index: str | None = None
 
 
 class ExportConfig(BaseModel):

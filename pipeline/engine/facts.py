@@ -158,6 +158,15 @@ class ModelPlacement(Facts):
     contradictions: Sequence[Contradiction] = ()  # with these positions
 
 
+class PanelReading(Facts):
+    """A reflectance panel in one photo."""
+
+    band: str
+    signal: float  # by the maker's formula
+    sun: float | None = None  # the signal of white ground, by the sun sensor
+    reflectance: float | None = None  # by the camera
+
+
 class IngestFacts(StageFacts):
     """Where the flight is, and where its data come from."""
 
@@ -181,6 +190,7 @@ class IngestFacts(StageFacts):
     orientation: OrientationCounts | None = None
     photos_with_notes: int = 0
     placement: ModelPlacement | None = None  # None if the log holds the photos
+    panels: Sequence[PanelReading] = ()
 
     @property
     def has_unit(self) -> bool:

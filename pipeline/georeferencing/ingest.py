@@ -18,6 +18,7 @@ from pipeline.images.cache import store_copies
 from pipeline.readers.files import MARK_SUFFIXES, find_sibling_files, printable_location, read_source
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.image_decoding import decode_image
+from pipeline.readers.photos.makers import Band
 from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo, unify_cameras
 from pipeline.readers.remote_copies import copy_remote_files
@@ -45,14 +46,25 @@ def read_exposure_marks(photos: Sequence[str]) -> tuple[list[MarkFile], list[str
 
 def read_photos(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
     """Reads the tags of photos; a calibration replaces those of the camera."""
+    records, left_out = select_photos(read_all_lenses(context, photos, calibration))
+    if left_out:
+        context.warn(left_out)
+    return records
+
+
+def read_all_lenses(context: Work, photos: Sequence[str], calibration: CameraCalibration | None) -> list[PhotoRecord]:
+    """As `read_photos`, but each file is a photo of its own."""
     work = partial(_read_photo_shard, calibration, context.cache)
     files = copy_remote_files(context, photos)
     parts = context.map(work, files, shard=_SHARD, label="photos")
     read = zip((record for part in parts for record in part), photos, strict=True)
-    records, left_out = select_best_bands([replace(r, location=printable_location(location)) for r, location in read])
-    if left_out:
-        context.warn(left_out)
-    return mark_copies(unify_cameras(complete_hemispheres(records)))
+    return [replace(record, location=printable_location(location)) for record, location in read]
+
+
+def select_photos(records: Sequence[PhotoRecord], lens: Band | None = None) -> tuple[list[PhotoRecord], str]:
+    """One photo of each exposure, from the best lens or from this one; and a remark on the others."""
+    kept, left_out = select_best_bands(records, lens)
+    return mark_copies(unify_cameras(complete_hemispheres(kept))), left_out
 
 
 def mark_copies(records: Sequence[PhotoRecord]) -> list[PhotoRecord]:

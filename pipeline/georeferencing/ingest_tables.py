@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, astuple, dataclass, replace
@@ -201,7 +202,9 @@ def _identity_columns(record: PhotoRecord, root: str, clock_offset_s: float) -> 
     # The user's offset applies to the camera's clock only, not to those of marks and logs.
     own_clock = record.time is not None and record.time_source != "mrk" and not record.placed_by_log
     sources = [part.source for part in (record.position, record.attitude) if part is not None]
+    others = {relative_to(one.location, root): one.sha256 for one in record.other_lenses}
     return {
+        "other_lenses": json.dumps(others) if others else None,
         "frame_id": record.frame_id,
         "image": relative_to(record.location, root),
         "image_sha256": record.sha256,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import json
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import pyarrow as pa
@@ -20,6 +21,7 @@ class ImageFile:
     location: str  # Path or URL
     sha256: str  # Checksum at ingest
     pattern: str = ""  # Path of the file with what is fixed in the image; its name is a checksum
+    other_lenses: tuple[ImageFile, ...] = field(default=(), compare=False)  # Their photos of the same exposure
 
     @property
     def pixel_key(self) -> str:
@@ -33,15 +35,18 @@ def image_files(frames: pa.Table, photo_root: str, run_images: Path, cache: Path
     `run_images` is the folder `images` of the run, and `cache` its cache, which has the copies of URLs.
     """
     usable = frames.filter(frames.column("usable"))
-    rows = (usable.column(name).to_pylist() for name in ("frame_id", "image", "image_sha256"))
-    patterns = usable.column("fixed_pattern").to_pylist() if "fixed_pattern" in usable.column_names else None
+    names = ("frame_id", "image", "image_sha256", "fixed_pattern", "other_lenses")
+    rows = (usable.column(name).to_pylist() if name in usable.column_names else [None] * len(usable) for name in names)
     prefix = f"{photo_root}/" if photo_root else ""
 
     def locate(name: str) -> str:
         is_in_run = name.startswith(RUN_IMAGES)
         return f"{run_images}/{name.removeprefix(RUN_IMAGES)}" if is_in_run else find_copy(prefix + name, cache)
 
+    def list_others(text: str | None) -> tuple[ImageFile, ...]:
+        return tuple(ImageFile(locate(image), sha256) for image, sha256 in json.loads(text or "{}").items())
+
     return {
-        frame: ImageFile(locate(image), sha256, locate(pattern) if pattern else "")
-        for frame, image, sha256, pattern in zip(*rows, patterns or [None] * len(usable), strict=True)
+        frame: ImageFile(locate(image), sha256, locate(pattern) if pattern else "", list_others(others))
+        for frame, image, sha256, pattern, others in zip(*rows, strict=True)
     }

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from pipeline.geometry.arrays import Singles
@@ -18,3 +18,6 @@ class PhotoValues:
     meaning: str  # for the file's tag VALUES
     # Picklable. The values (height, width, bands) of the whole upright photo, at any size; NaN where unknown.
     read: Callable[[ImageFile], Singles]
+    # Picklable. Makes the bands of the map from those that were blended, both (rows, columns, bands).
+    combine: Callable[[Singles], Singles] | None = None
+    tags: tuple[Mapping[str, str], ...] = ()  # of each band, in GDAL's domain IMAGERY

@@ -31,6 +31,7 @@ class Band:
 
     name: str
     unit: str = ""
+    imagery: Mapping[str, str] | None = None  # tags of this domain, such as the wavelength
 
 
 _ALPHA = Band("alpha")
@@ -128,6 +129,10 @@ def _write_tiles(
         for number, band in enumerate(bands, 1):
             file.set_band_description(number, band.name)
             file.set_band_unit(number, band.unit)
+            if band.imagery:
+                file.update_tags(number, ns="IMAGERY", **band.imagery)
+                # Older readers show only the default domain.
+                file.update_tags(number, **band.imagery)
         for tile in tiles:
             window = rasterio.windows.Window.from_slices(*grid.slices(tile.window))
             values = np.where(tile.valid, tile.values, np.nan) if floats and tile.valid is not None else tile.values

@@ -202,6 +202,7 @@ class Run:
         area: Location | None = None,
         base: Location | float | None = None,
         lossless: bool = False,
+        index: str | None = None,
         overwrite: bool = False,
         jobs: int | None = None,
         progress: bool = False,
@@ -216,11 +217,12 @@ class Run:
             max_quality=max_quality,
             base=base,
             lossless=lossless,
+            index=index,
         )
         work = partial(
             export_product, self.folder, _path(to), product=file.product, crs=file.crs, cell=file.cell,
             interval=file.interval, max_quality=file.max_quality, overwrite=overwrite, jobs=_jobs(jobs), strict=strict,
-            area=None if area is None else _path(area), base=file.base, lossless=file.lossless,
+            area=None if area is None else _path(area), base=file.base, lossless=file.lossless, index=file.index,
         )  # fmt: skip
         listener = _listener(progress=progress)
         with self._reading("fuse", "points"):

@@ -52,6 +52,9 @@ def command(
     lossless: Annotated[
         bool, typer.Option("--lossless", help="An orthophoto without JPEG, and with an alpha band.")
     ] = False,
+    index: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Of --product index: ndvi (the default), ndre or gndvi.")
+    ] = None,
     jobs: Annotated[
         int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
     ] = None,
@@ -69,6 +72,7 @@ def command(
     done = export_product(
         run, to, product=product, crs=crs, cell=cell, interval=interval, max_quality=max_quality, overwrite=overwrite,
         jobs=choose_jobs(jobs), scheduler=scheduler, strict=strict, area=area, base=base, lossless=lossless,
+        index=index,
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | verdict_fields(done.verdict)
@@ -87,6 +91,7 @@ def export_product(
     area: Path | None = None,
     base: str | float | None = None,
     lossless: bool = False,
+    index: str | None = None,
     overwrite: bool = False,
     jobs: int = 1,
     scheduler: str | None = None,
@@ -95,7 +100,9 @@ def export_product(
     """Writes one file, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
-    request = check_request(run, to, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless)
+    request = check_request(
+        run, to, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index
+    )
     request.check_unit(RunFolder(run).facts.ingest)
     if strict:
         refuse_unusable(RunFolder(run).judgement, run)
@@ -117,7 +124,7 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
         area = file.area or (config.area if is_map else None)
         request = check_request(
             folder.root, to, file.product, file.crs, file.cell, file.interval, file.max_quality,
-            area=Path(area) if area else None, base=file.base, lossless=file.lossless,
+            area=Path(area) if area else None, base=file.base, lossless=file.lossless, index=file.index,
         )  # fmt: skip
         needed = {Product.DENSE: "dense", Product.CAMERA: "refine"}.get(request.product, "fuse")
         if needed not in configuration.sections and not request.is_model:

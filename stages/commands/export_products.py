@@ -96,6 +96,8 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
         key = digest_json([key, list_report_sources(folder)])
     if request.product in (Product.REPORT, Product.TEMPERATURE):
         key = digest_json([key, folder.workflow.get("temperature", {})])
+    if request.product in (Product.REPORT, Product.BANDS, Product.INDEX):
+        key = digest_json([key, folder.workflow.get("ingest", {}).get("panel")])
     return Provenance(folder, key, renews, same_crs)
 
 
@@ -255,9 +257,16 @@ class Exporter:
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
         with job.new_file() as path:
             beside = SIGMA_FILE.beside(path) if SIGMA_FILE in job.format.companions else None
-            options = {"lossless": job.request.lossless, "surface": self._surface_model(job)}
+            options: dict[str, object] = {"lossless": job.request.lossless, "surface": self._surface_model(job)}
             if job.request.product is Product.TEMPERATURE:
                 options["settings"] = temperature_settings(stored_configuration(folder))
+            if job.request.product in (Product.BANDS, Product.INDEX):
+                reflectance = stored_configuration(folder).value("ingest.panel")
+                options |= {
+                    "panels": folder.facts.ingest.panels,
+                    "reflectance": reflectance,
+                    "index": job.request.index,
+                }
             return job.write(flight, job.points, transform, path, beside, job.cell, job.work, folder.cache, **options)
 
     def _tiles(self, job: _Job) -> str:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pipeline.engine.errors import UsageError
-from pipeline.engine.export_settings import ContourInterval, Product, VolumeBase, parse_base
+from pipeline.engine.export_settings import ContourInterval, Index, Product, VolumeBase, parse_base
 from pipeline.engine.facts import IngestFacts
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.progress import say
@@ -31,6 +31,7 @@ class ExportRequest:
     area: Path | None = None  # a file of outlines
     base: VolumeBase | None = None  # of volumes
     lossless: bool = False
+    index: Index | None = None
 
     @property
     def format(self) -> ExportFormat:
@@ -77,9 +78,11 @@ def check_request(
     area: Path | None = None,
     base: str | float | None = None,
     lossless: bool = False,
+    index: str | None = None,
 ) -> ExportRequest:
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
     _check_destination(run, to)
+    product, index = product or (index and Product.INDEX), index and index.lower()
     levels = None if interval is None else ContourInterval.parse(interval)
     usual = find_format(to, product).products[0]
     chosen = Product(product or usual)
@@ -87,8 +90,9 @@ def check_request(
     if area and chosen is Product.CAMERA:
         say("note: --area changes nothing in a lens")
     request = ExportRequest(
-        to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless
-    )
+        to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
+        Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX else None,
+    )  # fmt: skip
     contours, is_map = request.product is Product.CONTOURS, request.product not in (Product.CAMERA, Product.REPORT)
     is_tiles = request.format.kind is FormatKind.TILES
     has_cells = request.is_raster or contours or is_tiles or request.product is Product.MESH
@@ -104,6 +108,8 @@ def check_request(
         ("--crs", crs, not isinstance(request.base, Path), "no CRS with a GeoTIFF as base: that of the file is used"),
         ("--area", area or "none", area or not is_volumes, "a file with an outline around each pile"),
         ("--base", base, is_volumes, "this option only with --product volumes"),
+        ("--index", index, chosen is Product.INDEX, "this option only with --product index"),
+        ("--index", index, index in list(Index), ", ".join(Index)),
         ("--lossless", lossless or None, is_photo, "this option only for the orthophoto in a .tif file"),
     )
     for option, value, valid, expected in checks:

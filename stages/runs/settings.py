@@ -38,6 +38,7 @@ from pipeline.readers.text.positions_crs import parse_crs_line
 
 _Paths = str | tuple[str, ...] | None
 _LengthRow = tuple[str, str, float, float]
+_Reflectance = Annotated[float, Field(gt=0.0, le=1.0)]
 _NONE = "none"
 
 
@@ -85,6 +86,12 @@ class IngestConfig(StageConfig):
         "Masks, in which black is left out: a folder with images named like the photos, or one image for a whole "
         "camera; NAME_mask.png beside a photo is always used"
     )
+    panel: _Reflectance | dict[str, _Reflectance] | None = Field(
+        None,
+        description="Reflectance of the panel of a multispectral camera, from 0 to 1: one number, or one for each "
+        "band, as {green = 0.49, red = 0.49, rededge = 0.48, nir = 0.47}; default: as the camera read it",
+    )
+    panel_photos: _Paths = _path_field("Photos of the panel, if neither their tags nor a MicaSense code mark them")
     mount: MountConfig = Field(
         MountConfig(), description="Camera mount on the vehicle: yaw_deg, pitch_deg, roll_deg, lever_arm_m"
     )
@@ -178,7 +185,7 @@ class IngestConfig(StageConfig):
     def source_files(self) -> list[Path | str]:
         """Photos, masks, exposure marks, logs, bags, videos, subtitles, calibration and geoid grid."""
         photos, videos = self.photo_files(), find_videos(self.videos)
-        named = [*photos, *find_sibling_files(photos, MARK_SUFFIXES), *videos]
+        named = [*photos, *find_sibling_files(photos, MARK_SUFFIXES), *videos, *self.panel_files()]
         # A mask among the photos gets another meaning if the setting names it.
         named += [*(masks := find_masks(photos, self.masks)).files, *masks.single]
         named += list_log_files([*find_logs(self.logs), *find_logs(self.bags)])
@@ -190,6 +197,10 @@ class IngestConfig(StageConfig):
         masks = {*map(_path_or_url, find_masks((), self.masks).files)}
         found = find_images(self.photos) if self.photos else []
         return [photo for photo in found if _path_or_url(photo) not in masks] or found
+
+    def panel_files(self) -> list[str]:
+        """The photos that are named as those of a panel."""
+        return find_images(self.panel_photos) if self.panel_photos else []
 
     def photo_root(self) -> str:
         """The common folder of all photos and exposure marks, or without photos of all bags and videos.

@@ -49,7 +49,7 @@ def render_mosaic(
 ) -> Mosaic:
     """Renders a window of the surface with `zoom` pixels along each cell.
 
-    `read` gives the values (height, width, bands) of a photo at any size.
+    `read` gives the values (height, width, bands) of a photo at any size. If views have lenses, each gives one band.
     """
     grid = crop(drape.grid, tile.padded(_MARGIN_CELLS).box) or tile
     (chosen, trust), own = _choose_photos(site, drape, grid), grid.slices(tile)
@@ -71,18 +71,18 @@ def render_mosaic(
         window = crop(grid, enclose(grid, mask).padded(_SEAM_CELLS + 2).box) or grid
         if (shown := crop(tile, window.box)) is None:
             continue
-        picture = read(view)
-        warp = _plan_warp(view, drape, window, mask[grid.slices(window)], picture.shape, zoom)
+        pictures = [read(one) for one in [*map(view.of_lens, view.lenses)] or [view]]
+        warp = _plan_warp(view, drape, window, mask[grid.slices(window)], [one.shape for one in pictures], zoom)
         for block in shown.tiles(max(_BLOCK_PX // zoom, 1)):
             around = crop(window, block.padded(1).box) or block
             layers = [layer[window.slices(around)] for layer in warp]
             if layers[0].any():
-                values, weight = _warp(picture, layers, zoom)
+                values, weight = _warp(pictures, layers, zoom)
                 source, target = (_zoomed(one.slices(block), zoom) for one in (around, tile))
                 sums[target] += values[source]
                 weights[target] += weight[source]
         # Before the next one is decoded.
-        del picture
+        del pictures
     valid = cv2.resize((chosen != _NO_PHOTO).astype(np.uint8) * 255, None, fx=zoom, fy=zoom)[_zoomed(own, zoom)] > 127
     valid &= weights > 0.0
     weights[~valid] = np.inf
@@ -149,6 +149,8 @@ def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[In
     rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
     photo, places = view.photo.simplify(), drape.places(rows, columns)
     inside = (photo.inset(photo.project(places)) > 0.0) & (places[:, 2] < photo.centre[2])
+    for lens in view.lenses:
+        inside &= lens.camera.contains(lens.simplify().project(places))
     hidden = np.zeros_like(inside)
     if inside.any():
         hidden[inside] = drape.hides(rows[inside], columns[inside], photo.centre)
@@ -158,38 +160,44 @@ def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[In
 
 
 def _plan_warp(
-    view: GroundView, drape: Drape, window: Grid, mask: Bools, shape: tuple[int, ...], zoom: int
+    view: GroundView, drape: Drape, window: Grid, mask: Bools, shapes: Sequence[tuple[int, ...]], zoom: int
 ) -> list[AnyArray]:
-    """For each cell: the weight of a photo and of its bands, the side of a wall, and the pixels of both levels."""
-    size, camera = 2 * _SEAM_CELLS + 1, view.photo.camera
+    """For each cell: the weight of a photo and of its bands, the side of a wall, and two levels' pixels by lens."""
+    size, layers = 2 * _SEAM_CELLS + 1, list[AnyArray]()
     weight = cv2.GaussianBlur(mask.astype(np.float32), (size, size), 0.0) ** min(max(size * zoom / _SEAM_PX, 1.0), 4.0)
     cells = np.nonzero(cv2.dilate(weight, np.ones((3, 3), np.uint8)))
     rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
-    scale, maps = (shape[1] / camera.width, shape[0] / camera.height), np.zeros((2, *window.shape, 2), np.float32)
     beside = np.flatnonzero(drape.levels[0][rows, columns] != drape.levels[1][rows, columns])
-    pixels = view.photo.project(drape.places(rows, columns))
-    maps[:, cells[0], cells[1]] = (pixels + 0.5) * scale - 0.5
-    for level, found in zip(drape.levels, maps, strict=True):
-        of_level = view.photo.project(drape.places(rows[beside], columns[beside], level))
-        found[cells[0][beside], cells[1][beside]] = (of_level + 0.5) * scale - 0.5
-    # A seam must not reach beyond the border of the photo, nor behind a roof.
-    wrong, seam = view.photo.inset(pixels) == 0.0, ~mask[cells]
+    # A seam must not reach beyond the border of a photo, nor behind a roof.
+    places, wrong, seam = drape.places(rows, columns), np.zeros(len(rows), np.bool_), ~mask[cells]
+    for photo, shape in zip(view.lenses or (view.photo,), shapes, strict=True):
+        scale, pixels = (shape[1] / photo.camera.width, shape[0] / photo.camera.height), photo.project(places)
+        maps = np.zeros((2, *window.shape, 2), np.float32)
+        maps[:, cells[0], cells[1]] = (pixels + 0.5) * scale - 0.5
+        for level, found in zip(drape.levels, maps, strict=True):
+            of_level = photo.project(drape.places(rows[beside], columns[beside], level))
+            found[cells[0][beside], cells[1][beside]] = (of_level + 0.5) * scale - 0.5
+        wrong |= photo.inset(pixels) == 0.0
+        layers += list(np.nan_to_num(maps, copy=False))
     wrong[seam] |= drape.hides(rows[seam], columns[seam], view.photo.centre)
     weight[cells] *= np.where(wrong, _LAST_RESORT, 1.0)
     factors = weight if view.gain is None else weight[..., None] * resample(view.gain, view.window, window)
-    return [weight, factors, drape.side[drape.grid.slices(window)], *np.nan_to_num(maps, copy=False)]
+    return [weight, factors, drape.side[drape.grid.slices(window)], *layers]
 
 
-def _warp(picture: AnyArray, layers: Sequence[AnyArray], zoom: int) -> tuple[AnyArray, AnyArray]:
+def _warp(pictures: Sequence[AnyArray], layers: Sequence[AnyArray], zoom: int) -> tuple[AnyArray, AnyArray]:
     """The weighted values (rows, columns, bands) of the pixels of a block, and their weights."""
     enlarge = partial(cv2.resize, dsize=None, fx=zoom, fy=zoom)
-    weight, factors, side, foot, top = layers
-    weight, factors, pixels = enlarge(weight), enlarge(factors), enlarge(foot)
-    if side.any():
-        cv2.copyTo(enlarge(top), (enlarge(side) > 0.0).view(np.uint8), pixels)
-    u, v = cv2.split(pixels)
-    values = np.atleast_3d(interpolate(picture, u, v))
-    if picture.dtype.kind == "f":
+    weight, factors, side, *maps = layers
+    weight, factors, parts = enlarge(weight), enlarge(factors), []
+    is_top = (enlarge(side) > 0.0).view(np.uint8) if side.any() else None
+    for picture, foot, top in zip(pictures, maps[::2], maps[1::2], strict=True):
+        pixels = enlarge(foot)
+        if is_top is not None:
+            cv2.copyTo(enlarge(top), is_top, pixels)
+        parts.append(interpolate(picture, *cv2.split(pixels)))
+    values = np.dstack(parts) if len(parts) > 1 else np.atleast_3d(parts[0])
+    if values.dtype.kind == "f":
         missing = ~np.isfinite(values).all(axis=2)
         values[missing], weight[missing] = 0.0, 0.0
     return values * np.atleast_3d(factors), weight

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 
 import numpy as np
@@ -79,15 +80,16 @@ def write_orthophoto(
     lossless: bool = False,
     surface: Surface | None = None,
     values: PhotoValues | None = None,
+    site: CoarseSite | None = None,
 ) -> str:
     """Writes both rasters from the mapped photos, in the CRS of the points; returns a summary.
 
     `cell` is in the unit of the CRS; by default it is the ground resolution of the photos. `cache` is that of the run,
-    and so is `surface`. With `values`, the raster holds these as floats.
+    and so is `surface`. With `values`, the raster holds these as floats. `site` replaces that of the flight.
     """
     flight, bands = (flight, OrthoBands.from_values(values)) if values else select_photos(flight)
     surface = surface or Surface.open(points, work)
-    site = outline_site(flight, transform, points, surface.relief)
+    site = site or outline_site(flight, transform, points, surface.relief)
     cell = cell or float(f"{site.resolution:.2g}")
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom * cell / site.spacing)))
     sigma_cells = 2 ** max(math.ceil(math.log2(_SIGMA_PX / zoom)), 0)
@@ -96,11 +98,7 @@ def write_orthophoto(
     surface_grid = _rescale(sigma_grid, cell * zoom)
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
-    if bands.are_colours:
-        colours, details = zip(*work.map_each(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
-        site = prefer_sharp_photos(balance_exposure(site, colours), details)
-    elif not values:
-        bands = equalise_exposures(bands, site, work)
+    site, bands = _even_out(site, bands, work, cache)
     site = add_depth_maps(keep_roofs_whole(site), surface.maps, cache)
     if not 1.0 / _SAME_CELLS < surface_grid.cell / surface.grid.cell < _SAME_CELLS:
         surface = surface.with_cell(surface_grid.cell)
@@ -127,7 +125,8 @@ def write_orthophoto(
             )  # fmt: skip
 
     options = {"compress": "jpeg", "quality": 92} if bands.are_colours and not lossless else None
-    layers, tags = [Band(name, values.unit if values else "") for name in bands.names], {"VALUES": bands.meaning}
+    unit, of_bands, tags = values.unit if values else "", values.tags if values else (), {"VALUES": bands.meaning}
+    layers = [Band(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
     pictures, alpha = clip_tiles(tiles(), points.area), lossless and bands.are_colours
     write_cog(
         path, points.crs, grid, layers, pictures, dtype=bands.dtype, options=options, verdict=verdict, tags=tags,
@@ -148,6 +147,13 @@ def write_orthophoto(
     )
 
 
+def _even_out(site: CoarseSite, bands: OrthoBands, work: Work, cache: Path) -> tuple[CoarseSite, OrthoBands]:
+    if not bands.are_colours:
+        return site, bands if bands.calibrated else equalise_exposures(bands, site, work)
+    colours, details = zip(*work.map_each(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
+    return prefer_sharp_photos(balance_exposure(site, colours), details), bands
+
+
 def _rescale(grid: Grid, cell: float) -> Grid:
     """The same area in other cells."""
     rows, columns = (round(count * grid.cell / cell) for count in grid.shape)
@@ -166,8 +172,9 @@ def _render_tile(job: _TileJob, part: tuple[Grid, CoarseSite]) -> tuple[RasterTi
     cells = job.surface.read(around)
     drape = Drape.from_surface(cells, float(site.units_m[0]), around, site.relief)
     read = partial(job.bands.read, pixels.cell)
-    mosaic = render_mosaic(site, drape, tile, job.zoom, len(job.bands.names), read)
-    values, dtype = mosaic.values, np.dtype(job.bands.dtype)
+    mosaic = render_mosaic(site, drape, tile, job.zoom, len(site.views[0].lenses or job.bands.names), read)
+    combine = job.bands.calibrated and job.bands.calibrated.combine
+    values, dtype = combine(mosaic.values) if combine else mosaic.values, np.dtype(job.bands.dtype)
     if dtype.kind != "f":
         np.clip(np.rint(values, out=values), np.iinfo(dtype).min, np.iinfo(dtype).max, out=values)
     coarse = _rescale(tile, tile.cell * job.sigma_cells)

@@ -60,6 +60,13 @@ class GroundView:
     resolution: float  # size of its finer pixels on the ground, in the unit of the map
     gain: Singles | None = None  # (rows, columns, 3) factors that balance its exposure
     hides: Callable[[Floats], Bools] | None = None  # whether something that is not in the surface covers places (n, 3)
+    lenses: tuple[PlacedPhoto, ...] = ()  # of a rig: the photo of each band, which gives the values instead
+
+    def of_lens(self, photo: PlacedPhoto) -> GroundView:
+        """The view with the photo of one of its lenses; the arrays stay."""
+        return replace(
+            self, photo=photo, resolution=self.resolution * self.photo.camera.focal_px / photo.camera.focal_px
+        )
 
     def least_px(self, pixel: float) -> int:
         """The longer side that the photo needs for pixels of this size on the ground."""

@@ -119,6 +119,18 @@ def _read_tiff_tags(data: bytes) -> TiffImagePlugin.ImageFileDirectory_v2:
     return tags
 
 
+def describe_pixels(data: bytes) -> tuple[int, int, int, bool]:
+    """Width, height and number of bands of an image, and whether its values are floats, without decoding them."""
+    with convert_image_errors():
+        if image_format(data) != "TIFF":
+            with open_image(data) as image:
+                return *image.size, len(image.getbands()), False
+        tags = _read_tiff_tags(data)
+        size = int(tags[TiffImagePlugin.IMAGEWIDTH]), int(tags[TiffImagePlugin.IMAGELENGTH])
+        is_float = bool(np.max(tags.get(TiffImagePlugin.SAMPLEFORMAT, 1)) == 3)
+        return *size, int(tags.get(TiffImagePlugin.SAMPLESPERPIXEL, 1)), is_float
+
+
 def read_tiff_xmp(data: bytes) -> bytes:
     """The XMP tag of a TIFF file; empty without one."""
     with convert_image_errors():

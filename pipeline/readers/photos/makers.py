@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
@@ -160,7 +160,10 @@ class Band:
 
     kind: BandKind = BandKind.COLOUR
     name: str = "colour"
+    has_global_shutter: bool = field(default=False, compare=False)
 
+
+SPECTRAL_KINDS = (BandKind.PANCHROMATIC, BandKind.GREEN, BandKind.OTHER_BAND)
 
 CAPTURE_TAGS = ("CaptureUUID", "Camera:CaptureUUID", "micasense:CaptureId")
 BAND_TAGS, _LENS_TAGS = ("Camera:BandName", "BandName"), ("ImageSource", "skydio:CameraSource")
@@ -194,6 +197,15 @@ def find_band(exif: Exif, xmp: Xmp, width: int, height: int, name: str = "") -> 
     )
     label = next(iter(bands + lenses), "thermal" if is_thermal else "")[:40]
     kind = next((kind for pattern, kind in _KINDS.items() if re.fullmatch(pattern, label.lower())), None)
-    if kind is None:
-        return Band(BandKind.OTHER_BAND, label) if bands else Band()
-    return Band(kind, kind.name.lower())
+    if kind is None and bands:
+        return Band(BandKind.OTHER_BAND, label, has_global_shutter=True)
+    kind, shutter = kind or BandKind.COLOUR, xmp.tags.get("ShutterType", "").lower()
+    # The sensors for single bands all have one.
+    is_global = kind in SPECTRAL_KINDS or shutter == "mechanical" or find_sensor(exif, width, height).global_shutter
+    return Band(kind, kind.name.lower(), is_global)
+
+
+def correct_exposure(exif: Exif) -> float | None:
+    """The exposure time in s. Early firmware of the RedEdge states its shortest one wrongly, by MicaSense's library."""
+    is_wrong = exif.model.startswith("RedEdge") and abs((exif.exposure_s or 0.0) - 1.0 / 6329.0) < 1e-6
+    return 0.000274 if is_wrong else exif.exposure_s

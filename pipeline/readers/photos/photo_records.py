@@ -77,6 +77,7 @@ class PhotoRecord:
     placed_by_log: bool = False  # Whether a log gave it its pose, by name or by time
     constant_attitude: str = ""  # Why the attitude in its tags was dropped as not measured; or empty
     local_sigma_m: tuple[float, ...] | None = None  # Of `local_m`, as its log states them; NaN where it does not
+    other_lenses: tuple[PhotoRecord, ...] = field(default=(), compare=False)  # Their photos of the same exposure
 
     @property
     def trust(self) -> dji_tags.PositionTrust:

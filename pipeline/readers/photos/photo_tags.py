@@ -205,7 +205,9 @@ def _capture_time(tags: Tags) -> datetime | None:
         fraction = _text(tags, "EXIF SubSecTime")
     digits = "".join(c for c in fraction if c.isdecimal())[:6]
     zone = utc_offset(_text(tags, "EXIF OffsetTimeOriginal") or _text(tags, "EXIF OffsetTime"))
-    return moment.replace(microsecond=int(digits.ljust(6, "0")), tzinfo=zone)
+    # Some firmware of the RedEdge counts back from the next second.
+    sign = -1 if fraction.startswith("-") else 1
+    return moment.replace(tzinfo=zone) + timedelta(microseconds=sign * int(digits.ljust(6, "0")))
 
 
 def _parse_exif_time(text: str) -> datetime | None:
@@ -239,6 +241,7 @@ _VENDORS = (
     ("drone-skydio/", "skydio:"),
     ("drone-parrot", "parrot:"),
     ("micasense.com/micasense", "micasense:"),
+    ("micasense.com/dls", "micasense:"),
     ("sensefly.com/sensefly", "sensefly:"),
     ("flir.com/xmp", "flir:"),
     ("/camera/1.0", "Camera:"),

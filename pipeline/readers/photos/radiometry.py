@@ -33,13 +33,23 @@ class Radiometry:
 
 def read_radiometry(data: bytes, shape: tuple[int, ...], name: str) -> Radiometry:
     """Reads the tags of an image file, given the height, width and bands of its values, and its name without suffix."""
-    height, width, count = shape
+    return interpret_radiometry(*read_tags(data), shape, name)
+
+
+def read_tags(data: bytes) -> tuple[Exif, Xmp]:
+    """The tags of an image file, without those that are damaged."""
     exif, xmp = Exif(), Xmp()
     # Ingest has reported damaged tags. exifread raises many types of exceptions for them.
     with suppress(Exception):
         exif = read_exif(data, maker_notes=False)
     with suppress(ValueError):
         xmp = read_xmp(find_xmp_packet(data) or (read_tiff_xmp(data) if image_format(data) == "TIFF" else b""))
+    return exif, xmp
+
+
+def interpret_radiometry(exif: Exif, xmp: Xmp, shape: tuple[int, ...], name: str) -> Radiometry:
+    """As `read_radiometry`, from the tags."""
+    height, width, count = shape
 
     def per_band(tags: tuple[str, ...], *otherwise: float | None, unit: float = 1.0) -> Floats:
         stated = next(filter(None, (parse_numbers(xmp.tags.get(tag, "")) for tag in tags)), ())
@@ -47,14 +57,15 @@ def read_radiometry(data: bytes, shape: tuple[int, ...], name: str) -> Radiometr
         # A black level is often given for each pixel of a block of 2 x 2.
         return values if len(values) == count else np.full(count, values.mean())
 
-    exposure_s = per_band(makers.EXPOSURE_US_TAGS, exif.exposure_s, unit=1e-6)
+    exposure_s = per_band(makers.EXPOSURE_US_TAGS, makers.correct_exposure(exif), unit=1e-6)
     gain = per_band(makers.GAIN_TAGS, exif.iso and exif.iso / _BASE_ISO)
     lists = (tuple(map(str.strip, xmp.tags[tag].split(","))) for tag in makers.BAND_TAGS if xmp.tags.get(tag))
     return Radiometry(
         exposure_s=np.where(exposure_s > 0.0, exposure_s, np.nan),
         gain=np.where(gain > 0.0, gain, np.nan),
         f_number=per_band((), exif.f_number),
-        black_level=per_band(makers.BLACK_LEVEL_TAGS, *exif.black_levels),
+        # A Sequoia's BlackCurrent is not its black level.
+        black_level=per_band(() if exif.black_levels else makers.BLACK_LEVEL_TAGS, *exif.black_levels),
         names=next((names for names in lists if len(names) == count), ()),
         is_thermal=makers.find_band(exif, xmp, width, height, name).kind is makers.BandKind.THERMAL,
     )

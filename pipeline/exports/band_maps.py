@@ -1,0 +1,52 @@
+"""Writes the maps of a multispectral camera: its bands, or an index of them with its style."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from pipeline.engine.export_settings import Index
+from pipeline.engine.facts import PanelReading
+from pipeline.engine.progress import say
+from pipeline.engine.verdict import Judgement
+from pipeline.engine.work import Work
+from pipeline.exports.styles import write_ramp_style
+from pipeline.flight import Flight
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.points.geoparquet import PointDataset
+from pipeline.radiometry.indices import INDEX_COLOURS
+from pipeline.rasters.ortho.orthophoto import write_orthophoto
+from pipeline.rasters.ortho.spectral import survey_bands
+from pipeline.rasters.ortho.views import outline_site
+from pipeline.rasters.surface import Surface
+
+
+def write_bands(
+    flight: Flight,
+    points: PointDataset,
+    transform: FrameTransform,
+    path: Path,
+    sigma_path: Path | None,
+    cell: float | None,
+    work: Work,
+    cache: Path,
+    verdict: Judgement | None = None,
+    *,
+    lossless: bool = False,
+    surface: Surface,
+    panels: Sequence[PanelReading] = (),
+    reflectance: float | Mapping[str, float] | None = None,
+    index: Index | None = None,
+) -> str:
+    """As `write_orthophoto`, with all bands or with an index; `reflectance` is that of the panel."""
+    survey = survey_bands(outline_site(flight, transform, points, surface.relief), panels, reflectance, work, index)
+    for warning in survey.warnings:
+        say(f"warning: {warning}")
+    summary = write_orthophoto(
+        flight, points, transform, path, sigma_path, cell, work, cache, verdict, lossless=lossless, surface=surface,
+        values=survey.values, site=survey.site,
+    )  # fmt: skip
+    if index:
+        write_ramp_style(path, INDEX_COLOURS)
+    names = "" if index else f"{', '.join(survey.values.names)}: "
+    return f"{names}{survey.values.meaning}; {summary}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -45,7 +46,7 @@ from pipeline.orientation.video_timing import align_videos
 from pipeline.radiometry.panels import find_panels
 from pipeline.readers.files import as_list, find_logs, find_masks, find_videos
 from pipeline.readers.log_formats import read_log
-from pipeline.readers.photos.camera_intrinsics import read_calibration
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration, read_calibration
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import local_sigmas
 from stages.runs.model_placing import check_placing_files, place_model
@@ -77,11 +78,7 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         context, extracted, sources, calibration, config.frame_spacing_m, clock_offset_s or 0.0
     )
     logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
-    of_panels = config.panel_files()
-    given = calibration or next(filter(None, logged), None)
-    every = ingest.read_all_lenses(context, list(dict.fromkeys([*photos, *of_panels])), given)
-    exposures = [(one, *one.other_lenses) for one in select_best_bands(every)[0]]
-    left_out, panels = find_panels(context, exposures, of_panels, config.panel)
+    every, of_panels = _read_photos(config, context, photos, calibration or next(filter(None, logged), None))
     marks, unread = ingest.read_exposure_marks(photos)
 
     def orient(records: list[PhotoRecord]) -> tuple[IngestFacts, _Attempt]:
@@ -108,8 +105,7 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
             local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
             log_clocks=[*(clock_row(line, root) for line in lines), *placed.clocks],
         )
-        lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-        sweeps = context.output_path("sweeps")
+        sweeps, lidar_mount = context.output_path("sweeps"), _mount(config.lidar_mount) if config.lidar_mount else None
         written = extract_sweeps(context, sweeps, sources, found.origin, lidar_mount, config.lidar_clock_offset_s)
         facts = collect_facts(found, placed, root) | IngestFacts(sweep_points=written)
         for line in lines:
@@ -126,28 +122,37 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
         oriented = orient_tables(context, frames, found.cameras, files(frames), found.origin, problems, options, source)
         return facts | IngestFacts.of(oriented.facts), (placed, found, oriented, (*fixed, *of_masks))
 
-    every = [record for record in every if record.location not in left_out]
     facts, (placed, found, oriented, warnings) = orient_best_lens(context, every, orient)
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
-    context.write("clocks", found.clocks)
     for text in (*warnings, *oriented.warnings):
         context.warn(text)
     if not oriented.verdicts:
         check_attitudes_known(placed.records)
-    tables, facts = oriented.tables, facts | (IngestFacts(panels=panels) if panels else IngestFacts())
+    tables, facts = oriented.tables, facts | of_panels
     if facts.placement:
         tables, facts = place_model(context, tables, facts, config.geoid)
-    for name, table in tables.items():
+    for name, table in {**tables, "clocks": found.clocks}.items():
         context.write(name, table)
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
     found = replace(found, frames=tables["frames"], cameras=tables["cameras"])
     for text in chain(list_problems(found, placed, lines, unread), describe_placement(found, facts)):
         context.warn(text)
-    facts |= IngestFacts(photos_with_notes=len(photos_with_notes(found, placed)))
-    context.record_facts(facts)
+    context.record_facts(facts | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed))))
     context.record_item_counts(found.frames.num_rows, found.frames.column("usable").to_pylist().count(False))
     return summary(found, facts)
+
+
+def _read_photos(
+    config: IngestConfig, context: Context, photos: Sequence[str], calibration: CameraCalibration | None
+) -> tuple[list[PhotoRecord], IngestFacts]:
+    """The photos of all lenses, without those of a reflectance panel; and what these show."""
+    named = config.panel_files()
+    every = ingest.read_all_lenses(context, list(dict.fromkeys([*photos, *named])), calibration)
+    exposures = [(one, *one.other_lenses) for one in select_best_bands(every)[0]]
+    left_out, panels = find_panels(context, exposures, named, config.panel)
+    facts = IngestFacts(panels=panels) if panels else IngestFacts()
+    return [record for record in every if record.location not in left_out], facts
 
 
 def _check_before_orientation(context: Context, facts: IngestFacts) -> None:

@@ -55,6 +55,7 @@ class PublicFlight:
     name_suffix: str = ""  # Is removed from the stem of each photo's name
     # Repository and commit that `convert` and `reference` read, if not those of the photos.
     other_files: tuple[str, str] | None = None
+    subfolders: tuple[str, ...] = ()  # Of `folder`, if the photos lie in several; these may be TIFFs
 
 
 def convert_swindale(read: Callable[[str], str], out: Path) -> None:
@@ -229,6 +230,9 @@ FLIGHTS = {
     "copr": PublicFlight(
         "OpenDroneMap/odm_data_copr", "97cd18478ca1885f5713a11bf98d4bf96308b399", "images", 41, convert_copr
     ),
+    "garfield": PublicFlight(
+        "OpenDroneMap/odm_data_garfield_msp", "b526478fbd39adc1d0e14229db39b9b224c8cf68", "", 140, subfolders=("msp", "rgb")
+    ),
 }
 
 
@@ -287,10 +291,11 @@ def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
     present = _git(clone, "cat-file", "--batch-all-objects", "--batch-check").decode().splitlines()
     small = {blob for blob, kind, size in map(str.split, present) if kind == "blob" and int(size) < SIZE_LIMIT_BYTES}
     photos = {}
-    for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}").decode().split("\0")[:-1]:
+    suffixes, within = (".jpg", ".png", ".tif")[: 3 if flight.subfolders else 2], [f"{one}/" for one in flight.subfolders]
+    for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}", *within).decode().split("\0")[:-1]:
         _, _, blob, name = entry.split(maxsplit=3)
         path = PurePosixPath(name)
-        if blob in small and path.suffix.lower() in (".jpg", ".png") and path.match(flight.pattern):
+        if blob in small and path.suffix.lower() in suffixes and path.match(flight.pattern):
             photos[path.stem.removesuffix(flight.name_suffix) + path.suffix] = blob
     return photos
 

@@ -24,6 +24,9 @@ from pipeline.readers.photos.camera_intrinsics import camera_from_tags
 from pipeline.readers.photos.image_decoding import describe_pixels
 from pipeline.readers.photos.radiometry import read_tags
 
+COMMON_SCALES = (Scale.AS_STORED, Scale.RELATIVE_REFLECTANCE, Scale.REFLECTANCE)
+"""Those in which the ratio of two bands is that of their reflectances."""
+
 # No lens changes the light by more than this factor; such a polynomial belongs to another image.
 _STRONGEST_VIGNETTING = 10.0
 # With the sun sensor in fewer of the photos, it is not used.
@@ -97,7 +100,8 @@ def _flat_field(vignetting: Vignetting, power: int, shape: tuple[int, int]) -> S
         else:
             m, n = np.reshape(vignetting.powers, (-1, 2)).T
             field = (vignetting.terms * (y / shape[0]) ** n) @ ((x.T / shape[1]) ** m).T if len(m) else np.ones(shape)
-        if not (np.abs(np.log(field)) < math.log(_STRONGEST_VIGNETTING)).all():
+        is_central = not vignetting.centre or (np.abs(np.divide(vignetting.centre, shape[::-1]) - 0.5) < 0.25).all()
+        if not is_central or not (np.abs(np.log(field)) < math.log(_STRONGEST_VIGNETTING)).all():
             raise InputError(
                 "E-BANDS-05", "the vignetting in the tags does not fit the photo", found=f"{shape[1]} x {shape[0]} px",
                 hint="use the photos as they are on the card",
@@ -134,7 +138,7 @@ def scale_bands(
         warnings.append(f"the sun sensor gave no reading for {pluralize(int((~lit).sum()), 'exposure')}")
     scales = (one.sun_scale if has_sun else one.scale for row in responses for one in row if not has_sun or one.sun > 0)
     scale = min(scales, key=ranks.index)
-    is_measured = bool(lit.all()) and scale in (Scale.RELATIVE_REFLECTANCE, Scale.REFLECTANCE)
+    is_measured = scale is Scale.AS_STORED or (bool(lit.all()) and scale in COMMON_SCALES)
     if has_panel:
         scale = Scale.REFLECTANCE
         light *= [np.median([_white(one, given, has_sun=has_sun) for one in row]) for row in known]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 import cv2
@@ -17,12 +18,13 @@ from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands
 from pipeline.radiometry.bands import BandPhoto, calibrate, open_band, panel_reflectance
+from pipeline.readers.photos.image_decoding import halve_to
 from pipeline.readers.photos.makers import SPECTRAL_KINDS
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.remote_copies import find_copy
 
 # The QR code on MicaSense's panels begins with their serial number.
-_SERIAL = re.compile(r"RP\d\d")
+_SERIAL, _CODE_SEARCH_PX = re.compile(r"RP\d\d"), 1000
 # A panel is a square that fills this share of its box, with sides of at least this share of the photo's width.
 _SQUARE_FILL, _SQUARE_ASPECT, _SMALLEST_SIDE = 0.85, 1.5, 0.03
 # Within it, the brightness changes by less than this share from pixel to pixel, after a blur.
@@ -66,7 +68,7 @@ def find_panels(
     if given is not None and (lacking or not bands):
         raise InputError(
             "E-BANDS-04", "ingest.panel cannot be used",
-            found=f"no usable photo or no reflectance for {', '.join(sorted(lacking))}" if bands else "no photo of a panel",
+            found=f"no reading or reflectance for {', '.join(sorted(lacking))}" if bands else "no photo of a panel",
             expected="a sharp, evenly lit photo of the panel in each band, and its reflectance",
             hint="name its photos with ingest.panel_photos, and each band in ingest.panel; or leave both out",
         )  # fmt: skip
@@ -77,7 +79,8 @@ def _read_exposure(item: tuple[Sequence[ImageFile], bool]) -> dict[str, PanelRea
     """By band, the reading or why there is none; empty if the photos show no panel."""
     images, is_named = item
     first = open_band(images[0])
-    if not first or not (is_named or first.tags.is_of_panel or len(_find_code(read_bands(first.image).values[..., 0]))):
+    is_marked = is_named or (first and first.tags.is_of_panel)
+    if not (is_marked or (first and len(_find_code(read_bands(first.image).values[..., 0])))):
         return {}
     return {photo.band: measure_panel(photo) for photo in map(open_band, images) if photo}
 
@@ -85,7 +88,10 @@ def _read_exposure(item: tuple[Sequence[ImageFile], bool]) -> dict[str, PanelRea
 def measure_panel(photo: BandPhoto) -> PanelReading | str:
     """The mean signal of the panel in a photo, or why it has none."""
     counts = read_bands(photo.image).values[..., 0]
-    signal = calibrate(counts, photo.tags)
+    try:
+        signal = calibrate(counts, photo.tags)
+    except InputError as error:
+        return error.message
     corners = np.reshape(photo.tags.panel_corners, (-1, 2))
     corners = corners if len(corners) else _find_square(signal, _find_code(counts))
     inside = np.zeros(counts.shape, np.uint8)
@@ -107,9 +113,13 @@ def measure_panel(photo: BandPhoto) -> PanelReading | str:
 
 def _find_code(counts: AnyArray) -> Floats:
     """The corners (4, 2) of a panel's QR code; none if there is none."""
-    grey = cv2.convertScaleAbs(counts, alpha=255.0 / max(float(counts.max()), 1e-9))
-    text, corners, _ = cv2.QRCodeDetector().detectAndDecode(grey)
-    return np.asarray(corners[0], np.float64) if _SERIAL.match(text) else np.empty((0, 2))
+    grey = np.asarray(cv2.convertScaleAbs(counts, alpha=255.0 / max(float(counts.max()), 1e-9)), np.uint8)
+    small = halve_to(grey, _CODE_SEARCH_PX)
+    with suppress(cv2.error):
+        text, corners, _ = cv2.QRCodeDetector().detectAndDecode(small)
+        if _SERIAL.match(text):
+            return np.asarray(corners[0], np.float64) * (len(grey) / len(small))
+    return np.empty((0, 2))
 
 
 def _find_square(signal: Singles, code: Floats) -> Floats:

@@ -18,7 +18,7 @@ from pipeline.geometry.arrays import Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_grey
-from pipeline.radiometry.bands import BandPhoto, open_band, read_signal, scale_bands, scale_response
+from pipeline.radiometry.bands import COMMON_SCALES, BandPhoto, open_band, read_signal, scale_bands, scale_response
 from pipeline.radiometry.indices import INDEX_BANDS, compute_index
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.grid import Relief
@@ -51,7 +51,7 @@ def survey_bands(
     work: Work,
     index: Index | None = None,
 ) -> BandSurvey:
-    """Reads the photos of all bands, or of those of an index; `reflectance` is that of the panel, if the user gave it."""
+    """Reads the photos of all bands, or of those of an index; `reflectance` is that of `ingest.panel`."""
     found = list(work.map_each(_open_bands, [view.photo.image for view in site.views], "tags"))
     bands = _choose_bands(found, index)
     whole = [
@@ -87,7 +87,7 @@ def survey_bands(
         warnings.append(f"despite the sun sensor, photos differ from their neighbours by {step:.0%}: look for clouds")
     read, first = partial(read_signal, tags), [photo.tags for photo in exposures[0]]
     if index:
-        values = PhotoValues((index.upper(),), "", f"{index.upper()} of {meaning}", read, compute_index)
+        values = PhotoValues((index.upper(),), "", f"{index.upper()}, from {meaning}", read, compute_index)
     else:
         unit = "W/m2/sr/nm" if scale is Scale.RADIANCE else ""
         values = PhotoValues(tuple(one.name for one in first), unit, meaning, read, tags=tuple(map(_tag_band, first)))
@@ -106,7 +106,7 @@ def _choose_bands(exposures: Sequence[Mapping[str, BandPhoto]], index: Index | N
     if not bands:
         raise MissingInformationError(
             "E-BANDS-01", "the run has no multispectral photos", expected="one file for each band, as on the card",
-            hint="export colour photos and stacks of bands with --product orthophoto; or give the whole card to the run",
+            hint="for colour photos and stacks of bands, use --product orthophoto",
         )  # fmt: skip
     if index and not {*INDEX_BANDS[index]} <= {*bands}:
         raise MissingInformationError(
@@ -122,7 +122,7 @@ def _check_scale(scale: Scale, index: Index) -> list[str]:
             "E-BANDS-02", f"the bands have no common scale, so their {index.upper()} would be wrong",
             found="no calibration in the tags that EpiTransfer knows", hint=_PANEL_HINT,
         )  # fmt: skip
-    if scale in (Scale.RELATIVE_REFLECTANCE, Scale.REFLECTANCE):
+    if scale in COMMON_SCALES:
         return []
     why = "the sun sensor is only roughly calibrated" if scale in _ROUGH else "the colour of the sunlight is unknown"
     return [f"{why}, so the whole {index.upper()} may be off by 0.1 or more. For true values, {_PANEL_HINT}"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import math
+import re
 import struct
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -18,6 +19,8 @@ _FULL_SCALE = 65536.0
 _MOST_TERMS, _HIGHEST_POWER = 36, 8
 # A reading of a Sequoia's sun sensor: time, both channels, number of the gain, exposure in ms, three angles.
 _SUN_READING = struct.Struct("<QHHHH3f")
+# Earlier firmware of MicaSense computes the irradiance of level ground wrongly, from parts that are right.
+_LEVEL_SUN_SINCE = {"Altum": (1, 2, 3), "RedEdge": (5, 1, 7), "RedEdge-M": (5, 1, 7)}
 _Numbers = Callable[[str], tuple[float, ...]]
 
 
@@ -27,8 +30,9 @@ class Scale(Enum):
     COUNTS = "counts at one exposure; each band has its own scale"
     RELATIVE_RADIANCE = "radiance, times one unknown factor"
     RADIANCE = "radiance in W/m2/sr/nm"
-    ROUGH_RATIO = "roughly reflectance, times one unknown factor"
-    ROUGH_REFLECTANCE = "roughly reflectance, by a sun sensor that tilts with the drone"
+    ROUGH_RATIO = "rough reflectance, times one unknown factor"
+    ROUGH_REFLECTANCE = "rough reflectance, by a sun sensor that tilts with the drone"
+    AS_STORED = "the values of the photos, which are calibrated already"
     RELATIVE_REFLECTANCE = "reflectance, times one unknown factor"
     REFLECTANCE = "reflectance"
 
@@ -48,7 +52,7 @@ class Response:
 
 @dataclass(frozen=True, slots=True)
 class Vignetting:
-    """1 + k0 r + k1 r**2 + ..., with r in px from a centre; without one, the sum of k (x / width)**m (y / height)**n."""
+    """1 + k0 r + k1 r**2 + ..., with r in px from a centre; or the sum of k (x / width)**m (y / height)**n."""
 
     terms: tuple[float, ...] = ()
     centre: tuple[float, ...] = ()
@@ -79,7 +83,7 @@ def read_band_tags(exif: Exif, xmp: Xmp, name: str, *, is_calibrated: bool = Fal
 
     stated = interpret_radiometry(exif, xmp, (0, 0, 1), "")
     time, gain, black = (float(one[0]) for one in (stated.exposure_s, stated.gain, stated.black_level))
-    exposure = _Exposure(time, gain, exif.f_number or 1.0, 0.0 if math.isnan(black) else black)
+    exposure = _Exposure(time, gain, exif.f_number or 1.0, 0.0 if math.isnan(black) else black, exif)
     plain = _positive(exposure.f_number * exposure.f_number / time / gain)
     response = Response(exposure.black, plain or 1.0)
     for key, read in _MAKERS.items():
@@ -89,7 +93,7 @@ def read_band_tags(exif: Exif, xmp: Xmp, name: str, *, is_calibrated: bool = Fal
                 response = found
                 break
     if is_calibrated := is_calibrated or tags.get("IsNormalized", "").lower() in ("1", "true"):
-        response = Response(0.0, 1.0, Scale.RELATIVE_RADIANCE)
+        response = Response(0.0, 1.0, Scale.AS_STORED)
     wavelength, width, albedo = (
         _positive(*numbers(key)[:1]) for key in ("CentralWavelength", "WavelengthFWHM", "Albedo")
     )
@@ -121,6 +125,7 @@ class _Exposure:
     gain: float
     f_number: float
     black: float
+    exif: Exif
 
 
 def _dji(numbers: _Numbers, _tags: Mapping[str, str], at: _Exposure) -> Response:
@@ -134,6 +139,9 @@ def _micasense(numbers: _Numbers, _tags: Mapping[str, str], at: _Exposure) -> Re
     """Source: MicaSense's radiometric calibration model. Only the second sun sensor knows the level irradiance."""
     a1, a2, a3 = numbers("RadiometricCalibration")
     level, tilted = numbers("HorizontalIrradiance"), numbers("SpectralIrradiance") or numbers("Irradiance")
+    version = tuple(map(int, re.findall(r"\d+", at.exif.software[:20])))
+    if level and version < _LEVEL_SUN_SINCE.get(at.exif.model, ()) and (height := numbers("SolarElevation")):
+        level = (numbers("DirectIrradiance")[0] * math.sin(height[0]) + numbers("ScatteredIrradiance")[0],)
     (unit,) = numbers("IrradianceScaleToSIUnits") or (0.01 if level else 1.0,)
     sun = unit * (_positive(*(level or tilted)[:1]) or math.nan) / math.pi
     factor, scale = a1 / (_FULL_SCALE * at.gain * at.time_s), Scale.REFLECTANCE if level else Scale.ROUGH_REFLECTANCE

@@ -1,0 +1,160 @@
+"""Maps of a rendered rig with changing exposure and light, against the reflectance of its field."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import cv2
+import numpy as np
+import pytest
+import rasterio
+
+from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.export_settings import Index
+from pipeline.engine.work import Work
+from pipeline.exports.band_maps import write_bands
+from pipeline.flight import Flight
+from pipeline.geodesy.enu import IdentityTransform
+from pipeline.points.geoparquet import PointDataset
+from pipeline.radiometry.bands import open_band
+from pipeline.radiometry.panels import measure_panel
+from pipeline.rasters.surface import Surface
+from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.flights import epitransfer
+from tests.support.scenes import rig_photos as rig
+
+BY_WAVELENGTH = ("Blue", "Green", "Red", "Red edge", "NIR")
+PANEL = {band: row[4] for band, row in rig.BANDS.items()}
+NO_SUN = {"HorizontalIrradiance": None}
+
+
+def export(folder, images, **options):
+    xy = np.mgrid[-8.0:32.0:0.5, -6.0:20.0:0.5].reshape(2, -1).T
+    columns = synthetic_columns(len(xy)) | {"x": xy[:, 0], "y": xy[:, 1], "z": np.zeros(len(xy))}
+    for name, value in {"depth_m": rig.HEIGHT_M, "quality": 1}.items():
+        columns[name] = np.full_like(columns[name], value)
+    local, names = IdentityTransform(), [str(k) for k in range(len(images))]
+    write_points(folder / "points", columns, local.crs)
+    poses, points = dict(zip(names, rig.POSES, strict=True)), PointDataset(folder / "points")
+    flight = Flight({}, dict.fromkeys(names, rig.CAMERA), {}, poses, images=dict(zip(names, images, strict=True)))
+    path, work = folder / "map.tif", Work()
+    summary = write_bands(
+        flight, points, local, path, None, None, work, folder, surface=Surface.open(points, work), **options
+    )
+    with rasterio.open(path) as file:
+        xy = np.dstack(rasterio.transform.xy(file.transform, *np.indices(file.shape))).reshape(*file.shape, 2)
+        return file.read(), {band: rig.reflectance(band, xy) for band in rig.BANDS}, summary
+
+
+def worst_errors(values, truth):
+    """By band, the relative error that 95 % of the cells keep. A shift of half a pixel would make it 7 % in red."""
+    return np.nanquantile(np.abs(values / [truth[band] for band in BY_WAVELENGTH] - 1.0), 0.95, axis=(1, 2))
+
+
+def test_bands_are_reflectances_on_one_grid(tmp_path, capsys):
+    values, truth, summary = export(tmp_path, rig.write_card(tmp_path))
+    assert np.isfinite(values).mean() > 0.7
+    assert worst_errors(values, truth).max() < 0.03
+    assert summary.startswith("Blue, Green, Red, Red edge, NIR: reflectance;")
+    assert "warning" not in capsys.readouterr().err
+    with rasterio.open(tmp_path / "map.tif") as file:
+        assert (file.descriptions, file.dtypes[0], file.tags()["VALUES"]) == (BY_WAVELENGTH, "float32", "reflectance")
+        assert file.tags(5, ns="IMAGERY") == {"CENTRAL_WAVELENGTH_UM": "0.84", "FWHM_UM": "0.02"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("index", "band"), [(Index.NDVI, "Red"), (Index.NDRE, "Red edge"), (Index.GNDVI, "Green")])
+def test_indices(tmp_path, index, band):
+    (found,), truth, _ = export(tmp_path, rig.write_card(tmp_path), index=index)
+    assert np.nanquantile(np.abs(found - (truth["NIR"] - truth[band]) / (truth["NIR"] + truth[band])), 0.95) < 0.02
+    assert "singlebandpseudocolor" in (tmp_path / "map.qml").read_text()
+
+
+@pytest.mark.slow
+def test_a_panel_corrects_a_sun_sensor(tmp_path):
+    """The camera's calibration is wrong by another factor in each band."""
+    wrong = {"RadiometricCalibration": "0.001,1e-7,2e-5"}
+    photos = (rig.write_band(tmp_path, band, 9, rig.panel_view(band), wrong) for band in rig.BANDS)
+    panels = [measure_panel(open_band(image)) for image in photos]
+    values, truth, _ = export(tmp_path, rig.write_card(tmp_path, wrong), panels=panels, reflectance=PANEL)
+    assert worst_errors(values, truth).max() < 0.03
+
+
+def test_without_a_sun_sensor_photos_are_evened_out_and_the_index_is_doubted(tmp_path, capsys):
+    (found,), truth, summary = export(tmp_path, rig.write_card(tmp_path, NO_SUN), index=Index.NDVI)
+    assert "from radiance in W/m2/sr/nm; photos are evened out" in summary
+    assert "the colour of the sunlight is unknown" in capsys.readouterr().err
+    nir, red = (truth[band] * rig.BANDS[band][3] for band in ("NIR", "Red"))
+    assert np.nanquantile(np.abs(found - (nir - red) / (nir + red)), 0.95) < 0.02
+
+
+@pytest.mark.slow
+def test_evening_out_removes_the_changes_of_light(tmp_path):
+    values, truth, _ = export(tmp_path, rig.write_card(tmp_path, NO_SUN))
+    light = np.median(rig.LIGHTS) * np.array([rig.BANDS[band][3] for band in BY_WAVELENGTH]) / np.pi
+    assert worst_errors(values / light[:, None, None], truth).max() < 0.05
+
+
+@pytest.mark.slow
+def test_an_exposure_without_a_band_is_left_out(tmp_path, capsys):
+    first, *others = rig.write_card(tmp_path)
+    values, truth, _ = export(tmp_path, [replace(first, other_lenses=first.other_lenses[1:]), *others])
+    assert worst_errors(values, truth).max() < 0.03
+    assert "leaves out 1 exposure without all bands" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("tags", "lenses", "code"),
+    [
+        ({"RadiometricCalibration": None}, 4, "E-BANDS-02"),
+        ({}, 2, "E-BANDS-01"),
+        pytest.param({"BandName": None}, 4, "E-BANDS-01", marks=pytest.mark.slow),
+        pytest.param({"VignettingCenter": "410,290"}, 4, "E-BANDS-05", marks=pytest.mark.slow),
+    ],
+)
+def test_an_index_that_would_be_wrong_is_refused(tmp_path, tags, lenses, code):
+    images = [replace(one, other_lenses=one.other_lenses[:lenses]) for one in rig.write_card(tmp_path, tags)]
+    with pytest.raises(EpiTransferError) as caught:
+        export(tmp_path, images, index=Index.NDVI)
+    assert caught.value.code == code
+
+
+@pytest.mark.slow
+def test_photos_of_other_ground_are_refused(tmp_path):
+    images = rig.write_card(tmp_path)
+    mixed = [replace(one, other_lenses=images[5 - k].other_lenses) for k, one in enumerate(images)]
+    with pytest.raises(EpiTransferError, match="do not match"):
+        export(tmp_path, mixed)
+
+
+@pytest.mark.slow
+def test_from_a_card_with_a_panel_to_the_index(tmp_path):
+    card, run = tmp_path / "card", tmp_path / "run"
+    rig.write_card(card)
+    for band in rig.BANDS:
+        rig.write_band(card, band, 9, rig.panel_view(band))
+    # Half of the true reflectance in near infrared, so that the index shows that the panel is used.
+    panel = "ingest.panel={blue=0.5, green=0.52, red=0.54, rededge=0.48, NIR=0.23}"
+    epitransfer("run", "--photos", card, "--out", run, "--set", panel, "--jobs", "1")
+    facts = json.loads((run / "manifest.json").read_text())["stages"]["ingest"]["facts"]
+    assert (facts["files"], len(facts["panels"])) == (6, 5)
+    epitransfer("export", run, "--product", "index", "--index", "NDVI", "--to", tmp_path / "ndvi.tif", "--jobs", "1")
+    xy = np.mgrid[-10.0:34.0:0.2, -8.0:22.0:0.2].T
+    nir, red = 0.5 * rig.reflectance("NIR", xy), rig.reflectance("Red", xy)
+    with rasterio.open(tmp_path / "ndvi.tif") as file:
+        found = np.nanquantile(file.read(), (0.05, 0.95))
+    np.testing.assert_allclose(found, np.quantile((nir - red) / (nir + red), (0.05, 0.95)), atol=0.02)
+    assert "NDVI" in (run / "report" / "index.html").read_text()
+
+
+@pytest.mark.slow
+def test_the_next_lens_is_taken_if_the_first_fails(tmp_path):
+    rig.write_card(tmp_path / "card")
+    for number in range(len(rig.PLACES)):
+        noise = cv2.GaussianBlur(np.random.default_rng(number).uniform(0.0, 0.3, rig.SIZE[::-1]), (0, 0), 1.5)
+        rig.write_band(tmp_path / "card", "Green", number, noise)
+    epitransfer("run", "--photos", tmp_path / "card", "--out", tmp_path / "run", "--to", "ingest", "--jobs", "1")
+    warnings = " ".join(json.loads((tmp_path / "run" / "manifest.json").read_text())["stages"]["ingest"]["warnings"])
+    assert "the green photos do not fit together" in warnings
+    assert "The geometry uses 6 Blue photos" in warnings

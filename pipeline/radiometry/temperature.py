@@ -29,37 +29,35 @@ from pipeline.readers.photos.thermal_images import (
 _COLOURS = ("#14083c", "#5c126e", "#a52c60", "#e35932", "#fb9b06", "#f8f0a0")
 # The logarithm of the water in saturated air, in g per cubic metre, as a polynomial of its degrees Celsius.
 _LOG_WATER = (6.8455e-7, -2.7816e-4, 6.939e-2, 1.5587)
-_HOW_TO_CONVERT = (
-    "convert each photo with DJI's Thermal SDK (dji_irp -s X.JPG -a measure --measurefmt float32 -o X.raw), save it "
-    "as a float TIFF, copy its tags (exiftool -tagsfromfile X.JPG -exif:all -xmp X.tif), and map the TIFFs in a new "
-    "run. docs/temperatures.md has a script"
-)
 
 
 def read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalImage:
     """What a photo measured, with the conditions that the settings give; raises an error if it has no temperatures."""
-    where, title = image.location, "the photos hold no temperatures that can be read"
-    has_scale = settings.tiff_scale is not None or settings.tiff_offset_c is not None
+    has_scale, where = settings.tiff_scale is not None or settings.tiff_offset_c is not None, image.location
     scale = (settings.tiff_scale or 1.0, settings.tiff_offset_c or 0.0) if has_scale else None
     try:
         found = read_thermal_image(read_file(image), where, scale)
     except ClosedFormatError as error:
-        problem = f"counts in {error}, which only DJI's software converts"
         raise MissingInformationError(
-            "E-THERMAL-02", title, where=where, found=problem, hint=_HOW_TO_CONVERT
-        ) from error
+            "E-THERMAL-02", "only DJI's software knows the temperatures of these photos", where=where, found=str(error),
+            hint="convert each photo with DJI's Thermal SDK (dji_irp -s X.JPG -a measure --measurefmt float32 "
+            "-o X.raw), save it as a float TIFF, copy its tags (exiftool -tagsfromfile X.JPG -all:all -xmp X.tif), "
+            "and map the TIFFs in a new run. docs/temperatures.md has a script",
+        ) from error  # fmt: skip
     except UnknownScaleError as error:
         raise MissingInformationError(
-            "E-THERMAL-03", title, where=where, found=str(error),
+            "E-THERMAL-03", "the values of the photos have no known unit", where=where, found=str(error),
             hint="if they are temperatures, give their unit. For hundredths of a kelvin: epitransfer run --out RUN "
             "--set temperature.tiff_scale=0.01 --set temperature.tiff_offset_c=-273.15",
         ) from error  # fmt: skip
     except UnusablePhotoError as error:
-        hint = "copy it again from the card, then read all photos again: epitransfer ingest RUN"
-        raise InputError("E-THERMAL-04", title, where=where, found=str(error), hint=hint) from error
+        raise InputError(
+            "E-THERMAL-04", "the temperatures of the photo cannot be read", where=where, found=str(error),
+            hint="copy it again from the card, then read all photos again: epitransfer ingest RUN",
+        ) from error  # fmt: skip
     if found is None:
         raise MissingInformationError(
-            "E-THERMAL-01", title, where=where, found="only a picture",
+            "E-THERMAL-01", "the photos hold no temperatures", where=where, found="only a picture",
             expected="radiometric JPEGs of FLIR or DJI as the camera wrote them, or TIFFs of temperatures",
             hint="if the card has thermal photos too, map only those in a new run: --photos 'photos/*_T.JPG'",
         )  # fmt: skip

@@ -116,7 +116,8 @@
   },
   layout(space => {
     let facts = pad(top: 1mm, lines(overview.lines))
-    let left = space.height - measure(facts, width: space.width).height - 6mm
+    let left = space.height - measure(facts, width: space.width).height - 3mm
+    left -= measure(small(report.maps.first().caption), width: space.width - 30mm).height
     site-map(report.maps.first(), (width: space.width, height: left))
     facts
   }),

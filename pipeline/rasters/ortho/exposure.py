@@ -80,11 +80,20 @@ def measure_steps(site: CoarseSite, values: Sequence[Singles]) -> Singles:
 
 
 def measure_offsets(site: CoarseSite, values: Sequence[Singles]) -> Singles:
-    """(views, bands) by how much the `sample_values` of each photo exceed those of the photos around it."""
-    usual = np.nan_to_num(median_of_known(np.concatenate([one.reshape(-1, one.shape[2]) for one in values]), axis=0))
-    known = [np.isfinite(one).all(axis=2) for one in values]
-    views = tuple(replace(view, inset=view.inset * (1e-6 + ok)) for view, ok in zip(site.views, known, strict=True))
-    return -_compare(replace(site, views=views), [np.nan_to_num(one - usual) for one in values], _ROUNDS)[1]
+    """(views,) by how much the `sample_values` (rows, columns) of each photo exceed those of the photos around it."""
+    known = [np.where(view.inset > 0.0, one, np.nan) for view, one in zip(site.views, values, strict=True)]
+    windows, offsets = [site.grid.slices(view.window) for view in site.views], np.zeros(len(known), np.float32)
+    for _ in range(_ROUNDS):
+        total, count = np.zeros((2, *site.grid.shape))
+        for at, one, offset in zip(windows, known, offsets, strict=True):
+            total[at] += np.nan_to_num(one - offset)
+            count[at] += np.isfinite(one)
+        mean = total / np.where(count > 1, count, np.nan)
+        # Medians, because each photo sees other walls, and a warm wall is no drift.
+        found = [median_of_known((one - mean[at]).ravel(), axis=0) for at, one in zip(windows, known, strict=True)]
+        offsets = np.nan_to_num(np.array(found, np.float32))
+        offsets -= np.median(offsets)
+    return offsets
 
 
 def median_of_known(values: AnyArray, axis: int) -> AnyArray:

@@ -41,7 +41,7 @@ class ThermalSurvey:
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    celsius: Singles  # (rows, columns, 1) in the cells of the view
+    celsius: Singles  # (rows, columns) in the cells of the view
     source: str
     conditions: tuple[float, ...]  # those of `Conditions` that its formula uses
     correlation: float  # with the picture, from which the geometry comes
@@ -66,9 +66,7 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
             "counts. Turn off the camera's zoom, and its blending with the colour photo"
         )
     values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {drift}", partial(read_celsius, settings))
-    known = np.concatenate(
-        [one.celsius[view.inset > 0.0].ravel() for view, one in zip(site.views, samples, strict=True)]
-    )
+    known = np.concatenate([one.celsius[view.inset > 0.0] for view, one in zip(site.views, samples, strict=True)])
     return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings))
 
 
@@ -95,7 +93,7 @@ def _sample_photo(settings: TemperatureConfig, view: GroundView) -> _Sample | Ep
         correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
     blocks = cv2.resize(celsius, (5, 5), interpolation=cv2.INTER_AREA)
     corners_k = float(blocks[::4, ::4].mean() - blocks[2, 2])
-    return _Sample(sample_values(view, celsius)[..., None], found.source, used, correlation, corners_k)
+    return _Sample(sample_values(view, celsius), found.source, used, correlation, corners_k)
 
 
 def _find_edges(picture: AnyArray) -> Singles:
@@ -106,21 +104,22 @@ def _find_edges(picture: AnyArray) -> Singles:
 
 def _describe_drift(site: CoarseSite, samples: Sequence[_Sample]) -> tuple[str, list[str]]:
     """How the photos disagree on the same ground, and a warning if they do so by much."""
-    offsets = measure_offsets(site, [one.celsius for one in samples])[:, 0]
+    offsets = measure_offsets(site, [one.celsius for one in samples])
     worst = int(np.abs(offsets).argmax())
     name = Path(site.views[worst].photo.image.location).name
     # Over many photos, the ground is as warm in the corners as in the middle.
     corners = float(np.nan_to_num(median_of_known(np.array([one.corners_k for one in samples]), axis=0)))
     drift = (
-        f"photos drift from their neighbours by {offsets.std():.1f} K (rms), at most {offsets[worst]:+.1f} K in {name}, "
-        f"and read {corners:+.1f} K in their corners"
+        f"photos drift from their neighbours by {offsets.std():.1f} K (rms), at most {offsets[worst]:+.1f} K in "
+        f"{name}, and read {corners:+.1f} K in their corners"
     )
     if (largest := max(float(np.ptp(offsets)), abs(corners))) <= _LARGE_DRIFT_K:
         return drift, []
-    return drift, [
+    warning = (
         f"the same ground differs by up to {largest:.1f} K between photos, and the map shows that as patches. "
         "The camera may not have been warm, or the weather changed"
-    ]
+    )
+    return drift, [warning]
 
 
 def _describe(samples: Sequence[_Sample]) -> str:

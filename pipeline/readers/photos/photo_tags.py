@@ -240,7 +240,7 @@ _VENDORS = (
     ("drone-parrot", "parrot:"),
     ("micasense.com/micasense", "micasense:"),
     ("sensefly.com/sensefly", "sensefly:"),
-    ("flir.com/xmp", "flir:"),
+    ("dji.com/flir", "flir:"),
     ("/camera/1.0", "Camera:"),
     ("pix4d.com/1.0", "Camera:"),
 )

@@ -1,6 +1,6 @@
 """Reads what a thermal camera measured: the counts and constants in JPEGs of FLIR and DJI, and TIFFs of temperatures.
 
-Neither maker publishes its layout. docs/results/temperatures.md compares both with the makers' own results.
+Neither maker publishes its layout. docs/results/products.md compares both with the makers' own results.
 """
 
 from __future__ import annotations

@@ -21,10 +21,12 @@ from pipeline.readers.photos.camera_intrinsics import read_calibration
 from pipeline.readers.photos.mrk import read_marks
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.photos.photo_tags import read_xmp
+from pipeline.readers.photos.thermal_images import read_thermal_image
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.outlines import read_outlines
 from stages.runs.registry import CONFIG_MODELS
 from tests.support.files import dji_records
+from tests.support.files.thermal_files import flir_jpeg
 
 _CAMERA = "image_width: 640\nimage_height: 480\ncamera_matrix: [500, 0, 320, 0, 500, 240, 0, 0, 1]\n"
 _MARK = (
@@ -146,6 +148,14 @@ def _read_workflow(location: str) -> object:
     return load_workflow(Path(location), CONFIG_MODELS)
 
 
+def _write_thermal(path: Path, rows: int, records: int) -> None:
+    path.write_bytes(flir_jpeg(np.full((rows, 1000), 3000), records=records))
+
+
+def _read_thermal(location: str) -> object:
+    return read_thermal_image(Path(location).read_bytes(), location)
+
+
 def _read_outlines(location: str) -> object:
     return read_outlines(Path(location))
 
@@ -196,6 +206,10 @@ TRIALS = (
     LimitTrial("bag chunk bytes", ".mcap", 4 << 20, _other(256 << 20, "chunk"), _write_bag, _read_bag),
     LimitTrial("photo pixels", ".jpg", 12_000_000, _other(178_000_000, "megapixels"), _write_photo_pixels, _read_photo),
     LimitTrial("photo bytes", ".jpg", 10 << 20, _other(512 << 20, "MiB"), _write_photo_bytes, _read_photo),
+    LimitTrial("thermal pixels", ".jpg", 1_300_000, limits.THERMAL_PIXELS,
+        lambda path, count: _write_thermal(path, count // 1000, 2), _read_thermal),
+    LimitTrial("thermal records", ".jpg", 10, limits.THERMAL_RECORDS,
+        lambda path, count: _write_thermal(path, 8, count), _read_thermal),
     LimitTrial("XMP bytes", ".xmp", 8_000, _other(4 << 20, "bytes"), _padded("<a/>", " "),
         lambda name: read_xmp(Path(name).read_bytes())),
 )  # fmt: skip

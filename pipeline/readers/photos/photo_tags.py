@@ -243,7 +243,7 @@ _VENDORS = (
     ("micasense.com/micasense", "micasense:"),
     ("micasense.com/dls", "micasense:"),
     ("sensefly.com/sensefly", "sensefly:"),
-    ("flir.com/xmp", "flir:"),
+    ("dji.com/flir", "flir:"),
     ("/camera/1.0", "Camera:"),
     ("pix4d.com/1.0", "Camera:"),
 )

@@ -24,6 +24,8 @@ _SPACINGS, _MOST_CELLS = 2.0, 2_000_000
 _TILE_CELLS = 256
 # Bays of the map with up to this radius belong to it, in cells.
 _BAY_CELLS = 8
+# Depth maps fill parts of a gap with at least this radius, in cells.
+_PATCH_CELLS = 2
 # Below any point; infinity cannot be interpolated.
 _NO_FLOOR_M = -1e9
 
@@ -78,10 +80,13 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], w
 def _smooth_patches(agreed_m: Singles, measured_m: Singles) -> Singles:
     """The heights on which depth maps agree, where they fill most of a part of a gap. Single cells agree by chance."""
     both, is_gap = np.fmin(measured_m, agreed_m), np.isnan(measured_m)
-    is_patch = cv2.medianBlur(np.isfinite(agreed_m).view(np.uint8), 5) > 0
-    if not is_patch.any():
+    most = cv2.medianBlur(np.isfinite(agreed_m).view(np.uint8), 5)
+    # A narrow patch is the depth of a roof that has spilled over its edge.
+    cores = cv2.erode(most, disc(_PATCH_CELLS)) > 0
+    if not cores.any():
         return np.full_like(agreed_m, np.nan)
-    is_patch = cv2.dilate(is_patch.view(np.uint8), disc(1)) & np.isfinite(agreed_m) | is_patch
+    patches = cv2.connectedComponents(cv2.dilate(most, disc(1)) & np.isfinite(agreed_m) | most)[1]
+    is_patch = np.isin(patches, patches[cores])
     nearest = distance_transform_edt(np.isnan(both), return_distances=False, return_indices=True)
     return np.where(is_patch & is_gap, cv2.medianBlur(both[*nearest], 5), np.nan)
 

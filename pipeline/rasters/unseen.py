@@ -31,7 +31,7 @@ _USUAL_SIGMAS = 1.5
 # Maps agree on a height within this share of their depth.
 _SAME_SHARE = 0.01
 # A hole fills most of a square of this size. Depths are continued in steps of this share, from this least one.
-_HOLE_PX, _LEVEL_SHARE, _LEAST_M = 15, 0.03, 1e-3
+_HOLE_PX, _LEVEL_SHARE, _LEAST_M = 31, 0.03, 1e-3
 # What has less than this share of the depth of a place is another surface.
 _NEARER_SHARE = 0.85
 # Directions around a camera, and the most steps along one.
@@ -45,13 +45,14 @@ class DepthMap:
     path: Path
     photo: PlacedPhoto
 
-    def hides(self, places: Floats, cache: Path) -> Bools:
-        """Whether something much nearer probably covers places (n, 3) that lie in a hole of this map."""
+    def look_at(self, places: Floats, cache: Path) -> tuple[Bools, Bools]:
+        """Whether places (n, 3) lie in a hole of this map, and whether something much nearer probably covers them."""
         photo, depth_m = self.photo, continue_depths(self.path, self.photo.image, cache)
         size = np.array(depth_m.shape[::-1])
-        pixels = np.nan_to_num(photo.project(places)) * size / (photo.camera.width, photo.camera.height)
+        pixels = np.nan_to_num(photo.simplify().project(places)) * size / (photo.camera.width, photo.camera.height)
         u, v = np.clip(pixels, 0, size - 1).astype(np.int64).T
-        return depth_m[v, u] < _NEARER_SHARE * ((places - photo.centre) @ photo.cam_from_map[2])
+        share = depth_m[v, u] / ((places - photo.centre) @ photo.cam_from_map[2])
+        return np.isfinite(share), share < _NEARER_SHARE
 
 
 def list_depth_maps(flight: Flight, transform: FrameTransform, folder: Path) -> list[DepthMap]:
@@ -100,7 +101,7 @@ def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
     Each surface goes on up to the next edge in the photo. So a roof is known to go on where only one photo sees it.
     """
     depth_m, sigma_m = (layer[::_STRIDE, ::_STRIDE] for layer in read_depth_map(path))
-    in_hole = cv2.dilate(cv2.medianBlur(np.isnan(depth_m).view(np.uint8), _HOLE_PX), disc(_HOLE_PX)) > 0
+    in_hole = cv2.dilate(cv2.medianBlur(np.isnan(depth_m).view(np.uint8), _HOLE_PX), disc(_HOLE_PX // 2)) > 0
     levels: AnyArray = np.where(_is_fair(sigma_m / depth_m), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(
         np.int32
     )

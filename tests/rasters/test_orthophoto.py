@@ -89,6 +89,17 @@ def test_faults_of_close_points_put_no_tower_on_the_ground(tmp_path: Path, fault
     assert error[distance < -0.7].max() < 60.0
 
 
+def test_a_lane_that_no_photo_sees_shows_no_wall(tmp_path: Path) -> None:
+    town = town_of(tmp_path, lambda _: np.indices(photo().shape[:2], np.float32)[1])
+    xy = np.mgrid[0.05:40:0.2, 0.05:20:0.2].reshape(2, -1).T
+    blocks = (np.abs(xy - (30.0, 5.0)) < (5.0, 4.0)).all(axis=1) & (np.abs(xy[:, 0] - 30.0) > 1.4)
+    town = with_points(town, np.column_stack([xy, 12.0 * blocks]))
+    xy, found = read(replace(town, flight=town.flight.subset(["1_0", "2_0"])).write())
+    # Drawn at the height of the roofs, the lane would show the wall beyond it.
+    assert np.isnan(found[(np.abs(xy - (30.0, 5.0)) < (0.5, 2.0)).all(axis=1)]).all()
+    assert np.isfinite(found[(np.abs(xy - (27.0, 5.0)) < (1.0, 2.0)).all(axis=1)]).all()
+
+
 def test_the_file_is_cloud_optimised_with_overviews_and_a_mask(tmp_path: Path) -> None:
     with rasterio.open(town_of(tmp_path).write(0.05)) as file:
         assert file.tags(ns="IMAGE_STRUCTURE")["LAYOUT"] == "COG"

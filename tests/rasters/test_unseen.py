@@ -142,7 +142,8 @@ def test_a_roof_goes_on_in_the_hole_of_a_depth_map(tmp_path: Path) -> None:
     found = DepthMap(tmp_path / "depth.tif", PlacedPhoto(image, CAMERA, np.array([0.0, 0.0, 40.0]), DOWN))
     # The roof hides the ground up to 15.7 m.
     places = np.array([[14.0, 0.0, 0.0], [17.0, 0.0, 0.0], [14.0, 9.0, 0.0], [10.0, 0.0, 12.0]])
-    assert found.hides(places, tmp_path).tolist() == [True, False, False, False]
+    assert found.look_at(places, tmp_path)[1].tolist() == [True, False, False, False]
+    assert found.look_at(np.array([[-5.0, 0.0, 0.0], [17.0, 0.0, 0.0]]), tmp_path)[0].tolist() == [False, True]
 
 
 @pytest.mark.slow

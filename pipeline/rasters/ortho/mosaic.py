@@ -100,6 +100,7 @@ def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Fl
         np.maximum(best_case[at], resample(view.merit, view.window, window), out=best_case[at])
     best = np.where(site.covers(grid), 0.0, np.inf).astype(np.float32)
     chosen, trust = np.full(grid.shape, _NO_PHOTO, np.int64), np.ones(grid.shape)
+    covered = np.zeros(drape.grid.shape, np.bool_)
     # Most cells are seen by their best photo. Only the others need a test of further photos.
     for is_first in (True, False):
         for number, window in windows.items():
@@ -108,7 +109,7 @@ def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Fl
             cells = np.nonzero((merit > best[at]) & ((merit == best_case[at]) == is_first))
             if not len(cells[0]):
                 continue
-            inside, hidden = _test_sight(view, drape, window, cells)
+            inside, hidden = _test_sight(view, drape, window, cells, covered)
             shadow = np.zeros(window.shape, np.uint8)
             shadow[cells] = hidden
             doubtful = drape.widen(window, cv2.erode(shadow, disc(1)) > 0, _DOUBT_CELLS)[cells]
@@ -144,16 +145,25 @@ def _find_walls(site: CoarseSite, drape: Drape, lifted: Drape, grid: Grid, chose
     return walls
 
 
-def _test_sight(view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints]) -> tuple[Bools, Bools]:
-    """Whether some cells of a window lie within a photo, and whether they are hidden."""
+def _test_sight(
+    view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints], covered: Bools
+) -> tuple[Bools, Bools]:
+    """Whether some cells of a window lie within a photo, and whether they are hidden.
+
+    `covered` collects the gaps of the drape that lie behind something which it lacks.
+    """
     rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
     photo, places = view.photo.simplify(), drape.places(rows, columns)
     inside = (photo.inset(photo.project(places)) > 0.0) & (places[:, 2] < photo.centre[2])
     hidden = np.zeros_like(inside)
     if inside.any():
         hidden[inside] = drape.hides(rows[inside], columns[inside], photo.centre)
-    if view.hides and (unseen := inside & ~hidden & drape.is_gap[rows, columns]).any():
-        hidden[unseen] = view.hides(places[unseen])
+    if view.look_at and (free := inside & ~hidden).any():
+        in_hole, is_covered = view.look_at(places[free])
+        at = rows[free], columns[free]
+        covered[at] |= is_covered & drape.is_gap[at]
+        # The same thing may stand before it in other photos that have no depth there.
+        hidden[free] = is_covered | (in_hole & covered[at])
     return inside, hidden
 
 

@@ -59,7 +59,7 @@ class GroundView:
     merit: Singles  # higher for a steeper and finer view
     resolution: float  # size of its finer pixels on the ground, in the unit of the map
     gain: Singles | None = None  # (rows, columns, 3) factors that balance its exposure
-    hides: Callable[[Floats], Bools] | None = None  # whether something that is not in the surface covers places (n, 3)
+    look_at: Callable[[Floats], tuple[Bools, Bools]] | None = None  # that of its `DepthMap`
 
     def least_px(self, pixel: float) -> int:
         """The longer side that the photo needs for pixels of this size on the ground."""
@@ -129,10 +129,9 @@ def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total
     cells, _ = grid.cell_numbers(xy)
     sigma = np.hypot(numpy_column(sample, "sigma_x_m"), numpy_column(sample, "sigma_y_m"))
     count, _, means = average_cells(grid, [(cells, np.ones(len(cells)), sigma[None])], 1)
-    means_of_relief = cv2.blur(relief.height, (int(grid.cell / relief.grid.cell) | 1,) * 2)
     height, sigma_m = (
         np.asarray(cv2.medianBlur(layer.astype(np.float32), 3), np.float32)
-        for layer in (resample(means_of_relief, relief.grid, grid), fill_gaps(means[0])[0])
+        for layer in (resample(relief.height, relief.grid, grid), fill_gaps(means[0])[0])
     )
     covered = _outline(count > 0)
     ground = np.dstack([*np.meshgrid(*grid.centres()), height])
@@ -172,8 +171,8 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
 
 def add_depth_maps(site: CoarseSite, maps: Sequence[DepthMap], cache: Path) -> CoarseSite:
     """The site whose views know what their depth maps say of hidden places; `cache` has the previews."""
-    tests = {one.photo.image: partial(one.hides, cache=cache) for one in maps}
-    return replace(site, views=tuple(replace(view, hides=tests.get(view.photo.image)) for view in site.views))
+    tests = {one.photo.image: partial(one.look_at, cache=cache) for one in maps}
+    return replace(site, views=tuple(replace(view, look_at=tests.get(view.photo.image)) for view in site.views))
 
 
 def keep_roofs_whole(site: CoarseSite) -> CoarseSite:

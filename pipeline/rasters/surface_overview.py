@@ -25,7 +25,7 @@ _TILE_CELLS = 256
 # Bays of the map with up to this radius belong to it, in cells.
 _BAY_CELLS = 8
 # Depth maps fill parts of a gap with at least this radius, in cells.
-_PATCH_CELLS = 2
+_PATCH_CELLS = 3
 # Below any point; infinity cannot be interpolated.
 _NO_FLOOR_M = -1e9
 

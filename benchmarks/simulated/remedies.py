@@ -11,17 +11,16 @@ import json
 import shutil
 import sys
 from collections.abc import Iterable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import cv2
 import numpy as np
 import pandas as pd
 from PIL import Image
 
 from benchmarks.flights.without_positions import write_bare_copy
 from pipeline.engine.findings import Doubt
-from pipeline.simulation.example import camera_yaml
 from pipeline.simulation.site import UNDULATION_M
 from tests.support.files.lidar_files import write_tile
 from tests.support.flights import SMALL, change_manifest, epitransfer
@@ -55,30 +54,30 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
             shutil.copy(file, out / name)
         return {"ingest.photos": out / name}
 
-    def lens(name: str, **changes: Any) -> _Settings:
-        (out / f"{name}.yaml").write_text(camera_yaml(replace(SMALL, **changes)))
-        return {"ingest.camera": out / f"{name}.yaml"}
-
     def tile(name: str, places: Any, crs: str = "EPSG:32617+5703") -> Path:
         return write_tile(out / f"{name}.laz", places, crs)
 
     bare = {"ingest.photos": write_bare_copy(flight, out / "bare") / "photos", "ingest.height_datum": None}
     poses = pd.read_csv(flight / "truth" / "poses.csv")
-    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (3e-5, 3e-5, 5.0), (len(poses), 3))
+    noisy = poses[["latitude_deg", "longitude_deg", "height_m"]] + rng.normal(0.0, (6e-5, 6e-5, 6.0), (len(poses), 3))
     noisy.set_axis(poses.frame_id + ".JPG").to_csv(
         out / "noisy.csv", header=["latitude", "longitude", "ellipsoidal_m"], index_label="image"
     )
     grey = change_photos(flight / "photos", out / "grey", prefix="x", picture=lambda one: Image.new("RGB", one.size))
     survey = sorted(write_survey(out / "survey", frames=16)[0].iterdir())
     whole, line = {"ingest.photos": out / "survey"}, some_photos("line", survey[:8])
-    cropped = change_photos(out / "survey", out / "cropped", picture=lambda one: one.crop((40, 68, 440, 292)))
     unlevelled = change_photos(out / "line", out / "unlevelled", packet=lambda _: "")
+
+    def wobble(photo: Image.Image) -> Image.Image:
+        rows, columns = np.indices((SMALL.height, SMALL.width), np.float32)
+        down, right = (6.0 * np.sin(at / 40.0 + rng.uniform(0.0, 7.0)) for at in (columns, rows))
+        return Image.fromarray(cv2.remap(np.asarray(photo), columns + right, rows + down, cv2.INTER_LINEAR))
+
+    wobbly = {"ingest.photos": change_photos(flight / "photos", out / "wobbly", picture=wobble)}
     is_changed = np.sin(returns[:, 0] / 4.0) > 0.3
     one_off, right = xyz + np.outer(np.arange(8) == 2, 3.0 * up), control("right", xyz)
-    wrong_lens = lens("wrong", fx=0.5 * SMALL.fx, cx=0.5 * SMALL.cx, distortion=(0.9, 0.0, 0.1, 0.1, 0.0))
     return {
-        Doubt.NOT_CONVERGED: (wrong_lens, lens("true")),
-        Doubt.LARGE_RESIDUAL: (wrong_lens | {"refine.mode": "pair"}, lens("true")),
+        Doubt.LARGE_RESIDUAL: (wobbly, {"ingest.photos": flight / "photos"}),
         Doubt.NOT_REFINED: ({"refine.mode": "none"}, {"refine.mode": "flight"}),
         Doubt.CONTROL_POINTS: (
             control("rough", xyz + rng.normal(0.0, 0.5, xyz.shape)),
@@ -113,10 +112,6 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
         Doubt.EARLIER_VERSION: ({}, {}),
         Doubt.ONE_STRIP: (line, whole),
         Doubt.SMALL_FLIGHT: (some_photos("few", survey[4:12]), whole),
-        Doubt.FOCAL_LENGTH: (
-            {"ingest.photos": cropped},
-            lens("crop", width=400, height=224, cx=SMALL.cx - 40, cy=SMALL.cy - 68),
-        ),
         Doubt.LARGE_ERROR: ({"ingest.photos": unlevelled}, whole),
         Doubt.SIGMAS: (
             {"score.lidar": tile("high", returns + 3.0 * up)},

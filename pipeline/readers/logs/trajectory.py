@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC
 from decimal import Decimal
 from functools import partial
@@ -35,6 +36,7 @@ from pipeline.readers.flight_log import (
     unix_us,
 )
 from pipeline.readers.logs import pose_layouts
+from pipeline.readers.logs.boots import join_boots, split_rows
 from pipeline.readers.logs.dji_csv import detect_program, parse_header
 from pipeline.readers.logs.pose_layouts import COLUMNS_HINT, HEIGHTS, AngleConvention, PoseFormat, PoseLayout
 from pipeline.readers.text import typed_text
@@ -77,6 +79,16 @@ def read(location: str, settings: PositionSettings | None = None) -> FlightLog:
     convention = _check_attitudes(layout, rows, losses)
     facts = {} if layout.is_local else _place_on_earth(layout, rows, convention, settings, location)
     losses += rows.check(location, "E-TRAJ-01", COLUMNS_HINT)
+    # The rows of named photos, and those in UTC, may be in any order.
+    may_restart = "image" not in rows.values and rows.values["time"].max() < EARLIEST_UTC_NS
+    parts = [rows]
+    if may_restart and len(boots := split_rows(rows.values["time"])) > 1:
+        parts = [TextRows(rows.line[b], {key: column[b] for key, column in rows.values.items()}, {}) for b in boots]
+    return join_boots([replace(_read_boot(location, layout, p, convention), metadata=facts) for p in parts], losses)
+
+
+def _read_boot(location: str, layout: PoseLayout, rows: TextRows, convention: AngleConvention | None) -> FlightLog:
+    losses: list[str] = []
     rows.select(np.argsort(rows.values["time"], kind="stable"))
     name, values, time_ns = PurePath(location).name, rows.values, rows.values["time"]
     images = tuple(values.get("image", ()))
@@ -103,7 +115,7 @@ def read(location: str, settings: PositionSettings | None = None) -> FlightLog:
             streams["attitudes"] = (AttitudeStream(name, time_ns, q_wxyz, "gimbal", "ned", image_names=images),)
     return FlightLog(
         location, layout.format.value, {"poses": len(time_ns)}, _time_base(time_ns, images), **streams,
-        losses=tuple(losses), metadata=facts,
+        losses=tuple(losses),
     )  # fmt: skip
 
 

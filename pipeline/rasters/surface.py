@@ -49,7 +49,7 @@ _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
 # The folder in a cache. Runs from before this version of ingest are archives: reading adds nothing to them.
-_FOLDER, _INGEST_WITH_SURFACES = "surfaces", 17
+_FOLDER, _INGEST_WITH_SURFACES = "surfaces", 18
 
 
 def check_good_points(points: PointDataset) -> None:

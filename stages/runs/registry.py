@@ -41,7 +41,7 @@ def _call(stage: str, function: str, *arguments: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        17,
+        18,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),

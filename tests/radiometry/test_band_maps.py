@@ -47,6 +47,11 @@ def export(folder, images, **options):
         return file.read(), {band: rig.reflectance(band, xy) for band in rig.BANDS}, summary
 
 
+def succeed(*arguments):
+    done = epitransfer(*arguments)
+    assert done.returncode == 0, done.stderr
+
+
 def worst_errors(values, truth):
     """By band, the relative error that 95 % of the cells keep. A shift of half a pixel would make it 7 % in red."""
     return np.nanquantile(np.abs(values / [truth[band] for band in BY_WAVELENGTH] - 1.0), 0.95, axis=(1, 2))
@@ -136,10 +141,10 @@ def test_from_a_card_with_a_panel_to_the_index(tmp_path):
         rig.write_band(card, band, 9, rig.panel_view(band))
     # Half of the true reflectance in near infrared, so that the index shows that the panel is used.
     panel = "ingest.panel={blue=0.5, green=0.52, red=0.54, rededge=0.48, NIR=0.23}"
-    epitransfer("run", "--photos", card, "--out", run, "--set", panel, "--jobs", "1")
+    succeed("run", "--photos", card, "--out", run, "--set", panel, "--jobs", "1")
     facts = json.loads((run / "manifest.json").read_text())["stages"]["ingest"]["facts"]
     assert (facts["files"], len(facts["panels"])) == (6, 5)
-    epitransfer("export", run, "--product", "index", "--index", "NDVI", "--to", tmp_path / "ndvi.tif", "--jobs", "1")
+    succeed("export", run, "--product", "index", "--index", "NDVI", "--to", tmp_path / "ndvi.tif", "--jobs", "1")
     xy = np.mgrid[-10.0:34.0:0.2, -8.0:22.0:0.2].T
     nir, red = 0.5 * rig.reflectance("NIR", xy), rig.reflectance("Red", xy)
     with rasterio.open(tmp_path / "ndvi.tif") as file:
@@ -154,7 +159,7 @@ def test_the_next_lens_is_taken_if_the_first_fails(tmp_path):
     for number in range(len(rig.PLACES)):
         noise = cv2.GaussianBlur(np.random.default_rng(number).uniform(0.0, 0.3, rig.SIZE[::-1]), (0, 0), 1.5)
         rig.write_band(tmp_path / "card", "Green", number, noise)
-    epitransfer("run", "--photos", tmp_path / "card", "--out", tmp_path / "run", "--to", "ingest", "--jobs", "1")
+    succeed("run", "--photos", tmp_path / "card", "--out", tmp_path / "run", "--to", "ingest", "--jobs", "1")
     warnings = " ".join(json.loads((tmp_path / "run" / "manifest.json").read_text())["stages"]["ingest"]["warnings"])
     assert "the green photos do not fit together" in warnings
     assert "The geometry uses 6 Blue photos" in warnings

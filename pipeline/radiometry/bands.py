@@ -84,6 +84,8 @@ def read_signal(photos: Mapping[str, BandTags], image: ImageFile) -> Singles:
 def calibrate(counts: AnyArray, tags: BandTags) -> Singles:
     """Applies the maker's formula to counts (height, width)."""
     response, values = tags.response, counts.astype(np.float32)
+    if not abs(response.row_slope) * len(values) < 0.5:
+        raise _unfit_error(counts.shape)
     values -= response.black
     values *= _flat_field(tags.vignetting, response.vignetting_power, counts.shape)
     values *= (response.factor / (1.0 + response.row_slope * np.arange(len(values))))[:, None].astype(np.float32)
@@ -102,11 +104,15 @@ def _flat_field(vignetting: Vignetting, power: int, shape: tuple[int, int]) -> S
             field = (vignetting.terms * (y / shape[0]) ** n) @ ((x.T / shape[1]) ** m).T if len(m) else np.ones(shape)
         is_central = not vignetting.centre or (np.abs(np.divide(vignetting.centre, shape[::-1]) - 0.5) < 0.25).all()
         if not is_central or not (np.abs(np.log(field)) < math.log(_STRONGEST_VIGNETTING)).all():
-            raise InputError(
-                "E-BANDS-05", "the vignetting in the tags does not fit the photo", found=f"{shape[1]} x {shape[0]} px",
-                hint="use the photos as they are on the card",
-            )  # fmt: skip
+            raise _unfit_error(shape)
     return np.asarray(field**power, np.float32)
+
+
+def _unfit_error(shape: tuple[int, ...]) -> InputError:
+    return InputError(
+        "E-BANDS-05", "the calibration in the tags does not fit the photo", found=f"{shape[1]} x {shape[0]} px",
+        hint="use the photos as they are on the card, at their full size",
+    )  # fmt: skip
 
 
 def panel_reflectance(reading: PanelReading, given: float | Mapping[str, float] | None) -> float | None:

@@ -15,6 +15,8 @@ from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers
 from pipeline.readers.photos.radiometry import interpret_radiometry
 
 _FULL_SCALE = 65536.0
+# Larger numbers are damage, and would overflow single precision.
+_LARGEST = 1e12
 # Real polynomials have up to 21 terms, of degree 6.
 _MOST_TERMS, _HIGHEST_POWER = 36, 8
 # A reading of a Sequoia's sun sensor: time, both channels, number of the gain, exposure in ms, three angles.
@@ -79,11 +81,12 @@ def read_band_tags(exif: Exif, xmp: Xmp, name: str, *, is_calibrated: bool = Fal
     tags = {key.rpartition(":")[2]: text for key, text in xmp.tags.items()}
 
     def numbers(key: str) -> tuple[float, ...]:
-        return parse_numbers(tags.get(key, "")[:2000])
+        found = parse_numbers(tags.get(key, "")[:2000])
+        return found if all(abs(one) < _LARGEST for one in found) else ()
 
     stated = interpret_radiometry(exif, xmp, (0, 0, 1), "")
     time, gain, black = (float(one[0]) for one in (stated.exposure_s, stated.gain, stated.black_level))
-    exposure = _Exposure(time, gain, exif.f_number or 1.0, 0.0 if math.isnan(black) else black, exif)
+    exposure = _Exposure(time, gain, exif.f_number or 1.0, _positive(black) or 0.0, exif)
     plain = _positive(exposure.f_number * exposure.f_number / time / gain)
     response = Response(exposure.black, plain or 1.0)
     for key, read in _MAKERS.items():
@@ -106,7 +109,7 @@ def read_band_tags(exif: Exif, xmp: Xmp, name: str, *, is_calibrated: bool = Fal
 
 
 def _positive(value: float = math.nan) -> float | None:
-    return value if 0.0 < value < math.inf else None
+    return value if 1.0 / _LARGEST < value < _LARGEST else None
 
 
 def _read_vignetting(numbers: _Numbers) -> Vignetting:
@@ -143,7 +146,7 @@ def _micasense(numbers: _Numbers, _tags: Mapping[str, str], at: _Exposure) -> Re
     if level and version < _LEVEL_SUN_SINCE.get(at.exif.model, ()) and (height := numbers("SolarElevation")):
         level = (numbers("DirectIrradiance")[0] * math.sin(height[0]) + numbers("ScatteredIrradiance")[0],)
     (unit,) = numbers("IrradianceScaleToSIUnits") or (0.01 if level else 1.0,)
-    sun = unit * (_positive(*(level or tilted)[:1]) or math.nan) / math.pi
+    sun = _positive(unit * (level or tilted or (0.0,))[0] / math.pi) or math.nan
     factor, scale = a1 / (_FULL_SCALE * at.gain * at.time_s), Scale.REFLECTANCE if level else Scale.ROUGH_REFLECTANCE
     return Response(at.black, factor, Scale.RADIANCE, sun, scale, a2 / at.time_s - a3)
 

@@ -37,11 +37,9 @@ def write_temperature(
     survey = survey_temperatures(outline_site(flight, transform, points, surface.relief), settings, work)
     for warning in survey.warnings:
         say(f"warning: {warning}")
-    read = {view.photo.image for view in survey.site.views}
-    flight = flight.subset(name for name, image in flight.images.items() if image in read)
     summary = write_orthophoto(
         flight, points, transform, path, sigma_path, cell, work, cache, verdict, lossless=lossless, surface=surface,
-        values=survey.values,
+        values=survey.values, site=survey.site,
     )  # fmt: skip
     write_ramp_style(path, survey.colours, survey.values.unit)
     return f"{summary}; mostly {survey.colours[0][0]:g} to {survey.colours[-1][0]:g} {survey.values.meaning}"

@@ -31,7 +31,19 @@ _COLOURS = ("#14083c", "#5c126e", "#a52c60", "#e35932", "#fb9b06", "#f8f0a0")
 _LOG_WATER = (6.8455e-7, -2.7816e-4, 6.939e-2, 1.5587)
 
 
-def read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalImage:
+def find_measurement(settings: TemperatureConfig, image: ImageFile) -> tuple[ImageFile, ThermalImage]:
+    """The photo of an exposure that has temperatures, and what it measured; raises an error if none has."""
+    errors = list[InputError | MissingInformationError]()
+    for lens in (image, *image.other_lenses):
+        try:
+            return lens, _read_measurement(settings, lens)
+        except (InputError, MissingInformationError) as error:
+            errors.append(error)
+    # That a colour photo has none says least.
+    raise min(errors, key=lambda error: error.code == "E-THERMAL-01")
+
+
+def _read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalImage:
     """What a photo measured, with the conditions that the settings give; raises an error if it has no temperatures."""
     has_scale, where = settings.tiff_scale is not None or settings.tiff_offset_c is not None, image.location
     scale = (settings.tiff_scale or 1.0, settings.tiff_offset_c or 0.0) if has_scale else None
@@ -59,7 +71,7 @@ def read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalIm
         raise MissingInformationError(
             "E-THERMAL-01", "the photos hold no temperatures", where=where, found="only a picture",
             expected="radiometric JPEGs of FLIR or DJI as the camera wrote them, or TIFFs of temperatures",
-            hint="if the card has thermal photos too, map only those in a new run: --photos 'photos/*_T.JPG'",
+            hint="give the thermal photos to the run, as they are on the card",
         )  # fmt: skip
     given = settings.model_dump(include=set(asdict(found.conditions)), exclude_none=True)
     return replace(found, conditions=replace(found.conditions, **given))
@@ -67,7 +79,7 @@ def read_measurement(settings: TemperatureConfig, image: ImageFile) -> ThermalIm
 
 def read_celsius(settings: TemperatureConfig, image: ImageFile) -> Singles:
     """The temperatures (height, width, 1) of a photo."""
-    return convert_to_celsius(read_measurement(settings, image))[..., None]
+    return convert_to_celsius(_read_measurement(settings, image))[..., None]
 
 
 def convert_to_celsius(image: ThermalImage) -> Singles:

@@ -14,6 +14,7 @@ import numpy as np
 import shapely
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
+from pipeline.engine.export_settings import Index
 from pipeline.engine.facts import require
 from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.verdict import is_unusable
@@ -26,8 +27,9 @@ from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
-from pipeline.radiometry.photo_values import PhotoValues
-from pipeline.radiometry.temperature import read_measurement
+from pipeline.radiometry.bands import open_band
+from pipeline.radiometry.indices import INDEX_COLOURS
+from pipeline.radiometry.temperature import find_measurement
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.coverage import Coverage
 from pipeline.rasters.grid import Grid
@@ -35,7 +37,8 @@ from pipeline.rasters.ortho.bands import OrthoBands
 from pipeline.rasters.ortho.drape import Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, sample_colours
 from pipeline.rasters.ortho.mosaic import render_mosaic
-from pipeline.rasters.ortho.temperatures import survey_temperatures
+from pipeline.rasters.ortho.spectral import BandSurvey, survey_bands
+from pipeline.rasters.ortho.temperatures import ThermalSurvey, survey_temperatures
 from pipeline.rasters.ortho.views import (
     SITE_COLUMNS,
     CoarseSite,
@@ -63,6 +66,8 @@ _LEAST_SHARE = 0.25  # of the points; an orthophoto with fewer is no map of them
 _FILLED_GREY, _MISSING_PINK = 170, (250, 205, 215)
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
+_Previews = dict[ImageFile, tuple[GroundView, Bytes]]
+_Colours = Sequence[tuple[float, str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +79,7 @@ class MapLayer:
     picture: Bytes | None = None  # (rows, columns, 4) red, green, blue, alpha
     values: Singles | None = None  # (rows, columns); NaN for none
     quantity: str = ""  # what the values are, with their unit
-    colours: Sequence[tuple[float, str]] = ()  # values with their colours; none for the usual ones
+    colours: _Colours = ()  # values with their colours; none for the usual ones
     caption: str = ""  # what a reader must know of these values
 
     @property
@@ -156,7 +161,8 @@ def build_map_layers(
     grid = Grid.covering(extent.box, pixel * zoom)
     heights = model.with_cell(grid.cell).read(grid)
     drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
-    photo, xy = _orthophoto(run, site, drape, zoom), numpy_columns(sample, ("x", "y"))
+    previews = _choose_previews(run, site, grid.cell / zoom)
+    photo, xy = _orthophoto(site, drape, zoom, previews), numpy_columns(sample, ("x", "y"))
     if photo and photo.picture is not None:
         shown = photo.picture.reshape(-1, 4)[photo.grid.cell_numbers(xy)[0], 3]
         if np.count_nonzero(shown) < _LEAST_SHARE * len(xy if box is None else shown):
@@ -184,19 +190,16 @@ def build_map_layers(
     )
     surface = replace(surface, gaps=MapGaps(grid.cell * site.units_m[0], of_surface, of_photo.missing_share))
     return (
-        *_measured_layers(run, site, drape, zoom),
+        *_measured_layers(run, site, drape, zoom, previews),
         *([photo] if photo else []),
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
 
 
-def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapLayer | None:
-    """The orthophoto from the previews of as few photos as it needs; none if all are gone."""
-    grid, best = drape.grid, np.zeros(site.grid.shape, np.float32)
-    pixels = Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
-    pictures: dict[ImageFile, Bytes] = {}
-    views: list[GroundView] = []
+def _choose_previews(run: RunData, site: CoarseSite, pixel: float) -> _Previews:
+    """As few photos as the map needs, with their previews; none if all are gone."""
+    best, chosen = np.zeros(site.grid.shape, np.float32), {}
     # In the order of the flight, each photo would add a narrow strip.
     for view in (view for first in (0, 4, 2, 6, 1, 5, 3, 7) for view in site.views[first::8]):
         at, merit = site.grid.slices(view.window), view.merit * (view.inset > 0.0)
@@ -204,36 +207,55 @@ def _orthophoto(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> MapL
         if better.sum() < _BETTER_SHARE * np.count_nonzero(merit) and best[at][better].all():
             continue
         with suppress(InputError):
-            pictures[view.photo.image] = halve_to(read_preview(view.photo.image, run.cache), view.least_px(pixels.cell))
-            views.append(replace(view, photo=view.photo.simplify()))
+            chosen[view.photo.image] = view, halve_to(read_preview(view.photo.image, run.cache), view.least_px(pixel))
             np.maximum(best[at], merit, out=best[at])
-    if not views:
+    return chosen
+
+
+def _orthophoto(site: CoarseSite, drape: Drape, zoom: int, previews: _Previews) -> MapLayer | None:
+    if not previews:
         return None
-    colours = [sample_colours(view, pictures[view.photo.image]) for view in views]
-    balanced = balance_exposure(replace(site, views=tuple(views)), colours)
-    mosaic = render_mosaic(balanced, drape, grid, zoom, 3, lambda view: pictures[view.photo.image])
-    return MapLayer("orthophoto", pixels, _with_alpha(mosaic.values, mosaic.valid))
+    views = tuple(replace(view, photo=view.photo.simplify()) for view, _ in previews.values())
+    colours = [sample_colours(view, picture) for view, picture in previews.values()]
+    balanced = balance_exposure(replace(site, views=views), colours)
+    mosaic = render_mosaic(balanced, drape, drape.grid, zoom, 3, lambda view: previews[view.photo.image][1])
+    return MapLayer("orthophoto", _refine(drape.grid, zoom), _with_alpha(mosaic.values, mosaic.valid))
 
 
-def _measured_layers(run: RunData, site: CoarseSite, drape: Drape, zoom: int) -> Iterator[MapLayer]:
-    """The temperatures, if the photos have them. Their export says why others do not."""
+def _refine(grid: Grid, zoom: int) -> Grid:
+    return Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
+
+
+def _measured_layers(
+    run: RunData, site: CoarseSite, drape: Drape, zoom: int, previews: _Previews
+) -> Iterator[MapLayer]:
+    """The NDVI and the temperatures, if the photos give them. If not, their exports say why."""
+    # One exposure shows whether it is worth reading more.
+    example = site.views[len(site.views) // 2].photo.image
     with suppress(InputError, MissingInformationError):
-        # One photo shows whether it is worth reading all.
-        read_measurement(run.temperature, site.views[len(site.views) // 2].photo.image)
-        survey = survey_temperatures(site, run.temperature, Work())
-        caption = ". ".join(text[0].upper() + text[1:] for text in (survey.values.meaning, *survey.warnings))
-        layer = MapLayer("temperature", drape.grid, None, None, "temperature (°C)", survey.colours, f"{caption}.")
-        yield _draw_values(layer, survey.site, drape, zoom, survey.values)
+        if previews and any(map(open_band, example.other_lenses)):
+            few = replace(site, views=tuple(view for view, _ in previews.values()))
+            bands = survey_bands(few, run.recorded.ingest.panels, run.setting("ingest", "panel"), Work(), Index.NDVI)
+            yield _draw_values(bands, INDEX_COLOURS, drape, zoom)
+    with suppress(InputError, MissingInformationError):
+        find_measurement(run.temperature, example)
+        thermal = survey_temperatures(site, run.temperature, Work())
+        yield _draw_values(thermal, thermal.colours, drape, zoom)
 
 
-def _draw_values(layer: MapLayer, site: CoarseSite, drape: Drape, zoom: int, values: PhotoValues) -> MapLayer:
-    """A layer with the mosaic of one band, as values and as their picture."""
-    grid = drape.grid
-    pixels = Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
-    mosaic = render_mosaic(site, drape, grid, zoom, 1, partial(OrthoBands.from_values(values).read, pixels.cell))
-    (limits, scale), band = layer.colour_scale, mosaic.values[..., 0]
-    picture = _with_alpha(apply_colormap(band.astype(np.float64), *limits, scale), mosaic.valid)
-    return replace(layer, grid=pixels, picture=picture, values=np.where(mosaic.valid, band, np.nan))
+def _draw_values(survey: BandSurvey | ThermalSurvey, colours: _Colours, drape: Drape, zoom: int) -> MapLayer:
+    """A layer with the mosaic of one measured quantity, as values and as their picture."""
+    values, pixels = survey.values, _refine(drape.grid, zoom)
+    read = partial(OrthoBands.from_values(values).read, pixels.cell)
+    mosaic = render_mosaic(survey.site, drape, drape.grid, zoom, len(survey.site.views[0].lenses) or 1, read)
+    band = np.where(mosaic.valid, (values.combine(mosaic.values) if values.combine else mosaic.values)[..., 0], np.nan)
+    name, caption = (
+        values.names[0],
+        " ".join(f"{one[0].upper()}{one[1:]}." for one in (values.meaning, *survey.warnings)),
+    )
+    layer = MapLayer(name, pixels, None, band, f"{name} ({values.unit})" if values.unit else name, colours, caption)
+    limits, scale = layer.colour_scale
+    return replace(layer, picture=_with_alpha(apply_colormap(np.nan_to_num(band), *limits, scale), np.isfinite(band)))
 
 
 def _shaded_surface(

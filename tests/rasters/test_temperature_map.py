@@ -5,38 +5,46 @@ from __future__ import annotations
 import hashlib
 import re
 import shutil
+from dataclasses import replace
 
 import cv2
 import numpy as np
 import pytest
 import rasterio
+from scipy.ndimage import map_coordinates
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.work import Work
 from pipeline.exports.temperature_map import write_temperature
+from pipeline.geometry.cameras import Camera
 from pipeline.images.image_files import ImageFile
 from pipeline.rasters.surface import Surface
+from tests.support.files.photo_files import exif_block
 from tests.support.files.thermal_files import flir_counts, flir_jpeg, picture_of
 from tests.support.flights import epitransfer, run_flight
-from tests.support.scenes.town_photos import LOCAL, build_town, colours_from_above, photo, read, tower_distance
+from tests.support.scenes.town_photos import CAMERA, LOCAL, build_town, colours_from_above, photo, read, tower_distance
 
 
 def warmth(colours):
     return (colours[..., 1] + 0.5 * colours[..., 2]) / 10.0
 
 
+def store(path, data):
+    path.write_bytes(data)
+    return ImageFile(str(path), hashlib.sha256(data).hexdigest())
+
+
+def map_town(town, **settings):
+    options = {"surface": Surface.open(town.points, Work()), "settings": TemperatureConfig(**settings)}
+    path = town.folder / "map.tif"
+    return write_temperature(town.flight, town.points, LOCAL, path, None, None, Work(), town.folder, **options)
+
+
 def write(folder, make, **settings):
     """The summary, and the errors on open ground with their places."""
-
-    def image(number):
-        (path := folder / f"{number}.jpg").write_bytes(data := make(number, warmth(photo())))
-        return ImageFile(str(path), hashlib.sha256(data).hexdigest())
-
-    town, path = build_town(folder, LOCAL, image), folder / "map.tif"
-    options = {"surface": Surface.open(town.points, Work()), "settings": TemperatureConfig(**settings)}
-    summary = write_temperature(town.flight, town.points, LOCAL, path, None, None, Work(), folder, **options)
-    xy, found = read(path)
+    town = build_town(folder, LOCAL, lambda k: store(folder / f"{k}.jpg", make(k, warmth(photo()))))
+    summary, (xy, found) = map_town(town, **settings), read(folder / "map.tif")
     is_open = tower_distance(xy) > 1.5
     return summary, (found[:, 0] - warmth(colours_from_above(xy)))[is_open], xy[is_open]
 
@@ -74,6 +82,38 @@ def test_cold_corners_and_a_picture_of_another_view_get_warnings(tmp_path, capsy
     summary, *_ = write(tmp_path, lambda _, celsius: flir_jpeg(flir_counts(0.01 * celsius + corners), other))
     assert "-4.0 K in their corners" in summary
     assert re.search("up to 4.0 K(.|\n)*wrong places", capsys.readouterr().err)
+
+
+@pytest.mark.slow
+def test_a_thermal_lens_is_placed_by_the_photos_of_the_colour_lens(tmp_path):
+    def noise(seed):
+        return cv2.GaussianBlur(np.random.default_rng(seed).normal(size=(1200, 1200)).astype("f4"), (0, 0), 5.0) * 30
+
+    def look(ground, camera, rotation, centre):
+        """Of level ground with 0.1 m per value, whose first one lies 40 m before the town."""
+        rays = camera.rays(np.mgrid[: camera.width, : camera.height].T.astype(float)) @ rotation.T
+        xy = centre[:2] + rays[..., :2] * centre[2] / -rays[..., 2:]
+        return cv2.remap(ground, (10.0 * (xy + 40.0)).astype("f4"), None, cv2.INTER_LINEAR)
+
+    def write_rig(ground):
+        images = {}
+        for name, pose in town.flight.refined_poses.items():
+            counts = flir_counts(20.0 + look(ground, lens, pose.rotation @ turn, pose.centre))
+            thermal = store(tmp_path / f"{name}_T.jpg", flir_jpeg(counts, picture_of(counts, exif=tags)))
+            grey = picture_of(look(-noise(0), CAMERA, pose.rotation, pose.centre))
+            images[name] = replace(store(tmp_path / f"{name}_V.jpg", grey), other_lenses=(thermal,))
+        return map_town(replace(town, flight=replace(town.flight, images=images)))
+
+    # Warm ground is dark. The tags know neither the turn of 2 degrees, nor the focal length to better than 3 %.
+    lens, turn = Camera("pinhole", 200, 160, 198.0, 198.0, 99.5, 79.5), cv2.Rodrigues(np.array([0.02, -0.03, 0.01]))[0]
+    town, tags = build_town(tmp_path, LOCAL, lambda _: None, tower_m=0.0), exif_block(model="T", xA405=36)
+    assert "_T.jpg" in write_rig(noise(0))
+    xy, found = read(tmp_path / "map.tif")
+    truth = 20.0 + map_coordinates(noise(0), 10.0 * (xy.T[::-1] + 40.0), order=1)
+    # A shift of one pixel would give 0.45 K.
+    assert np.sqrt(np.mean((found[:, 0] - truth) ** 2)) < 0.15
+    with pytest.raises(MissingInformationError, match="E-THERMAL-06"):
+        write_rig(noise(1))
 
 
 def test_impossible_conditions_are_refused(tmp_path):

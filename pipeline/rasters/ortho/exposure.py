@@ -80,23 +80,24 @@ def measure_steps(site: CoarseSite, values: Sequence[Singles]) -> Singles:
 
 
 def measure_offsets(site: CoarseSite, values: Sequence[Singles]) -> Singles:
-    """(views,) by how much the `sample_values` (rows, columns) of each photo exceed those of the photos around it."""
-    known = [np.where(view.inset > 0.0, one, np.nan) for view, one in zip(site.views, values, strict=True)]
-    windows, offsets = [site.grid.slices(view.window) for view in site.views], np.zeros(len(known), np.float32)
+    """(views, bands) by how much the `sample_values` of each photo exceed those of the photos around it."""
+    known = [np.where(view.inset[..., None] > 0.0, one, np.nan) for view, one in zip(site.views, values, strict=True)]
+    windows, bands = [site.grid.slices(view.window) for view in site.views], values[0].shape[2]
+    offsets = np.zeros((len(known), bands), np.float32)
     for _ in range(_ROUNDS):
-        total, count = np.zeros((2, *site.grid.shape))
+        total, count = np.zeros((2, *site.grid.shape, bands))
         for at, one, offset in zip(windows, known, offsets, strict=True):
             total[at] += np.nan_to_num(one - offset)
             count[at] += np.isfinite(one)
         mean = total / np.where(count > 1, count, np.nan)
         # Medians, because each photo sees other walls, and a warm wall is no drift.
-        found = [median_of_known((one - mean[at]).ravel(), axis=0) for at, one in zip(windows, known, strict=True)]
+        found = [median_of_known(one - mean[at], axis=(0, 1)) for at, one in zip(windows, known, strict=True)]
         offsets = np.nan_to_num(np.array(found, np.float32))
-        offsets -= np.median(offsets)
+        offsets -= np.median(offsets, axis=0)
     return offsets
 
 
-def median_of_known(values: AnyArray, axis: int) -> AnyArray:
+def median_of_known(values: AnyArray, axis: int | tuple[int, int]) -> AnyArray:
     """The median without NaN; NaN if there is nothing else."""
     with catch_warnings(action="ignore"):
         return np.asarray(np.nanmedian(values, axis=axis))

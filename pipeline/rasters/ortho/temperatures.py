@@ -15,17 +15,30 @@ from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import AnyArray, Singles
-from pipeline.images.reading import read_reduced
+from pipeline.geometry.cameras import Camera
+from pipeline.images.image_files import ImageFile
+from pipeline.images.reading import read_file, read_reduced
 from pipeline.radiometry.photo_values import PhotoValues
-from pipeline.radiometry.temperature import convert_to_celsius, read_celsius, read_measurement, spread_colours
+from pipeline.radiometry.temperature import convert_to_celsius, find_measurement, read_celsius, spread_colours
+from pipeline.rasters.grid import Relief
+from pipeline.rasters.ortho.drape import halve_values
 from pipeline.rasters.ortho.exposure import measure_offsets, median_of_known, sample_values
+from pipeline.rasters.ortho.rig import LensMatches, match_lenses, place_lenses
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
+from pipeline.rasters.placed_photos import PlacedPhoto
+from pipeline.readers.photos.camera_intrinsics import camera_from_tags
+from pipeline.readers.photos.image_decoding import describe_pixels
+from pipeline.readers.photos.radiometry import read_tags
 
 # Makers promise an accuracy of 2 K at best. Photos that differ by more get a warning.
 _LARGE_DRIFT_K = 2.0
 # The edges of a picture and of its counts are compared at this size. Their correlation is above 0.4 in real photos, and
 # below 0.3 where the picture shows another field of view.
 _EDGE_SIZE, _LEAST_CORRELATION = (80, 64), 0.3
+# Thermal photos that lie further from those of the main lens are not placed.
+_LENS_PX = 2.0
+_SAMPLE_PX = 40
+_Lens = tuple[PlacedPhoto, ImageFile, Camera, LensMatches]
 _CONDITIONS = ("emissivity {}", "reflected {} °C", "air {} °C", "distance {} m", "humidity {} %")
 
 
@@ -41,22 +54,25 @@ class ThermalSurvey:
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    celsius: Singles  # (rows, columns) in the cells of the view
+    celsius: Singles  # of the whole photo, reduced
     source: str
     conditions: tuple[float, ...]  # those of `Conditions` that its formula uses
     correlation: float  # with the picture, from which the geometry comes
     corners_k: float  # by how much its corners are warmer than its middle
+    lens: _Lens | None  # if another lens gave the geometry
 
 
 def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Work) -> ThermalSurvey:
     """Reads all photos of a site; raises the error of one of them if most have no temperatures."""
-    found = list(work.map_each(partial(_sample_photo, settings), site.views, "temperatures"))
+    found = list(work.map_each(partial(_sample_photo, settings, site.relief), site.views, "temperatures"))
     errors = [one for one in found if isinstance(one, EpiTransferError)]
     if 2 * len(errors) > len(found):
         raise errors[0]
     site = replace(site, views=tuple(v for v, one in zip(site.views, found, strict=True) if isinstance(one, _Sample)))
     samples = [one for one in found if isinstance(one, _Sample)]
-    drift, warnings = _describe_drift(site, samples)
+    site = _add_lenses(site, samples)
+    cells = [_sample_cells(site, view, one.celsius) for view, one in zip(site.views, samples, strict=True)]
+    drift, warnings = _describe_drift(site, samples, measure_offsets(site, cells)[:, 0])
     if errors:
         first = f"{Path(errors[0].where).name}: {errors[0].found}"
         warnings.append(f"the map leaves out {pluralize(len(errors), 'photo')} without temperatures ({first})")
@@ -66,14 +82,13 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
             "counts. Turn off the camera's zoom, and its blending with the colour photo"
         )
     values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {drift}", partial(read_celsius, settings))
-    known = np.concatenate([one.celsius[view.inset > 0.0] for view, one in zip(site.views, samples, strict=True)])
+    known = np.concatenate([one.ravel() for one in cells])
     return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings))
 
 
-def _sample_photo(settings: TemperatureConfig, view: GroundView) -> _Sample | EpiTransferError:
-    image = view.photo.image
+def _sample_photo(settings: TemperatureConfig, relief: Relief, view: GroundView) -> _Sample | EpiTransferError:
     try:
-        found = read_measurement(settings, image)
+        image, found = find_measurement(settings, view.photo.image)
     except (InputError, MissingInformationError) as error:
         # A photo that is gone or has changed stops every export.
         if not error.code.startswith("E-THERMAL"):
@@ -86,14 +101,52 @@ def _sample_photo(settings: TemperatureConfig, view: GroundView) -> _Sample | Ep
             found=_state_conditions([astuple(found.conditions)]),
             hint="correct these, as in: epitransfer run --out RUN --set temperature.emissivity=0.95",
         )  # fmt: skip
-    used, correlation = astuple(found.conditions)[: 0 if found.conditions.emissivity == 1.0 else 2], 1.0
+    used, correlation, lens = astuple(found.conditions)[: 0 if found.conditions.emissivity == 1.0 else 2], 1.0, None
     if found.flir or found.transmissions is not None:
         used = astuple(found.conditions)[: 5 if found.flir else 4]
+    if image != view.photo.image:
+        lens = _match_lens(view, relief, image, celsius)
+    elif len(used) > 2:
         edges = _find_edges(read_reduced(image, _EDGE_SIZE[0])), _find_edges(found.values)
         correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
     blocks = cv2.resize(celsius, (5, 5), interpolation=cv2.INTER_AREA)
     corners_k = float(blocks[::4, ::4].mean() - blocks[2, 2])
-    return _Sample(sample_values(view, celsius), found.source, used, correlation, corners_k)
+    return _Sample(halve_values(celsius, _SAMPLE_PX), found.source, used, correlation, corners_k, lens)
+
+
+def _match_lens(view: GroundView, relief: Relief, image: ImageFile, celsius: Singles) -> _Lens:
+    data = read_file(image)
+    camera = camera_from_tags(*read_tags(data), *describe_pixels(data)[:2]).camera
+    least_px = view.least_px(view.resolution * view.photo.camera.focal_px / camera.focal_px)
+    main = read_reduced(view.photo.image, least_px).mean(axis=2, dtype=np.float32)
+    return view.photo, image, camera, match_lenses(view, relief, main, [(camera, celsius)])[0]
+
+
+def _add_lenses(site: CoarseSite, samples: Sequence[_Sample]) -> CoarseSite:
+    """The site whose views have their thermal photos, where other lenses gave the geometry."""
+    if not (others := [one.lens for one in samples if one.lens]):
+        return site
+    photos, apart_px = place_lenses(others)
+    if apart_px > _LENS_PX:
+        raise MissingInformationError(
+            "E-THERMAL-06", "the thermal photos do not match those that made the map", where=others[0][1].location,
+            hint="map only the thermal photos in a new run, as with --photos 'photos/*_T.JPG'",
+        )  # fmt: skip
+    placed = iter(photos)
+    both = zip(site.views, samples, strict=True)
+    views = tuple(replace(view, lenses=(next(placed) if one.lens else view.photo,)) for view, one in both)
+    resolution = float(np.median([view.of_lens(view.lenses[0]).resolution for view in views]))
+    return replace(site, views=views, resolution=resolution)
+
+
+def _sample_cells(site: CoarseSite, view: GroundView, celsius: Singles) -> Singles:
+    """The temperatures (rows, columns, 1) in the cells of a view; NaN outside its thermal photo."""
+    for lens in view.lenses:
+        pixels = lens.project(
+            np.dstack([*np.meshgrid(*view.window.centres()), site.height[site.grid.slices(view.window)]])
+        )
+        view = replace(view, photo=lens, pixels=np.nan_to_num(pixels).astype(np.float32), inset=lens.inset(pixels))
+    return np.where(view.inset > 0.0, sample_values(view, celsius), np.nan)[..., None]
 
 
 def _find_edges(picture: AnyArray) -> Singles:
@@ -102,11 +155,10 @@ def _find_edges(picture: AnyArray) -> Singles:
     return np.asarray(np.hypot(*np.gradient(small, axis=(0, 1))).sum(axis=2), np.float32)
 
 
-def _describe_drift(site: CoarseSite, samples: Sequence[_Sample]) -> tuple[str, list[str]]:
+def _describe_drift(site: CoarseSite, samples: Sequence[_Sample], offsets: Singles) -> tuple[str, list[str]]:
     """How the photos disagree on the same ground, and a warning if they do so by much."""
-    offsets = measure_offsets(site, [one.celsius for one in samples])
     worst = int(np.abs(offsets).argmax())
-    name = Path(site.views[worst].photo.image.location).name
+    name = Path((site.views[worst].lenses or [site.views[worst].photo])[0].image.location).name
     # Over many photos, the ground is as warm in the corners as in the middle.
     corners = float(np.nan_to_num(median_of_known(np.array([one.corners_k for one in samples]), axis=0)))
     drift = (

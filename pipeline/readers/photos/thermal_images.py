@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import struct
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 import cv2
@@ -23,9 +22,9 @@ from pipeline.readers.photos.image_decoding import (
     decode_stored_values,
     image_format,
     open_image,
-    read_tiff_xmp,
 )
-from pipeline.readers.photos.photo_tags import Exif, Xmp, find_xmp_packet, read_exif, read_xmp, xmp_number
+from pipeline.readers.photos.photo_tags import Exif, Xmp, xmp_number
+from pipeline.readers.photos.radiometry import read_tags
 
 ZERO_C_K = 273.15
 
@@ -96,12 +95,9 @@ def read_thermal_image(data: bytes, where: str, scale: tuple[float, float] | Non
 
     `scale` is the factor and the offset that make degrees Celsius of the values of a TIFF or PNG file.
     """
-    exif = Exif()
-    # Ingest has reported damaged tags. exifread raises many types of exceptions for them.
-    with suppress(Exception):
-        exif = read_exif(data, maker_notes=False)
+    exif, xmp = read_tags(data)
     if image_format(data) != "JPEG":
-        return _read_values(data, exif, scale)
+        return _read_values(data, exif, xmp, scale)
     if (found := _read_jpeg(data, where)) is None:
         return None
     # A digital zoom enlarges the picture, but not the counts.
@@ -109,10 +105,8 @@ def read_thermal_image(data: bytes, where: str, scale: tuple[float, float] | Non
     return replace(found, values=found.values[top : -top or None, left : -left or None])
 
 
-def _read_values(data: bytes, exif: Exif, scale: tuple[float, float] | None) -> ThermalImage | None:
-    bands, xmp = decode_bands(data), Xmp()
-    with suppress(ValueError):
-        xmp = read_xmp(find_xmp_packet(data) or (read_tiff_xmp(data) if image_format(data) == "TIFF" else b""))
+def _read_values(data: bytes, exif: Exif, xmp: Xmp, scale: tuple[float, float] | None) -> ThermalImage | None:
+    bands = decode_bands(data)
     height, width, count = bands.values.shape
     kind = makers.find_band(exif, xmp, width, height).kind
     stated = (xmp.tags.get(tag, "").split(",") for tag in makers.BAND_TAGS)

@@ -102,13 +102,14 @@ def build_town(
     photo: Callable[[int], ImageFile],
     blocks: tuple[int, int] = (2, 1),
     camera: Camera = CAMERA,
+    tower_m: float = TOWER_M,
 ) -> Town:
     """A town with points every 0.2 m, whose horizontal sigma is 0.05 m; `photo` gives each photo by its number."""
     corners = np.ndindex(blocks[0] + 1, blocks[1] + 1)
     poses = {f"{x}_{y}": CameraPose(ROTATION, np.array([x * BLOCK_M, y * BLOCK_M, FLYING_M])) for x, y in corners}
     images = {name: photo(number) for number, name in enumerate(poses)}
     xy = np.mgrid[0.05 : blocks[0] * BLOCK_M : 0.2, 0.05 : blocks[1] * BLOCK_M : 0.2].reshape(2, -1).T
-    xyz = transform.crs_from_enu(np.column_stack([xy, TOWER_M * (tower_distance(xy) < 0.0)]))
+    xyz = transform.crs_from_enu(np.column_stack([xy, tower_m * (tower_distance(xy) < 0.0)]))
     columns = synthetic_columns(len(xy)) | dict(zip("xyz", xyz.T, strict=True))
     for name, value in {"sigma_x_m": 0.03, "sigma_y_m": 0.04, "depth_m": FLYING_M, "quality": 1}.items():
         columns[name] = np.full_like(columns[name], value)

@@ -65,7 +65,8 @@ def main() -> None:
     with rasterio.open(options.out / "all.tif") as file:
         for (a, one), (b, other) in combinations(zip(file.descriptions, file.read(), strict=True), 2):
             found = measure_distances(one, other)
-            print(f"{a} to {b}: median {np.median(found):.2f} px, 90 % {np.quantile(found, 0.9):.2f} px, {len(found)} blocks")
+            median, most = np.quantile(found, (0.5, 0.9))
+            print(f"{a} to {b}: median {median:.2f} px, 90 % {most:.2f} px, {len(found)} blocks")
 
 
 if __name__ == "__main__":

@@ -231,7 +231,11 @@ FLIGHTS = {
         "OpenDroneMap/odm_data_copr", "97cd18478ca1885f5713a11bf98d4bf96308b399", "images", 41, convert_copr
     ),
     "garfield": PublicFlight(
-        "OpenDroneMap/odm_data_garfield_msp", "b526478fbd39adc1d0e14229db39b9b224c8cf68", "", 140, subfolders=("msp", "rgb")
+        "OpenDroneMap/odm_data_garfield_msp",
+        "b526478fbd39adc1d0e14229db39b9b224c8cf68",
+        "",
+        140,
+        subfolders=("msp", "rgb"),
     ),
 }
 
@@ -291,7 +295,10 @@ def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
     present = _git(clone, "cat-file", "--batch-all-objects", "--batch-check").decode().splitlines()
     small = {blob for blob, kind, size in map(str.split, present) if kind == "blob" and int(size) < SIZE_LIMIT_BYTES}
     photos = {}
-    suffixes, within = (".jpg", ".png", ".tif")[: 3 if flight.subfolders else 2], [f"{one}/" for one in flight.subfolders]
+    suffixes, within = (
+        (".jpg", ".png", ".tif")[: 3 if flight.subfolders else 2],
+        [f"{one}/" for one in flight.subfolders],
+    )
     for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}", *within).decode().split("\0")[:-1]:
         _, _, blob, name = entry.split(maxsplit=3)
         path = PurePosixPath(name)

@@ -48,9 +48,9 @@ def find_panels(
     reflectances are `given` that cannot be used.
     """
     jobs = [
-        (photos, [ImageFile(find_copy(one.location, work.cache), one.sha256) for one in bands])
+        (photos, [ImageFile(find_copy(one.location, work.cache), one.sha256) for one in spectral])
         for photos in exposures
-        if (bands := [one for one in photos if one.band.kind in SPECTRAL_KINDS and not one.image_problem])
+        if (spectral := [one for one in photos if one.band.kind in SPECTRAL_KINDS and not one.image_problem])
     ]
     items = [(images, any(one.location in named for one in photos)) for photos, images in jobs]
     locations, readings, bands = set(named), list[PanelReading](), set[str]()

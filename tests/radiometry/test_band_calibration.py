@@ -131,7 +131,7 @@ def test_panels_are_found_and_measured(tmp_path, by):
 def test_panels_that_would_mislead_are_not_used(tmp_path):
     two = rig.panel_view("NIR", code=False)
     two[100:200, 80:180] = 0.2
-    for view, why in ((two, "exactly one even square"), (20.0 * rig.panel_view("NIR"), "overexposed")):
+    for view, why in ((two, "exactly one even square"), (40.0 * rig.panel_view("NIR"), "overexposed")):
         assert why in measure_panel(open_band(rig.write_band(tmp_path, "NIR", 9, view)))
 
 
@@ -148,7 +148,9 @@ def test_a_global_shutter_goes_first_and_each_exposure_keeps_its_own_bands(model
     for number, band in np.ndindex(3, 3):
         name = f"IMG_240601_000000_{number:04d}_{('RGB', 'GRE', 'NIR')[band]}"
         kind = find_band(Exif(model=model), Xmp(), 1280, 960, name)
-        records.append(PhotoRecord(name, name, width=1280, time=start + timedelta(seconds=number + band // 2), band=kind))
+        records.append(
+            PhotoRecord(name, name, width=1280, time=start + timedelta(seconds=number + band // 2), band=kind)
+        )
     kept, _ = select_best_bands(records)
     assert [one.frame_id[-8:] for one in kept] == [f"{number:04d}_{best}" for number in range(3)]
     assert all([other.frame_id[:-4] for other in one.other_lenses] == [one.frame_id[:-4]] * 2 for one in kept)

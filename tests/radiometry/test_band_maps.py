@@ -53,7 +53,7 @@ def succeed(*arguments):
 
 
 def worst_errors(values, truth):
-    """By band, the relative error that 95 % of the cells keep. A shift of half a pixel would make it 7 % in red."""
+    """By band, the relative error that 95 % of the cells keep. It grows with any shift between the bands."""
     return np.nanquantile(np.abs(values / [truth[band] for band in BY_WAVELENGTH] - 1.0), 0.95, axis=(1, 2))
 
 

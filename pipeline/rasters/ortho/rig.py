@@ -173,7 +173,7 @@ def place_lenses(
         rigs[replace(main.camera, turn_rad=()), replace(camera, turn_rad=())].append(number)
     placed, distances = dict[int, PlacedPhoto](), list[Floats]()
     for numbers in rigs.values():
-        cameras, matches = ([exposures[k][column] for k in numbers] for column in (2, 3))
+        cameras, matches = [exposures[k][2] for k in numbers], [exposures[k][3] for k in numbers]
         for k, change, found in zip(numbers, _calibrate(cameras, matches), matches, strict=True):
             (main, image, camera, _), (rotation, centre) = exposures[k], _move(change)
             lens = adjust_camera(camera, np.append(change[6:], 0.0))

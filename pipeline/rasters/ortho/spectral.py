@@ -153,8 +153,8 @@ def _measure_exposure(
     for image, picture in pictures.items():
         # The cells are so large that the turn of a lens hardly counts.
         camera = others[image][0] if image in others else main.camera
-        pixels = camera.project(main.camera.rays(view.pixels)).astype(np.float32)
-        lens = replace(view, photo=replace(main, camera=camera), pixels=np.nan_to_num(pixels))
+        pixels = camera.project(main.camera.rays(view.pixels.astype(np.float64)))
+        lens = replace(view, photo=replace(main, camera=camera), pixels=np.nan_to_num(pixels).astype(np.float32))
         values = sample_values(lens, picture)
         dark = _DARK_SHARE * abs(float(np.median(np.nan_to_num(values)))) + 1e-30
         samples.append(np.where(camera.contains(pixels), np.log(np.maximum(values, dark)), np.nan))

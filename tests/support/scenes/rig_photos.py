@@ -37,7 +37,8 @@ _PIXELS = np.mgrid[: SIZE[0], : SIZE[1]].T.astype(np.float64)
 def _patterns() -> AnyArray:
     """The share of leaves, and a brightness that all bands share."""
     noise = np.random.default_rng(0).normal(size=(1200, 1200, 2)).astype(np.float32)
-    smooth = 10.0 * cv2.GaussianBlur(noise, (0, 0), 3.0) + 25.0 * cv2.GaussianBlur(noise, (0, 0), 10.0)
+    # Interpolation would blur finer detail by more than the errors that the tests look for.
+    smooth = 9.0 * cv2.GaussianBlur(noise, (0, 0), 5.0) + 20.0 * cv2.GaussianBlur(noise, (0, 0), 10.0)
     return (0.5, 1.0) + (0.5, 0.2) * np.tanh(smooth)
 
 
@@ -77,7 +78,9 @@ def write_band(
     k, light = list(BANDS).index(band), BANDS[band][3] * (LIGHTS[number] if view is None else 0.9)
     time_s, gain, a = 0.001 * (1.0 + 0.25 * ((number + k) % 3)), 1 + (number + k) % 2, (0.002 + 0.0004 * k, 1e-7, 2e-5)
     radius, row = np.hypot(*(_PIXELS - (205.0, 145.0)).T).T, _PIXELS[..., 1]
-    response = (1.0 + 1e-4 * radius - 4e-6 * radius**2) * (1.0 + a[1] * row / time_s - a[2] * row) * gain * time_s / a[0]
+    response = (
+        (1.0 + 1e-4 * radius - 4e-6 * radius**2) * (1.0 + a[1] * row / time_s - a[2] * row) * gain * time_s / a[0]
+    )
     counts = 4800.0 + 65536.0 * response * (_view(band, number) if view is None else view) * light / np.pi
     stated = {
         "BandName": band, "CentralWavelength": BANDS[band][0], "WavelengthFWHM": 20, "CaptureUUID": f"id{number}",

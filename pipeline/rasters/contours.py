@@ -13,13 +13,14 @@ import numpy as np
 import pyarrow as pa
 import shapely
 from pyproj import CRS
-from scipy.ndimage import gaussian_filter, median_filter
+from scipy.ndimage import gaussian_filter
 
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.progress import say
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
+from pipeline.geometry.arrays import Bools, Floats
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.surface import TILE_CELLS
 from pipeline.rasters.terrain import TerrainModel
@@ -31,7 +32,8 @@ _USUAL_LEVELS, _MOST_LEVELS, _INDEX_EVERY = 40, 2000, 5
 _SMOOTHING, _TOLERANCE = 1.2, 0.05
 # Shorter lines are noise, in cells: any, and those at the edge of a large map. Loops may be, up to the last length.
 _SHORTEST, _LONGEST_NOISE = (8.0, 20.0), 100.0
-_PART_CORNERS = 21
+# Lines are judged in stretches of at least this length, in cells; a stretch is filled if this share of it is.
+_STRETCH_CELLS, _FILLED_SHARE = 22.0, 0.2
 _FOOT_M = 0.3048
 
 
@@ -135,8 +137,8 @@ def _join_level(
         if _is_noise(terrain, shapely.LineString(xy), z, levels.z_per_step, cell):
             continue
         unseen_m = np.zeros(len(xy)) if terrain.unseen_m is None else terrain.sample(terrain.unseen_m, xy)
-        # A line is a guess where the ground may be half an interval higher. Few corners of a kind make no part.
-        is_filled = median_filter(2.0 * unseen_m > interval_m, _PART_CORNERS, mode="nearest")
+        # A line is a guess where the ground may be half an interval higher.
+        is_filled = _mark_stretches(xy, 2.0 * unseen_m > interval_m, _STRETCH_CELLS * cell)
         for first, last in pairwise([0, *np.flatnonzero(np.diff(is_filled[:-1])) + 1, len(xy) - 1]):
             part, line = xy[first : last + 1], shapely.LineString(xy[first : last + 1])
             sigmas_m = np.hypot(terrain.sample(terrain.sigma_m, part), unseen_m[first : last + 1])
@@ -149,6 +151,14 @@ def _join_level(
                 "sigma_m": round(float(sigmas_m.mean()), 3),
                 "filled_share": round(1.0 - float(terrain.sample(terrain.measured, part).mean()), 2),
             }
+
+
+def _mark_stretches(xy: Floats, marked: Bools, least: float) -> Bools:
+    """Which corners (n, 2) of a line lie in a stretch with many marked ones. Crumbs of lines would help nobody."""
+    along = np.append(0.0, np.cumsum(np.hypot(*np.diff(xy, axis=0).T)))
+    count = max(int(along[-1] / least), 1)
+    stretch = np.minimum(along * count / along[-1], count - 1).astype(np.int64)
+    return (np.bincount(stretch, marked) > _FILLED_SHARE * np.bincount(stretch))[stretch]
 
 
 def _is_noise(terrain: TerrainModel, line: shapely.LineString, z: float, interval: float, cell: float) -> bool:

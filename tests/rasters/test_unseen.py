@@ -89,7 +89,8 @@ def test_volumes_allow_for_the_tree(surface: Surface) -> None:
     assert not lawn.warning
 
 
-def test_a_contour_is_marked_where_it_crosses_the_tree(surface: Surface) -> None:
+def test_a_contour_is_marked_where_it_crosses_the_tree(surface: Surface, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pipeline.rasters.contours._STRETCH_CELLS", 5.5)
     terrain = add_unseen(build_terrain(surface.points, Work()), surface, Work())
     lines = trace_contours(replace(terrain, height=terrain.height + 0.08), ContourInterval(1.0, False), None, Work())
     before, below, behind = lines.lines.to_pylist()

@@ -122,11 +122,11 @@ def _layer_trace(layer: MapLayer) -> dict[str, Any]:
         # Pictures do not count for the range of the axes.
         hidden: dict[str, Any] = {"mode": "markers", "opacity": 0.0, "hoverinfo": "skip", "showlegend": False}
         return trace("scatter", layer.name, grid.box[::2], grid.box[1::2], **hidden)
-    step = math.ceil(math.sqrt(layer.values.size / _MOST_VALUES))
+    step, (limits, colours) = math.ceil(math.sqrt(layer.values.size / _MOST_VALUES)), layer.colour_scale
     edge, shift = step * grid.cell, 0.5 * (step - 1) * grid.cell
     return heatmap(
         layer.values[::step, ::step].astype(np.float64), (grid.west - shift, grid.north + shift), (edge, -edge),
-        *layer.colour_scale, layer.quantity,
+        limits, colours, layer.quantity,
         f"%{{x:,.1f}}, %{{y:,.1f}}<br>{layer.quantity}: %{{z:.3~f}}<extra></extra>",
         name=layer.name, opacity=float(layer.picture is None),
         # The tools read finer heights.

@@ -104,9 +104,9 @@ def test_a_thermal_lens_is_placed_by_the_photos_of_the_colour_lens(tmp_path):
             images[name] = replace(store(tmp_path / f"{name}_V.jpg", grey), other_lenses=(thermal,))
         return map_town(replace(town, flight=replace(town.flight, images=images)))
 
-    # Warm ground is dark. The tags know neither the turn of 2 degrees, nor the focal length to better than 3 %.
+    # Warm ground is dark. No tag gives the turn of 2 degrees, and that of the focal length is 1.6 % off.
     lens, turn = Camera("pinhole", 200, 160, 198.0, 198.0, 99.5, 79.5), cv2.Rodrigues(np.array([0.02, -0.03, 0.01]))[0]
-    town, tags = build_town(tmp_path, LOCAL, lambda _: None, tower_m=0.0), exif_block(model="T", xA405=36)
+    town, tags = build_town(tmp_path, LOCAL, lambda _: None, tower_m=0.0), exif_block(model="T", xA405=34)
     assert "_T.jpg" in write_rig(noise(0))
     xy, found = read(tmp_path / "map.tif")
     truth = 20.0 + map_coordinates(noise(0), 10.0 * (xy.T[::-1] + 40.0), order=1)

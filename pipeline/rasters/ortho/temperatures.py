@@ -82,7 +82,7 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
             "counts. Turn off the camera's zoom, and its blending with the colour photo"
         )
     values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {drift}", partial(read_celsius, settings))
-    known = np.concatenate([one.ravel() for one in cells])
+    known = np.concatenate([one[view.inset > 0.0, 0] for view, one in zip(site.views, cells, strict=True)])
     return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings))
 
 
@@ -141,12 +141,12 @@ def _add_lenses(site: CoarseSite, samples: Sequence[_Sample]) -> CoarseSite:
 
 def _sample_cells(site: CoarseSite, view: GroundView, celsius: Singles) -> Singles:
     """The temperatures (rows, columns, 1) in the cells of a view; NaN outside its thermal photo."""
-    for lens in view.lenses:
-        pixels = lens.project(
-            np.dstack([*np.meshgrid(*view.window.centres()), site.height[site.grid.slices(view.window)]])
-        )
-        view = replace(view, photo=lens, pixels=np.nan_to_num(pixels).astype(np.float32), inset=lens.inset(pixels))
-    return np.where(view.inset > 0.0, sample_values(view, celsius), np.nan)[..., None]
+    if not view.lenses:
+        return sample_values(view, celsius)[..., None]
+    ground = np.dstack([*np.meshgrid(*view.window.centres()), site.height[site.grid.slices(view.window)]])
+    lens, pixels = view.lenses[0], view.lenses[0].project(ground)
+    values = sample_values(replace(view, photo=lens, pixels=np.nan_to_num(pixels).astype(np.float32)), celsius)
+    return np.where(lens.camera.contains(pixels), values, np.nan)[..., None]
 
 
 def _find_edges(picture: AnyArray) -> Singles:

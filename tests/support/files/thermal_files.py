@@ -35,6 +35,14 @@ def _segments(marker: int, data: bytes, *, is_flir: bool = False) -> bytes:
     return b"".join(struct.pack(">BBH", 0xFF, 0xE0 + marker, len(part) + 2) + part for part in parts)
 
 
+def _insert(picture: bytes, segments: bytes) -> bytes:
+    """After the tags, as the cameras do."""
+    at = 2
+    while picture[at + 1] in (0xE0, 0xE1):
+        at += 2 + int.from_bytes(picture[at + 2 : at + 4])
+    return picture[:at] + segments + picture[at:]
+
+
 def flir_jpeg(
     counts: AnyArray,
     picture: bytes | None = None,
@@ -56,8 +64,7 @@ def flir_jpeg(
     entries = ((0x20, first, len(camera)), (1, first + len(camera), len(raw)))
     directory = b"".join(struct.pack(f"{order}H10xII12x", *entry) for entry in entries).ljust(32 * records, b"\0")
     data = struct.pack(f"{order}4s16x3I32x", b"FFF", 100, 64, records) + directory + camera + raw
-    picture = picture or picture_of(counts)
-    return picture[:2] + _segments(1, data, is_flir=True) + picture[2:]
+    return _insert(picture or picture_of(counts), _segments(1, data, is_flir=True))
 
 
 def dji_jpeg(
@@ -75,5 +82,4 @@ def dji_jpeg(
     table = np.full(1000, 16384 if head[0] != 0xFFFF else 0xFFFF, "<u2")
     table[:4], table[word] = head, 12288
     parts = np.rint(64.0 * kelvin).astype("<u2").tobytes(), settings.ljust(224, b"\0"), table.tobytes()
-    picture = picture or picture_of(kelvin)
-    return picture[:2] + b"".join(map(_segments, (3, 4, 5), parts)) + picture[2:]
+    return _insert(picture or picture_of(kelvin), b"".join(map(_segments, (3, 4, 5), parts)))

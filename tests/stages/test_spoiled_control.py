@@ -23,6 +23,7 @@ def flight(build_once):
         (12, "Reference contradicts the log: in the reference, all is -19."),
         (14, "feet and metres"),
         (20, "feet and metres"),
+        (119, "times its size"),
     ],
 )
 def test_a_mistake_is_named(flight, tmp_path, seed, words):

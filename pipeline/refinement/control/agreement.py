@@ -149,13 +149,16 @@ def _list_patterns(compared: Comparison) -> Iterator[_Pattern]:
 
 def _name_cause(pattern: _Pattern, values: Floats) -> Contradiction:
     moved_m, cause, ratio = pattern.moves @ values, pattern.cause, 1.0 + float(values[0])
-    if cause is Cause.RELIEF:
+    if cause is Cause.RELIEF and values[0] >= 1.0 - _NEAR_RATIO * _FOOT_M:
+        # Next to nothing of that relief is in the map.
+        cause = Cause.BEND
+    elif cause is Cause.RELIEF:
         ratio = 1.0 / (1.0 - float(values[0]))
         cause = Cause.UNIT if min(abs(ratio * _FOOT_M - 1.0), abs(ratio / _FOOT_M - 1.0)) < _NEAR_RATIO else cause
     return Contradiction(
         cause=cause,
         moved_m=moved_m[np.argmax(np.linalg.norm(moved_m, axis=1))].round(3).tolist(),
-        ratio=round(ratio, 4) if pattern.cause in {Cause.RELIEF, Cause.SCALE} else None,
+        ratio=round(ratio, 4) if cause in {Cause.RELIEF, Cause.UNIT, Cause.SCALE} else None,
         name=pattern.name,
     )
 

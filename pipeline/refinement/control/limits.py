@@ -10,3 +10,5 @@ FREE_M = 100.0
 """Sigma of a shift of the log's datum, if the log says nothing about it."""
 LEVEL_PER_VERTICAL = 3.0
 """Airborne LiDAR is about three times as accurate in height as across."""
+MOST_SCALE_ERROR = 0.15
+"""No log gives a flight a scale that is further off."""

@@ -14,10 +14,8 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS, SurveyedFlight
-from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
+from pipeline.refinement.control.limits import MISTAKE_SIGMAS, MOST_SCALE_ERROR, OUTLIER_SIGMAS
 
-# No log gives a flight a scale that is further off.
-_MOST_SCALE_ERROR = 0.15
 # The largest misfit of the points, as a share of their spread.
 _MOST_MISFIT = 0.1
 # Pairs among the first 30 points are tried as a start.
@@ -41,7 +39,7 @@ def calibrate_site(points: Sequence[GroundControlPoint], flight: Flight, where: 
     enu = np.array([complex(*position[:2]) for position in found.values()])
     (turn, fits, misfit_m), mirrored_m = _fit_similarity(site, enu), _fit_similarity(site.conj(), enu)[2]
     is_mirrored = MISTAKE_SIGMAS * mirrored_m < misfit_m
-    if is_mirrored or misfit_m > _MOST_MISFIT * np.std(enu) or abs(abs(turn) - 1.0) > _MOST_SCALE_ERROR:
+    if is_mirrored or misfit_m > _MOST_MISFIT * np.std(enu) or abs(abs(turn) - 1.0) > MOST_SCALE_ERROR:
         raise InputError(
             "E-CONTROL-19", "the site grid does not fit the flight", where=where,
             found="its points are a mirror image of those in the photos" if is_mirrored

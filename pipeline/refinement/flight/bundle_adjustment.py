@@ -107,7 +107,7 @@ def refine_flight(
                 noise, state, fit = surface.tie(noise, state)
                 noise, state, of_matches = _solve_rounds(surface.with_planes(noise, state), state)
                 problem, fit = replace(problem, shared=noise.shared), fit | surface.measure_fit(noise, state)
-            fit |= untied.compare(noise, state)
+                fit |= untied.compare(noise, state)
         left_out = leave_out_control(noise, state, noise.covariances(state, of_matches)) if control else []
         model = find_errors(noise, state, of_matches)
     except np.linalg.LinAlgError as error:

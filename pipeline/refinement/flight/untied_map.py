@@ -6,14 +6,15 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.engine.facts import Cause, Contradiction, ReferenceFit
+from pipeline.engine.errors import InputError
+from pipeline.engine.facts import Cause, Contradiction, ReferenceFit, require
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
-from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
+from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MOST_SCALE_ERROR
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
 from pipeline.refinement.flight.error_model import FlightErrors
-from pipeline.refinement.flight.reference_control import ReferenceControl
+from pipeline.refinement.flight.reference_control import KEY, ReferenceControl
 
 # Places that stand for the map. More would not tell more: its errors are smooth.
 _PROBES = 100
@@ -47,8 +48,15 @@ class UntiedMap:
         """By how much the tied map has moved, and what of this its log and photos do not allow."""
         tied = self.control.seen.triangulate(problem.lenses, state.placed, state.lens, state.turned).points
         shift_m, found = np.nanmedian(tied - self.points, axis=0), self._test(tied, is_tied=True)
+        for one in found:
+            if one.cause is Cause.SCALE and abs(require(one.ratio) - 1.0) > MOST_SCALE_ERROR:
+                raise InputError(
+                    "E-REFERENCE-03", "the map does not fit the reference", where=KEY,
+                    found=f"it fits only at {one.ratio:.2f} times its size", expected="the same relief in both",
+                    hint="check the unit of the heights of the reference, and that it shows this site",
+                )  # fmt: skip
         if found:
-            # A map may follow heights in a wrong unit by growing or shrinking, which hides the cause.
+            # The tie has stretched the map towards heights in a wrong unit, which hides the cause.
             found = [one for one in self.explain_misfit() if one.cause is Cause.UNIT] or found
         return ReferenceFit(shift_m=shift_m.round(3).tolist(), contradictions=found)
 

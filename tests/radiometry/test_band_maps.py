@@ -52,15 +52,35 @@ def succeed(*arguments):
     assert done.returncode == 0, done.stderr
 
 
+def blur(values):
+    """Interpolation blurs the finest detail, which is no error of the calibration."""
+    return cv2.GaussianBlur(values.astype(float), (0, 0), 2.0)
+
+
 def worst_errors(values, truth):
-    """By band, the relative error that 95 % of the cells keep. It grows with any shift between the bands."""
-    return np.nanquantile(np.abs(values / [truth[band] for band in BY_WAVELENGTH] - 1.0), 0.95, axis=(1, 2))
+    """By band, the relative error that 95 % of the cells keep."""
+    ratios = [blur(found) / blur(truth[band]) for found, band in zip(values, BY_WAVELENGTH, strict=True)]
+    return np.nanquantile(np.abs(np.subtract(ratios, 1.0)), 0.95, axis=(1, 2))
+
+
+def index_error(found, nir, other):
+    return np.nanquantile(np.abs(blur(found - (nir - other) / (nir + other))), 0.95)
+
+
+def shift_px(found, truth):
+    """The median shift of a band, from the slopes of the truth in blocks."""
+    terms, shifts = np.dstack([*np.gradient(truth), truth, cv2.Laplacian(truth, -1), found]), []
+    for top, left in np.mgrid[: found.shape[0] : 50, : found.shape[1] : 50].reshape(2, -1).T:
+        if np.isfinite(block := terms[top : top + 50, left : left + 50].reshape(-1, 5)).all():
+            shifts.append(np.hypot(*np.linalg.lstsq(block[:, :4], block[:, 4])[0][:2]))
+    return np.median(shifts)
 
 
 def test_bands_are_reflectances_on_one_grid(tmp_path, capsys):
     values, truth, summary = export(tmp_path, rig.write_card(tmp_path))
     assert np.isfinite(values).mean() > 0.7
     assert worst_errors(values, truth).max() < 0.03
+    assert max(map(shift_px, values, map(truth.get, BY_WAVELENGTH))) < 0.2
     assert summary.startswith("Blue, Green, Red, Red edge, NIR: reflectance;")
     assert "warning" not in capsys.readouterr().err
     with rasterio.open(tmp_path / "map.tif") as file:
@@ -72,7 +92,7 @@ def test_bands_are_reflectances_on_one_grid(tmp_path, capsys):
 @pytest.mark.parametrize(("index", "band"), [(Index.NDVI, "Red"), (Index.NDRE, "Red edge"), (Index.GNDVI, "Green")])
 def test_indices(tmp_path, index, band):
     (found,), truth, _ = export(tmp_path, rig.write_card(tmp_path), index=index)
-    assert np.nanquantile(np.abs(found - (truth["NIR"] - truth[band]) / (truth["NIR"] + truth[band])), 0.95) < 0.02
+    assert index_error(found, truth["NIR"], truth[band]) < 0.02
     assert "singlebandpseudocolor" in (tmp_path / "map.qml").read_text()
 
 
@@ -91,14 +111,24 @@ def test_without_a_sun_sensor_photos_are_evened_out_and_the_index_is_doubted(tmp
     assert "from radiance in W/m2/sr/nm; photos are evened out" in summary
     assert "the colour of the sunlight is unknown" in capsys.readouterr().err
     nir, red = (truth[band] * rig.BANDS[band][3] for band in ("NIR", "Red"))
-    assert np.nanquantile(np.abs(found - (nir - red) / (nir + red)), 0.95) < 0.02
+    assert index_error(found, nir, red) < 0.02
 
 
 @pytest.mark.slow
 def test_evening_out_removes_the_changes_of_light(tmp_path):
     values, truth, _ = export(tmp_path, rig.write_card(tmp_path, NO_SUN))
     light = np.median(rig.LIGHTS) * np.array([rig.BANDS[band][3] for band in BY_WAVELENGTH]) / np.pi
-    assert worst_errors(values / light[:, None, None], truth).max() < 0.05
+    assert worst_errors(values / light[:, None, None], truth).max() < 0.03
+
+
+@pytest.mark.slow
+def test_soft_photos_are_aligned(tmp_path):
+    images = []
+    for k in range(len(rig.PLACES)):
+        green, nir = (rig.write_band(tmp_path, band, k, blur(rig.field_view(band, k))) for band in ("Green", "NIR"))
+        images.append(replace(green, other_lenses=(nir,)))
+    values, truth, _ = export(tmp_path, images)
+    assert shift_px(values[1], blur(truth["NIR"])) < 0.5
 
 
 @pytest.mark.slow

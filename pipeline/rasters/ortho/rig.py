@@ -23,6 +23,8 @@ from pipeline.rasters.ortho.views import GroundView
 from pipeline.rasters.placed_photos import PlacedPhoto
 
 _PATCH = 48
+# Spectra are divided by this power of their size. Otherwise, the peaks of soft photos are too wide.
+_WHITENING = 0.4
 # From coarse to fine: the size of a patch as a share of the photo (0 for full resolution), and their number per side.
 _LEVELS = ((0.5, 2), (0.14, 4), (0.0, 8))
 # A peak of the correlation counts if it is this many times the noise of the others.
@@ -112,7 +114,8 @@ def _spectra(picture: AnyArray, camera: Camera, frames: Floats) -> AnyArray:
     strength = np.abs(edges) ** 2
     edges = edges * edges / (strength + strength.mean(axis=(1, 2), keepdims=True) + np.float32(1e-30))
     window = np.sqrt(cv2.createHanningWindow((_PATCH, _PATCH), cv2.CV_32F))
-    return np.asarray(fft.fft2((edges - edges.mean(axis=(1, 2), keepdims=True)) * window))
+    spectra = fft.fft2((edges - edges.mean(axis=(1, 2), keepdims=True)) * window)
+    return np.asarray(spectra / (np.abs(spectra) + np.float32(1e-20)) ** _WHITENING)
 
 
 def _find_peaks(correlation: Singles) -> Floats:

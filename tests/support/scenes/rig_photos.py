@@ -37,8 +37,7 @@ _PIXELS = np.mgrid[: SIZE[0], : SIZE[1]].T.astype(np.float64)
 def _patterns() -> AnyArray:
     """The share of leaves, and a brightness that all bands share."""
     noise = np.random.default_rng(0).normal(size=(1200, 1200, 2)).astype(np.float32)
-    # Interpolation would blur finer detail by more than the errors that the tests look for.
-    smooth = 9.0 * cv2.GaussianBlur(noise, (0, 0), 5.0) + 20.0 * cv2.GaussianBlur(noise, (0, 0), 10.0)
+    smooth = 10.0 * cv2.GaussianBlur(noise, (0, 0), 3.0) + 25.0 * cv2.GaussianBlur(noise, (0, 0), 10.0)
     return (0.5, 1.0) + (0.5, 0.2) * np.tanh(smooth)
 
 
@@ -50,7 +49,7 @@ def reflectance(band: str, xy: Floats) -> Floats:
 
 
 @cache
-def _view(band: str, number: int) -> Floats:
+def field_view(band: str, number: int) -> Floats:
     """Each lens but green differs from its tags, and is turned and shifted; each exposure turns it a little more."""
     k = list(BANDS).index(band) - 1
     focal = FOCAL_PX * (1.0 + 0.004 * k)
@@ -63,7 +62,7 @@ def _view(band: str, number: int) -> Floats:
 
 def panel_view(band: str, *, code: bool = True) -> Floats:
     """A panel in its dark case, on the field."""
-    view = _view(band, 0).copy()
+    view = field_view(band, 0).copy()
     view[60:240, 40:360], view[100:200, 220:320] = 0.03, BANDS[band][4]
     if code:
         modules = cv2.QRCodeEncoder.create().encode("RP04-1234567-SC")
@@ -81,7 +80,7 @@ def write_band(
     response = (
         (1.0 + 1e-4 * radius - 4e-6 * radius**2) * (1.0 + a[1] * row / time_s - a[2] * row) * gain * time_s / a[0]
     )
-    counts = 4800.0 + 65536.0 * response * (_view(band, number) if view is None else view) * light / np.pi
+    counts = 4800.0 + 65536.0 * response * (field_view(band, number) if view is None else view) * light / np.pi
     stated = {
         "BandName": band, "CentralWavelength": BANDS[band][0], "WavelengthFWHM": 20, "CaptureUUID": f"id{number}",
         "RadiometricCalibration": ",".join(map(str, a)), "VignettingCenter": "205,145",

@@ -24,11 +24,11 @@ from pipeline.rasters.placed_photos import PlacedPhoto
 
 _PATCH = 48
 # Spectra are divided by this power of their size. Otherwise, the peaks of soft photos are too wide.
-_WHITENING = 0.4
+_WHITENING = 0.25
 # From coarse to fine: the size of a patch as a share of the photo (0 for full resolution), and their number per side.
 _LEVELS = ((0.5, 2), (0.14, 4), (0.0, 8))
 # A peak of the correlation counts if it is this many times the noise of the others.
-_LEAST_PEAK = 5.0
+_LEAST_PEAK = 4.0
 # Matches beyond this distance get little weight.
 _INLIER_PX = 0.7
 # An exposure with fewer inliers gets no turn of its own, and with fewer on average a lens is not placed.

@@ -48,6 +48,7 @@ SIGMA_BAND = Band("sigma_height", "m, one sigma, including common errors of the 
 _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
+_RECENT_TILES = 4
 # The folder in a cache. Runs from before this version of ingest are archives: reading adds nothing to them.
 _FOLDER, _INGEST_WITH_SURFACES = "surfaces", 18
 
@@ -132,6 +133,7 @@ class Surface:
     overview: SurfaceOverview
     store: ArrayStore
     maps: Sequence[DepthMap]
+    recent: dict[str, Singles] | None = None  # give it an empty one before many small reads
 
     @classmethod
     def open(cls, points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
@@ -206,8 +208,13 @@ class Surface:
         return "{!r}_{}_{}".format(float(tile.cell), *(part.start for part in self.grid.slices(tile)))
 
     def _load(self, tile: Grid) -> Singles:
-        kept = self.store.load(self._name(tile))
-        return self.store.save(self._name(tile), _compute_tile(self, tile)) if kept is None else kept
+        name, recent = self._name(tile), {} if self.recent is None else self.recent
+        if name not in recent:
+            kept = self.store.load(name)
+            recent[name] = self.store.save(name, _compute_tile(self, tile)) if kept is None else kept
+            for old in list(recent)[:-_RECENT_TILES]:
+                del recent[old]
+        return recent[name]
 
     def _keep(self, tile: Grid) -> None:
         self._load(tile)

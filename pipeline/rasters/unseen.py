@@ -115,7 +115,9 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     photo, (depth_m, sigma_m) = depth_map.photo, read_depth_map(depth_map.path)
     pixels = _STRIDE * np.argwhere(_is_fair((sigma_m / depth_m)[::_STRIDE, ::_STRIDE]))
     depths_m, shares = depth_m[*pixels.T], sigma_m[*pixels.T] / depth_m[*pixels.T]
-    in_photo = to_full_pixels(1.0 * pixels[:, ::-1], depth_m.shape[::-1], (photo.camera.width, photo.camera.height))
+    in_photo = to_full_pixels(
+        pixels[:, ::-1].astype(np.float64), depth_m.shape[::-1], (photo.camera.width, photo.camera.height)
+    )
     sights = np.nan_to_num((photo.camera.rays(in_photo) * depths_m[:, None]) @ np.linalg.inv(photo.cam_from_map).T)
     cell, on_grid = grid.cell_numbers(photo.centre + sights)
     sights, shares = sights[on_grid], shares[on_grid]

@@ -104,7 +104,7 @@ def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
         # The flight would cover the picture.
         marks = [*(line | {"visible": "legendonly"} for line in traces), *marks]
         rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
-        caption = "A preview. Drag to move, scroll to zoom. In the surface, grey is filled and pink is missing."
+        caption = "A preview; scroll to zoom. Grey heights are filled, pink ones missing."
         return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(run, layout, layers), 570)
     if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))

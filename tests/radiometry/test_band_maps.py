@@ -23,13 +23,14 @@ from pipeline.rasters.surface import Surface
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.flights import epitransfer
 from tests.support.scenes import rig_photos as rig
+from tests.support.scenes.town_photos import store_photo
 
 BY_WAVELENGTH = ("Blue", "Green", "Red", "Red edge", "NIR")
 PANEL = {band: row[4] for band, row in rig.BANDS.items()}
 NO_SUN = {"HorizontalIrradiance": None}
 
 
-def export(folder, images, **options):
+def export(folder, images, camera=rig.CAMERA, **options):
     xy = np.mgrid[-8.0:32.0:0.5, -6.0:20.0:0.5].reshape(2, -1).T
     columns = synthetic_columns(len(xy)) | {"x": xy[:, 0], "y": xy[:, 1], "z": np.zeros(len(xy))}
     for name, value in {"depth_m": rig.HEIGHT_M, "quality": 1}.items():
@@ -37,7 +38,7 @@ def export(folder, images, **options):
     local, names = IdentityTransform(), [str(k) for k in range(len(images))]
     write_points(folder / "points", columns, local.crs)
     poses, points = dict(zip(names, rig.POSES, strict=True)), PointDataset(folder / "points")
-    flight = Flight({}, dict.fromkeys(names, rig.CAMERA), {}, poses, images=dict(zip(names, images, strict=True)))
+    flight = Flight({}, dict.fromkeys(names, camera), {}, poses, images=dict(zip(names, images, strict=True)))
     path, work = folder / "map.tif", Work()
     summary = write_bands(
         flight, points, local, path, None, None, work, folder, surface=Surface.open(points, work), **options
@@ -119,6 +120,18 @@ def test_evening_out_removes_the_changes_of_light(tmp_path):
     values, truth, _ = export(tmp_path, rig.write_card(tmp_path, NO_SUN))
     light = np.median(rig.LIGHTS) * np.array([rig.BANDS[band][3] for band in BY_WAVELENGTH]) / np.pi
     assert worst_errors(values / light[:, None, None], truth).max() < 0.03
+
+
+@pytest.mark.slow
+def test_a_larger_colour_photo_can_give_the_geometry(tmp_path):
+    images = []
+    for k, green in enumerate(rig.write_card(tmp_path)):
+        grey = cv2.resize(255.0 * (5.0 * rig.field_view("Green", k)) ** 0.5, None, fx=2, fy=2)
+        colour = store_photo(tmp_path / f"{k}.jpg", np.dstack([grey] * 3).astype(np.uint8))
+        images.append(replace(colour, other_lenses=(green, *green.other_lenses)))
+    values, truth, summary = export(tmp_path, images, rig.CAMERA.resize(800, 600))
+    assert worst_errors(values, truth).max() < 0.03
+    assert "cells of 0.13 m" in summary
 
 
 @pytest.mark.slow

@@ -47,6 +47,7 @@ class Companion:
 CRS_FILE = Companion(".prj", "the CRS")
 STYLE_FILE = Companion(".qml", "the style for QGIS", is_needed=False)
 SIGMA_FILE = Companion(".sigma.tif", "the sigmas")
+MATERIAL_FILE = Companion(".mtl", "the materials")
 VERDICT_FILE = Companion(".verdict.json", "the verdict", is_needed=False)
 
 
@@ -62,6 +63,7 @@ class ExportFormat:
     companions: tuple[Companion, ...] = ()
     has_classes: bool = False  # the writer takes `is_ground`
     extra: str | None = None  # the key in `EXTRAS` of the packages that the writer needs
+    has_levels: bool = False  # of detail, in many files on the globe; so the size of the site does not limit the detail
 
     def fits(self, path: Path) -> bool:
         """Whether a file has one of the suffixes."""
@@ -80,6 +82,7 @@ class ExportFormat:
 # Of the terrain, these formats get the points on the ground.
 _points = partial(ExportFormat, kind=FormatKind.POINTS, products=(Product.POINTS, Product.DENSE, Product.TERRAIN))
 _geotiff = partial(ExportFormat, (".tif", ".tiff"), FormatKind.RASTER)
+_mesh = partial(ExportFormat, kind=FormatKind.MESH, products=(Product.MESH,))
 _contours = partial(ExportFormat, kind=FormatKind.LINES, products=(Product.CONTOURS,))
 _volumes = partial(ExportFormat, kind=FormatKind.VOLUMES, products=(Product.VOLUMES,))
 
@@ -97,7 +100,9 @@ FORMATS = (
     _geotiff((Product.ORTHOPHOTO,), "pipeline.rasters.ortho.orthophoto:write_orthophoto", companions=(SIGMA_FILE,)),
     ExportFormat((".kmz",), FormatKind.TILES, (Product.ORTHOPHOTO,), "pipeline.exports.map_tiles:write_kmz"),
     ExportFormat((".mbtiles",), FormatKind.TILES, (Product.ORTHOPHOTO,), "pipeline.exports.map_tiles:write_mbtiles"),
-    ExportFormat((".glb",), FormatKind.MESH, (Product.MESH,), "pipeline.exports.mesh:write_glb"),
+    _mesh((".glb",), writer="pipeline.exports.gltf:write_gltf"),
+    _mesh((".obj",), writer="pipeline.exports.wavefront:write_obj", companions=(MATERIAL_FILE,)),
+    _mesh((".json",), writer="pipeline.exports.tileset:write_tileset", has_levels=True),
     _volumes((".csv",), writer="pipeline.measuring.volume_tables:write_volumes_csv", companions=(VERDICT_FILE,)),
     _volumes((".gpkg",), writer="pipeline.measuring.volume_tables:write_volumes_gpkg"),
     _contours((".gpkg",), writer="pipeline.exports.contours:write_contours_gpkg"),

@@ -130,7 +130,9 @@ class Exporter:
             Product.MESH: self._mesh,
             Product.CONTOURS: self._contours,
         }.get(request.product, self._points)
-        if request.product in (Product.ORTHOPHOTO, Product.MESH):
+        if request.product is Product.MESH:
+            self._executor.prepare("pipeline.meshes.model")
+        elif request.product is Product.ORTHOPHOTO:
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
@@ -231,13 +233,27 @@ class Exporter:
             return f"{summary}; {job.write(orthophoto, transform, path, job.work)}"
 
     def _mesh(self, job: _Job) -> str:
+        from pipeline.meshes.model import build_mesh  # noqa: PLC0415 - slow
+        from stages.runs.mesh_inputs import load_mesh_inputs  # noqa: PLC0415
+
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
-        self._check_ground()
-        check_photos(self._folder)
         with job.new_file() as path:
-            surface, summary = job.draft(self._surface, Product.SURFACE, job.request.cell_m)
-            orthophoto, _ = job.draft(self._orthophoto, Product.ORTHOPHOTO, None)
-            return f"mesh of the {summary}; {job.write(surface, orthophoto, transform, path, job.work)}"
+            try:
+                self._check_ground()
+            except EmptyResultError:
+                if not job.points.is_dense:
+                    raise
+                surface = None
+            else:
+                surface, _ = job.draft(self._surface, Product.SURFACE, None)
+            inputs, cache = load_mesh_inputs(self._folder, job.points, transform, surface), self._folder.cache
+            model = build_mesh(inputs, job.request.cell_m, job.work, cache, is_one_file=not job.format.has_levels)
+            job.write(model, path, job.request.to.stem, job.work)
+        if not model.depth_maps:
+            say(
+                f"note: this mesh has one height for each place. For façades, run: epitransfer dense {quote(self._run)}"
+            )
+        return model.describe()
 
     def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))

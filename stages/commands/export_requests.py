@@ -95,7 +95,12 @@ def check_request(
     is_photo = chosen is Product.ORTHOPHOTO and to.suffix.lower() in (".tif", ".tiff")
     checks = (
         ("--cell", cell_m, has_cells, "this option only for a .tif file, tiles, a mesh or contours"),
-        ("--crs", crs, not is_tiles, f"no --crs: a {to.suffix} file always has the same one"),
+        (
+            "--crs",
+            crs,
+            not (is_tiles or request.format.has_levels),
+            f"no --crs: a {to.suffix} file always has the same one",
+        ),
         ("--cell", cell_m, _SMALLEST_CELL_M <= (cell_m or 0.0) <= _LARGEST_CELL_M, "metres above 0, at most 1000"),
         ("--interval", interval, contours, "this option only with --product contours"),
         ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),

@@ -1,0 +1,1 @@
+"""The mesh: a distance volume, its triangles, and their textures."""

@@ -1,0 +1,123 @@
+"""Leads from the points, depth maps and photos of a run to a textured mesh."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.progress import pluralize
+from pipeline.engine.work import Work
+from pipeline.flight import Flight
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geometry.arrays import Floats
+from pipeline.images.cache import read_preview
+from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
+from pipeline.meshes.site import MeshSite, survey_site
+from pipeline.meshes.textures import texture_mesh
+from pipeline.meshes.tiles import MeshTile
+from pipeline.meshes.triangles import simplify
+from pipeline.meshes.views import MeshPhoto, may_show, place_photos
+from pipeline.meshes.volume import DistanceVolume
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.selection import empty_area_error
+
+# The share of the triangles of the voxels that stays; their longest edge, in pixels of the photos.
+_KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
+# What a laptop shows with ease in one file. A column of voxels gives about three triangles.
+_USUAL_TRIANGLES, _USUAL_TEXELS, _TRIANGLES_PER_COLUMN = 2e6, 100e6, 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class MeshInputs:
+    """What a mesh is made of. It needs a surface, depth maps or both."""
+
+    flight: Flight  # only the photos to use
+    points: PointDataset
+    transform: FrameTransform  # to the CRS of the points and the surface
+    surface: Path | None  # a GeoTIFF of heights
+    depth_maps: Mapping[str, Path] = field(default_factory=dict)  # by frame_id
+    spacing_m: float = 0.0  # of the dense points
+
+
+@dataclass(frozen=True, slots=True)
+class MeshModel:
+    """A textured mesh, in temporary files."""
+
+    tiles: Sequence[MeshTile]
+    site: MeshSite
+    transform: FrameTransform
+    texel_m: float
+    unseen_share: float  # of the area
+    depth_maps: int
+
+    @property
+    def box(self) -> Floats:
+        """(2, 3) around all tiles, ENU."""
+        boxes = np.concatenate([tile.box for tile in self.tiles])
+        return np.array([boxes.min(axis=0), boxes.max(axis=0)])
+
+    def describe(self) -> str:
+        """One line for the user."""
+        source = pluralize(self.depth_maps, "depth map") if self.depth_maps else "the surface"
+        return (
+            f"mesh from {source}, {pluralize(sum(tile.triangles for tile in self.tiles), 'triangle')}, cells of "
+            f"{self.site.voxel_m:.3g} m; {self.unseen_share:.1%} of its area is in no photo, and grey"
+        )
+
+
+def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Path, *, is_one_file: bool) -> MeshModel:
+    """The mesh in the scratch folder. In one file, a large site gets less detail. `cache` is that of the run."""
+    site = survey_site(inputs.flight, inputs.points, inputs.transform, inputs.spacing_m, voxel_m)
+    photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
+    measuring = [photo for photo in photos if photo.depth_map]
+    list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))
+    volume = DistanceVolume(site, measuring, inputs.surface, inputs.transform, inputs.points.area)
+    share = min(_KEPT_SHARE, _USUAL_TRIANGLES / (_TRIANGLES_PER_COLUMN * site.columns) if is_one_file else 1.0)
+    shaped = work.map_each(partial(_shape_tile, volume, share, work.scratch), site.list_tiles(), "shapes")
+    if not (tiles := [tile for column in shaped for tile in column]):
+        if inputs.points.area is not None and not voxel_m:
+            raise empty_area_error("no triangle lies there")
+        raise EmptyResultError(
+            "E-EXPORT-72", "the mesh would be empty", found=f"no surface in cells of {site.voxel_m:.3g} m",
+            expected="cells that are much smaller than the site",
+            hint="leave out --cell, or choose another" if voxel_m else "epitransfer dense RUN",
+        )  # fmt: skip
+    boxes = np.array([tile.box for tile in tiles])
+    balls = boxes.mean(axis=1), 0.5 * np.linalg.norm(np.ptp(boxes, axis=1), axis=1)
+    shows = np.array([may_show(photo.view, photo.reach_m, *balls) for photo in photos])
+    sights = ((photo, [tiles[k] for k in np.flatnonzero(row)]) for photo, row in zip(photos, shows, strict=True))
+    samples = list(work.map_each(partial(_look, site.voxel_m, cache), sights, "sights", total=len(photos)))
+    fields = [max(photo.view.camera.width, photo.view.camera.height) / photo.view.camera.focal_px for photo in photos]
+    gains = fit_gains(samples, site.distance_m * float(np.median(fields)) / CELLS)
+    photos = [replace(photo, gain=gain) for photo, gain in zip(photos, gains, strict=True)]
+    area_m2 = sum(tile.area_m2 for tile in tiles)
+    texel_m = max(site.pixel_m, math.sqrt(area_m2 / _USUAL_TEXELS) if is_one_file else 0.0)
+    jobs = ((tile, [photos[k] for k in np.flatnonzero(row)]) for tile, row in zip(tiles, shows.T, strict=True))
+    unseen_m2 = sum(work.map_each(partial(_texture_tile, site.voxel_m, texel_m), jobs, "textures", total=len(tiles)))
+    return MeshModel(tiles, site, inputs.transform, texel_m, unseen_m2 / area_m2, len(measuring))
+
+
+def _shape_tile(volume: DistanceVolume, share: float, folder: Path, tile: tuple[int, int]) -> list[MeshTile]:
+    site, tiles = volume.site, []
+    for layer, fine in volume.extract(tile):
+        mesh, error_m = simplify(fine, share, site.voxel_m, _LONGEST_PX * site.pixel_m * math.sqrt(_KEPT_SHARE / share))
+        if len(mesh.triangles):
+            tiles.append(MeshTile.store((0, *tile, layer), folder, mesh, error_m))
+    return tiles
+
+
+def _look(voxel_m: float, cache: Path, job: tuple[MeshPhoto, Sequence[MeshTile]]) -> ToneSample:
+    photo, tiles = job
+    depths = photo.store_sight((tile.mesh() for tile in tiles), voxel_m)
+    return ToneSample.from_picture(photo.view, read_preview(photo.image, cache), depths)
+
+
+def _texture_tile(voxel_m: float, texel_m: float, job: tuple[MeshTile, Sequence[MeshPhoto]]) -> float:
+    tile, photos = job
+    return tile.store_parts(texture_mesh(tile.mesh(), photos, voxel_m, texel_m))

@@ -1,0 +1,113 @@
+"""Where the mesh is: its voxels, its outline, and the heights between which depths are fused."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from scipy import ndimage
+
+from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline.flight import Flight, numpy_column
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.meshes.kernels import BLOCK
+from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.selection import WORST_QUALITY
+from pipeline.rasters.grid import round_up
+from pipeline.rasters.gridding import find_outline
+from pipeline.rasters.surface import cell_size
+
+MARGIN = BLOCK // 2
+"""The voxels that a tile computes beyond each of its sides."""
+
+# Edge of a voxel, in distances between dense points. Windows of the depth search are about as wide.
+_VOXEL_SPACINGS = 2.0
+# The sample has this many points, but at least one in 32: several in each column of blocks.
+_SAMPLE, _LARGEST_STEP = 1_000_000, 32
+# Background is this many times as far as the usual point, and twice as far as it lies below the highest photo.
+_BACKGROUND = 2.5
+# Bays of the outline up to this radius, in blocks, belong to the site. Islands need this share of the points.
+_BAY_BLOCKS, _LEAST_ISLAND = 4, 0.01
+# A tile has at most so many voxels along its edge, and about so many pixels of the photos. That limits the memory.
+_TILE_VOXELS, _TILE_PX = 256, 4096
+_MOST_COLUMNS = 4_000_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class MeshSite:
+    """Voxels along the axes of the local frame. Arrays (x, y) have one value for each column of blocks."""
+
+    corner: Floats  # (3,) ENU of the first voxel
+    voxel_m: float
+    tile: int  # voxels along the edge of a tile
+    distance_m: float  # usual, from a photo to what it shows
+    pixel_m: float  # usual size of a pixel of the photos there
+    level_m: float  # usual height of the points
+    top_m: float  # height of the highest photo
+    inside: Singles  # above a half within the outline
+    lowest: Ints  # block with points, in the column or beside it
+    highest: Ints
+
+    @property
+    def columns(self) -> int:
+        """The number of columns of voxels within the outline."""
+        return int(np.count_nonzero(self.inside > 0.5)) * BLOCK**2
+
+    def list_tiles(self) -> list[tuple[int, int]]:
+        """The numbers along x and y of the tiles that touch the outline."""
+        blocks = np.argwhere(ndimage.maximum_filter(self.inside, 3) > 0.5)
+        return list(map(tuple, np.unique(blocks // (self.tile // BLOCK), axis=0).tolist()))
+
+
+def survey_site(
+    flight: Flight, points: PointDataset, transform: FrameTransform, spacing_m: float, voxel_m: float | None
+) -> MeshSite:
+    """The site without its far background. `spacing_m` is that of dense points, or 0."""
+    sample = _sample_points(points, transform)
+    distance_m = float(np.median(sample[:, 3]))
+    top_m = max(float(pose.centre[2]) for pose in flight.refined_poses.values())
+    places = sample[sample[:, 3] < np.maximum(_BACKGROUND * distance_m, 2.0 * (top_m - sample[:, 2])), :3]
+    apart_m = max(_VOXEL_SPACINGS * spacing_m, cell_size(points, 1.0) * float(metres_per_unit(points.crs)[0]))
+    voxel_m, extent_m = voxel_m or float(f"{apart_m:.2g}"), np.ptp(places, axis=0)
+    if (least_m := float(max(np.sqrt(np.prod(extent_m[:2]) / _MOST_COLUMNS), apart_m / 20.0))) > voxel_m:
+        raise UsageError(
+            "E-EXPORT-08", "the mesh would be too large", found=f"cells of {voxel_m:.3g} m",
+            expected="cells that suit the size of the site and the distance between its points",
+            hint=f"--cell {round_up(least_m):g} or more",
+        )  # fmt: skip
+    corner = (np.floor(places.min(axis=0) / voxel_m) - 3 * BLOCK) * voxel_m
+    x, y, z = ((places - corner) / (BLOCK * voxel_m)).astype(np.int64).T
+    count, lowest, highest = np.zeros((3, x.max() + 4, y.max() + 4), np.int32)
+    lowest += z.max()
+    for update, layer, values in ((np.add, count, 1), (np.minimum, lowest, z), (np.maximum, highest, z)):
+        update.at(layer, (x, y), values)
+    # Voxels may be much smaller than the distance between the points.
+    islands, _ = ndimage.label(find_outline(count > 0, round(_BAY_BLOCKS * max(apart_m / voxel_m, 1.0))))
+    sizes = np.bincount(islands.ravel(), count.ravel())
+    inside = (sizes >= _LEAST_ISLAND * sizes.max())[islands].astype(np.float32)
+    nearest = tuple(ndimage.distance_transform_edt(count == 0, return_distances=False, return_indices=True))
+    pixel_m = distance_m / float(np.median([camera.focal_px for camera in flight.cameras.values()]))
+    tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
+    return MeshSite(
+        corner, voxel_m, tile, distance_m, max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2])), top_m,
+        np.asarray(cv2.blur(ndimage.maximum_filter(inside, 3), (3, 3)), np.float32),
+        ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3),
+    )  # fmt: skip
+
+
+def _sample_points(points: PointDataset, transform: FrameTransform) -> Floats:
+    """(n, 4) ENU and depth of some points that are not of the worst quality."""
+    step, parts = min(1 + points.rows // _SAMPLE, _LARGEST_STEP), [np.zeros((0, 4))]
+    for table in points.within(None, ("depth_m",)):
+        some = table.take(np.flatnonzero(numpy_column(table, "quality") < WORST_QUALITY)[::step])
+        parts.append(np.column_stack([transform.enu_from_crs(coordinates(some)), numpy_column(some, "depth_m")]))
+    if not sum(map(len, parts)):
+        raise EmptyResultError(
+            "E-EXPORT-72", "the mesh would be empty", found=f"all {points.rows} points have the worst quality",
+            expected="points of better quality, which need more overlap between the photos",
+            hint="the points themselves can be exported: epitransfer export RUN --to points.laz",
+        )  # fmt: skip
+    return np.concatenate(parts)

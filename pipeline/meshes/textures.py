@@ -1,0 +1,173 @@
+"""Gives each triangle the best photo that sees it, and packs these patches of the photos into textures."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import cv2
+import numpy as np
+from scipy.sparse import csr_array
+
+from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Ints, Singles
+from pipeline.meshes.kernels import rate_triangles
+from pipeline.meshes.triangles import Mesh, MeshPart, number_pieces
+from pipeline.meshes.views import UNSEEN, project
+from pipeline.readers.photos.image_decoding import halve_to
+from pipeline.stereo.views import PinholeView
+
+_NO_PHOTO = -1
+# Flatter views only smear; the cosine of the angle to the normal.
+_LEAST_COSINE = 0.05
+# Merits are averaged with those of the neighbours so often, which makes patches large and their seams short.
+_ROUNDS = 6
+# A hidden triangle, as in a crevice, takes a photo that sees this share of its surroundings.
+_CREVICE_SHARE = 0.5
+# Patches are cut at about this size, so that they pack well. Then their margin, and the largest texture; px.
+_PATCH_PX, _MARGIN_PX, _PAGE_PX = 256, 2, 4096
+_JPEG_QUALITY = 85
+
+
+class TextureSource(Protocol):
+    """A photo, or a picture of finer tiles; `MeshPhoto` explains the members."""
+
+    @property
+    def view(self) -> PinholeView: ...  # noqa: D102
+    @property
+    def focal_px(self) -> float: ...  # noqa: D102
+    @property
+    def gain(self) -> Singles | None: ...  # noqa: D102
+    def sight(self) -> Singles: ...  # noqa: D102
+    def picture(self, least_px: int) -> Bytes: ...  # noqa: D102
+
+
+@dataclass(frozen=True, slots=True)
+class _Patches:
+    """Rectangles of photos, each with some connected triangles. Pixels count from the corner of an image."""
+
+    mesh: Mesh  # with separate vertices for each patch
+    of_vertex: Ints  # the number of its patch
+    pixels: Floats  # (n, 2) of the vertices in their patch
+    source: Ints  # (patches,)
+    whole: Floats  # (patches, 2) width and height of the photo at the scale of the patch
+    start: Floats  # (patches, 2) of the patch there
+    size: Ints  # (patches, 2)
+
+
+def texture_mesh(
+    mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, texel_m: float, least_share: float = _CREVICE_SHARE
+) -> Iterator[MeshPart]:
+    """The mesh in parts whose pixels are not finer than `texel_m`, and a grey part that no source shows."""
+    chosen = _choose_sources(mesh, sources, voxel_m, least_share)
+    if (is_seen := chosen != _NO_PHOTO).any():
+        yield from _paint(_cut_patches(mesh.select(is_seen), chosen[is_seen], sources, texel_m), sources)
+    if not is_seen.all():
+        rest, grey = mesh.select(~is_seen), _encode(np.full((16, 16, 3), UNSEEN, np.uint8))
+        yield MeshPart(rest, np.full((len(rest.vertices), 2), 0.5, np.float32), grey, is_seen=False)
+
+
+def _choose_sources(mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, least_share: float) -> Ints:
+    """The number of the source of each triangle."""
+    count, ends = len(mesh.triangles), mesh.triangles.ravel()
+    from_vertices = csr_array((np.full(len(ends), 1 / 3, np.float32), ends, np.arange(0, len(ends) + 1, 3)))
+    to_vertices = csr_array(from_vertices.T * (3.0 / np.bincount(ends).clip(1)[:, None]), dtype=np.float32)
+
+    def smooth(values: AnyArray, rounds: int) -> Singles:
+        for _ in range(rounds):
+            values = from_vertices @ (to_vertices @ values)
+        return values
+
+    normals, middles = smooth(mesh.normals, 1), mesh.middles
+    normals /= np.linalg.norm(normals, axis=1, keepdims=True) + 1e-30
+    chosen, best, trust = np.full(count, _NO_PHOTO), np.zeros(count), np.empty(count, np.float32)
+    for number, source in enumerate(sources):
+        view, rays = source.view, source.view.pose.centre - middles
+        distance_m = np.sqrt(np.einsum("ni,ni->n", rays, rays))
+        cosine = np.einsum("ni,ni->n", rays, normals) / distance_m
+        # On a slope, the depth changes within a pixel.
+        slack_m = voxel_m + distance_m / view.pinhole.fx / np.maximum(cosine, 0.2)
+        rate_triangles(project(view, mesh.vertices), mesh.triangles, slack_m, source.sight(), trust)
+        if not (is_seen := (trust > 0.0) & (cosine > _LEAST_COSINE)).any():
+            continue
+        merit = is_seen * trust * np.sqrt(np.abs(cosine)) * source.focal_px / distance_m
+        around, share = smooth(np.column_stack([merit, is_seen]).astype(np.float32), _ROUNDS).T
+        is_near = (trust >= 0.0) & (share >= least_share)
+        merit = np.where(is_seen, around, is_near * 1e-3 * (around + 1e-3 * (1.0 + cosine) / distance_m))
+        chosen[merit > best], best = number, np.maximum(best, merit)
+    return chosen
+
+
+def _cut_patches(mesh: Mesh, chosen: Ints, sources: Sequence[TextureSource], texel_m: float) -> _Patches:
+    cubes = ((mesh.middles - mesh.box[0]) / (_PATCH_PX * texel_m)).astype(np.int64)
+    groups = np.ravel_multi_index((chosen, *cubes.T), (len(sources), *cubes.max(axis=0) + 1))
+    keys, triangles = np.unique(groups[:, None] * len(mesh.vertices) + mesh.triangles, return_inverse=True)
+    mesh = Mesh(mesh.vertices[keys % len(mesh.vertices)], triangles.reshape(-1, 3))
+    of_triangle, of_vertex = number_pieces(mesh.triangles), np.empty(len(keys), np.int64)
+    source = np.empty(of_triangle.max() + 1, np.int64)
+    of_vertex[mesh.triangles], source[of_triangle] = of_triangle[:, None], chosen
+    shares, whole = np.empty((2, len(keys), 2))
+    for number in np.unique(source):
+        one, rows = sources[number], source[of_vertex] == number
+        camera, projected = one.view.camera, project(one.view, mesh.vertices[rows])
+        size = np.array([camera.width, camera.height])
+        shares[rows] = (camera.project(one.view.pinhole.rays(projected[:, :2])) + 0.5) / size
+        whole[rows] = size / camera.focal_px * np.minimum(one.focal_px, projected[:, 2:] / texel_m)
+    order = np.argsort(of_vertex, kind="stable")
+    firsts, shares = np.searchsorted(of_vertex[order], np.arange(len(source))), np.nan_to_num(shares)
+    low, high = (one.reduceat(shares[order], firsts) for one in (np.minimum, np.maximum))
+    whole = np.maximum.reduceat(whole[order], firsts)
+    whole /= np.maximum(((high - low) * whole).max(axis=1, keepdims=True) / (4 * _PATCH_PX), 1.0)
+    start = np.floor(low * whole) - _MARGIN_PX
+    size = (np.ceil(high * whole) + _MARGIN_PX - start).astype(np.int64)
+    return _Patches(mesh, of_vertex, shares * whole[of_vertex] - start[of_vertex], source, whole, start, size)
+
+
+def _pack(sizes: Ints) -> Ints:
+    """Column, row and page (n, 3) for rectangles (n, 2), in rows of similar heights."""
+    width = min(max(math.isqrt(int(1.1 * sizes.prod(axis=1).sum())), sizes[:, 0].max()), _PAGE_PX)
+    places, (x, y, page, row_px) = np.empty((len(sizes), 3), np.int64), (0, 0, 0, 0)
+    for number in np.argsort(-sizes[:, 1], kind="stable"):
+        wide, high = sizes[number].tolist()
+        if x + wide > width:
+            x, y, row_px = 0, y + row_px, 0
+        if y + high > _PAGE_PX:
+            x, y, page, row_px = 0, 0, page + 1, 0
+        places[number], x, row_px = (x, y, page), x + wide, max(row_px, high)
+    return places
+
+
+def _paint(patches: _Patches, sources: Sequence[TextureSource]) -> Iterator[MeshPart]:
+    places = _pack(patches.size)
+    ends = [(places[:, :2] + patches.size)[places[:, 2] == page].max(axis=0) for page in range(places[:, 2].max() + 1)]
+    pages = [np.full((*(-(-end[::-1] // 16) * 16), 3), UNSEEN, np.uint8) for end in ends]
+    for number in np.unique(patches.source):
+        source, own = sources[number], np.flatnonzero(patches.source == number)
+        picture = source.picture(int(0.8 * patches.whole[own].max()))
+        for patch in own[np.argsort(-patches.whole[own, 0], kind="stable")]:
+            (x, y, page), (wide, high) = places[patch], patches.size[patch].tolist()
+            picture, window = halve_to(picture, int(0.8 * patches.whole[patch].max())), (patches, patch, (wide, high))
+            colours = _cut(picture, *window)
+            if source.gain is not None:
+                colours = cv2.multiply(colours, _cut(source.gain, *window), dtype=cv2.CV_8U)
+            pages[page][y : y + high, x : x + wide] = colours
+    of_vertex = places[patches.of_vertex]
+    for page, picture in enumerate(pages):
+        rows = of_vertex[:, 2] == page
+        shares = (patches.pixels[rows] + of_vertex[rows, :2]) / picture.shape[1::-1]
+        yield MeshPart(patches.mesh.select(rows[patches.mesh.triangles[:, 0]]), shares.astype("f4"), _encode(picture))
+
+
+def _cut(image: AnyArray, patches: _Patches, patch: int, size: tuple[int, int]) -> AnyArray:
+    """A patch of an image that covers the photo at any size."""
+    step = image.shape[1::-1] / patches.whole[patch]
+    matrix = np.column_stack([np.diag(step), (patches.start[patch] + 0.5) * step - 0.5])
+    return cv2.warpAffine(
+        image, matrix, size, flags=cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP, borderMode=cv2.BORDER_REPLICATE
+    )
+
+
+def _encode(picture: Bytes) -> bytes:
+    in_order = cv2.cvtColor(picture, cv2.COLOR_RGB2BGR)
+    return cv2.imencode(".jpg", in_order, (cv2.IMWRITE_JPEG_QUALITY, _JPEG_QUALITY))[1].tobytes()

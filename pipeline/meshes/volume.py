@@ -1,0 +1,139 @@
+"""From depth maps to triangles, tile by tile: a volume of truncated signed distances (Curless and Levoy 1996).
+
+Distances are positive in the air. The surface model adds a weak vote to each voxel, which closes what no photo shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import rasterio
+import shapely
+from rasterio.windows import Window
+from scipy import ndimage
+from skimage.measure import marching_cubes
+
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.meshes.kernels import BAND_VOXELS, BLOCK, add_depths
+from pipeline.meshes.site import MARGIN, MeshSite
+from pipeline.meshes.triangles import Mesh, number_pieces
+from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
+
+# The weight of the surface model: that of one depth with a sigma of four voxels. A voxel with less is unknown.
+_CLOSING_WEIGHT = 0.06
+# Sigma of the blur of the distances, voxels.
+_BLUR_VOXELS = 0.7
+# Loose pieces with fewer triangles are noise.
+_LEAST_TRIANGLES = 800
+
+
+@dataclass(frozen=True, slots=True)
+class DistanceVolume:
+    """All that decides the shape of the mesh."""
+
+    site: MeshSite
+    photos: Sequence[MeshPhoto]  # those with stored depths
+    surface: Path | None  # a GeoTIFF of heights
+    transform: FrameTransform  # to its CRS
+    area: shapely.Geometry | None  # in this CRS
+
+    def extract(self, tile: tuple[int, int]) -> Iterator[tuple[int, Mesh]]:
+        """The triangles of the cubes above one another in a tile, with their numbers along z."""
+        site, count = self.site, self.site.tile // BLOCK + 1
+        first = np.array([*tile, 0]) * site.tile
+        heights, inside = self._read_columns(first)
+        if not inside.any():
+            return
+        x, y = (np.minimum(first[k] // BLOCK + np.arange(count), site.lowest.shape[k] - 1) for k in range(2))
+        of_blocks = heights.reshape(count, BLOCK, count, BLOCK) // BLOCK
+        lowest = np.fmin(site.lowest[np.ix_(x, y)], np.fmin.reduce(of_blocks, axis=(1, 3))) - 1
+        highest = np.fmax(site.highest[np.ix_(x, y)], np.fmax.reduce(of_blocks, axis=(1, 3))) + 1
+        is_used = ndimage.maximum_filter(inside, 2 * MARGIN - 1).reshape(count, BLOCK, count, BLOCK).any(axis=(1, 3))
+        bottom, top = int(lowest[is_used].min()) - 1, int(highest[is_used].max()) + 1
+        for layer in range(bottom // (count - 1), top // (count - 1) + 1):
+            z = np.arange(max(layer * (count - 1), bottom), min(layer * (count - 1) + count, top + 1))
+            first[2] = z[0] * BLOCK
+            is_near = is_used[..., None] & (lowest[..., None] <= z) & (z <= highest[..., None])
+            distances, known = self._fuse(first, is_near, heights)
+            mesh = _march(distances, known & inside[..., None], int(first[2] - layer * site.tile), site.tile)
+            if len(mesh.triangles):
+                in_voxels = mesh.vertices + np.array([*tile, layer]) * site.tile + MARGIN
+                yield layer, Mesh(site.corner + in_voxels * site.voxel_m, mesh.triangles)
+
+    def _read_columns(self, first: Ints) -> tuple[Singles, Bools]:
+        """For the columns of voxels of a tile: the height that closes them, in voxels, or NaN; and which belong."""
+        site = self.site
+        x, y = np.mgrid[: site.tile + BLOCK, : site.tile + BLOCK] + first[:2, None, None]
+        inside = ndimage.map_coordinates(site.inside, (np.array([x, y]) + 0.5) / BLOCK - 0.5, order=1) > 0.5
+        places = np.dstack([np.dstack([x, y]) * site.voxel_m + site.corner[:2], np.full(x.shape, site.level_m)])
+        in_crs = self.transform.crs_from_enu(places)
+        if self.area is not None:
+            inside &= shapely.contains_xy(self.area, in_crs[..., 0], in_crs[..., 1])
+        heights_m = np.full(x.shape, np.nan)
+        if self.surface:
+            above = _sample_raster(self.surface, in_crs) - in_crs[..., 2]
+            heights_m = site.level_m + above * metres_per_unit(self.transform.crs)[2]
+        # What lies above all photos was seen from below, such as a ceiling. It says nothing on the space under it.
+        heights_m[heights_m > site.top_m] = np.nan
+        return ((heights_m - site.corner[2]) / site.voxel_m).astype(np.float32), inside
+
+    def _fuse(self, first: Ints, is_near: Bools, heights: Singles) -> tuple[Singles, Bools]:
+        """The distances (x, y, z) from the voxel `first` on, and which are known. Depths count in the near blocks."""
+        site, sums = self.site, np.zeros((*np.multiply(is_near.shape, BLOCK), 2), np.float32)
+        blocks = np.argwhere(is_near) * BLOCK + first
+        middles = site.corner + (blocks + 0.5 * BLOCK) * site.voxel_m
+        whole = site.corner + (first[None] + 0.5 * np.array(sums.shape[:3])) * site.voxel_m
+        for photo in self.photos:
+            view, reach_m = photo.view, photo.reach_m + BLOCK * site.voxel_m
+            if may_show(view, reach_m, whole, max(sums.shape) * site.voxel_m)[0] and len(
+                shown := blocks[may_show(view, reach_m, middles, BLOCK * site.voxel_m)]
+            ):
+                add_depths(projection_matrix(view, site.corner, site.voxel_m), photo.depths(), shown, first, sums)
+        z, closing = np.arange(sums.shape[2], dtype=np.float32) + int(first[2]), np.float32(_CLOSING_WEIGHT)
+        distances, known = np.empty(sums.shape[:3], np.float32), np.empty(sums.shape[:3], bool)
+        for x, (line, weights) in enumerate(zip(np.nan_to_num(heights), np.isfinite(heights) * closing, strict=True)):
+            above = np.clip((z - line[:, None]) / BAND_VOXELS, -1.0, 1.0)
+            total = sums[x, ..., 1] + weights[:, None]
+            distances[x] = (sums[x, ..., 0] + weights[:, None] * above) / np.maximum(total, closing)
+            known[x] = total >= closing
+        return ndimage.gaussian_filter(distances, _BLUR_VOXELS, radius=2, output=distances), known
+
+
+def _sample_raster(path: Path, places: Floats) -> Floats:
+    """The first band of a GeoTIFF in the cells of places (..., 3); NaN without a value."""
+    with rasterio.open(path) as file:
+        column, row = np.floor(~file.transform * (places[..., 0], places[..., 1])).astype(np.int64)
+        inside = (row >= 0) & (row < file.height) & (column >= 0) & (column < file.width)
+        row, column, values = row[inside], column[inside], np.full(inside.shape, np.nan)
+        if inside.any():
+            window = Window(column.min(), row.min(), np.ptp(column) + 1, np.ptp(row) + 1)
+            found = file.read(1, window=window, masked=True).filled(np.nan)
+            values[inside] = found[row - row.min(), column - column.min()]
+    return values
+
+
+def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:
+    """The triangles of a cube with `size` voxels and a margin, in its voxels. The arrays lack its lowest layers."""
+    core = (slice(MARGIN, 1 - MARGIN),) * 3
+    # With the same origin in all tiles, shared vertices are rounded in the same way.
+    distances, known = (np.pad(one[core], ((0, 0), (0, 0), (skipped, 0))) for one in (distances, known))
+    is_air, has_air = distances > 0.0, distances > 0.0
+    for axis in range(3):
+        before, after = ((slice(None),) * axis + (part,) for part in (slice(-1), slice(1, None)))
+        known, is_air = known[before] & known[after], is_air[before] & is_air[after]
+        has_air = has_air[before] | has_air[after]
+    if not (is_cut := known & has_air & ~is_air).any():
+        return Mesh(np.zeros((0, 3)), np.zeros((0, 3), np.int64))
+    # The mask names each cube by its last corner.
+    vertices, triangles, _, _ = marching_cubes(distances, 0.0, mask=np.pad(is_cut, (1, 0)))  # type: ignore[no-untyped-call]
+    mesh = Mesh(vertices.astype(np.float64), triangles.astype(np.int64))
+    pieces = number_pieces(mesh.triangles)
+    is_kept = np.bincount(pieces) >= min(_LEAST_TRIANGLES, len(pieces) // 2)
+    # A piece at the border may go on in the next tile.
+    is_kept[pieces[(vertices % size == 0.0).any(axis=1)[triangles].any(axis=1)]] = True
+    return mesh.select(is_kept[pieces])

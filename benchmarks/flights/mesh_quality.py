@@ -69,7 +69,7 @@ def compare_photo(inputs: MeshInputs, name: str, model: MeshModel, parts: Parts,
     view = PinholeView.from_camera(camera, flight.refined_poses[name], flight.velocities()[name], 0)
     drawing, drawn = (cv2.remap(one, *view.pixels_in_view(), cv2.INTER_LINEAR) for one in draw(view, parts))
     photo = resize_image(read_reduced(flight.images[name], camera.width), depths.shape[::-1])
-    Image.fromarray(np.vstack([photo, drawing])).save(folder / f"{Path(name).name}.jpg")
+    Image.fromarray(np.vstack([photo, drawing])).save(folder / f"{Path(name).name}.png")
     places, normals = surface_points(view, depths)
     blocks = np.nan_to_num(places[..., :2] - site.corner[:2]) / (8 * site.voxel_m)
     inside = (depths > 0.0) & (site.inside[*np.clip(blocks, 0, np.array(site.inside.shape) - 1).astype(int).T].T > 0.5)
@@ -137,7 +137,7 @@ def main() -> None:
             look_at(model.box, np.array([*look, -0.7]), np.ptp(model.box, axis=0).max() / 1600), parts
         )
         picture[np.isinf(depths)] = SKY
-        Image.fromarray(picture).save(options.folder / f"{side}.jpg")
+        Image.fromarray(picture).save(options.folder / f"{side}.png")
     if options.without:
         rows = {name: compare_photo(inputs, name, model, parts, options.folder) for name in options.without}
         print("photo        in outline  drawn  correlation  on walls")

@@ -2,33 +2,28 @@
 
 from __future__ import annotations
 
-import json
 import math
-import shutil
-import struct
-from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any
 
 import numpy as np
 from rasterio.windows import Window
 
-from pipeline.engine.errors import EmptyResultError, UsageError
+from pipeline._released.triangulation import Triangulation
+from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.engine.work import Work
-from pipeline.exports.pictures import PictureSource, encode_picture, open_raster
-from pipeline._released.triangulation import Triangulation
 from pipeline.exports.gltf import Y_UP, Gltf, ModelFrame
-from pipeline.meshes.triangles import Mesh, MeshPart
-from pipeline.geodesy.crs import CrsTransform, FrameTransform
+from pipeline.exports.pictures import PictureSource, encode_picture, open_raster
+from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
-from pipeline.rasters.grid import Grid, round_up
+from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.meshes.triangles import Mesh, MeshPart
+from pipeline.rasters.grid import Grid
 
 # The mesh takes the first of these tolerances that keeps it small. It takes none above the edge of a cell.
 _TOLERANCES_M = np.array([0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0])

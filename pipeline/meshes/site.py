@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 import cv2
@@ -11,20 +12,20 @@ from scipy import ndimage
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.flight import Flight, numpy_column
 from pipeline.geodesy.crs import FrameTransform
-from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats, Ints, Singles
 from pipeline.meshes.kernels import BLOCK
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import round_up
 from pipeline.rasters.gridding import find_outline
-from pipeline.rasters.surface import cell_size
 
 MARGIN = BLOCK // 2
 """The voxels that a tile computes beyond each of its sides."""
 
 # Edge of a voxel, in distances between dense points. Windows of the depth search are about as wide.
 _VOXEL_SPACINGS = 2.0
+# The mean distance between all points is measured on the squares with points, of this share of the usual depth.
+_SQUARE = 0.1
 # The sample has this many points, but at least one in 32: several in each column of blocks.
 _SAMPLE, _LARGEST_STEP = 1_000_000, 32
 # Background is this many times as far as the usual point, and twice as far as it lies below the highest photo.
@@ -70,7 +71,9 @@ def survey_site(
     distance_m = float(np.median(sample[:, 3]))
     top_m = max(float(pose.centre[2]) for pose in flight.refined_poses.values())
     places = sample[sample[:, 3] < np.maximum(_BACKGROUND * distance_m, 2.0 * (top_m - sample[:, 2])), :3]
-    apart_m = max(_VOXEL_SPACINGS * spacing_m, cell_size(points, 1.0) * float(metres_per_unit(points.crs)[0]))
+    square_m = _SQUARE * distance_m
+    squares = len(np.unique((places[:, :2] // square_m) @ (1.0, 1j)))
+    apart_m = max(_VOXEL_SPACINGS * spacing_m, square_m * math.sqrt(squares * len(sample) / len(places) / points.rows))
     voxel_m, extent_m = voxel_m or float(f"{apart_m:.2g}"), np.ptp(places, axis=0)
     if (least_m := float(max(np.sqrt(np.prod(extent_m[:2]) / _MOST_COLUMNS), apart_m / 20.0))) > voxel_m:
         raise UsageError(

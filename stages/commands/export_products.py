@@ -26,7 +26,7 @@ from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints
-from pipeline.exports.files import Destination, Provenance, new_file, temporary_folder_beside
+from pipeline.exports.files import Destination, Provenance, check_writable, new_file, temporary_folder_beside
 from pipeline.exports.formats import SIGMA_FILE, ExportFormat, FormatKind
 from pipeline.exports.las import GroundTest
 from pipeline.exports.lens_file import find_refined_lenses
@@ -136,6 +136,10 @@ class Exporter:
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
+        if request.format.has_levels:
+            # Its many files want a folder of their own.
+            check_writable(request.to)
+            request.to.parent.mkdir(parents=True, exist_ok=True)
         with self._scratch(request.to) as scratch:
             work = Work(self._executor, ProgressReporter(), scratch)
             return write(_Job(request, overwrite, points, work, provenance, self._verdict, whole))

@@ -1,0 +1,143 @@
+"""Trimesh opens the mesh in each format, and finds the boxes of a scene and their colours in their places."""
+
+import json
+from urllib.parse import unquote
+
+import numpy as np
+import pytest
+import trimesh
+from pyproj import CRS, Transformer
+
+from pipeline.engine.work import Work
+from pipeline.exports.formats import find_format
+from pipeline.geodesy.crs import output_transform
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.meshes import site as site_module
+from pipeline.meshes.model import build_mesh
+from tests.support.files.viewer_files import SITES, VERDICT, extras_of, site
+from tests.support.flights import copied, epitransfer
+from tests.support.scenes.box_scenes import BRIDGE
+
+HEIGHT_M = 700.0
+
+
+def build(folder, transform):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(site_module, "_TILE_VOXELS", 64)
+        return build_mesh(BRIDGE.write(folder, transform), None, Work(scratch=folder), folder, is_one_file=False)
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    return build(
+        tmp_path_factory.mktemp("bridge"), output_transform("auto", EnuFrame(46.8, -91.99, HEIGHT_M), "ellipsoidal")
+    )
+
+
+def write(model, path):
+    find_format(path).write(model, path, path.stem, Work(), verdict=VERDICT)
+    return path
+
+
+def check_file(path, enu_from_model, up, limit_m):
+    """Returns the vertices."""
+    parts = list(trimesh.load_scene(path, process=False).geometry.values())
+    middles, errors = np.concatenate([enu_from_model(part.triangles_center) for part in parts]), []
+    assert np.median(np.abs(BRIDGE.distances(middles))) < limit_m
+    for part in (part for part in parts if part.visual.material.name != "unseen"):
+        material, places = part.visual.material, part.visual.uv[part.faces].mean(axis=1)
+        found = trimesh.visual.uv_to_interpolated_color(
+            places, getattr(material, "image", None) or material.baseColorTexture
+        )
+        errors += [*np.abs(found[:, :3] - BRIDGE.colours(enu_from_model(part.triangles_center)))]
+    assert np.median(errors) < 5.0
+    assert sum(part.face_normals[:, up] @ part.area_faces for part in parts) > 0.0
+    return np.concatenate([part.vertices for part in parts])
+
+
+def check_georeference(path, extras, model, up):
+    def enu_from_model(places):
+        return model.transform.enu_from_crs(trimesh.transform_points(places, np.array(extras["crs_from_model"])))
+
+    vertices = check_file(path, enu_from_model, up, 0.06)
+    assert (CRS(extras["crs"]), extras["verdict"]) == (model.transform.crs, "check")
+    # The model is the site in metres: turned, but neither mirrored nor stretched.
+    enu = enu_from_model(vertices)
+    turn = np.linalg.lstsq(enu - enu.mean(axis=0), vertices - vertices.mean(axis=0))[0]
+    assert np.linalg.det(turn) == pytest.approx(1.0, abs=0.04)
+    frame = model.transform.frame
+    assert (extras["latitude_deg"], extras["longitude_deg"]) == pytest.approx(
+        (frame.latitude_deg, frame.longitude_deg), abs=2e-4
+    )
+
+
+def test_glb(model, tmp_path):
+    extras = extras_of(path := write(model, tmp_path / "a.glb"))
+    check_georeference(path, extras, model, 1)
+    parts = trimesh.load(path, process=False).geometry.values()
+    grey = sum(part.area for part in parts if part.visual.material.name == "unseen")
+    assert 0.0 < extras["unseen_share"] == pytest.approx(grey / sum(part.area for part in parts), abs=1e-3)
+    assert 0.3 * extras["cell_m"] < extras["max_error_m"] < 3.0 * extras["cell_m"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["feet", "mirrored axes", "turned grid"])
+def test_other_units_and_axes(tmp_path, name):
+    model = build(tmp_path, site(*SITES[name]))
+    check_georeference(path := write(model, tmp_path / "a.glb"), extras_of(path), model, 1)
+
+
+def test_obj(model, tmp_path):
+    path = write(model, tmp_path / "a.obj")
+    lines = (line[2:].split(": ", 1) for line in path.read_text("utf-8").splitlines() if line.startswith("# "))
+    check_georeference(path, {key: json.loads(value) for key, value in lines}, model, 2)
+
+
+def test_3d_tiles_lie_on_the_globe_in_their_boxes(model, tmp_path, capsys):
+    tileset = json.loads(write(model, tmp_path / "Süd 1.json").read_bytes())
+    assert (tileset["asset"]["version"], tileset["extras"]["verdict"], capsys.readouterr().err) == ("1.1", "check", "")
+    steps = f"+proj=topocentric +ellps=WGS84 +lat_0=46.8 +lon_0=-91.99 +h_0={HEIGHT_M}"
+    ecef_from_root, names = np.reshape(tileset["root"]["transform"], (4, 4)).T, []
+
+    def z_up(places):
+        return places[:, [0, 2, 1]] * (1.0, -1.0, 1.0)
+
+    def enu_from_model(places):
+        in_ecef = trimesh.transform_points(z_up(places), ecef_from_root)
+        return np.column_stack(Transformer.from_pipeline(steps).transform(*in_ecef.T))
+
+    def check(tile, error_above):
+        names.append(unquote(tile["content"]["uri"]))
+        assert tile["content"]["uri"].isascii()
+        assert tile["geometricError"] < error_above
+        assert (tile["geometricError"] > 0.0) == ("children" in tile)
+        own = z_up(check_file(tmp_path / names[-1], enu_from_model, 1, 0.1))
+        inside = np.concatenate([own, *(check(child, tile["geometricError"]) for child in tile.get("children", ()))])
+        middle, *halves = np.reshape(tile["boundingVolume"]["box"], (4, 3))
+        assert 0.9 < np.abs((inside - middle) @ np.linalg.inv(halves)).max() <= 1.0
+        return inside
+
+    check(tileset["root"], tileset["geometricError"])
+    assert len(names) > 4
+    assert {*names} == {path.name for path in tmp_path.glob("*.glb")}
+
+
+@pytest.mark.slow
+def test_the_command_writes_the_same_bytes_with_any_number_of_jobs(small_run, tmp_path):
+    run = copied(small_run, tmp_path / "run")
+    sparse = epitransfer("export", run, "--to", tmp_path / "1" / "tileset.json", "--cell", 0.5)
+    assert (sparse.returncode, "epitransfer dense" in sparse.stderr) == (0, True), sparse.stderr
+    assert epitransfer("dense", run).returncode == 0
+    for jobs in (1, 2):
+        for name in ("tileset.json", "Süd a.obj"):
+            done = epitransfer("export", run, "--to", tmp_path / str(jobs) / name, "--jobs", jobs, "--overwrite")
+            assert done.returncode == 0, done.stderr
+            assert "6 depth maps" in done.stdout
+            assert "of its area is in no photo" in done.stdout
+    one, two = ({path.name: path.read_bytes() for path in (tmp_path / folder).iterdir()} for folder in "12")
+    assert one == two
+    assert all(part.visual.material.image for part in trimesh.load(tmp_path / "1" / "Süd a.obj").geometry.values())
+    (tmp_path / "mine.mtl").write_text("mine")
+    done = epitransfer("export", run, "--to", tmp_path / "mine.obj", "--overwrite")
+    assert (done.returncode, (tmp_path / "mine.mtl").read_text()) == (2, "mine")
+    assert "invalid --crs" in epitransfer("export", run, "--to", tmp_path / "a.json", "--crs", "EPSG:32617").stderr

@@ -2,9 +2,9 @@
 
 usage: python -m benchmarks.flights.mesh_quality RUN FOLDER [--without FRAME_ID ...] [--scan flights/euroc]
 
-The photos of --without give neither depths nor textures, but they have shaped poses and points. The mesh is drawn from
-their poses, and its grey values are correlated with theirs wherever their depth map lies in the outline of the mesh.
-What the mesh misses there counts as grey. Walls are steeper than 60 degrees in the depth map.
+The photos of --without give neither depths nor textures, but they have shaped poses, points and surface. The mesh is
+drawn from their poses, and its grey values are correlated with theirs wherever their depth map lies in the outline of
+the mesh. What the mesh misses there counts as grey. Walls are steeper than 60 degrees in the depth map.
 With --scan, each triangle that a photo shows is compared with the flat parts of the scan, from the true poses.
 FOLDER gets these drawings, and views from four sides: look at them.
 """
@@ -33,13 +33,13 @@ from pipeline.meshes.model import MeshInputs, MeshModel, build_mesh
 from pipeline.meshes.tiles import look_at
 from pipeline.meshes.triangles import MeshPart, join_meshes
 from pipeline.meshes.views import decode_texture, draw_depths, draw_parts, project
-from pipeline.meshes.volume import _sample_raster
+from pipeline.meshes.volume import sample_surface
 from pipeline.points.reprojection import points_transform
-from pipeline.rasters.surface import write_surface
 from pipeline.stereo.depth_files import read_depth_map
 from pipeline.stereo.views import PinholeView
 from stages.runs.mesh_inputs import load_mesh_inputs
 from stages.runs.results import open_points
+from stages.runs.surfaces import open_surface
 
 Parts = Sequence[tuple[MeshPart, Bytes]]
 SIDES = {"south": (0.3, 1.0), "west": (1.0, -0.3), "north": (-0.3, -1.0), "east": (-1.0, 0.3)}
@@ -84,8 +84,8 @@ def share_off_surface(inputs: MeshInputs, model: MeshModel, limit_m: float) -> f
     depths = draw_depths(view, (tile.mesh() for tile in model.tiles))
     drawn = np.isfinite(depths)
     tops = inputs.transform.crs_from_enu(view.points(np.argwhere(drawn)[:, ::-1], depths[drawn].astype(float)))
-    errors = np.abs(_sample_raster(inputs.surface, tops) - tops[:, 2])
-    return float(np.mean(errors[np.isfinite(errors)] > limit_m))
+    heights_m, is_known = sample_surface(inputs.surface, tops)
+    return float(np.mean(np.abs(heights_m - tops[:, 2])[is_known] > limit_m))
 
 
 def compare_scan(model: MeshModel, flight: Path) -> str:
@@ -95,6 +95,7 @@ def compare_scan(model: MeshModel, flight: Path) -> str:
     poses = euroc_scan.true_poses(np.loadtxt(flight / "trajectory.txt"), [file.stem for file in files])
     camera = Camera("brown", *euroc_scan.SIZE_PX, *np.diag(matrix)[:2], *matrix[:2, 2], euroc_scan.DISTORTION)
     middles, errors = mesh.middles, np.full((len(files), len(mesh.triangles)), np.nan, np.float32)
+    views = np.zeros(len(middles))
     for file, row in zip(files, errors, strict=True):
         view = PinholeView.from_camera(camera, CameraPose(*poses[file.stem][::-1]), np.zeros(3), 0)
         depths = np.asarray(Image.open(file)) / euroc_scan.UNITS_PER_M
@@ -104,13 +105,14 @@ def compare_scan(model: MeshModel, flight: Path) -> str:
         (u, v), in_view = np.rint(pixels[shown]).astype(int).T, project(view, middles[shown])
         nearest = cv2.remap(draw_depths(view, [mesh]), *view.pixels_in_view(), cv2.INTER_NEAREST)[v, u]
         is_free = in_view[:, 2] < nearest + model.site.voxel_m
+        views[shown] += is_free
         row[shown] = np.where(is_free, np.abs(np.sum((middles[shown] - places[v, u]) * normals[v, u], axis=1)), np.nan)
-    compared = np.isfinite(errors).any(axis=0)
-    distances, areas = np.nanmedian(errors[:, compared], axis=0), mesh.areas[compared]
-    shares = ", ".join(f"{np.average(distances < cm / 100, weights=areas):.1%} within {cm} cm" for cm in (1, 3, 10))
-    return (
-        f"{areas.sum():.0f} of {mesh.areas.sum():.0f} m² that photos show lie before flat parts of the scan: {shares}"
-    )
+    flat, areas, lines = np.isfinite(errors).sum(axis=0), mesh.areas, [f"photos show {mesh.areas.sum():.0f} m²"]
+    for name, compared in (("most views", 2 * flat > views), ("any view", flat > 0)):
+        distances, weights = np.nanmedian(errors[:, compared], axis=0), areas[compared]
+        shares = ", ".join(f"{np.average(distances < cm / 100, weights=weights):.1%} within {cm} cm" for cm in (3, 10))
+        lines.append(f"{weights.sum():.0f} m² lie before flat parts of the scan in {name}: {shares}")
+    return "\n".join(lines)
 
 
 def main() -> None:
@@ -124,9 +126,7 @@ def main() -> None:
     limit_threads()
     options.folder.mkdir(parents=True, exist_ok=True)
     run, points, work = RunFolder(options.run), open_points(options.run, dense=None), Work()
-    if not (options.folder / "surface.tif").exists():
-        write_surface(points, options.folder / "surface.tif")
-    inputs = load_mesh_inputs(run, points, points_transform(points, None, run.facts), options.folder / "surface.tif")
+    inputs = load_mesh_inputs(run, points, points_transform(points, None, run.facts), open_surface(run, points, work))
     used = inputs.flight.subset(name for name in inputs.flight.refined_poses if name not in options.without)
     start = time.process_time()
     model = build_mesh(replace(inputs, flight=used), None, work, run.cache, is_one_file=True)

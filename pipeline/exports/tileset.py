@@ -47,7 +47,7 @@ def write_tileset(model: MeshModel, path: Path, name: str, work: Work, verdict: 
         placement[:3] = np.column_stack([transform.frame.rotation_ecef_from_enu, transform.frame.ecef_from_enu(middle)])
         if transform.frame_datum != ELLIPSOIDAL:
             say(
-                f"warning: 3D Tiles need heights above the ellipsoid, but those of this map are '{transform.frame_datum}'. "
+                f"warning: 3D Tiles need ellipsoidal heights, but this map has the datum '{transform.frame_datum}'. "
                 "On a globe, the mesh lies too low or too high: shift it in the viewer"
             )
     else:

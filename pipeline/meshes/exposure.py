@@ -1,4 +1,4 @@
-"""Balances the exposure of the photos on the mesh. The gains belong to the photos, so they are the same in all tiles."""
+"""Balances the exposure of the photos on the mesh. A gain belongs to a photo, so it is the same in all tiles."""
 
 from __future__ import annotations
 

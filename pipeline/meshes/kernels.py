@@ -21,7 +21,8 @@ def _project(matrix: Floats, x: float, y: float, z: float) -> tuple[float, float
     a = matrix[0, 0] * x + matrix[0, 1] * y + matrix[0, 2] * z + matrix[0, 3]
     b = matrix[1, 0] * x + matrix[1, 1] * y + matrix[1, 2] * z + matrix[1, 3]
     c = matrix[2, 0] * x + matrix[2, 1] * y + matrix[2, 2] * z + matrix[2, 3]
-    row = b / c - matrix[3, 3]
+    # Far outside the view, a row has no meaning.
+    row = min(max(b / c, 0.0), 3.0 * matrix[3, 3]) - matrix[3, 3]
     depth = c - row * matrix[3, 2]
     scale = 1.0 / depth if min(c, depth) > 0.0 else math.nan
     return (a - row * matrix[3, 0]) * scale, (b - row * matrix[3, 1]) * scale, depth

@@ -15,6 +15,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import read_preview
 from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
@@ -26,6 +27,7 @@ from pipeline.meshes.views import MeshPhoto, may_show, place_photos
 from pipeline.meshes.volume import DistanceVolume
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import empty_area_error
+from pipeline.rasters.surface import Surface
 
 # The share of the triangles of the voxels that stays; their longest edge, in pixels of the photos.
 _KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
@@ -40,7 +42,7 @@ class MeshInputs:
     flight: Flight  # only the photos to use
     points: PointDataset
     transform: FrameTransform  # to the CRS of the points and the surface
-    surface: Path | None  # a GeoTIFF of heights
+    surface: Surface | None
     depth_maps: Mapping[str, Path] = field(default_factory=dict)  # by frame_id
     spacing_m: float = 0.0  # of the dense points
 
@@ -77,7 +79,12 @@ def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Pat
     photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
     measuring = [photo for photo in photos if photo.depth_map]
     list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))
-    volume = DistanceVolume(site, measuring, inputs.surface, inputs.transform, inputs.points.area)
+    if surface := inputs.surface:
+        cell = site.voxel_m / float(metres_per_unit(inputs.points.crs)[0])
+        # The kept cells serve, unless a tile would have to read too many of them.
+        surface = surface.with_cell(cell if cell > 4.0 * surface.spacing else None)
+        surface.prepare(work, inputs.points.area)
+    volume = DistanceVolume(site, measuring, surface, inputs.transform, inputs.points.area)
     share = min(_KEPT_SHARE, _USUAL_TRIANGLES / (_TRIANGLES_PER_COLUMN * site.columns) if is_one_file else 1.0)
     shaped = work.map_each(partial(_shape_tile, volume, share, work.scratch), site.list_tiles(), "shapes")
     if not (tiles := [tile for column in shaped for tile in column]):

@@ -30,8 +30,10 @@ _SQUARE = 0.1
 _SAMPLE, _LARGEST_STEP = 1_000_000, 32
 # Background is this many times as far as the usual point, and twice as far as it lies below the highest photo.
 _BACKGROUND = 2.5
-# Bays of the outline up to this radius, in blocks, belong to the site. Islands need this share of the points.
-_BAY_BLOCKS, _LEAST_ISLAND = 4, 0.01
+# Bays of the outline up to this radius, as a share of the usual depth, belong to the site: houses hide them.
+_BAY = 0.25
+# Islands need this share of the points of the largest one.
+_LEAST_ISLAND = 0.01
 # A tile has at most so many voxels along its edge, and about so many pixels of the photos. That limits the memory.
 _TILE_VOXELS, _TILE_PX = 256, 4096
 _MOST_COLUMNS = 4_000_000_000
@@ -87,15 +89,16 @@ def survey_site(
     lowest += z.max()
     for update, layer, values in ((np.add, count, 1), (np.minimum, lowest, z), (np.maximum, highest, z)):
         update.at(layer, (x, y), values)
-    # Voxels may be much smaller than the distance between the points.
-    islands, _ = ndimage.label(find_outline(count > 0, round(_BAY_BLOCKS * max(apart_m / voxel_m, 1.0))))
+    bay_m = max(_BAY * distance_m, BLOCK * apart_m)
+    islands, _ = ndimage.label(find_outline(count > 0, round(bay_m / (BLOCK * voxel_m))))
     sizes = np.bincount(islands.ravel(), count.ravel())
     inside = (sizes >= _LEAST_ISLAND * sizes.max())[islands].astype(np.float32)
     nearest = tuple(ndimage.distance_transform_edt(count == 0, return_distances=False, return_indices=True))
     pixel_m = distance_m / float(np.median([camera.focal_px for camera in flight.cameras.values()]))
     tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
+    pixel_m, level_m = max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2]))
     return MeshSite(
-        corner, voxel_m, tile, distance_m, max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2])), top_m,
+        corner, voxel_m, tile, distance_m, pixel_m, level_m, top_m,
         np.asarray(cv2.blur(ndimage.maximum_filter(inside, 3), (3, 3)), np.float32),
         ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3),
     )  # fmt: skip

@@ -22,7 +22,7 @@ from pipeline.stereo.views import PinholeView
 
 # Pixels of its textures along a coarser tile, and the share of the triangles of its children that it keeps.
 _COARSE_PX, _COARSE_SHARE = 1536, 0.25
-# Its textures are pictures of its children: from above, from below and from four sides, from so far that rays are parallel.
+# Its textures are pictures of its children: from above, below and four sides, so far away that rays are parallel.
 _LOOKS = ((0.0, 0.01, -1.0), (0.0, 0.01, 1.0), (1.0, 0.0, -0.6), (-1.0, 0.0, -0.6), (0.0, 1.0, -0.6), (0.0, -1.0, -0.6))
 _FAR_SIZES = 100.0
 

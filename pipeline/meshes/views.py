@@ -75,9 +75,9 @@ class MeshPhoto:
         if self.depth_map:
             measured, sigma = np.moveaxis(self.depths() * np.float32(voxel_m), 2, 0)
             slack = np.maximum(_OTHER_VOXELS * voxel_m, 3.0 * sigma)
-            # The depth map also knows what the mesh lacks: thin things, and what lies beyond its outline.
+            # The depth map also knows what the mesh lacks, such as thin things, and where it is too thick.
             free = np.fmin(free, measured + 2.0 * slack)
-            trust *= np.where(np.abs(measured - drawn) < slack, 1.0, _DOUBT)
+            trust *= np.select([np.abs(measured - drawn) < slack, measured > drawn + 2.0 * slack], [1.0, 0.0], _DOUBT)
         sight = np.dstack([free, np.where(inset > 0.0, trust, -1.0)]).astype(np.float32)
         np.save(self.stem.with_suffix(".sight.npy"), sight)
         return np.where((inset > 0.0) & (drawn <= free), drawn, np.nan)

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 import numpy as np
-import rasterio
 import shapely
-from rasterio.windows import Window
 from scipy import ndimage
 from skimage.measure import marching_cubes
 
@@ -23,6 +20,7 @@ from pipeline.meshes.kernels import BAND_VOXELS, BLOCK, add_depths
 from pipeline.meshes.site import MARGIN, MeshSite
 from pipeline.meshes.triangles import Mesh, number_pieces
 from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
+from pipeline.rasters.surface import Surface
 
 # The weight of the surface model: that of one depth with a sigma of four voxels. A voxel with less is unknown.
 _CLOSING_WEIGHT = 0.06
@@ -38,7 +36,7 @@ class DistanceVolume:
 
     site: MeshSite
     photos: Sequence[MeshPhoto]  # those with stored depths
-    surface: Path | None  # a GeoTIFF of heights
+    surface: Surface | None
     transform: FrameTransform  # to its CRS
     area: shapely.Geometry | None  # in this CRS
 
@@ -69,17 +67,21 @@ class DistanceVolume:
         """For the columns of voxels of a tile: the height that closes them, in voxels, or NaN; and which belong."""
         site = self.site
         x, y = np.mgrid[: site.tile + BLOCK, : site.tile + BLOCK] + first[:2, None, None]
-        inside = ndimage.map_coordinates(site.inside, (np.array([x, y]) + 0.5) / BLOCK - 0.5, order=1) > 0.5
+        within = ndimage.map_coordinates(site.inside, (np.array([x, y]) + 0.5) / BLOCK - 0.5, order=1)
+        inside = within > 0.5
         places = np.dstack([np.dstack([x, y]) * site.voxel_m + site.corner[:2], np.full(x.shape, site.level_m)])
         in_crs = self.transform.crs_from_enu(places)
         if self.area is not None:
             inside &= shapely.contains_xy(self.area, in_crs[..., 0], in_crs[..., 1])
         heights_m = np.full(x.shape, np.nan)
         if self.surface:
-            above = _sample_raster(self.surface, in_crs) - in_crs[..., 2]
-            heights_m = site.level_m + above * metres_per_unit(self.transform.crs)[2]
+            found_m, is_known = sample_surface(self.surface, in_crs)
+            # In a bay of the outline, its continued heights close the walls that hide this bay.
+            heights_m = np.where(is_known | (within > 0.99), found_m, np.nan)
+            heights_m += site.level_m - in_crs[..., 2] * metres_per_unit(self.transform.crs)[2]
         # What lies above all photos was seen from below, such as a ceiling. It says nothing on the space under it.
-        heights_m[heights_m > site.top_m] = np.nan
+        if self.photos:
+            heights_m[heights_m > site.top_m] = np.nan
         return ((heights_m - site.corner[2]) / site.voxel_m).astype(np.float32), inside
 
     def _fuse(self, first: Ints, is_near: Bools, heights: Singles) -> tuple[Singles, Bools]:
@@ -104,17 +106,16 @@ class DistanceVolume:
         return ndimage.gaussian_filter(distances, _BLUR_VOXELS, radius=2, output=distances), known
 
 
-def _sample_raster(path: Path, places: Floats) -> Floats:
-    """The first band of a GeoTIFF in the cells of places (..., 3); NaN without a value."""
-    with rasterio.open(path) as file:
-        column, row = np.floor(~file.transform * (places[..., 0], places[..., 1])).astype(np.int64)
-        inside = (row >= 0) & (row < file.height) & (column >= 0) & (column < file.width)
-        row, column, values = row[inside], column[inside], np.full(inside.shape, np.nan)
-        if inside.any():
-            window = Window(column.min(), row.min(), np.ptp(column) + 1, np.ptp(row) + 1)
-            found = file.read(1, window=window, masked=True).filled(np.nan)
-            values[inside] = found[row - row.min(), column - column.min()]
-    return values
+def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
+    """The heights (...) in m of the cells of places (..., 3) in the CRS, and which are known."""
+    grid = surface.grid
+    row, column = (
+        np.floor(one).astype(np.int64).clip(0, size - 1)
+        for one, size in zip(grid.locate(places), grid.shape, strict=True)
+    )
+    cells = surface.read(grid.window(int(row.min()), int(column.min()), int(np.ptp(row)) + 1, int(np.ptp(column)) + 1))
+    at = row - row.min(), column - column.min()
+    return cells.height_m[at], cells.is_known[at]
 
 
 def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:

@@ -276,7 +276,7 @@ class Exporter:
                     raise
                 surface = None
             else:
-                surface, _ = job.draft(self._surface, Product.SURFACE, None)
+                surface = self._surface_model(job)
             inputs, cache = load_mesh_inputs(self._folder, job.points, transform, surface), self._folder.cache
             model = build_mesh(inputs, job.request.cell_m, job.work, cache, is_one_file=not job.format.has_levels)
             job.write(model, path, job.request.to.stem, job.work)

@@ -17,7 +17,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.meshes.model import MeshInputs
 from pipeline.points.geoparquet import PointDataset
-from pipeline.rasters.surface import write_surface
+from pipeline.rasters.surface import Surface
 from pipeline.stereo.depth_files import write_depth_map
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.scenes.town_photos import LOCAL, store_photo
@@ -92,15 +92,16 @@ class BoxScene:
         write_points(folder / "points", columns, transform.crs)
         spacing_m = 1.5 * float(np.median(places[:, 3])) / CAMERA.fx
         points = PointDataset(folder / "points", 5.0 * spacing_m)
-        write_surface(points, folder / "surface.tif", None, Work())
+        surface = Surface.open(points, Work(scratch=folder))
         flight = Flight({}, dict.fromkeys(poses, CAMERA), {}, poses, images=images)
-        return MeshInputs(flight, points, transform, folder / "surface.tif", maps, spacing_m)
+        return MeshInputs(flight, points, transform, surface, maps, spacing_m)
 
 
-# A deck 5 m above the ground, on two piers; and a house with a plain back that no photo shows.
+# A deck 5 m above the ground, on two piers.
 BRIDGE = BoxScene(
     np.array([
-        [(-16, -14, -1), (16, 14, 0)], [(-10, -2, 5), (10, 2, 6.5)], [(-10, -2, 0), (-7, 2, 5)], [(7, -2, 0), (10, 2, 5)],
+        [(-16, -14, -1), (16, 14, 0)], [(-10, -2, 5), (10, 2, 6.5)],
+        [(-10, -2, 0), (-7, 2, 5)], [(7, -2, 0), (10, 2, 5)],
     ], float),
     [*orbit(20.0, 9.0, 8, (0, 0, 2)), *orbit(7.0, 26.0, 4, (0, 0, 0))],
     8.0,

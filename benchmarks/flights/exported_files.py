@@ -77,13 +77,13 @@ def read_mesh(path: Path) -> tuple[dict[str, Any], np.ndarray]:
 
 
 def check_mesh(path: Path, surface: Path) -> bool:
-    """Whether the georeference puts each vertex on its cell of the surface."""
+    """Whether the georeference puts half of the vertices within a cell's edge of the surface; others lie on walls."""
     extras, vertices = read_mesh(path)
     x, y, z, _ = extras["crs_from_model"] @ np.column_stack([vertices, np.ones(len(vertices))]).T
     with rasterio.open(surface) as file:
-        error = np.abs(file.read(1)[rasterio.transform.rowcol(file.transform, x, y)] - z).max()
-    print(f"{path.name:16} vertices are at most {error:.4f} from {surface.name}")
-    return error < 1e-3
+        error = np.nanmedian(np.abs(np.ma.stack([*file.sample(np.c_[x, y], 1, masked=True)]).filled(np.nan)[:, 0] - z))
+    print(f"{path.name:16} vertices are typically {error:.4f} from {surface.name}")
+    return error < extras["cell_m"]
 
 
 def check_tiles(path: Path, orthophoto: Path, programs: Path) -> bool:
@@ -110,6 +110,8 @@ def written_values(path: Path, run: Path) -> tuple[int, float]:
             values = file.read(1)[np.isfinite(file.read(1))]
     elif path.suffix == ".glb":
         values = read_mesh(path)[1][:, 1]
+    elif path.suffix == ".obj":
+        values = np.loadtxt((line for line in path.read_text("utf-8").splitlines() if line[:2] == "v "), usecols=3)
     elif path.suffix == ".colmap":
         values = np.array([point.xyz[2] for point in pycolmap.Reconstruction(path).points3D.values()])
     elif path.suffix == ".yaml":
@@ -173,6 +175,9 @@ def main() -> None:
     for path in (options.run / "points", *files):
         if path.suffix in (".kmz", ".mbtiles"):
             agree &= check_tiles(path, by_name["orthophoto.tif"], options.programs)
+            continue
+        # Its tiles are .glb files.
+        if path.suffix == ".json":
             continue
         count, mean = written_values(path, options.run)
         findings, crs = read_with_others(path, options.python, options.programs), crs_in_gdal(path, options.programs)

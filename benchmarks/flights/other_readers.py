@@ -49,6 +49,10 @@ def read(path: Path) -> Iterator[tuple[str, Any]]:
     elif path.suffix == ".glb":
         scene = import_module("trimesh").load(path, process=False)
         yield "trimesh", np.concatenate([part.vertices[:, 1] for part in scene.geometry.values()])
+    elif path.suffix == ".obj":
+        meshes = import_module("pymeshlab").MeshSet()
+        meshes.load_new_mesh(str(path))
+        yield "pymeshlab", meshes.current_mesh().vertex_matrix()[:, 2]
     elif path.suffix == ".colmap":
         points = import_module("colmap_wrapper.colmap.bin").read_points3d_binary(path / "points3D.bin")
         yield "colmap-wrapper", [point.xyz[2] for point in points.values()]

@@ -37,12 +37,12 @@ _USUAL_TRIANGLES, _USUAL_TEXELS, _TRIANGLES_PER_COLUMN = 2e6, 100e6, 3.0
 
 @dataclass(frozen=True, slots=True)
 class MeshInputs:
-    """What a mesh is made of. It needs a surface, depth maps or both."""
+    """What a mesh is made of."""
 
     flight: Flight  # only the photos to use
     points: PointDataset
     transform: FrameTransform  # to the CRS of the points and the surface
-    surface: Surface | None
+    surface: Surface
     depth_maps: Mapping[str, Path] = field(default_factory=dict)  # by frame_id
     spacing_m: float = 0.0  # of the dense points
 
@@ -79,11 +79,10 @@ def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Pat
     photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
     measuring = [photo for photo in photos if photo.depth_map]
     list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))
-    if surface := inputs.surface:
-        cell = site.voxel_m / float(metres_per_unit(inputs.points.crs)[0])
-        # The kept cells serve, unless a tile would have to read too many of them.
-        surface = surface.with_cell(cell if cell > 4.0 * surface.spacing else None)
-        surface.prepare(work, inputs.points.area)
+    cell = site.voxel_m / float(metres_per_unit(inputs.points.crs)[0])
+    # The kept cells serve, unless a tile would have to read too many of them.
+    surface = inputs.surface.with_cell(cell if cell > 4.0 * inputs.surface.spacing else None)
+    surface.prepare(work, inputs.points.area)
     volume = DistanceVolume(site, measuring, surface, inputs.transform, inputs.points.area)
     share = min(_KEPT_SHARE, _USUAL_TRIANGLES / (_TRIANGLES_PER_COLUMN * site.columns) if is_one_file else 1.0)
     shaped = work.map_each(partial(_shape_tile, volume, share, work.scratch), site.list_tiles(), "shapes")

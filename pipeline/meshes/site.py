@@ -49,7 +49,6 @@ class MeshSite:
     distance_m: float  # usual, from a photo to what it shows
     pixel_m: float  # usual size of a pixel of the photos there
     level_m: float  # usual height of the points
-    top_m: float  # height of the highest photo
     inside: Singles  # above a half within the outline
     lowest: Ints  # block with points, in the column or beside it
     highest: Ints
@@ -98,7 +97,7 @@ def survey_site(
     tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
     pixel_m, level_m = max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2]))
     return MeshSite(
-        corner, voxel_m, tile, distance_m, pixel_m, level_m, top_m,
+        corner, voxel_m, tile, distance_m, pixel_m, level_m,
         np.asarray(cv2.blur(ndimage.maximum_filter(inside, 3), (3, 3)), np.float32),
         ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3),
     )  # fmt: skip

@@ -22,8 +22,12 @@ from pipeline.meshes.triangles import Mesh, number_pieces
 from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
 from pipeline.rasters.surface import Surface
 
-# The weight of the surface model: that of one depth with a sigma of four voxels. A voxel with less is unknown.
+# The weight of the surface model: that of one depth with a sigma of four voxels.
 _CLOSING_WEIGHT = 0.06
+# It counts only where a photo is this steeply above it. A ceiling, or the top of a wall, says nothing on what is below.
+_LEAST_SLOPE = 0.5
+# Elsewhere, a voxel is known from this weight on: that of one depth with a sigma of two voxels.
+_LEAST_WEIGHT = 0.25
 # Sigma of the blur of the distances, voxels.
 _BLUR_VOXELS = 0.7
 # Loose pieces with fewer triangles are noise.
@@ -36,7 +40,7 @@ class DistanceVolume:
 
     site: MeshSite
     photos: Sequence[MeshPhoto]  # those with stored depths
-    surface: Surface | None
+    surface: Surface
     transform: FrameTransform  # to its CRS
     area: shapely.Geometry | None  # in this CRS
 
@@ -73,15 +77,15 @@ class DistanceVolume:
         in_crs = self.transform.crs_from_enu(places)
         if self.area is not None:
             inside &= shapely.contains_xy(self.area, in_crs[..., 0], in_crs[..., 1])
-        heights_m = np.full(x.shape, np.nan)
-        if self.surface:
-            found_m, is_known = sample_surface(self.surface, in_crs)
-            # In a bay of the outline, its continued heights close the walls that hide this bay.
-            heights_m = np.where(is_known | (within > 0.99), found_m, np.nan)
-            heights_m += site.level_m - in_crs[..., 2] * metres_per_unit(self.transform.crs)[2]
-        # What lies above all photos was seen from below, such as a ceiling. It says nothing on the space under it.
+        found_m, is_known = sample_surface(self.surface, in_crs)
+        # In a bay of the outline, its continued heights close the walls that hide this bay.
+        heights_m = np.where(is_known | (within > 0.99), found_m, np.nan)
+        heights_m += site.level_m - in_crs[..., 2] * metres_per_unit(self.transform.crs)[2]
         if self.photos:
-            heights_m[heights_m > site.top_m] = np.nan
+            eyes = np.array([photo.view.pose.centre for photo in self.photos])
+            apart_m = np.linalg.norm(places[MARGIN::BLOCK, MARGIN::BLOCK, None, :2] - eyes[:, :2], axis=3)
+            highest_m = np.max(eyes[:, 2] - _LEAST_SLOPE * apart_m, axis=2)
+            heights_m[heights_m > highest_m.repeat(BLOCK, 0).repeat(BLOCK, 1)] = np.nan
         return ((heights_m - site.corner[2]) / site.voxel_m).astype(np.float32), inside
 
     def _fuse(self, first: Ints, is_near: Bools, heights: Singles) -> tuple[Singles, Bools]:
@@ -102,7 +106,7 @@ class DistanceVolume:
             above = np.clip((z - line[:, None]) / BAND_VOXELS, -1.0, 1.0)
             total = sums[x, ..., 1] + weights[:, None]
             distances[x] = (sums[x, ..., 0] + weights[:, None] * above) / np.maximum(total, closing)
-            known[x] = total >= closing
+            known[x] = (total >= _LEAST_WEIGHT) | (weights[:, None] > 0.0)
         return ndimage.gaussian_filter(distances, _BLUR_VOXELS, radius=2, output=distances), known
 
 

@@ -268,16 +268,12 @@ class Exporter:
         from stages.runs.mesh_inputs import load_mesh_inputs  # noqa: PLC0415
 
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
+        check_photos(self._folder)
+        if not job.points.is_dense:
+            self._check_ground()
         with job.new_file() as path:
-            try:
-                self._check_ground()
-            except EmptyResultError:
-                if not job.points.is_dense:
-                    raise
-                surface = None
-            else:
-                surface = self._surface_model(job)
-            inputs, cache = load_mesh_inputs(self._folder, job.points, transform, surface), self._folder.cache
+            inputs = load_mesh_inputs(self._folder, job.points, transform, self._surface_model(job))
+            cache = self._folder.cache
             model = build_mesh(inputs, job.request.cell_m, job.work, cache, is_one_file=not job.format.has_levels)
             job.write(model, path, job.request.to.stem, job.work)
         if not model.depth_maps:

@@ -13,16 +13,14 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.views import mapped_frames
 from pipeline.rasters.surface import Surface
 from pipeline.stereo.depth_files import depth_map_path
-from stages.runs.archived_runs import check_photos
 from stages.runs.results import check_unchanged
 from stages.runs.surfaces import load_posed_photos
 
 
 def load_mesh_inputs(
-    folder: RunFolder, points: PointDataset, transform: FrameTransform, surface: Surface | None
+    folder: RunFolder, points: PointDataset, transform: FrameTransform, surface: Surface
 ) -> MeshInputs:
     """The mapped photos; with dense points, also their depth maps."""
-    check_photos(folder)
     check_unchanged(folder, "depths", "pairs")
     pairs = {pair.pair_id: pair for pair in selected_pairs(read_table(folder.output_path("pairs"), "pairs"))}
     names = mapped_frames(count_rows(folder.output_path("depths"), ("pair_id", "method", "kept")), pairs)

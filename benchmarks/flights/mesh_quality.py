@@ -72,7 +72,7 @@ def compare_photo(inputs: MeshInputs, name: str, model: MeshModel, parts: Parts,
     Image.fromarray(np.vstack([photo, drawing])).save(folder / f"{Path(name).name}.png")
     places, normals = surface_points(view, depths)
     blocks = np.nan_to_num(places[..., :2] - site.corner[:2]) / (8 * site.voxel_m)
-    inside = (depths > 0.0) & (site.inside[*np.clip(blocks, 0, np.array(site.inside.shape) - 1).astype(int).T].T > 0.5)
+    inside = (depths > 0.0) & (site.inset[*np.clip(blocks, 0, np.array(site.inset.shape) - 1).astype(int).T].T > 0.0)
     greys = np.array([cv2.cvtColor(one, cv2.COLOR_RGB2GRAY) for one in (photo, drawing)])
     fits = (np.corrcoef(greys[:, mask])[0, 1] for mask in (inside, inside & (np.abs(normals[..., 2]) < 0.5)))
     return np.array([inside.sum() / (depths > 0.0).sum(), np.isfinite(drawn[inside]).mean(), *fits])

@@ -157,6 +157,6 @@ class Gltf:
         self._stream.write(data + bytes(-len(data) % 4))
         return self._append("bufferViews", buffer=0, byteOffset=start, byteLength=len(data), **more)
 
-    def _append(self, name: str, **entry: object) -> int:
+    def _append(self, name: str, /, **entry: object) -> int:
         self._lists[name].append(entry)
         return len(self._lists[name]) - 1

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-import cv2
 import numpy as np
 from scipy import ndimage
 
@@ -21,6 +20,8 @@ from pipeline.rasters.gridding import find_outline
 
 MARGIN = BLOCK // 2
 """The voxels that a tile computes beyond each of its sides."""
+RIM = -1.5
+"""The inset at which the mesh ends: the blocks beside the outline hold the backs of its walls."""
 
 # Edge of a voxel, in distances between dense points. Windows of the depth search are about as wide.
 _VOXEL_SPACINGS = 2.0
@@ -49,18 +50,18 @@ class MeshSite:
     distance_m: float  # usual, from a photo to what it shows
     pixel_m: float  # usual size of a pixel of the photos there
     level_m: float  # usual height of the points
-    inside: Singles  # above a half within the outline
+    inset: Singles  # blocks from the outline; negative outside
     lowest: Ints  # block with points, in the column or beside it
     highest: Ints
 
     @property
     def columns(self) -> int:
         """The number of columns of voxels within the outline."""
-        return int(np.count_nonzero(self.inside > 0.5)) * BLOCK**2
+        return int(np.count_nonzero(self.inset > 0.0)) * BLOCK**2
 
     def list_tiles(self) -> list[tuple[int, int]]:
         """The numbers along x and y of the tiles that touch the outline."""
-        blocks = np.argwhere(ndimage.maximum_filter(self.inside, 3) > 0.5)
+        blocks = np.argwhere(ndimage.maximum_filter(self.inset, 3) > RIM)
         return list(map(tuple, np.unique(blocks // (self.tile // BLOCK), axis=0).tolist()))
 
 
@@ -91,14 +92,14 @@ def survey_site(
     bay_m = max(_BAY * distance_m, BLOCK * apart_m)
     islands, _ = ndimage.label(find_outline(count > 0, round(bay_m / (BLOCK * voxel_m))))
     sizes = np.bincount(islands.ravel(), count.ravel())
-    inside = (sizes >= _LEAST_ISLAND * sizes.max())[islands].astype(np.float32)
+    inside = (sizes >= _LEAST_ISLAND * sizes.max())[islands]
+    inset = ndimage.distance_transform_edt(inside) - ndimage.distance_transform_edt(~inside)
     nearest = tuple(ndimage.distance_transform_edt(count == 0, return_distances=False, return_indices=True))
     pixel_m = distance_m / float(np.median([camera.focal_px for camera in flight.cameras.values()]))
     tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
     pixel_m, level_m = max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2]))
     return MeshSite(
-        corner, voxel_m, tile, distance_m, pixel_m, level_m,
-        np.asarray(cv2.blur(ndimage.maximum_filter(inside, 3), (3, 3)), np.float32),
+        corner, voxel_m, tile, distance_m, pixel_m, level_m, inset.astype(np.float32),
         ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3),
     )  # fmt: skip
 

@@ -17,7 +17,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.meshes.kernels import BAND_VOXELS, BLOCK, add_depths
-from pipeline.meshes.site import MARGIN, MeshSite
+from pipeline.meshes.site import MARGIN, RIM, MeshSite
 from pipeline.meshes.triangles import Mesh, number_pieces
 from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
 from pipeline.rasters.surface import Surface
@@ -71,15 +71,15 @@ class DistanceVolume:
         """For the columns of voxels of a tile: the height that closes them, in voxels, or NaN; and which belong."""
         site = self.site
         x, y = np.mgrid[: site.tile + BLOCK, : site.tile + BLOCK] + first[:2, None, None]
-        within = ndimage.map_coordinates(site.inside, (np.array([x, y]) + 0.5) / BLOCK - 0.5, order=1)
-        inside = within > 0.5
+        inset = ndimage.map_coordinates(site.inset, (np.array([x, y]) + 0.5) / BLOCK - 0.5, order=1, mode="nearest")
+        inside = inset > RIM
         places = np.dstack([np.dstack([x, y]) * site.voxel_m + site.corner[:2], np.full(x.shape, site.level_m)])
         in_crs = self.transform.crs_from_enu(places)
         if self.area is not None:
             inside &= shapely.contains_xy(self.area, in_crs[..., 0], in_crs[..., 1])
         found_m, is_known = sample_surface(self.surface, in_crs)
         # In a bay of the outline, its continued heights close the walls that hide this bay.
-        heights_m = np.where(is_known | (within > 0.99), found_m, np.nan)
+        heights_m = np.where(is_known | (inset > 2.0), found_m, np.nan)
         heights_m += site.level_m - in_crs[..., 2] * metres_per_unit(self.transform.crs)[2]
         if self.photos:
             eyes = np.array([photo.view.pose.centre for photo in self.photos])
@@ -112,14 +112,11 @@ class DistanceVolume:
 
 def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
     """The heights (...) in m of the cells of places (..., 3) in the CRS, and which are known."""
-    grid = surface.grid
-    row, column = (
-        np.floor(one).astype(np.int64).clip(0, size - 1)
-        for one, size in zip(grid.locate(places), grid.shape, strict=True)
-    )
+    grid, wanted = surface.grid, np.floor(surface.grid.locate(places)).astype(np.int64)
+    row, column = wanted[0].clip(0, grid.rows - 1), wanted[1].clip(0, grid.columns - 1)
     cells = surface.read(grid.window(int(row.min()), int(column.min()), int(np.ptp(row)) + 1, int(np.ptp(column)) + 1))
     at = row - row.min(), column - column.min()
-    return cells.height_m[at], cells.is_known[at]
+    return cells.height_m[at], cells.is_known[at] & (wanted == (row, column)).all(axis=0)
 
 
 def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:

@@ -39,18 +39,18 @@ def write(model, path):
     return path
 
 
-def check_file(path, enu_from_model, up, limit_m):
+def check_file(path, enu_from_model, up, coarseness=1.0):
     """Returns the vertices."""
     parts = list(trimesh.load_scene(path, process=False).geometry.values())
     middles, errors = np.concatenate([enu_from_model(part.triangles_center) for part in parts]), []
-    assert np.median(np.abs(BRIDGE.distances(middles))) < limit_m
+    assert np.median(np.abs(BRIDGE.distances(middles))) < 0.06 * coarseness
     for part in (part for part in parts if part.visual.material.name != "unseen"):
         material, places = part.visual.material, part.visual.uv[part.faces].mean(axis=1)
         found = trimesh.visual.uv_to_interpolated_color(
             places, getattr(material, "image", None) or material.baseColorTexture
         )
         errors += [*np.abs(found[:, :3] - BRIDGE.colours(enu_from_model(part.triangles_center)))]
-    assert np.median(errors) < 5.0
+    assert np.median(errors) < 4.0 * coarseness
     assert sum(part.face_normals[:, up] @ part.area_faces for part in parts) > 0.0
     return np.concatenate([part.vertices for part in parts])
 
@@ -59,7 +59,7 @@ def check_georeference(path, extras, model, up):
     def enu_from_model(places):
         return model.transform.enu_from_crs(trimesh.transform_points(places, np.array(extras["crs_from_model"])))
 
-    vertices = check_file(path, enu_from_model, up, 0.06)
+    vertices = check_file(path, enu_from_model, up)
     assert (CRS(extras["crs"]), extras["verdict"]) == (model.transform.crs, "check")
     # The model is the site in metres: turned, but neither mirrored nor stretched.
     enu = enu_from_model(vertices)
@@ -111,7 +111,7 @@ def test_3d_tiles_lie_on_the_globe_in_their_boxes(model, tmp_path, capsys):
         assert tile["content"]["uri"].isascii()
         assert tile["geometricError"] < error_above
         assert (tile["geometricError"] > 0.0) == ("children" in tile)
-        own = z_up(check_file(tmp_path / names[-1], enu_from_model, 1, 0.1))
+        own = z_up(check_file(tmp_path / names[-1], enu_from_model, 1, 2.0 if "children" in tile else 1.5))
         inside = np.concatenate([own, *(check(child, tile["geometricError"]) for child in tile.get("children", ()))])
         middle, *halves = np.reshape(tile["boundingVolume"]["box"], (4, 3))
         assert 0.9 < np.abs((inside - middle) @ np.linalg.inv(halves)).max() <= 1.0

@@ -27,7 +27,7 @@ def bridge(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def tiled(bridge, tmp_path_factory):
-    """In cubes of 16 voxels, so that borders cross the deck, and with several textures in a tile."""
+    """In cubes of 32 voxels, so that borders cross the deck, and with several textures in a tile."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(site, "_TILE_VOXELS", 32)
         patch.setattr(textures, "_PAGE_PX", 128)
@@ -98,8 +98,10 @@ def test_what_no_photo_shows_is_grey_and_counted(tiled):
     unseen = whole(tiled.tiles, seen=(False,))
     assert tiled.unseen_share == pytest.approx(unseen.area / whole(tiled.tiles).area, rel=1e-3)
     # All cameras are above the deck.
-    x, y, z = sample(unseen).T
-    assert np.mean((np.abs(x) < 7.5) & (np.abs(y) < 2.5) & (z > 3.0) & (z < 5.6)) * unseen.area > 0.7 * 14.0 * 4.0
+    for mesh, expected_m2 in ((unseen, 12.0 * 1.6), (whole(tiled.tiles, seen=(True,)), 0.0)):
+        x, y, z = sample(mesh).T
+        below_m2 = np.mean((np.abs(x) < 6.0) & (np.abs(y) < 0.8) & (z > 3.0) & (z < 5.6)) * mesh.area
+        assert below_m2 == pytest.approx(expected_m2, abs=3.0)
     assert tiled.unseen_share < 0.1
     greys = [decode_texture(part) for tile in tiled.tiles for part in tile.parts() if not part.is_seen]
     assert set(np.ravel(greys)) == {128}

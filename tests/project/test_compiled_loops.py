@@ -16,6 +16,10 @@ from pipeline.geometry.cameras import Camera, ray_derivatives
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from pipeline.matching.flow_matcher import sample_bilinear
 from pipeline.matching.tracker import Tracker
+from pipeline.meshes import kernels
+from pipeline.meshes.tiles import look_at
+from pipeline.meshes.triangles import Mesh, MeshPart
+from pipeline.meshes.views import draw_parts, project, projection_matrix
 from pipeline.orientation.quick_sift import detect_features
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import Renderer, Shader, camera_rays
@@ -107,13 +111,24 @@ def render():
     Renderer(camera, camera_rays(camera), shader).render(poses.rotation_enu_from_cam[1], poses.centre_in_enu_m[1])
 
 
+def mesh():
+    view = look_at(np.array([[0.0, 0.0, 0.0], [8.0, 8.0, 8.0]]), np.array([0.1, 0.2, -1.0]), 0.5)
+    corners = np.random.default_rng(0).uniform(-4.0, 12.0, (12, 3, 3))
+    found, size = Mesh.from_corners(corners), (view.pinhole.height, view.pinhole.width)
+    places = np.random.default_rng(1).random((36, 2), np.float32)
+    depths = draw_parts(view, [(MeshPart(found, places, b""), np.arange(48, dtype=np.uint8).reshape(4, 4, 3))])[1]
+    sight, first = np.dstack([depths, np.ones(size, np.float32)]), np.zeros(3, np.int64)
+    kernels.rate_triangles(project(view, found.vertices), found.triangles, np.ones(12), sight, np.zeros(12, np.float32))
+    kernels.add_depths(projection_matrix(view), sight, first[None], first, np.zeros((8, 8, 8, 2), np.float32))
+
+
 def arrays_in(value):
     if isinstance(value, tuple):
         return [array for part in value for array in arrays_in(part)]
     return [] if value is None else [np.asarray(value, float)]
 
 
-@pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render])
+@pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render, mesh])
 def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
     # Loops that call others can be compiled only before these are replaced.
     work()

@@ -103,7 +103,7 @@ BRIDGE = BoxScene(
         [(-16, -14, -1), (16, 14, 0)], [(-10, -2, 5), (10, 2, 6.5)],
         [(-10, -2, 0), (-7, 2, 5)], [(7, -2, 0), (10, 2, 5)],
     ], float),
-    [*orbit(20.0, 9.0, 8, (0, 0, 2)), *orbit(7.0, 26.0, 4, (0, 0, 0))],
+    [*orbit(20.0, 13.0, 8, (0, 0, 2)), *orbit(7.0, 26.0, 4, (0, 0, 0))],
     8.0,
 )  # fmt: skip
 # The cameras fly below its top. The ground reaches the horizon.

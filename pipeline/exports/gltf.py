@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import numpy as np
 
@@ -21,11 +21,9 @@ from pipeline.engine.work import Work
 from pipeline.geodesy.crs import CrsTransform, FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.meshes.model import MeshModel
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.rasters.grid import round_up
-
-if TYPE_CHECKING:
-    from pipeline.meshes.model import MeshModel
 
 Y_UP = np.array([[1.0, 0.0, 0.0], [0.0, 0.0, 1.0], [0.0, -1.0, 0.0]])
 """From east, north and up to the axes of glTF."""

@@ -20,7 +20,7 @@ from pipeline.stereo.views import PinholeView
 
 _NO_PHOTO = -1
 # Flatter views only smear; the cosine of the angle to the normal.
-_LEAST_COSINE = 0.05
+_LEAST_COSINE = 0.1
 # Merits are averaged with those of the neighbours so often, which makes patches large and their seams short.
 _ROUNDS = 6
 # A hidden triangle, as in a crevice, takes a photo that sees this share of its surroundings.

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from pipeline.engine.work import Work
@@ -127,4 +128,8 @@ class _Rendering:
         return np.dstack([depths, np.ones_like(depths)])
 
     def picture(self, least_px: int) -> Bytes:  # noqa: ARG002 - it has the size that is needed
-        return draw_parts(self.view, self.parts)[0]
+        picture, depths = draw_parts(self.view, self.parts)
+        # The background would show as a line along the border of the tile.
+        is_empty = np.isinf(depths)[..., None]
+        beside = cv2.dilate(picture * ~is_empty, np.ones((7, 7), np.uint8))
+        return np.where(is_empty & (beside > 0), beside, picture).astype(np.uint8)

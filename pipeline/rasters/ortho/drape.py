@@ -14,14 +14,14 @@ import cv2
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import (
     STEP_CELLS,
     blur_between_walls,
     disc,
     gap_distance,
 )
-from pipeline.rasters.ortho.sight import Relief, find_hidden
+from pipeline.rasters.ortho.sight import find_hidden
 from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.
@@ -96,6 +96,10 @@ class Drape:
         """Whether the surface lies between each of some cells and a higher point (3,)."""
         places = self.places(rows, columns)
         places[:, 2] += 0.5 * STEP_CELLS * self.grid.cell
+        return self.covers(places, eye)
+
+    def covers(self, places: Floats, eye: Floats) -> Bools:
+        """As `hides`, for any places (n, 3)."""
         near = Relief(self.grid, self.obstacles)
         return find_hidden([near, self.beyond] if self.beyond else [near], places, eye)
 

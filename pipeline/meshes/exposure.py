@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
+from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles
 from pipeline.images.reading import resize_image, shrunk_size
 from pipeline.stereo.colours import DARK, fit_gain
 from pipeline.stereo.views import PinholeView
@@ -44,7 +44,7 @@ def fit_gains(samples: Sequence[ToneSample], cell_m: float) -> Iterator[Singles]
     photos = np.repeat(np.arange(len(samples)), [len(one.places) for one in samples])
     tones, offsets = np.concatenate([one.tones[one.shown] for one in samples]), np.zeros((len(samples), 3))
 
-    def average(groups: Floats, values: Floats, count: int = 0) -> Floats:
+    def average(groups: Ints, values: Floats, count: int = 0) -> Floats:
         sums = np.column_stack([np.bincount(groups, band, count) for band in values.T])
         return sums / np.maximum(np.bincount(groups, minlength=count), 1)[:, None]
 

@@ -71,12 +71,15 @@ def texture_mesh(
 def _choose_sources(mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, least_share: float) -> Ints:
     """The number of the source of each triangle."""
     count, ends = len(mesh.triangles), mesh.triangles.ravel()
-    from_vertices = csr_array((np.full(len(ends), 1 / 3, np.float32), ends, np.arange(0, len(ends) + 1, 3)))
-    to_vertices = csr_array(from_vertices.T * (3.0 / np.bincount(ends).clip(1)[:, None]), dtype=np.float32)
+    rows, shares = np.arange(len(ends)) // 3, (1.0 / np.bincount(ends)[ends]).astype(np.float32)
+    from_vertices, to_vertices = (
+        csr_array((np.full_like(shares, 1 / 3), (rows, ends))),
+        csr_array((shares, (ends, rows))),
+    )
 
     def smooth(values: AnyArray, rounds: int) -> Singles:
         for _ in range(rounds):
-            values = from_vertices @ (to_vertices @ values)
+            values = np.asarray(from_vertices @ (to_vertices @ values))
         return values
 
     normals, middles = smooth(mesh.normals, 1), mesh.middles

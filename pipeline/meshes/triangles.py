@@ -114,10 +114,10 @@ def simplify(mesh: Mesh, share: float, voxel_m: float, longest_m: float) -> tupl
     )
     vertices, before = in_voxels * voxel_m + middle, KDTree(mesh.vertices, balanced_tree=False, compact_nodes=False)
     # Vertices that have stayed get their last digits back, so that borders still fit.
-    moved_m, nearest = before.query(vertices)
+    moved_m, nearest = map(np.asarray, before.query(vertices))
     vertices = np.where(moved_m[:, None] < 1e-5 * voxel_m, mesh.vertices[nearest], vertices)
     found = _split_long_edges(vertices[triangles], longest_m)
-    return found, float(max(moved_m.max(initial=0.0), before.query(found.middles)[0].max(initial=0.0)))
+    return found, float(np.append(moved_m, before.query(found.middles)[0]).max(initial=0.0))
 
 
 def _split_long_edges(corners: Floats, longest_m: float) -> Mesh:

@@ -69,7 +69,8 @@ class MeshPhoto:
         clear = np.full((camera.height, camera.width), 255, np.uint8)
         if (hidden := hidden_pixels(self.image, (camera.width, camera.height))) is not None:
             clear[cv2.dilate(hidden.view(np.uint8), np.ones((5, 5), np.uint8)) > 0] = 0
-        clear = np.pad(cv2.remap(clear, *self.view.pixels_in_photo(), cv2.INTER_NEAREST), 1)
+        u, v = self.view.pixels_in_photo()
+        clear = np.pad(cv2.remap(clear, u, v, cv2.INTER_NEAREST), 1)
         inset = cv2.distanceTransform(clear, cv2.DIST_L1, 3)[1:-1, 1:-1] / (_BORDER * max(clear.shape))
         free, trust = np.minimum(drawn, self.reach_m), np.minimum(_DOUBT + inset, 1.0)
         if self.depth_map:

@@ -55,7 +55,7 @@ class DistanceVolume:
         of_blocks = heights.reshape(count, BLOCK, count, BLOCK) // BLOCK
         lowest = np.fmin(site.lowest[np.ix_(x, y)], np.fmin.reduce(of_blocks, axis=(1, 3))) - 1
         highest = np.fmax(site.highest[np.ix_(x, y)], np.fmax.reduce(of_blocks, axis=(1, 3))) + 1
-        is_used = ndimage.maximum_filter(inside, 2 * MARGIN - 1).reshape(count, BLOCK, count, BLOCK).any(axis=(1, 3))
+        is_used = np.asarray(ndimage.maximum_filter(inside, 2 * MARGIN - 1).reshape(of_blocks.shape).any(axis=(1, 3)))
         bottom, top = int(lowest[is_used].min()) - 1, int(highest[is_used].max()) + 1
         for layer in range(bottom // (count - 1), top // (count - 1) + 1):
             z = np.arange(max(layer * (count - 1), bottom), min(layer * (count - 1) + count, top + 1))
@@ -121,9 +121,9 @@ def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
 
 def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:
     """The triangles of a cube with `size` voxels and a margin, in its voxels. The arrays lack its lowest layers."""
-    core = (slice(MARGIN, 1 - MARGIN),) * 3
+    core, below = (slice(MARGIN, 1 - MARGIN),) * 3, ((0, 0), (0, 0), (skipped, 0))
     # With the same origin in all tiles, shared vertices are rounded in the same way.
-    distances, known = (np.pad(one[core], ((0, 0), (0, 0), (skipped, 0))) for one in (distances, known))
+    distances, known = np.pad(distances[core], below), np.pad(known[core], below)
     is_air, has_air = distances > 0.0, distances > 0.0
     for axis in range(3):
         before, after = ((slice(None),) * axis + (part,) for part in (slice(-1), slice(1, None)))

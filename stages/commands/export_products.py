@@ -283,7 +283,7 @@ class Exporter:
             job.write(model, path, job.request.to.stem, job.work)
         if not model.depth_maps:
             say(
-                f"note: this mesh has one height for each place. For façades, run: epitransfer dense {quote(self._run)}"
+                f"note: this mesh has one height for each place. For more detail, run: epitransfer dense {quote(self._run)}"
             )
         return model.describe()
 

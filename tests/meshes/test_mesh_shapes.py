@@ -16,7 +16,7 @@ from pipeline.meshes.model import build_mesh
 from pipeline.meshes.tiles import build_levels
 from pipeline.meshes.views import decode_texture
 from pipeline.points.selection import select_area
-from tests.support.scenes.box_scenes import BRIDGE, CAMERA, ROOM, TOWER
+from tests.support.scenes.box_scenes import BRIDGE, CAMERA, ROOM, TOWER, BoxScene, look_from
 from tests.support.scenes.town_photos import store_photo
 
 
@@ -135,6 +135,15 @@ def test_an_orbit_gives_the_tower_without_the_horizon(tmp_path):
     walls = mesh.submesh([(mesh.triangles_center[:, 2] > 1.0) & (mesh.triangles_center[:, 2] < 19.0)], append=True)
     assert walls.area == pytest.approx(24.0 * 18.0, rel=0.1)
     assert np.quantile(np.abs(TOWER.distances(sample(walls))), 0.9) < 0.4 * model.site.voxel_m
+
+
+@pytest.mark.slow
+def test_two_photos_of_a_wall_need_no_ground(tmp_path):
+    poses = [look_from((x, -10.0, 5.0), (x, 0.0, 5.0)) for x in (-0.5, 0.5)]
+    model = build(BoxScene(np.array([[(-5.0, 0.0, 2.0), (5.0, 1.0, 8.0)]]), poses, 4.0).write(tmp_path), tmp_path)
+    mesh = whole(model.tiles, seen=(True,))
+    assert mesh.area == pytest.approx(60.0, rel=0.15)
+    assert np.quantile(np.abs(sample(mesh)[:, 1]), 0.9) < 0.05
 
 
 def test_without_depth_maps_the_mesh_follows_the_surface(bridge, tmp_path):

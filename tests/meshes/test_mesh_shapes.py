@@ -139,7 +139,7 @@ def test_an_orbit_gives_the_tower_without_the_horizon(tmp_path):
 
 @pytest.mark.slow
 def test_two_photos_of_a_wall_need_no_ground(tmp_path):
-    poses = [look_from((x, -10.0, 5.0), (x, 0.0, 5.0)) for x in (-0.5, 0.5)]
+    poses = [look_from((x, -10.0, 5.0), (0.0, 0.0, 5.1)) for x in (-0.5, 0.5)]
     model = build(BoxScene(np.array([[(-5.0, 0.0, 2.0), (5.0, 1.0, 8.0)]]), poses, 4.0).write(tmp_path), tmp_path)
     mesh = whole(model.tiles, seen=(True,))
     assert mesh.area == pytest.approx(60.0, rel=0.15)

@@ -8,12 +8,13 @@ import shapely
 import trimesh
 from matplotlib.tri import LinearTriInterpolator
 from matplotlib.tri import Triangulation as Triangles
-from pipeline.exports.triangulation import Triangulation
 from pyproj import CRS
 
+from pipeline._released import height_mesh as mesh
+from pipeline._released.triangulation import Triangulation
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.work import Work
-from pipeline.exports import gltf, mesh
+from pipeline.exports import gltf
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.rasters.grid import Grid
 from tests.support.files.viewer_files import (

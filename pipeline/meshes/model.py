@@ -31,8 +31,8 @@ from pipeline.rasters.surface import Surface
 
 # The share of the triangles of the voxels that stays; their longest edge, in pixels of the photos.
 _KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
-# What a laptop shows with ease in one file. A column of voxels gives about three triangles.
-_USUAL_TRIANGLES, _USUAL_TEXELS, _TRIANGLES_PER_COLUMN = 2e6, 100e6, 3.0
+# What a laptop shows with ease in one file. In a town, a column of voxels gives 4.5 triangles.
+_USUAL_TRIANGLES, _USUAL_TEXELS, _TRIANGLES_PER_COLUMN = 3e6, 100e6, 4.5
 
 
 @dataclass(frozen=True, slots=True)

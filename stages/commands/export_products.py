@@ -283,9 +283,7 @@ class Exporter:
             model = build_mesh(inputs, job.request.cell_m, job.work, cache, is_one_file=not job.format.has_levels)
             job.write(model, path, job.request.to.stem, job.work)
         if not model.depth_maps:
-            say(
-                f"note: this mesh has one height for each place. For more detail, run: epitransfer dense {quote(self._run)}"
-            )
+            say(f"note: the mesh has one height for each place. For more detail: epitransfer dense {quote(self._run)}")
         return model.describe()
 
     def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:

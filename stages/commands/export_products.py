@@ -27,7 +27,7 @@ from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints
-from pipeline.exports.files import Destination, Provenance, new_file, temporary_folder_beside
+from pipeline.exports.files import Destination, Provenance, check_writable, new_file, temporary_folder_beside
 from pipeline.exports.formats import SIGMA_FILE, ExportFormat, FormatKind
 from pipeline.exports.las import GroundTest
 from pipeline.exports.lens_file import find_refined_lenses
@@ -141,10 +141,16 @@ class Exporter:
             Product.MESH: self._mesh,
             Product.CONTOURS: self._contours,
         }.get(request.product, self._points)
-        if request.product in (*_MOSAICS, Product.MESH):
+        if request.product is Product.MESH:
+            self._executor.prepare("pipeline.meshes.model")
+        elif request.product in _MOSAICS:
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
+        if request.format.has_levels:
+            # Its many files want a folder of their own.
+            check_writable(request.to)
+            request.to.parent.mkdir(parents=True, exist_ok=True)
         with self._scratch(request.to) as scratch:
             work = Work(self._executor, ProgressReporter(), scratch)
             return write(_Job(request, overwrite, points, work, provenance, self._verdict, whole))
@@ -279,13 +285,21 @@ class Exporter:
             return f"{summary}; {job.write(orthophoto, transform, path, job.work)}"
 
     def _mesh(self, job: _Job) -> str:
+        from pipeline.meshes.model import build_mesh  # noqa: PLC0415 - slow
+        from stages.runs.mesh_inputs import load_mesh_inputs  # noqa: PLC0415
+
         transform = self._transform(self._open_points(self._run, job.request.crs, dense=None))
-        self._check_ground()
         check_photos(self._folder)
+        if not job.points.is_dense:
+            self._check_ground()
         with job.new_file() as path:
-            surface, summary = job.draft(self._surface, Product.SURFACE, job.request.cell_m)
-            orthophoto, _ = job.draft(self._orthophoto, Product.ORTHOPHOTO, None)
-            return f"mesh of the {summary}; {job.write(surface, orthophoto, transform, path, job.work)}"
+            inputs = load_mesh_inputs(self._folder, job.points, transform, self._surface_model(job))
+            cache = self._folder.cache
+            model = build_mesh(inputs, job.request.cell_m, job.work, cache, is_one_file=not job.format.has_levels)
+            job.write(model, path, job.request.to.stem, job.work)
+        if not model.depth_maps:
+            say(f"note: the mesh has one height for each place. For more detail: epitransfer dense {quote(self._run)}")
+        return model.describe()
 
     def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))

@@ -150,7 +150,7 @@ def _read_photos(
     named = config.panel_files()
     every = ingest.read_all_lenses(context, list(dict.fromkeys([*photos, *named])), calibration)
     exposures = [(one, *one.other_lenses) for one in select_best_bands(every)[0]]
-    left_out, panels = find_panels(context, exposures, named, config.panel)
+    left_out, panels = find_panels(context, exposures, named, config.panel_reflectance)
     facts = IngestFacts(panels=panels) if panels else IngestFacts()
     return [record for record in every if record.location not in left_out], facts
 

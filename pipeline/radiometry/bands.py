@@ -116,7 +116,7 @@ def _unfit_error(shape: tuple[int, ...]) -> InputError:
 
 
 def panel_reflectance(reading: PanelReading, given: float | Mapping[str, float] | None) -> float | None:
-    """The reflectance of a panel in the band of a reading: by `ingest.panel`, or else by the camera."""
+    """The reflectance of a panel in the band of a reading: by `ingest.panel_reflectance`, or else by the camera."""
     if isinstance(given, Mapping):
         given = {band_key(name): value for name, value in given.items()}.get(reading.band)
     return given or reading.reflectance
@@ -138,7 +138,9 @@ def scale_bands(
     has_sun = lit.mean() >= _LEAST_SUN_SHARE and (not has_panel or all(one.sun for row in known for one in row))
     if panels and not has_panel:
         example = ", ".join(f"{band}=0.5" for band in dict.fromkeys(one.band for one in panels))
-        warnings.append(f"the panel is not used. Give its reflectance, as in: --set 'ingest.panel={{{example}}}'")
+        warnings.append(
+            f"the panel is not used. Give its reflectance, as in: --set 'ingest.panel_reflectance={{{example}}}'"
+        )
     light = np.where(lit[:, None], sun, np.median(sun[lit], axis=0)) if has_sun else np.ones_like(sun)
     if has_sun and not lit.all():
         warnings.append(f"the sun sensor gave no reading for {pluralize(int((~lit).sum()), 'exposure')}")

@@ -67,10 +67,10 @@ def find_panels(
     lacking = bands - {one.band for one in readings if panel_reflectance(one, given)}
     if given is not None and (lacking or not bands):
         raise InputError(
-            "E-BANDS-04", "ingest.panel cannot be used",
+            "E-BANDS-04", "ingest.panel_reflectance cannot be used",
             found=f"no reading or reflectance for {', '.join(sorted(lacking))}" if bands else "no photo of a panel",
             expected="a sharp, evenly lit photo of the panel in each band, and its reflectance",
-            hint="name its photos with ingest.panel_photos, and each band in ingest.panel; or leave both out",
+            hint="name its photos with ingest.panel, and each band in ingest.panel_reflectance; or leave both out",
         )  # fmt: skip
     return locations, readings
 

@@ -235,7 +235,9 @@ def _measured_layers(
     with suppress(InputError, MissingInformationError):
         if previews and any(map(open_band, example.other_lenses)):
             few = replace(site, views=tuple(view for view, _ in previews.values()))
-            bands = survey_bands(few, run.recorded.ingest.panels, run.setting("ingest", "panel"), Work(), Index.NDVI)
+            bands = survey_bands(
+                few, run.recorded.ingest.panels, run.setting("ingest", "panel_reflectance"), Work(), Index.NDVI
+            )
             yield _draw_values(bands, INDEX_COLOURS, drape, zoom)
     with suppress(InputError, MissingInformationError):
         find_measurement(run.temperature, example)

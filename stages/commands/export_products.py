@@ -97,7 +97,7 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
     if request.product in (Product.REPORT, Product.TEMPERATURE):
         key = digest_json([key, folder.workflow.get("temperature", {})])
     if request.product in (Product.REPORT, Product.BANDS, Product.INDEX):
-        key = digest_json([key, folder.workflow.get("ingest", {}).get("panel")])
+        key = digest_json([key, folder.workflow.get("ingest", {}).get("panel_reflectance")])
     return Provenance(folder, key, renews, same_crs)
 
 
@@ -267,7 +267,7 @@ class Exporter:
             if job.request.product is Product.TEMPERATURE:
                 options["settings"] = temperature_settings(stored_configuration(folder))
             if job.request.product in (Product.BANDS, Product.INDEX):
-                reflectance = stored_configuration(folder).value("ingest.panel")
+                reflectance = stored_configuration(folder).value("ingest.panel_reflectance")
                 options |= {
                     "panels": folder.facts.ingest.panels,
                     "reflectance": reflectance,

@@ -86,12 +86,12 @@ class IngestConfig(StageConfig):
         "Masks, in which black is left out: a folder with images named like the photos, or one image for a whole "
         "camera; NAME_mask.png beside a photo is always used"
     )
-    panel: _Reflectance | dict[str, _Reflectance] | None = Field(
+    panel_reflectance: _Reflectance | dict[str, _Reflectance] | None = Field(
         None,
         description="Reflectance of the panel of a multispectral camera, from 0 to 1: one number, or one for each "
         "band, as {green = 0.49, red = 0.49, rededge = 0.48, nir = 0.47}; default: as the camera read it",
     )
-    panel_photos: _Paths = _path_field("Photos of the panel, if neither their tags nor a MicaSense code mark them")
+    panel: _Paths = _path_field("Photos of the panel, if neither their tags nor a MicaSense code mark them")
     mount: MountConfig = Field(
         MountConfig(), description="Camera mount on the vehicle: yaw_deg, pitch_deg, roll_deg, lever_arm_m"
     )
@@ -200,7 +200,7 @@ class IngestConfig(StageConfig):
 
     def panel_files(self) -> list[str]:
         """The photos that are named as those of a panel."""
-        return find_images(self.panel_photos) if self.panel_photos else []
+        return find_images(self.panel) if self.panel else []
 
     def photo_root(self) -> str:
         """The common folder of all photos and exposure marks, or without photos of all bags and videos.

@@ -183,7 +183,7 @@ def test_from_a_card_with_a_panel_to_the_index(tmp_path):
     for band in rig.BANDS:
         rig.write_band(card, band, 9, rig.panel_view(band))
     # Half of the true reflectance in near infrared, so that the index shows that the panel is used.
-    panel = "ingest.panel={blue=0.5, green=0.52, red=0.54, rededge=0.48, NIR=0.23}"
+    panel = "ingest.panel_reflectance={blue=0.5, green=0.52, red=0.54, rededge=0.48, NIR=0.23}"
     succeed("run", "--photos", card, "--out", run, "--set", panel, "--jobs", "1")
     facts = json.loads((run / "manifest.json").read_text())["stages"]["ingest"]["facts"]
     assert (facts["files"], len(facts["panels"])) == (6, 5)

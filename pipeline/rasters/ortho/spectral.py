@@ -31,7 +31,7 @@ from pipeline.readers.photos.band_tags import BandTags, Scale
 _VISIBLE_STEP, _VISIBLE_PX = 0.1, 1.0
 # Of the median of a photo: lower values count as this.
 _DARK_SHARE = 0.05
-_PANEL_HINT = "photograph a reflectance panel, and set ingest.panel"
+_PANEL_HINT = "photograph a reflectance panel, and set ingest.panel_reflectance"
 _ROUGH = (Scale.ROUGH_RATIO, Scale.ROUGH_REFLECTANCE)
 
 
@@ -51,7 +51,7 @@ def survey_bands(
     work: Work,
     index: Index | None = None,
 ) -> BandSurvey:
-    """Reads the photos of all bands, or of those of an index; `reflectance` is that of `ingest.panel`."""
+    """Reads the photos of all bands, or of those of an index; `reflectance` is that of `ingest.panel_reflectance`."""
     found = list(work.map_each(_open_bands, [view.photo.image for view in site.views], "tags"))
     bands = _choose_bands(found, index)
     whole = [

@@ -10,6 +10,7 @@ import re
 import runpy
 import subprocess
 import sys
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -432,6 +433,8 @@ def test_a_progress_line_is_json_where_there_is_no_terminal(
     small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("pipeline.engine.progress.INTERVAL_S", 0.001)
+    # On a busy machine, the first step could begin before the first line is due.
+    monkeypatch.setattr("stages.ingest.find_videos", lambda _: time.sleep(0.2) or [])
     code, _, err = spoken(
         capsys, "run", small_flight / "workflow.toml", "--out", tmp_path / "run", "--jobs", "1", "--to", "ingest"
     )

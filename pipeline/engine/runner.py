@@ -76,6 +76,8 @@ def stage_state(stage: Stage, folder: RunFolder, configuration: Configuration) -
         )
     # The keys of earlier versions include the settings for later stages.
     compared = {name: value for name, value in record["parts"].items() if name in FOR_LATER_STAGES} | parts
+    # They lack newer settings, which change nothing until they are set.
+    compared = {name: value for name, value in compared.items() if value is not None or name in record["parts"]}
     if record["key"] != digest_json(compared):
         changed = sorted(name for name in {*parts, *record["parts"]} if compared.get(name) != record["parts"].get(name))
         # An outdated input that is left out only follows from the other changes.

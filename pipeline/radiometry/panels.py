@@ -13,7 +13,7 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import PanelReading
 from pipeline.engine.progress import pluralize
-from pipeline.engine.work import Work
+from pipeline.engine.work import Work, apply_to_one
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands
@@ -54,7 +54,8 @@ def find_panels(
     ]
     items = [(images, any(one.location in named for one in photos)) for photos, images in jobs]
     locations, readings, bands = set(named), list[PanelReading](), set[str]()
-    for (photos, _), found in zip(jobs, work.map_each(_read_exposure, items, "panels") if items else (), strict=True):
+    shards = work.map(partial(apply_to_one, _read_exposure), items, shard=1, label="panels") if items else ()
+    for (photos, _), found in zip(jobs, shards, strict=True):
         locations |= {one.location for one in photos if found}
         bands |= found.keys()
         for band, one in found.items():

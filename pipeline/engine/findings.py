@@ -397,7 +397,7 @@ FINDINGS = {
     ),
     Doubt.DRIFT: Finding(
         "A part of the site moved during the flight, such as foam on a river. Its heights are wrong.",
-        "Cut the water out of the dense points and of all that is made of them: export with --area.",
+        "Mask the water in the photos (ingest.masks), or cut it out of each export with --area.",
         _drift,
     ),
     Doubt.EARLIER_VERSION: Finding(

@@ -20,6 +20,8 @@ PROJECT = Path(__file__).resolve().parents[1]
 def write_reference(folder: Path) -> None:
     """Writes the pages into a folder."""
     folder.mkdir(exist_ok=True)
+    # An earlier version wrote this page, and Sphinx refuses one that no index lists.
+    (folder / "remedies.md").unlink(missing_ok=True)
     for name, lines in (("settings", settings()), ("tables", tables()), ("errors", errors())):
         (folder / f"{name}.md").write_text("\n".join(lines) + "\n", encoding="utf-8")
 

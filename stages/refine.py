@@ -307,6 +307,7 @@ def _checkpoint_facts(
     found = checkpoint_metrics(errors, sigma_m)
     return RefineFacts(
         checkpoints=CheckpointErrors.of(found) if found else None,
+        checkpoint_places_m={one.name: one.surveyed_m.round(3).tolist() for one in points},
         checkpoints_left_out=left_out,
         checkpoints_far_off=sorted(one.name for one in points if one.name in left_out and len(one.frames) > 1),
     )

@@ -379,6 +379,7 @@ class RefineFacts(StageFacts):
     reference: ReferenceFit | None = None
     distances: LengthFit | None = None
     checkpoints: CheckpointErrors | None = None
+    checkpoint_places_m: dict[str, list[float]] = Field(default_factory=dict)  # as surveyed, ENU
     checkpoints_left_out: Sequence[str] = ()
     checkpoints_far_off: Sequence[str] = ()  # those of them that have enough marks
 

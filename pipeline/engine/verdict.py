@@ -56,10 +56,15 @@ class Judgement:
         """That of the worst reason."""
         return max((reason.verdict for reason in self.reasons), key=list(Verdict).index, default=Verdict.GOOD)
 
-    def describe(self) -> str:
-        """The verdict and its reasons, in sentences."""
+    @property
+    def sentences(self) -> list[str]:
+        """The verdict, then each reason."""
         advice = ". Do not rely on this map" if self.verdict is Verdict.UNUSABLE else ""
-        return " ".join([f"Verdict: {self.verdict}{advice}.", *(reason.sentence for reason in self.reasons)])
+        return [f"Verdict: {self.verdict}{advice}.", *(reason.sentence for reason in self.reasons)]
+
+    def describe(self) -> str:
+        """The same as one paragraph."""
+        return " ".join(self.sentences)
 
 
 def judge_run(facts: RunFacts) -> Judgement | None:

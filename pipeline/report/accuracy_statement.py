@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from pipeline.engine.facts import CheckpointErrors, MapAccuracy, PlacedBy, RunFacts
@@ -20,31 +22,52 @@ _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 
 
 class _Topic(Enum):
-    """The lines on accuracy in the customer's table."""
+    """What a sentence is about."""
 
+    VERDICT = "Verdict"
+    PHOTOS = "Photos"
     MAP = "Accuracy"
     PLACE = "Map as a whole"
     CHECK = "Independent check"
+    ADVICE = "Note"
+
+
+_FOR_CUSTOMERS = (_Topic.MAP, _Topic.PLACE, _Topic.CHECK)
+_LABEL_WIDTH = 2 + max(len(topic.value) for topic in _Topic)
 
 
 def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
     """The verdict, what became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
+    return " ".join(text for _, text in _list_sentences(records))
+
+
+def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """The same for a terminal: the verdict, a line for each reason, and one for each topic."""
+    lines = []
+    for topic, group in groupby(_list_sentences(records), key=itemgetter(0)):
+        texts = [text for _, text in group]
+        if topic is _Topic.VERDICT:
+            lines += [texts[0], *(f"  {text}" for text in texts[1:])]
+        else:
+            lines += [f"  {'' if k else topic.value:<{_LABEL_WIDTH}}{text}" for k, text in enumerate(texts)]
+    return lines
+
+
+def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Topic, str]]:
     facts = RunFacts.from_records(records)
     judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, facts.ingest.overruled
     if judgement is None or replaced_inputs(records, "fuse"):
-        return ""
-    sentences = [
-        judgement.describe(),
-        describe_coverage(records),
-        f"The photos overruled {_join(overruled)}; the map uses the corrected values." if overruled else "",
-    ]
+        return []
+    found = [*((_Topic.VERDICT, text) for text in judgement.sentences), (_Topic.PHOTOS, describe_coverage(records))]
+    if overruled:
+        found.append((_Topic.PHOTOS, f"The photos overruled {_join(overruled)}; the map uses the corrected values."))
     if expected and not is_unusable(judgement):
-        sentences += [text for _, text in _sentences(facts, expected)]
+        found += _sentences(facts, expected)
         if (check := facts.refine.self_check).factor >= _NOTABLE_GROWTH:
             off = check.control and f"Control points are {check.control.size:.2f} m off when left out,"
             growth = f"the sigmas of the poses are {check.factor:.1f} times larger"
-            sentences.append(f"{off or 'Results differ'} more than predicted, so {growth}.")
-    return label_lengths(" ".join(filter(None, sentences)), has_unit=facts.ingest.has_unit)
+            found.append((_Topic.ADVICE, f"{off or 'Results differ'} more than predicted, so {growth}."))
+    return [(topic, label_lengths(text, has_unit=facts.ingest.has_unit)) for topic, text in found if text]
 
 
 def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
@@ -73,12 +96,12 @@ def describe_accuracy_by_topic(facts: RunFacts, checkpoints: Mapping[str, Any] |
         found.append((_Topic.CHECK, _describe_checkpoints(CheckpointErrors.of(checkpoints))))
     if not any(topic is _Topic.CHECK for topic, _ in found):
         found.append((_Topic.CHECK, "None. These figures are predictions."))
-    lines = ((topic.value, " ".join(text for its, text in found if its is topic)) for topic in _Topic)
+    lines = ((topic.value, " ".join(text for its, text in found if its is topic)) for topic in _FOR_CUSTOMERS)
     return [(name, text) for name, text in lines if text]
 
 
-def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic | None, str]]:
-    """Each sentence with its topic; None for advice to the operator."""
+def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic, str]]:
+    """Each sentence with its topic."""
     measured, loose = facts.score.heights, find_loose_placement(facts)
     has_place = loose is None or loose.by is PlacedBy.POSITIONS
     within_m = measured.sigma_m if measured else expected.within_m
@@ -112,14 +135,20 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic 
     yield from _advice(facts, expected, within_m)
 
 
-def _advice(facts: RunFacts, expected: MapAccuracy, within_m: float) -> Iterator[tuple[None, str]]:
+def _advice(facts: RunFacts, expected: MapAccuracy, within_m: float) -> Iterator[tuple[_Topic, str]]:
     if expected.worst_share > 0.0:
         points = "sparse points" if facts.dense else "points"
-        yield None, f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4."
+        yield (
+            _Topic.ADVICE,
+            f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4.",
+        )
     # The verdict has the remedy for a loose map. It lies too far off for a reference.
     if not (facts.refine.is_tied or find_loose_placement(facts)) and expected.shared_m > MUCH * within_m:
-        yield None, "To place the map more accurately, measure some control points and set refine.control_points."
-        yield None, "LiDAR of the site can do the same: refine.reference."
+        yield (
+            _Topic.ADVICE,
+            "To place the map more accurately, measure some control points and set refine.control_points.",
+        )
+        yield _Topic.ADVICE, "LiDAR of the site can do the same: refine.reference."
 
 
 def _describe_checkpoints(checked: CheckpointErrors) -> str:

@@ -100,6 +100,7 @@ class SurfaceLayer(MapLayer):
     is_measured: Bools  # whether the cell or one of its eight neighbours has a point
     sigmas_m: Singles | None  # None for an unusable map
     area_m2: float
+    shared_m: float = 0.0  # the part of all sigmas that the whole map shares
     gaps: MapGaps | None = None
 
 
@@ -118,6 +119,7 @@ def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[st
         "west": grid.west, "north": grid.north, "cell": grid.cell, "rows": grid.rows, "columns": grid.columns,
         "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
         "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
+        "shared_m": 0.0 if surface.sigmas_m is None else surface.shared_m,
         "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
         "length_unit": "m" if has_unit(points.crs) else level,
         "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
@@ -275,9 +277,12 @@ def _shaded_surface(
     is_filled = (cells.sigma_gap_m > 0.0) & ~is_near
     colours = np.where(is_filled[..., None], _FILLED_GREY, colours) * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None]
     picture = _with_alpha(np.where(known[..., None], colours, _MISSING_PINK), known | wanted)
+    # Where a map tilts, its common error is least in the middle. The rest is not shared by all of it.
+    common_m2 = (cells.sigma_m**2 - cells.sigma_local_m**2)[is_near]
+    shared_m = math.sqrt(max(float(np.quantile(common_m2, 0.05)), 0.0)) if common_m2.size else 0.0
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
-        is_measured=is_near, sigmas_m=cells.sigma_m,
+        is_measured=is_near, sigmas_m=cells.sigma_m, shared_m=shared_m,
         area_m2=float(np.count_nonzero(known | wanted) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
 

@@ -24,7 +24,8 @@ const addMapTools = (plot, dressed) => {
     const row = Math.floor((site.north - y) / site.cell);
     const column = Math.floor((x - site.west) / site.cell);
     const cell = row >= 0 && row < site.rows && column >= 0 && column < site.columns ? row * site.columns + column : -1;
-    return Number.isFinite(heights[cell]) ? { z: heights[cell], sigma: sigmas && sigmas[cell] / UP_M } : null;
+    if (!Number.isFinite(heights[cell])) return null;
+    return { z: heights[cell], sigma: sigmas && Math.sqrt(Math.max(sigmas[cell] ** 2 - site.shared_m ** 2, 0)) / UP_M };
   };
   const distance = (a, b) => Math.hypot((b[0] - a[0]) * EAST_M, (b[1] - a[1]) * NORTH_M);
   const legs = (line) => line.slice(1).map((end, k) => [line[k], end]);
@@ -68,7 +69,10 @@ const addMapTools = (plot, dressed) => {
 
   const results = () => {
     const [first, last] = [corners[0], corners.at(-1)];
-    if (tool === "height" && first) return { Height: describeHeight(read(first)), Place: describePlace(first) };
+    if (tool === "height" && first) {
+      const shared = sigmas && { "Whole map": `± ${number(site.shared_m / UP_M)} ${site.height_unit} more` };
+      return { Height: describeHeight(read(first)), ...shared, Place: describePlace(first) };
+    }
     if (tool !== "distance" || corners.length < 2) return {};
     const found = { "Horizontal distance": `${number(length(corners))} ${UNIT}` };
     if (!read(first) || !read(last)) return { ...found, "Height difference": "not measured" };

@@ -56,10 +56,12 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
     numbers = report_numbers(run, options.title) | {"judgement": verdict}
     layers, unusable = _layers(run, options.boundary), is_unusable(verdict)
     surface = next((layer for layer in layers if isinstance(layer, SurfaceLayer)), None)
+    appendices = list(_lens_tables(run, with_sigmas=not unusable))
     tables = [
         *([_volume_table(options.volumes, with_sigmas=not unusable)] if options.volumes else []),
         *(() if unusable else _survey_tables(run)),
-        *_flight_tables(run, numbers, with_sigmas=not unusable),
+        _flight_table(numbers),
+        *appendices,
     ]
     with TemporaryDirectory() as scratch:
         folder = Path(scratch)
@@ -74,7 +76,7 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
         overview, maps, tables = label_lengths((overview, maps, tables), has_unit=numbers["has_unit"])
         content = {
             "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
-            "overview": overview, "maps": maps,
+            "overview": overview, "maps": maps, "appendices": len(appendices),
             "is_clipped": bool(options.boundary and surface),
         }  # fmt: skip
         pdf, pages = _typeset(content, tables, folder)
@@ -135,15 +137,18 @@ def _survey_tables(run: RunData) -> Iterator[ReportTable]:
     yield from control_tables(run.recorded)
 
 
-def _flight_tables(run: RunData, numbers: Numbers, *, with_sigmas: bool) -> Iterator[ReportTable]:
+def _flight_table(numbers: Numbers) -> ReportTable:
     lines = list(path_lines(numbers))
     for one in numbers["flown"]["cameras"]:
         size = f"{one['width']} x {one['height']} pixels, focal length {one['fx']:.0f} pixels"
         lines.append(("Camera", f"{one['camera_id']}: {size}"))
-    yield ReportTable("Flight", (), tuple(lines), texts=frozenset({1}))
+    return ReportTable("Flight", (), tuple(lines), texts=frozenset({1}))
+
+
+def _lens_tables(run: RunData, *, with_sigmas: bool) -> Iterator[ReportTable]:
     columns = 3 if with_sigmas else 2
     for lens in lens_tables(run):
-        yield ReportTable(lens.caption, lens.head[:columns], tuple(row[:columns] for row in lens.rows))
+        yield ReportTable(f"Appendix: {lens.caption}", lens.head[:columns], tuple(row[:columns] for row in lens.rows))
 
 
 def _shorten(table: ReportTable, most: int) -> ReportTable:

@@ -21,7 +21,7 @@ from pipeline.rasters.grid import Grid
 from pipeline.report.figures import round_up
 from pipeline.report.map_figures import MOST_CLOUD_POINTS, subsample_points
 from pipeline.report.map_layers import MapLayer, SurfaceLayer
-from pipeline.report.run_data import RunData, control_point_places
+from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
 
 _ROUND = (1.0, 2.0, 5.0, 10.0)
 # Least length of the scale bar and least distance between ticks, as shares of the longer side.
@@ -80,8 +80,12 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
     metres = float(points.ground_scale()[0])
     bar_m = round_up(_BAR_SHARE * side * metres, _ROUND)
     here, northward = run.map_frame.from_enu(np.array([[0.0, 0.0, 0.0], [0.0, 1.0, 0.0]]))
-    control = {name: at for name, at in control_point_places(run).items() if grid.cell_numbers(at[None])[1].all()}
-    names = [(name, shares(at)) for name, at in control.items()] if len(control) <= _MOST_NAMES else []
+    control, checks = (
+        {name: at for name, at in places.items() if grid.cell_numbers(at[None])[1].all()}
+        for places in (control_point_places(run), checkpoint_places(run))
+    )
+    surveyed = control | checks
+    names = [(name, shares(at)) for name, at in surveyed.items()] if len(surveyed) <= _MOST_NAMES else []
     if len(outlines) <= _MOST_NAMES:
         names += [(one.name, shares(np.array(one.polygon.point_on_surface().coords[0]))) for one in outlines]
     return {
@@ -90,6 +94,7 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
         "bar": {"share": bar_m / metres / (east - west), "text": f"{bar_m:g} m"},
         "north_deg": None if run.is_local else math.degrees(math.atan2(*(northward - here)[:2])),
         "control": [shares(at) for at in control.values()],
+        "checkpoints": [shares(at) for at in checks.values()],
         "rings": [shares(ring) for one in outlines for ring in one.rings],
         "names": names,
     }  # fmt: skip

@@ -23,6 +23,7 @@
 #show heading: set block(above: 7mm, below: 2.5mm)
 
 #let triangle = polygon(fill: rgb("#b562b8"), stroke: 0.5pt + white, (0pt, 6pt), (3.5pt, 0pt), (7pt, 6pt))
+#let dot = circle(radius: 2.8pt, fill: rgb("#00b8d4"), stroke: 0.5pt + white)
 #let yellow = rgb("#ffd400")
 
 #let scale-bar(bar, width) = {
@@ -54,6 +55,7 @@
       image(map.file, width: width, height: height, fit: "stretch", alt: map.caption)
       for ring in map.rings { place(top + left, polygon(stroke: 1.1pt + yellow, ..ring.map(at))) }
       for point in map.control { centred(..at(point), triangle) }
+      for point in map.checkpoints { centred(..at(point), dot) }
     })
     place(top + left, rect(width: width, height: height, stroke: 0.5pt + soft))
     for (name, point) in map.names {
@@ -77,7 +79,8 @@
   ))
   block(above: 0mm, small[
     #map.caption Coordinates in #map.unit.
-    #if map.control.len() > 0 [#box(triangle) Surveyed point.]
+    #if map.control.len() > 0 [#box(triangle) Control point.]
+    #if map.checkpoints.len() > 0 [#box(dot) Checkpoint.]
     #if report.is_clipped [Only the chosen area is shown; accuracy and verdict are those of the whole flight.]
   ])
 }
@@ -124,17 +127,18 @@
 )
 #pagebreak(weak: true)
 
-#for one in report.tables {
-  block(breakable: one.rows.len() > 14, above: 7mm, {
-    heading(one.caption)
-    if one.head.len() > 0 { numbers(one) } else { lines(one.rows) }
-    if one.note != "" { block(above: 2mm, small(one.note)) }
-  })
-}
+#let titled(one) = block(breakable: one.rows.len() > 14, above: 7mm, {
+  heading(one.caption)
+  if one.head.len() > 0 { numbers(one) } else { lines(one.rows) }
+  if one.note != "" { block(above: 2mm, small(one.note)) }
+})
+#let body = report.tables.len() - report.appendices
+#for one in report.tables.slice(0, body) { titled(one) }
 #for map in report.maps.slice(1) {
   block(breakable: false, above: 7mm, {
     heading(map.heading)
     site-map(map, (width: 176mm, height: 115mm))
   })
 }
+#for one in report.tables.slice(body) { titled(one) }
 #context [#metadata(counter(page).final().first()) <pages>]

@@ -307,7 +307,16 @@ def control_point_places(run: RunData) -> dict[str, Floats]:
     of_refine = fit.by_point if (fit := run.recorded.refine.control_points) else {}
     control = {name: point["position_m"] for name, point in of_score.items()}
     control |= {name: point.position_m for name, point in of_refine.items() if point.position_m}
-    return dict(zip(control, run.map_frame.from_enu(np.array([*control.values()])), strict=True)) if control else {}
+    return _place_on_maps(run, control)
+
+
+def checkpoint_places(run: RunData) -> dict[str, Floats]:
+    """The same for the checkpoints of `refine`."""
+    return _place_on_maps(run, run.recorded.refine.checkpoint_places_m)
+
+
+def _place_on_maps(run: RunData, in_enu: Mapping[str, Sequence[float]]) -> dict[str, Floats]:
+    return dict(zip(in_enu, run.map_frame.from_enu(np.array([*in_enu.values()])), strict=True)) if in_enu else {}
 
 
 def count_values(table: pa.Table, name: str) -> list[dict[str, Any]]:

@@ -15,7 +15,7 @@ from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import Judgement, is_unusable, refuse_unusable, verdict_fields
-from pipeline.report.accuracy_statement import describe_accuracy
+from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from stages.commands.export import check_export_crs, check_exports, run_exports
 from stages.commands.export_requests import Export
 from stages.runs.earlier_settings import translate_settings
@@ -108,9 +108,23 @@ def run(
         for export in exports:
             typer.echo(f"{export.path}: {export.summary}")
         if answer:
-            typer.echo(answer)
+            lines = describe_accuracy_in_lines(folder.manifest["stages"])
+            typer.echo("\n".join(["", *lines, *_suggest_next(folder, records, has_exports=bool(exports))]))
     if strict:
         refuse_unusable(judgement, folder.root)
+
+
+def _suggest_next(folder: RunFolder, records: Mapping[str, Any], *, has_exports: bool) -> list[str]:
+    """The last lines of a run that has a map."""
+    run, lines = quote(folder.root), [""]
+    if "report" in records:
+        lines.append(f"Open {folder.output_path('report') / 'index.html'}")
+    else:
+        lines.append(f"For the report: epitransfer report {run}")
+    if not has_exports and not is_unusable(folder.judgement):
+        product = " --product dense" if "dense" in records else ""
+        lines.append(f"For the points: epitransfer export {run}{product} --to points.laz")
+    return lines
 
 
 def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgement | None:

@@ -96,6 +96,18 @@ def test_the_tools_have_a_height_at_every_point_on_the_map_and_none_far_from_all
     assert not has_height[cells_away > 1.6].any()
 
 
+@pytest.mark.slow
+def test_the_pdf_draws_checkpoints_and_ends_with_the_lens(small_run, small_flight, tmp_path):
+    run, listed = copied(small_run, tmp_path / "run"), tmp_path / "list.txt"
+    listed.write_text((small_flight / "gcp_list.txt").read_text().replace("gcp01", "CHK-gcp01"))
+    settings = f"--set=refine.control_points={listed}", "--set=refine.control_height_datum=navd88"
+    assert epitransfer("run", "--out", run, "--to", "fuse", *settings, "--jobs", 1).returncode == 0
+    assert epitransfer("export", run, "--to", tmp_path / "site.pdf").returncode == 0
+    first, *others = pages_of(tmp_path / "site.pdf")
+    assert all(text in first for text in ("CHK-gcp01", "Checkpoint."))
+    assert " ".join(others).index("Appendix: Lens") > " ".join(others).index("Heights of the surface")
+
+
 def test_the_pdf_has_the_users_texts_and_volumes_at_their_place(small_run, tmp_path):
     run, (x, y) = copied(small_run, tmp_path / "run"), middle_of(small_run)
     piles = write_squares(tmp_path / "piles.json", {"#pile *1*": (x - 4, y - 3, x + 4, y + 3)})

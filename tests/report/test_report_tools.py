@@ -113,7 +113,8 @@ def test_measure_and_draw(page, small_run, small_flight, tmp_path, crs, unit_m):
     start, end = ground[0], ground[-1]
     page.click(start)
     assert page.number("Height") == pytest.approx(start[2], abs=0.3 / unit_m)
-    assert 0.7 < page.number("Height", 1) / start[3] < 2.0
+    assert 0.7 < np.hypot(page.number("Height", 1), page.number("Whole map")) / start[3] < 2.0
+    assert page.number("Height", 1) < page.number("Whole map")
 
     # Moving the map adds no corner, and the next clicks still hit their places.
     page.press("[data-tool=distance]")

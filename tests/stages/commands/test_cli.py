@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import runpy
+import shlex
 import subprocess
 import sys
 import time
@@ -220,6 +221,18 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     assert "6 of 6 photos usable" in lines[0]
 
 
+def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_run: Path, tmp_path: Path) -> None:
+    run = copied(small_run, tmp_path / "my run")
+    _, verdict, following = epitransfer("run", "--out", run, "--jobs", "1").stdout.split("\n\n")
+    first, *lines = verdict.splitlines()
+    assert first == "Verdict: check."
+    sentences = [re.split(r"  +", line)[-1] for line in lines]
+    assert " ".join([first, *sentences]) == json.loads(epitransfer("status", run, "--json").stdout)["accuracy"]
+    report, command = following.splitlines()
+    assert Path(report.removeprefix("Open ")).is_file()
+    assert epitransfer(*shlex.split(command.partition("epitransfer")[2]), cwd=tmp_path).returncode == 0
+
+
 def test_status_tells_what_changed_and_what_waits(
     small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -273,7 +286,7 @@ def test_results_go_to_stdout_and_the_rest_to_stderr(
     given = ("run", small_flight / "workflow.toml", "--out", run, "--jobs", "1")
     code, out, err = spoken(capsys, *given)
     assert code == 0
-    assert len(out.splitlines()) == 2
+    assert [part.split()[0] for part in out.split("\n\n")] == [f"{run}:", "Verdict:", "Open"]
     assert out.startswith(f"{run}: AbsRel epitransfer ")
     assert len(err.splitlines()) == len(STAGES)
     code, out, err = spoken(capsys, *given, "--json", "--from", "depth")

@@ -137,7 +137,7 @@ def test_panels_that_would_mislead_are_not_used(tmp_path):
 
 def test_reflectances_that_cannot_be_used_are_an_error(tmp_path):
     for photos, reflectance in ((exposure(tmp_path, 0), 0.5), (exposure(tmp_path, 9, rig.panel_view), {"Green": 0.5})):
-        with pytest.raises(InputError, match="panel cannot be used"):
+        with pytest.raises(InputError, match="panel_reflectance cannot be used"):
             find_panels(Work(), [photos], [], reflectance)
 
 

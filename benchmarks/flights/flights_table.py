@@ -136,7 +136,7 @@ def _colmap_cells(flight: Path, *, cached_only: bool) -> dict[str, str]:
     return _map_cells(score_colmap(work / "models")) | {"CPU s": f"{json.loads(cost_file.read_bytes())['cpu_s']:.0f}"}
 
 
-def _decoding_s(flight: Path) -> float:
+def decoding_seconds(flight: Path) -> float:
     """CPU time to decode all photos in colour, from every fifth."""
     files = sorted((flight / "photos").iterdir())
     start = time.process_time()
@@ -163,7 +163,7 @@ def main() -> None:
         cells = {"flight": name} | run_cells(run, FLIGHTS[name].photos)
         colmap = _colmap_cells(CACHE / name, cached_only=options.cached_colmap or options.score_only)
         if "CPU s" in cells:
-            cells["decodings"] = f"{float(cells['CPU s']) / _decoding_s(CACHE / name):.1f}"
+            cells["decodings"] = f"{float(cells['CPU s']) / decoding_seconds(CACHE / name):.1f}"
             if "CPU s" in colmap:
                 cells["of COLMAP"] = f"{float(cells['CPU s']) / float(colmap['CPU s']):.3f}"
         print_row(_COLUMNS, cells | {f"COLMAP {column}": cell for column, cell in colmap.items()})

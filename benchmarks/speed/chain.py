@@ -1,0 +1,127 @@
+"""The CPU time from the photos to all deliverables, by step, beside that of an earlier commit.
+
+One workflow writes dense points, report, orthophoto, surface, terrain, contours and LAZ, in one process. A second run
+adds the mesh and the web map. The unit is the CPU time to decode each photo once in full. Run it on an idle machine:
+the CPU time is shared out among the steps by their wall times.
+"""
+
+from __future__ import annotations
+
+import argparse
+import io
+import json
+import shutil
+import statistics
+import subprocess
+import sys
+import tarfile
+import time
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from benchmarks.flights.flight_data import CACHE, PROJECT
+from benchmarks.flights.flights_table import decoding_seconds
+from benchmarks.support.measured import measured
+
+CHAIN = {
+    "orthophoto": "orthophoto.tif", "surface": "surface.tif", "terrain": "terrain.tif", "contours": "contours.gpkg",
+    "dense": "points.laz",
+}  # fmt: skip
+_MORE = {"mesh": "model.glb", "webmap": "site"}
+_STEPS = ("sparse map", "dense", "report", *CHAIN.values())
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """What one workflow took."""
+
+    cpu_s: float
+    decoding_s: float
+    memory_mib: float
+    shares: dict[str, float]  # of the time, by step
+
+
+def write_workflow(flight: str, files: dict[str, str], path: Path) -> Path:
+    """The workflow of a flight, with dense points and some files by product."""
+    text = (PROJECT / "workflows" / f"{flight}.toml").read_text(encoding="utf-8")
+    listed = ", ".join(f'{{to = "{to}", product = "{product}"}}' for product, to in files.items())
+    text = text.replace("../flights", CACHE.as_posix()) + f"\n[dense]\n\n[export]\nfiles = [{listed}]\n"
+    path.write_text(text, encoding="utf-8")
+    return path
+
+
+def _command(source: Path) -> list[str]:
+    return ["env", f"PYTHONPATH={source}", sys.executable, "-P"]
+
+
+def run_chain(source: Path, flight: str, run: Path, files: dict[str, str]) -> Trial:
+    """Runs or continues a workflow with the code in `source`."""
+    workflow = write_workflow(flight, files, run.with_suffix(".toml"))
+    command = [*_command(source), "-m", "epitransfer", "run", workflow, "--out", run, "--jobs", "1"]
+    decoding_s, began = decoding_seconds(CACHE / flight), time.time()
+    cost = measured(command, run.with_suffix(".log"))
+    decoding_s = (decoding_s + decoding_seconds(CACHE / flight)) / 2
+    records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
+    seconds = {name: records[name]["seconds"] for name in ("dense", "report")}
+    last = max(file.stat().st_mtime for file in (run / "report").iterdir())
+    seconds["sparse map"] = last - began - sum(seconds.values())
+    for file in sorted((run / "exports" / to for to in files.values()), key=lambda file: file.stat().st_mtime):
+        seconds[file.name], last = file.stat().st_mtime - last, file.stat().st_mtime
+    return Trial(cost.cpu_s, decoding_s, cost.memory_mib, {name: one / cost.wall_s for name, one in seconds.items()})
+
+
+def _check_out(commit: str, folder: Path) -> Path:
+    if not folder.exists():
+        archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, capture_output=True, check=True)  # noqa: S607
+        with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+            files.extractall(folder, filter="data")
+    return folder
+
+
+def _try(source: Path, flight: str, record: Path, *, keep: bool) -> Trial:
+    """A new run; with `keep`, the recorded result of an earlier one if there is one."""
+    run = record.with_name(record.stem.rpartition("-")[0])
+    if not (keep and record.exists()):
+        shutil.rmtree(run, ignore_errors=True)
+        compile_loops = "from stages.commands import workers; workers.compile_all()"
+        subprocess.run([*_command(source), "-c", compile_loops], check=True)
+        record.write_text(json.dumps(asdict(run_chain(source, flight, run, CHAIN))), encoding="utf-8")
+    return Trial(**json.loads(record.read_text(encoding="utf-8")))
+
+
+def _print_row(name: str, trials: list[Trial]) -> float:
+    """Prints the medians; returns that of the decodings."""
+    steps = (statistics.median(one.shares[step] * one.cpu_s / one.decoding_s for one in trials) for step in _STEPS)
+    whole = statistics.median(one.cpu_s / one.decoding_s for one in trials)
+    cpu_s, mib = statistics.median(one.cpu_s for one in trials), max(one.memory_mib for one in trials)
+    print(f"| {name} | {' | '.join(f'{one:.1f}' for one in steps)} | {whole:.1f} | {cpu_s:.0f} | {mib:.0f} |")
+    return whole
+
+
+def main() -> None:
+    """Prints the rows of each flight as soon as they are known."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("flights", nargs="*", default=["chia", "brighton", "seneca"])
+    parser.add_argument("--out", type=Path, default=Path("runs/chain"))
+    parser.add_argument("--against", default="1a3fed4", metavar="COMMIT")
+    parser.add_argument("--trials", type=int, default=3)
+    parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")
+    options = parser.parse_args()
+    out = options.out.absolute()
+    sources = {options.against: _check_out(options.against, out / options.against), "now": PROJECT}
+    print(f"| decodings | {' | '.join(_STEPS)} | all | CPU s | MiB |\n|{'---|' * (len(_STEPS) + 4)}")
+    ratios, remarks = [], []
+    for flight in options.flights:
+        trials: dict[str, list[Trial]] = {name: [] for name in sources}
+        for number in range(options.trials):
+            for name, source in sources.items():
+                trials[name].append(_try(source, flight, out / f"{flight}-{name}-{number}.json", keep=options.keep))
+        before, now = (_print_row(f"`{flight}`, {name}", some) for name, some in trials.items())
+        more = run_chain(PROJECT, flight, out / f"{flight}-now", CHAIN | _MORE)
+        ratios.append(now / before)
+        remarks.append(f"{flight}: {ratios[-1]:.2f}; the mesh and the web map add {more.cpu_s / more.decoding_s:.1f}")
+    print("", *remarks, f"geometric mean: {statistics.geometric_mean(ratios):.2f}", sep="\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -29,6 +29,7 @@ class Product(StrEnum):
     VOLUMES = "volumes"
     CAMERA = "camera"
     REPORT = "report"
+    WEBMAP = "webmap"
 
 
 class Index(StrEnum):

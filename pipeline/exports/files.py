@@ -99,8 +99,9 @@ def new_folder(
             target.parent.mkdir(parents=True, exist_ok=True)
     with place.writing(target if target.is_dir() else target.parent) as folder:
         yield folder
-        for file in sorted(folder.iterdir()):
-            place.add(file, file.name)
+        # Those at the top come last: they may name the others.
+        for file in sorted(filter(Path.is_file, folder.rglob("*")), key=lambda one: (-len(one.parts), one)):
+            place.add(file, file.relative_to(folder).as_posix())
 
 
 def is_vacant(folder: Path) -> bool:
@@ -157,6 +158,7 @@ class Destination:
         is_folder: bool = False,
     ) -> None:
         is_model = export_format is not None and export_format.kind is FormatKind.MODEL
+        is_folder = is_folder or (export_format is not None and export_format.kind is FormatKind.SITE)
         self._given, self._format, self._overwrite, self._provenance = target, export_format, overwrite, provenance
         self._is_folder, self._expected = is_folder or is_model, _MODEL_FILES if is_model else ()
         self._target = target.resolve() if self._is_folder else plain_path(target)
@@ -231,6 +233,7 @@ class Destination:
 
     def add(self, file: Path, name: str) -> None:
         """Takes a finished file, and the name that it gets."""
+        (self._ready / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.move(file, self._ready / name)
         sync(self._ready / name)
         self._new[self._target / name if self._is_folder else self._target.with_name(name)] = self._ready / name
@@ -384,6 +387,7 @@ def _replace_files(moves: Mapping[Path, Path | None], aside: Path) -> None:
                 undo.callback(move, aside / str(number), present)
         for present, new in moves.items():
             if new:
+                present.parent.mkdir(parents=True, exist_ok=True)
                 move(new, present)
                 undo.callback(move, present, new)
         undo.pop_all()

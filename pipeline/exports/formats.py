@@ -28,6 +28,7 @@ class FormatKind(Enum):
     VOLUMES = "Volumes"
     CAMERA = "The lens"
     REPORT = "The report"
+    SITE = "With --product webmap"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,9 +116,14 @@ FORMATS = (
 )
 """A file gets the first row that fits its name and takes the product."""
 
+WEB_MAP = ExportFormat((), FormatKind.SITE, (Product.WEBMAP,), "pipeline.report.web_map:write_web_map", extra="webmap")
+"""A folder with any name."""
+
 
 def find_format(path: Path, product: str | None = None, among: Sequence[ExportFormat] = FORMATS) -> ExportFormat:
     """The format of a file; raises a UsageError if the product is unknown or has no such format."""
+    if product == Product.WEBMAP:
+        return WEB_MAP
     if product is not None:
         if product not in list(Product):
             raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))
@@ -143,5 +149,6 @@ def list_suffixes(formats: Iterable[ExportFormat]) -> list[str]:
 def describe_formats() -> str:
     """All suffixes by kind, for the help."""
     return " ".join(
-        f"{kind.value}: {', '.join(list_suffixes(one for one in FORMATS if one.kind is kind))}." for kind in FormatKind
+        f"{kind.value}: {', '.join(list_suffixes(one for one in FORMATS if one.kind is kind)) or 'a folder'}."
+        for kind in FormatKind
     )

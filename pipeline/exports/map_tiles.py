@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import math
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -196,7 +197,8 @@ class _SuperOverlay:
         """GDAL needs the link to the first tile. A viewer that follows no links needs its picture."""
         document = Element("Document")
         if verdict:
-            _add(document, "description").text = verdict.describe()
+            # Viewers read it as HTML, and it may name photos or control points.
+            _add(document, "description").text = html.escape(verdict.describe(), quote=False)
             data = _add(document, "ExtendedData")
             for name, value in verdict_tags(verdict).items():
                 _add(data, "Data", value=value).set("name", name)

@@ -64,7 +64,7 @@ def command(
         bool, typer.Option("--strict", help="Write nothing, and end with exit code 8, if the map is unusable.")
     ] = False,
 ) -> None:
-    """Writes points, rasters, contours, a mesh, volumes, a PDF, a COLMAP model or the lens, with CRS and sigmas.
+    """Writes points, rasters, contours, a mesh, volumes, a PDF, a web map, a COLMAP model or the lens.
 
     Rasters and contours use the dense points if the run has them. CSV and DXF files have a .prj file with the CRS next
     to them. In CSV, a text that starts with = + - @ gets an apostrophe in front, so that a spreadsheet does not run it.

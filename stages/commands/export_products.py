@@ -15,7 +15,7 @@ import shapely
 from pyproj import CRS
 
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EmptyResultError, UsageError, quote
+from pipeline.engine.errors import EmptyResultError, MissingInformationError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor, local_executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.lengths import label_lengths
@@ -27,7 +27,14 @@ from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.exports.colmap_model import ModelPoints
-from pipeline.exports.files import Destination, Provenance, check_writable, new_file, temporary_folder_beside
+from pipeline.exports.files import (
+    Destination,
+    Provenance,
+    check_writable,
+    new_file,
+    new_folder,
+    temporary_folder_beside,
+)
 from pipeline.exports.formats import SIGMA_FILE, ExportFormat, FormatKind
 from pipeline.exports.las import GroundTest
 from pipeline.exports.lens_file import find_refined_lenses
@@ -43,16 +50,16 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import points_transform
 from pipeline.points.selection import SelectedPoints, empty_area_error, select_area, select_quality
 from pipeline.rasters.clipping import crop_grid
-from pipeline.rasters.contours import trace_contours
+from pipeline.rasters.contours import Contours, trace_contours
 from pipeline.rasters.coverage import Coverage, count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import MOST_HEIGHTS, Surface
 from pipeline.rasters.terrain import TerrainModel, add_unseen, build_terrain
 from pipeline.readers.text.outlines import outline_files
-from stages.commands.export_report import export_report, list_report_sources
+from stages.commands.export_report import export_report, list_report_sources, load_report
 from stages.commands.export_requests import Export, ExportRequest
-from stages.commands.run_volumes import measure_run, warn_of_outlines
+from stages.commands.run_volumes import load_scale_errors, measure_run, warn_of_outlines
 from stages.runs.archived_runs import check_photos
 from stages.runs.results import (
     check_same_results,
@@ -69,7 +76,7 @@ _LITTLE_GROUND = 0.15
 # Their writers take the arguments of `write_orthophoto`.
 _MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATURE)
 # Metres of the map around an area that a product needs: for what hides it, and for the gaps at its edge.
-_MARGINS_M = {Product.SURFACE: 15.0, Product.MESH: 15.0} | dict.fromkeys(_MOSAICS, 50.0)
+_MARGINS_M = {Product.SURFACE: 15.0, Product.MESH: 15.0} | dict.fromkeys((*_MOSAICS, Product.WEBMAP), 50.0)
 # The ground filter looks 50 m far to tell a roof from a hill.
 _GROUND_MARGIN_M = 50.0
 
@@ -92,11 +99,11 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
     base = folder.digests.digest(request.base) if isinstance(request.base, Path) else request.base
     contents = {"to": "", "area": [folder.digests.digest(file) for file in files], "base": base}
     key = digest_json([asdict(request) | contents, digest_results(folder), source_digest()])
-    if request.product is Product.REPORT:
+    if request.product in (Product.REPORT, Product.WEBMAP):
         key = digest_json([key, list_report_sources(folder)])
-    if request.product in (Product.REPORT, Product.TEMPERATURE):
+    if request.product in (Product.REPORT, Product.WEBMAP, Product.TEMPERATURE):
         key = digest_json([key, folder.workflow.get("temperature", {})])
-    if request.product in (Product.REPORT, Product.BANDS, Product.INDEX):
+    if request.product in (Product.REPORT, Product.WEBMAP, Product.BANDS, Product.INDEX):
         key = digest_json([key, folder.workflow.get("ingest", {}).get("panel_reflectance")])
     return Provenance(folder, key, renews, same_crs)
 
@@ -140,14 +147,15 @@ class Exporter:
             **dict.fromkeys(_MOSAICS, self._tiles if request.format.kind is FormatKind.TILES else self._orthophoto),
             Product.MESH: self._mesh,
             Product.CONTOURS: self._contours,
+            Product.WEBMAP: self._web_map,
         }.get(request.product, self._points)
         if request.product is Product.MESH:
             self._executor.prepare("pipeline.meshes.model")
-        elif request.product in _MOSAICS:
+        elif request.product in (*_MOSAICS, Product.WEBMAP):
             self._executor.prepare("pipeline.rasters.ortho.orthophoto")
         elif points.is_dense:
             self._executor.prepare("pipeline.rasters.terrain")
-        if request.format.has_levels:
+        if request.format.has_levels or request.product is Product.WEBMAP:
             # Its many files want a folder of their own.
             check_writable(request.to)
             request.to.parent.mkdir(parents=True, exist_ok=True)
@@ -234,13 +242,15 @@ class Exporter:
             )
         return f"terrain from {job.source}, {job.describe(grid)}; {coverage}"
 
+    def _trace_contours(self, job: _Job) -> Contours:
+        terrain = self._terrain_model(job)
+        if job.points.is_dense:
+            terrain = add_unseen(terrain, self._surface_model(job), job.work)
+        return clip_contours(trace_contours(terrain, job.request.interval, job.cell, job.work), job.points.area)
+
     def _contours(self, job: _Job) -> str:
         with job.new_file() as path:
-            terrain = self._terrain_model(job)
-            if job.points.is_dense:
-                terrain = add_unseen(terrain, self._surface_model(job), job.work)
-            contours = trace_contours(terrain, job.request.interval, job.cell, job.work)
-            contours = clip_contours(contours, job.points.area)
+            contours = self._trace_contours(job)
             job.write(contours, path)
         filled = sum(contours.lines.column("is_filled").to_pylist())
         remark = f"; {filled} of them cross filled gaps" if filled else ""
@@ -300,6 +310,30 @@ class Exporter:
         if not model.depth_maps:
             say(f"note: the mesh has one height for each place. For more detail: epitransfer dense {quote(self._run)}")
         return model.describe()
+
+    def _web_map(self, job: _Job) -> str:
+        from pipeline.report.web_map import WebProducts  # noqa: PLC0415 - slow
+        from stages.commands.export_webmap import list_value_layers  # noqa: PLC0415
+
+        request, (run, options) = job.request, load_report(self._folder, job.request.area)
+        with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
+            orthophoto, summary = job.draft(self._orthophoto, Product.ORTHOPHOTO, request.cell_m)
+            surface, values, contours, model = self._surface_model(job), [], None, None
+            for product, layer in list_value_layers(run, surface.grid, str(request.index)).items():
+                with _left_out(layer.name):
+                    index = request.index if product is Product.INDEX else None
+                    of_layer = replace(job, request=replace(request, index=index))
+                    values.append((layer, of_layer.draft(self._orthophoto, product, request.cell_m)[0]))
+            with _left_out("contours"):
+                of_lines = replace(request, product=Product.CONTOURS, cell_m=None)
+                contours = self._trace_contours(replace(job, request=of_lines))
+            with _left_out("3D model"):
+                model = job.draft(self._mesh, Product.MESH, None, ".glb")[0]
+            scale = load_scale_errors(self._folder, job.points)
+            products = WebProducts(job.points, surface, scale, orthophoto, values, contours, model)
+            shown = job.write(run, options, products, folder, job.work)
+            check_same_results(self._folder)
+        return f"open index.html, or send the whole folder. It shows: {', '.join(shown)}; {summary}"
 
     def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))
@@ -395,6 +429,15 @@ class Exporter:
         return {name: read_table(self._folder.output_path(name), name) for name in names}
 
 
+@contextmanager
+def _left_out(name: str) -> Iterator[None]:
+    """A web map does without a layer that the flight cannot give."""
+    try:
+        yield
+    except (EmptyResultError, MissingInformationError) as error:
+        say(f"warning: the web map has no {name}: {error}")
+
+
 @dataclass(frozen=True, slots=True)
 class _Job:
     """A request with its points, in the CRS, the area and the quality that it asks for."""
@@ -431,9 +474,11 @@ class _Job:
             yield path
             check_same_results(self.provenance.run)
 
-    def draft(self, write: Callable[[_Job], str], product: Product, cell_m: float | None) -> tuple[Path, str]:
-        """Writes a product as a GeoTIFF in the scratch folder; returns its path and its summary."""
-        request = replace(self.request, to=self.work.scratch / f"{product}.tif", product=product, cell_m=cell_m)
+    def draft(
+        self, write: Callable[[_Job], str], product: Product, cell_m: float | None, suffix: str = ".tif"
+    ) -> tuple[Path, str]:
+        """Writes a product in the scratch folder; returns its path and its summary."""
+        request = replace(self.request, to=self.work.scratch / f"{product}{suffix}", product=product, cell_m=cell_m)
         return request.to, write(replace(self, request=request, is_draft=True))
 
     def write(self, *arguments: object, **named: object) -> Any:

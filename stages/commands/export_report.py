@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.lineage import find_outdated
@@ -22,6 +23,9 @@ from stages.runs.results import check_same_results, check_unchanged, open_points
 from stages.runs.settings import ReportConfig
 from stages.runs.workflow import stored_configuration, temperature_settings
 
+if TYPE_CHECKING:
+    from pipeline.report.pdf import PdfOptions
+
 # An outline with a larger share of the box around the map is no pile.
 _BOUNDARY_SHARE = 0.25
 
@@ -36,27 +40,32 @@ def list_report_sources(folder: RunFolder) -> list[object]:
 
 def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
     """Writes the PDF, and returns a line on it."""
-    from pipeline.report.pdf import PdfOptions  # noqa: PLC0415 - slow, and no other product needs it
-
     request.format.check_installed()
     folder = provenance.run
+    run, options = load_report(folder, request.area)
+    with new_file(request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance) as path:
+        pages = request.format.write(run, options, path, verdict=folder.judgement)
+        check_same_results(folder)
+    measured = sum(isinstance(one, Volume) for one in options.volumes)
+    return f"report of {pluralize(pages, 'page')}" + (f", with {pluralize(measured, 'volume')}" if measured else "")
+
+
+def load_report(folder: RunFolder, area: Path | None) -> tuple[RunData, PdfOptions]:
+    """The run, and what the user adds to it: for the PDF and for the web map."""
+    from pipeline.report.pdf import PdfOptions  # noqa: PLC0415 - slow, and no other product needs it
+
     config: ReportConfig = stored_configuration(folder).sections.get("report") or ReportConfig.model_validate({})
     letterhead, points = load_letterhead(config.team, config.logo), open_points(folder.root, dense=None)
-    boundary = _place(request.area, points) if request.area else []
+    boundary = _place(area, points) if area else []
     outlines = _place(Path(config.outlines), points) if config.outlines else boundary
     volumes: list[Volume | SkippedOutline] = []
     if config.volumes and outlines and not folder.facts.ingest.has_unit:
         say("warning: the PDF has no volumes, because the map has no unit")
     elif config.volumes and not config.outlines and _is_site_boundary(boundary, points):
         say("note: no volumes, because the area looks like the boundary of the site; name piles in report.outlines")
-    elif config.volumes and (named := config.outlines or request.area):
+    elif config.volumes and (named := config.outlines or area):
         volumes = _measure(folder.root, Path(named))
-    options = PdfOptions(config.title, letterhead, boundary, outlines, volumes)
-    with new_file(request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance) as path:
-        pages = request.format.write(_open_run(folder, points), options, path, verdict=folder.judgement)
-        check_same_results(folder)
-    measured = sum(isinstance(one, Volume) for one in volumes)
-    return f"report of {pluralize(pages, 'page')}" + (f", with {pluralize(measured, 'volume')}" if measured else "")
+    return _open_run(folder, points), PdfOptions(config.title, letterhead, boundary, outlines, volumes)
 
 
 def _open_run(folder: RunFolder, points: PointDataset) -> RunData:

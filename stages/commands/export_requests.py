@@ -87,18 +87,20 @@ def check_request(
     usual = find_format(to, product).products[0]
     chosen = Product(product or usual)
     is_volumes = chosen is Product.VOLUMES
+    is_site = chosen is Product.WEBMAP
     if area and chosen is Product.CAMERA:
         say("note: --area changes nothing in a lens")
     request = ExportRequest(
         to, chosen, crs, cell_m, levels, max_quality, area, parse_base(base) if is_volumes else None, lossless,
-        Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX else None,
+        Index(index if index in list(Index) else Index.NDVI) if chosen is Product.INDEX or is_site else None,
     )  # fmt: skip
     contours, is_map = request.product is Product.CONTOURS, request.product not in (Product.CAMERA, Product.REPORT)
     is_tiles = request.format.kind is FormatKind.TILES
-    has_cells = request.is_raster or contours or is_tiles or request.product is Product.MESH
+    has_cells = request.is_raster or contours or is_tiles or is_site or request.product is Product.MESH
     is_photo = chosen is Product.ORTHOPHOTO and to.suffix.lower() in (".tif", ".tiff")
     checks = (
         ("--cell", cell_m, has_cells, "this option only for a .tif file, tiles, a mesh or contours"),
+        ("--crs", crs, not is_site, "no --crs: a web map has that of the run, which ingest.crs sets"),
         (
             "--crs",
             crs,
@@ -106,14 +108,14 @@ def check_request(
             f"no --crs: a {to.suffix} file always has the same one",
         ),
         ("--cell", cell_m, _SMALLEST_CELL_M <= (cell_m or 0.0) <= _LARGEST_CELL_M, "metres above 0, at most 1000"),
-        ("--interval", interval, contours, "this option only with --product contours"),
+        ("--interval", interval, contours or is_site, "this option only with --product contours"),
         ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
         ("--max-quality", max_quality, is_map, f"this option only for a map, not for the {request.product}"),
         ("--crs", crs, is_map, f"this option only for a map, not for the {request.product}"),
         ("--crs", crs, not isinstance(request.base, Path), "no CRS with a GeoTIFF as base: that of the file is used"),
         ("--area", area or "none", area or not is_volumes, "a file with an outline around each pile"),
         ("--base", base, is_volumes, "this option only with --product volumes"),
-        ("--index", index, chosen is Product.INDEX, "this option only with --product index"),
+        ("--index", index, chosen is Product.INDEX or is_site, "this option only with --product index"),
         ("--index", index, index in list(Index), ", ".join(Index)),
         ("--lossless", lossless or None, is_photo, "this option only for the orthophoto in a .tif file"),
     )

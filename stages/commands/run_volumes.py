@@ -16,7 +16,7 @@ from pipeline.engine.run_folder import RunFolder
 from stages.runs.results import check_same_results, check_unchanged, open_points
 
 if TYPE_CHECKING:
-    from pipeline.measuring.volume import Volume
+    from pipeline.measuring.volume import ScaleErrors, Volume
     from pipeline.points.geoparquet import PointDataset
     from pipeline.readers.text.outlines import SkippedOutline
 
@@ -37,13 +37,9 @@ def measure_run(
 ) -> RunVolumes:
     """Measures at least one volume, with the dense points if the run has them."""
     # Slow to import, and `--help` does not need them.
-    import numpy as np  # noqa: PLC0415
-
-    from pipeline.engine.tables import read_table  # noqa: PLC0415
     from pipeline.engine.work import Work  # noqa: PLC0415
-    from pipeline.flight import relative_poses_from_table  # noqa: PLC0415
     from pipeline.measuring.areas import place_outlines  # noqa: PLC0415
-    from pipeline.measuring.volume import ScaleErrors, measure_each, no_volume_error  # noqa: PLC0415
+    from pipeline.measuring.volume import measure_each, no_volume_error  # noqa: PLC0415
     from pipeline.points.selection import select_quality  # noqa: PLC0415
     from pipeline.readers.text.outlines import read_outlines  # noqa: PLC0415
     from stages.runs.surfaces import open_surface  # noqa: PLC0415
@@ -51,16 +47,9 @@ def measure_run(
     folder = RunFolder(run)
     check_unit(folder.facts.ingest, "a volume", run)
     outlines, unread = read_outlines(area)
-    check_unchanged(folder, "relative_poses", "refined_cameras")
     points = _open_points_like(run, base) if isinstance(base, Path) else open_points(run, crs, dense=None)
     whole, points = points, select_quality(points, max_quality)
-    relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
-    cameras = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
-    scale = ScaleErrors.from_flight(relative.values(), (np.reshape(one, (10, 10)) for one in cameras))
-    if (accuracy := folder.facts.fuse.accuracy) and accuracy.within_m:
-        # As if all errors within the map came from its tilt: a quarter of its diagonal is the usual lever.
-        diagonal_m = np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])
-        scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
+    scale = load_scale_errors(folder, points)
     areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
     with TemporaryDirectory() as scratch:
         counter, work = Path(scratch) / "done", Work(None, ProgressReporter(), Path(scratch))
@@ -73,6 +62,26 @@ def measure_run(
     if not found:
         raise no_volume_error(skipped)
     return RunVolumes(points.crs.name, "dense" if points.is_dense else "sparse", found, skipped, points.crs.to_wkt())
+
+
+def load_scale_errors(folder: RunFolder, points: PointDataset) -> ScaleErrors:
+    """The errors of scale and tilt that all volumes of a map share."""
+    import numpy as np  # noqa: PLC0415 - as above
+
+    from pipeline.engine.tables import read_table  # noqa: PLC0415
+    from pipeline.flight import relative_poses_from_table  # noqa: PLC0415
+    from pipeline.measuring.volume import ScaleErrors  # noqa: PLC0415
+
+    run = folder.root
+    check_unchanged(folder, "relative_poses", "refined_cameras")
+    relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
+    cameras = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
+    scale = ScaleErrors.from_flight(relative.values(), (np.reshape(one, (10, 10)) for one in cameras))
+    if (accuracy := folder.facts.fuse.accuracy) and accuracy.within_m:
+        # As if all errors within the map came from its tilt: a quarter of its diagonal is the usual lever.
+        diagonal_m = np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])
+        scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
+    return scale
 
 
 def _open_points_like(run: Path, raster: Path) -> PointDataset:

@@ -1,4 +1,4 @@
-"""CPU time and peak memory of KMZ and MBTiles as the site grows, from a generated orthophoto.
+"""CPU time and peak memory of KMZ, MBTiles and the tiles of the web map as the site grows, from a generated orthophoto.
 
 usage: python -m benchmarks.speed.viewer_formats FOLDER HECTARES [HECTARES ...]
 
@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import cv2
 import numpy as np
@@ -25,6 +26,7 @@ from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid
+from pipeline.report.web_layers import WebLayers
 
 TRANSFORM = output_transform("auto", EnuFrame(47.0, 8.0, 400.0), "ellipsoidal")
 TILE_CELLS = 1024
@@ -52,6 +54,16 @@ def convert(path: Path) -> str:
     return f"{path.suffix:9} {seconds:6.1f} s {peak_memory_mib():6.0f} MiB {size:6.0f} MB  {summary}"
 
 
+def write_web_tiles(orthophoto: Path) -> str:
+    """As `convert`, for the tiles of the web map."""
+    limit_threads()
+    with TemporaryDirectory(dir=orthophoto.parent) as folder:
+        start = time.process_time()
+        tiles = WebLayers.like(orthophoto, Path(folder), None).write_photo("photo", "", orthophoto)["tiles"]
+        seconds, size = time.process_time() - start, sum(one.stat().st_size for one in Path(folder).iterdir()) / 1e6
+    return f"web map   {seconds:6.1f} s {peak_memory_mib():6.0f} MiB {size:6.0f} MB  {len(tiles)} tiles"
+
+
 def main() -> None:
     """Prints one line for each area and format. Each has a new process."""
     folder = Path(sys.argv[1])
@@ -59,6 +71,7 @@ def main() -> None:
     with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
         for hectares in map(float, sys.argv[2:]):
             pool.submit(write_orthophoto, folder, hectares).result()
+            print(f"{hectares:5g} ha {pool.submit(write_web_tiles, folder / 'orthophoto.tif').result()}", flush=True)
             for line in pool.map(convert, (folder / f"site{suffix}" for suffix in (".kmz", ".mbtiles"))):
                 print(f"{hectares:5g} ha {line}", flush=True)
 

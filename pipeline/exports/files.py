@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from functools import cached_property
 from pathlib import Path
 
 import lazrs
@@ -47,7 +48,11 @@ from pipeline.rasters.geotiff import own_band_names
 
 # GIS programs add these to the name of a file: statistics, overviews, and unsaved changes of a GeoPackage.
 _SIDECARS = (".aux.xml", ".ovr", "-wal")
-_MODEL_FILES = ("cameras.bin", "images.bin", "points3D.bin")
+# The formats that are folders, with files that each of them has.
+_FOLDER_FILES = {
+    FormatKind.MODEL: ("cameras.bin", "images.bin", "points3D.bin"),
+    FormatKind.SITE: ("index.html", "report.pdf"),
+}
 _BLOCK = 1 << 20
 
 
@@ -99,8 +104,7 @@ def new_folder(
             target.parent.mkdir(parents=True, exist_ok=True)
     with place.writing(target if target.is_dir() else target.parent) as folder:
         yield folder
-        # Those at the top come last: they may name the others.
-        for file in sorted(filter(Path.is_file, folder.rglob("*")), key=lambda one: (-len(one.parts), one)):
+        for file in sorted(filter(Path.is_file, folder.rglob("*"))):
             place.add(file, file.relative_to(folder).as_posix())
 
 
@@ -157,10 +161,9 @@ class Destination:
         *,
         is_folder: bool = False,
     ) -> None:
-        is_model = export_format is not None and export_format.kind is FormatKind.MODEL
-        is_folder = is_folder or (export_format is not None and export_format.kind is FormatKind.SITE)
         self._given, self._format, self._overwrite, self._provenance = target, export_format, overwrite, provenance
-        self._is_folder, self._expected = is_folder or is_model, _MODEL_FILES if is_model else ()
+        self._expected = _FOLDER_FILES.get(export_format.kind, ()) if export_format else ()
+        self._is_folder = is_folder or bool(self._expected)
         self._target = target.resolve() if self._is_folder else plain_path(target)
         # Another product may have had this name before.
         rows = () if self._is_folder else (row for row in FORMATS if row.fits(target))
@@ -335,8 +338,10 @@ class Destination:
     def _has_same_key(self) -> bool:
         return self._provenance is not None and self._record.key == self._provenance.key
 
-    @property
+    @cached_property
     def _is_whole(self) -> bool:
+        """Kept until the records are read again: each of thousands of files in a folder asks."""
+
         def is_whole(path: Path, written: FileRecord) -> bool:
             state, companion = self._state(path), self._companions.get(path)
             if state in (_State.CHANGED, _State.FOREIGN):
@@ -364,6 +369,7 @@ class Destination:
         return FileRecord(tuple(sha256), max((one.size for one in found), default=0))
 
     def _read_records(self) -> None:
+        vars(self).pop("_is_whole", None)
         self._records = ExportRecords(self._provenance.run.root).read() if self._provenance else {}
         self._record = self._records.get(self._target, ExportRecord())
 

@@ -98,7 +98,7 @@ class WebLayers:
     def write_surface(self, surface: Surface, *, with_sigmas: bool) -> tuple[list[Entry], Entry]:
         """The pictures of the heights and of their sigmas, and the cells for measuring."""
         surface, units = replace(surface, recent={}), metres_per_unit(surface.points.crs)
-        grid, tiles, samples = crop_grid(surface.grid, self.area), [], []
+        grid, tiles, samples = crop_grid(surface.grid, self.area), list[Entry](), []
         step = max(grid.rows * grid.columns // _SAMPLE_PX**2, 1)
         for tile in (part for whole in surface.list_tiles(grid) for part in grid.overlap(whole).tiles(_TILE_CELLS)):
             cells = surface.read(tile)
@@ -115,7 +115,9 @@ class WebLayers:
         heights_m, sigmas_m = np.concatenate(samples, axis=1)
         symbol = unit_symbols(surface.points.crs)[1]
         heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})")
-        sigmas = MapLayer("Sigma", grid, None, sigmas_m, "sigma of a height (m), without what the whole map shares")
+        # Gaps have a hundred times the sigma of open ground, so the colours follow its logarithm.
+        quantity = "sigma of a height (m), without what the whole map shares"
+        sigmas = MapLayer("Sigma", grid, None, _logarithm(sigmas_m), quantity)
         paint_height, paint_sigma = _painter(heights), _painter(sigmas)
 
         def shade(cells: SurfaceCells, tile: Grid) -> AnyArray:
@@ -132,8 +134,8 @@ class WebLayers:
         shaded = self._write_pyramid("surface", grid.cell, partial(draw, shade)) | _legend(heights)
         pictures = [shaded | {"caption": "Grey is a wide gap that was filled. It may hide a tree or a roof."}]
         if with_sigmas:
-            of_sigma = partial(draw, lambda cells, _: paint_sigma(cells.sigma_local_m))
-            pictures.append(self._write_pyramid("sigma", grid.cell, of_sigma) | _legend(sigmas))
+            of_sigma = partial(draw, lambda cells, _: paint_sigma(_logarithm(cells.sigma_local_m)))
+            pictures.append(self._write_pyramid("sigma", grid.cell, of_sigma) | _legend(sigmas, math.exp))
         return pictures, {"cell": grid.cell, "tiles": tiles}
 
     def write_points(self, points: PointDataset) -> list[Entry]:
@@ -204,11 +206,15 @@ def _painter(layer: MapLayer) -> Callable[[AnyArray], Bytes]:
     return lambda values: apply_colormap(np.nan_to_num(values), *limits, scale)
 
 
+def _logarithm(sigmas_m: AnyArray) -> AnyArray:
+    return np.log(np.maximum(sigmas_m, 1.0 / _STEPS_PER_M))
+
+
 def _with_alpha(colours: AnyArray, shown: Bools) -> AnyArray:
     return np.dstack([colours, 255 * shown]).astype(np.uint8)
 
 
-def _legend(layer: MapLayer) -> Entry:
+def _legend(layer: MapLayer, shown: Callable[[float], float] = float) -> Entry:
     limits, scale = layer.colour_scale
     stops = scale[np.linspace(0, 255, 16).astype(int)].tolist()
-    return {"name": layer.name, "legend": {"quantity": layer.quantity, "limits": [*map(float, limits)], "stops": stops}}
+    return {"name": layer.name, "legend": {"quantity": layer.quantity, "limits": [*map(shown, limits)], "stops": stops}}

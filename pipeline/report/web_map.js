@@ -108,7 +108,7 @@
     for (const corner of corners) L.circleMarker(swap(corner), { ...style, radius: 4 }).addTo(shapes);
     byId("drawing").hidden = tool === "point" || !corners.length;
     byId("chosen").hidden = !chosen || !(tool === "outline" || tool === "hole") || corners.length > 0;
-    byId("outlines").replaceChildren(...outlines.map((one) => new Option(one.name, "", false, one === chosen)));
+    byId("outlines").replaceChildren(...outlines.map((one) => new Option(one.name, one.name, false, one === chosen)));
     byId("outlines").hidden = outlines.length < 2;
     byId("level").hidden = byId("base").value !== "height";
   }
@@ -130,7 +130,7 @@
     if (!found) return [...rows, ["Height", "unknown here"]];
     rows.push(["Height", describeHeight(found.height) + (found.gap > 0 ? " (filled, not measured)" : "")]);
     if (!site.has_sigmas) return rows;
-    return [...rows, ["Its own sigma", describeHeight(found.own)], ["Sigma that the whole map shares", describeHeight(found.shared)]];
+    return [...rows, ["Its own sigma", describeHeight(found.own)], ["Shared by the whole map", describeHeight(found.shared)]];
   }
 
   async function measureLine(line) {

@@ -10,6 +10,7 @@ from importlib import metadata, resources
 from pathlib import Path
 
 import numpy as np
+import shapely
 from jinja2 import Environment, StrictUndefined
 
 from pipeline.engine.verdict import Judgement, is_unusable, verdict_fields
@@ -61,7 +62,10 @@ def write_web_map(
     products.surface.prepare(work, products.points.area)
     site = _write_data(products, files, with_sigmas=not is_unusable(verdict)) | verdict_fields(verdict)
     site["outlines"] = [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines]
-    site["control"] = [{"name": name, "at": at[:2].tolist()} for name, at in control_point_places(run).items()]
+    area, places = products.points.area, {name: at[:2].tolist() for name, at in control_point_places(run).items()}
+    site["control"] = [
+        {"name": name, "at": at} for name, at in places.items() if area is None or shapely.contains_xy(area, *at)
+    ]
     (files / "site.js").write_bytes(f"const site = {json.dumps(site)};\n".encode())
     numbers = report_numbers(run, options.title) | {"judgement": verdict}
     overview = build_overview(numbers)

@@ -98,11 +98,10 @@ const measureVolume = (() => {
     const edge = clip((0.5 * site.errors.correlation_m) / site.metres[0], Math.sqrt(boxArea / 20000), Math.sqrt(boxArea / 2000));
     const left = Math.floor(box[0] / edge), top = Math.ceil(box[3] / edge);
     const number = ([x, y]) => Math.floor(top - y / edge) * 65536 + Math.floor(x / edge - left);
-    let inside = 0, inGaps = 0;
+    let seen = 0;
     await Data.eachCell(site.heights, box, ({ x, y, height, own, gap, isKnown, isMeasured }) => {
       const isInside = contains(rings, [x, y]), at = number([x, y]);
-      inside += isInside;
-      inGaps += isInside && gap > 0;
+      seen += isInside && isKnown && !gap;
       if (!(isMeasured || (isKnown && isInside)) || y > top * edge || x < left * edge) return;
       if (!sums.has(at)) sums.set(at, [0, 0, 0, 0, 0, 0]);
       const all = sums.get(at);
@@ -111,7 +110,7 @@ const measureVolume = (() => {
     const points = sortedBy([...sums], ([at]) => hilbertIndex(Math.floor(at / 65536), at % 65536))
       .map(([, all]) => all.slice(0, 5).map((value) => value / all[5]));
     const gapAt = (place) => { const all = sums.get(number(place)); return all ? all[4] / all[5] : 0; };
-    return { points, gapAt, gapShare: inGaps / Math.max(inside, 1) };
+    return { points, gapAt, gapShare: 1 - (seen * site.heights.cell ** 2) / area(rings) };
   }
 
   // Sigmas of the cells under steep or wide triangles.

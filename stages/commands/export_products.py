@@ -435,7 +435,7 @@ def _left_out(name: str) -> Iterator[None]:
     try:
         yield
     except (EmptyResultError, MissingInformationError) as error:
-        say(f"warning: the web map has no {name}: {error}")
+        say(f"warning: the web map has no {name}: {error.message}")
 
 
 @dataclass(frozen=True, slots=True)

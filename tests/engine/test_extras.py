@@ -57,6 +57,7 @@ def test_photos_become_the_same_points_without_any_optional_package(
         ("mavlink", ("inspect", "flight.tlog")),
         ("networks", ("models", "fetch", "xfeat")),
         ("video", ("inspect", "flight.mp4")),
+        ("webmap", ("export", "RUN", "--product", "webmap", "--to", "site")),
     ],
 )
 def test_the_command_that_needs_a_package_names_the_one_that_installs_it(

@@ -98,7 +98,8 @@ def test_both_sides_of_the_180th_meridian(tmp_path):
     west, east = (float(kml.findtext(f".//{{*}}LatLonBox/{{*}}{side}")) for side in ("west", "east"))
     assert (west, east) == pytest.approx((179.9992, 180.0006), abs=5e-5)
     assert kml.findtext(".//{*}Data[@name='verdict']/{*}value") == "check"
-    assert "Süd <b> & ]]>" in kml.findtext(".//{*}description")
+    # Viewers read the description as HTML.
+    assert "Süd &lt;b&gt; &amp; ]]&gt;" in kml.findtext(".//{*}description")
 
 
 def test_a_road_needs_few_tiles(tmp_path):

@@ -24,6 +24,7 @@ from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.flights import epitransfer
 from tests.support.scenes import rig_photos as rig
 from tests.support.scenes.town_photos import store_photo
+from tests.support.web_page import layer_values
 
 BY_WAVELENGTH = ("Blue", "Green", "Red", "Red edge", "NIR")
 PANEL = {band: row[4] for band, row in rig.BANDS.items()}
@@ -194,6 +195,9 @@ def test_from_a_card_with_a_panel_to_the_index(tmp_path):
         found = np.nanquantile(file.read(), (0.05, 0.95))
     np.testing.assert_allclose(found, np.quantile((nir - red) / (nir + red), (0.05, 0.95)), atol=0.02)
     assert "NDVI" in (run / "report" / "index.html").read_text()
+    succeed("export", run, "--product", "webmap", "--to", tmp_path / "site", "--jobs", "1")
+    shown = layer_values(tmp_path / "site", "NDVI")
+    np.testing.assert_allclose(np.quantile(shown, (0.05, 0.95)), found, atol=0.05)
 
 
 @pytest.mark.slow

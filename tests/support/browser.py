@@ -99,7 +99,7 @@ def opened(program: str) -> Iterator[Tab]:
             program, "--headless=new", "--no-sandbox", "--enable-unsafe-swiftshader", "--remote-debugging-pipe",
             "--no-first-run", "--hide-scrollbars", f"--window-size={WIDTH_PX},{HEIGHT_PX}",
             f"--user-data-dir={profile}", "--disable-background-networking", "--disable-component-update",
-            "--disable-sync", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND",
+            "--disable-sync", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
         ]  # fmt: skip
         # The browser reads commands from descriptor 3 and writes answers to 4; ours may have these numbers themselves.
         high = [fcntl.fcntl(one, fcntl.F_DUPFD, 100) for one in (to_read, to_write, nowhere.fileno())]

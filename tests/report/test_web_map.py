@@ -1,0 +1,288 @@
+"""The web map: its files, and its tools in a real browser."""
+
+import json
+import shutil
+import time
+from contextlib import ExitStack
+from functools import partial
+from http.server import SimpleHTTPRequestHandler
+
+import numpy as np
+import pytest
+import rasterio
+import shapely
+from PIL import Image
+from pyproj import Geod, Transformer
+
+from pipeline.exports import files
+from tests.support.browser import chromium, errors, opened, requests
+from tests.support.files.thermal_files import flir_counts, flir_jpeg
+from tests.support.flights import copied, epitransfer, tree
+from tests.support.servers.weight_server import running
+from tests.support.web_page import DESKTOP, PHONE, WebPage, layer_values, read_site
+
+MARKUP = "</script><img src=x onerror=\"document.title='1'\"> Łódź 測量"
+in_browser = pytest.mark.skipif(chromium() is None, reason="needs Chromium")
+
+
+def succeed(*arguments):
+    done = epitransfer(*arguments)
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def export(run, to, *more):
+    return epitransfer("export", run, "--product", "webmap", "--to", to, "--jobs", 1, *more)
+
+
+def write_outline(path, polygon, name="pile", crs="EPSG:32617"):
+    features = [{"type": "Feature", "properties": {"name": name}, "geometry": polygon.__geo_interface__}]
+    named = {"type": "name", "properties": {"name": crs}}
+    path.write_text(json.dumps({"type": "FeatureCollection", "crs": named, "features": features}))
+    return path
+
+
+def volumes(run, file, base="plane"):
+    return json.loads(succeed("volume", run, "--area", file, "--base", base, "--json").stdout)["areas"]
+
+
+def middle(folder):
+    with rasterio.open(folder / "surface.tif") as file:
+        rows, columns = np.nonzero(file.read_masks(1))
+        return np.array(file.xy(int(rows.mean()), int(columns.mean())))
+
+
+def pentagon(centre, radius):
+    angles = np.array([0.1, 1.4, 2.5, 3.9, 5.0])
+    return centre + radius * np.column_stack([np.cos(angles), 0.8 * np.sin(angles)])
+
+
+def build(small_run, folder, *steps):
+    folder.mkdir(exist_ok=True)
+    run = copied(small_run, folder / "run")
+    for step in steps:
+        succeed(*(run if word == "RUN" else word for word in step), "--jobs", 1)
+    succeed("export", run, "--to", folder / "surface.tif", "--jobs", 1)
+    if not steps:
+        outline = write_outline(folder / "far.geojson", shapely.Polygon(pentagon(middle(folder) + 30.0, 3.0)), MARKUP)
+        Image.new("RGB", (60, 20), "red").save(folder / "logo.png")
+        settings = {"title": MARKUP, "team": MARKUP, "logo": folder / "logo.png", "outlines": outline}
+        succeed("report", run, "--jobs", 1, *(f"--set=report.{key}={value}" for key, value in settings.items()))
+    done = export(run, folder / "site")
+    assert done.returncode == 0, done.stderr
+    return folder
+
+
+@pytest.fixture(scope="module")
+def sparse(small_run, build_once):
+    return build_once("web_map", partial(build, small_run))
+
+
+@pytest.fixture(scope="module")
+def dense_in_feet(small_run, build_once):
+    in_feet = ("run", "--out", "RUN", "--set", "ingest.crs=EPSG:2284+6360", "--to", "fuse")
+    dense = ("dense", "RUN", "--set", "dense.max_image_px=320")
+    return build_once("dense_web_map", lambda folder: build(small_run, folder, in_feet, dense))
+
+
+def test_the_deepest_tiles_are_the_pixels_of_the_geotiff(sparse, tmp_path):
+    run = copied(sparse / "run", tmp_path / "run")
+    succeed("export", run, "--product", "orthophoto", "--to", tmp_path / "a.tif", "--jobs", 1)
+    with rasterio.open(tmp_path / "a.tif") as file:
+        wanted, valid = file.read((1, 2, 3)).mean(axis=0), file.read_masks(1) > 0
+        assert read_site(sparse / "site")["pyramid"]["box"] == pytest.approx(file.bounds, abs=1e-6)
+    found = np.zeros((valid.shape[0] + 512, valid.shape[1] + 512, 4))
+    for path in (sparse / "site" / "files").glob("orthophoto_0_*.webp"):
+        column, row = (512 * int(part) for part in path.stem.split("_")[2:])
+        found[row : row + 512, column : column + 512] = Image.open(path).convert("RGBA")
+    found = found[: valid.shape[0], : valid.shape[1]]
+    np.testing.assert_array_equal(found[..., 3] > 0, valid)
+    pairs = valid[:, 1:] & valid[:, :-1]
+    steps = [np.diff(one)[pairs] for one in (found[..., :3].mean(axis=2), wanted)]
+    assert np.corrcoef(steps)[0, 1] > 0.95
+    assert steps[0].std() / steps[1].std() == pytest.approx(1.0, abs=0.05)
+
+
+def test_the_site_has_its_pdf_and_the_licences(sparse):
+    assert sorted(one.name for one in (sparse / "site").iterdir()) == ["files", "index.html", "report.pdf"]
+    assert "Apache License" in (sparse / "site" / "files" / "model-viewer-LICENSE").read_text()
+    assert "Agafonkin" in (sparse / "site" / "files" / "leaflet.js").read_text(encoding="utf-8")[:300]
+    assert "<img src=x" not in (sparse / "site" / "index.html").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("option", [("--crs", "EPSG:2284"), ("--base", "lowest"), ("--lossless",)])
+def test_options_without_a_meaning_are_refused(small_run, tmp_path, option):
+    done = export(small_run, tmp_path / "site", *option)
+    assert (done.returncode, list(tmp_path.iterdir())) == (2, [])
+    assert f"invalid {option[0]}" in done.stderr
+
+
+@pytest.mark.slow
+def test_the_folder_resumes_and_keeps_the_files_of_the_user(small_run, tmp_path, monkeypatch):
+    run, site, coarse = copied(small_run, tmp_path / "run"), tmp_path / "my.site", ("--cell", 0.2)
+    (site / "files").mkdir(parents=True)
+    for name in ("index.html", "notes.txt", "files/mine.js"):
+        (site / name).write_text("mine")
+    before = tree(site)
+    assert "E-EXPORT-04" in export(run, site, *coarse).stderr
+    assert tree(site) == before
+    (site / "index.html").unlink()
+
+    def stop_halfway(moves, aside):
+        replace_files(dict(list(moves.items())[::2]), aside)
+        raise OSError("the disk is full")
+
+    replace_files = files._replace_files
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "_replace_files", stop_halfway)
+        assert export(run, site, *coarse).returncode != 0
+    assert export(run, site, *coarse).returncode == 0
+    assert "--overwrite" in export(run, site, *coarse).stderr
+
+    # Nothing outside the area is sent, and the tiles of the whole map go.
+    whole, (west, south, east, north) = tree(site), read_site(site)["pyramid"]["box"]
+    part = shapely.Point((west + east) / 2, (south + north) / 2).buffer(8.0)
+    area = write_outline(tmp_path / "a.geojson", part)
+    assert export(run, site, *coarse, "--overwrite", "--area", area).returncode == 0
+    assert set(tree(site)) < set(whole)
+    assert all(part.envelope.covers(shapely.box(*one["box"])) for one in read_site(site)["points"])
+    assert (site / "notes.txt").read_text() == (site / "files" / "mine.js").read_text() == "mine"
+
+
+@pytest.mark.slow
+def test_a_thermal_flight_shows_its_temperatures(small_flight, tmp_path):
+    flight, run = shutil.copytree(small_flight, tmp_path / "flight"), tmp_path / "run"
+    for path in (flight / "photos").glob("*.[jJ][pP][gG]"):
+        celsius = 20.0 + np.asarray(Image.open(path).convert("L")) / 25.5
+        path.write_bytes(flir_jpeg(flir_counts(celsius), path.read_bytes()))
+    files = 'export.files=[{to="t.tif", product="temperature"}, {to="site", product="webmap"}]'
+    succeed("run", flight / "workflow.toml", "--out", run, "--set", files, "--jobs", 1)
+    with rasterio.open(run / "exports" / "t.tif") as file:
+        wanted = np.nanquantile(file.read(1), (0.2, 0.5, 0.8))
+    shown = layer_values(run / "exports" / "site", "Temperature")
+    np.testing.assert_allclose(np.quantile(shown, (0.2, 0.5, 0.8)), wanted, atol=0.15)
+    assert "site: up to date" in (done := succeed("run", "--out", run, "--jobs", 1)).stdout + done.stderr
+
+
+@pytest.mark.slow
+@in_browser
+@pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.parametrize("is_served", [False, True], ids=["disk", "server"])
+def test_every_tool(sparse, tmp_path, size, is_served):
+    centre, root = middle(sparse), (sparse / "site").as_uri()
+    with ExitStack() as stack:
+        tab = stack.enter_context(opened(chromium()))
+        if is_served:
+            root = stack.enter_context(running(partial(SimpleHTTPRequestHandler, directory=sparse))) + "/site"
+        tab.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+        page = WebPage(tab, f"{root}/index.html", size)
+        assert page.loaded_bytes() < 3e6
+        assert tab.value("[document.documentElement.scrollWidth, document.documentElement.scrollHeight]") == [*size]
+        assert tab.value("document.title") == page.text("h1 small") == MARKUP
+        assert {"gcp01", MARKUP} <= {*page.text(".leaflet-tooltip-pane").splitlines()}
+        assert tab.value("document.querySelector('header img').naturalWidth") == 60
+        assert "Accuracy" in page.text("summary")
+
+        page.look_at((*(centre - 15.0), *(centre + 15.0)))
+        check_point_and_line(page, sparse / "surface.tif", centre)
+        check_outline(page, sparse / "run", centre, tmp_path / "outlines.geojson")
+        for name in ("Surface", "Sigma", "Orthophoto"):
+            page.choose("layer", name)
+            assert tab.value(f"document.querySelector('img.leaflet-tile[src*={name.lower()}_]').naturalWidth") == 512
+        page.press("contours")
+        canvas = "document.querySelector('#map canvas')?.getContext('2d')"
+        tab.wait_for(f"{canvas}.getImageData(0, 0, 999, 999).data.some(Boolean)")
+        check_model(page, size)
+
+        assert not errors(tab.events)
+        assert bool(requests(tab.events)) == is_served
+        asked = [e["params"]["request"]["url"] for e in tab.events if e.get("method") == "Network.requestWillBeSent"]
+        assert all(url.startswith((f"{root}/", "data:", "blob:")) for url in asked)
+
+
+def check_point_and_line(page, surface, centre):
+    page.press("point")
+    page.click(centre)
+    assert page.numbers("x, y") == pytest.approx(centre, abs=0.2)
+    with rasterio.open(surface) as file:
+        height, sigma, *_ = next(file.sample([page.numbers("x, y")]))
+    assert page.numbers("Height")[0] == pytest.approx(height, abs=0.006)
+    assert np.hypot(*page.numbers("Its own"), *page.numbers("Shared")) == pytest.approx(sigma, abs=0.01)
+
+    line = centre + np.array([(-12.0, 0.0), (0.0, 9.0), (11.0, -3.0)])
+    page.press("line")
+    page.click(*line, centre)
+    page.press("undo")
+    page.press("finish")
+    degrees = Transformer.from_crs(32617, 4326, always_xy=True).transform(*line.T)
+    assert page.numbers("Level length")[0] == pytest.approx(Geod(ellps="WGS84").line_length(*degrees), abs=0.4)
+    assert page.tab.value("document.querySelector('#results path').getTotalLength()") > 300
+
+
+def check_outline(page, run, centre, saved):
+    corners = pentagon(centre, 14.0)
+    page.press("outline")
+    page.click(*corners[[0, 2, 1, 3]])
+    page.press("finish")
+    assert "cross" in page.text("#hint")
+    for _ in range(3):
+        page.press("undo")
+    page.click(*corners[1:], corners[0])
+    page.press("hole")
+    page.click(*pentagon(centre, 5.0))
+    page.press("finish")
+    page.press("name")
+    page.tab.value("document.getElementById('name').select()")
+    page.tab.ask("Input.insertText", text=f"2 {MARKUP}")
+    assert f"2 {MARKUP}" in page.text(".leaflet-tooltip-pane").splitlines()
+    page.choose("outlines", MARKUP)
+    page.press("delete")
+    page.press("save")
+    for _ in range(600):
+        if saved.exists() and saved.stat().st_size:
+            break
+        time.sleep(0.1)
+    assert len(json.loads(saved.read_bytes())["features"][0]["geometry"]["coordinates"]) == 2
+    for base in ("plane", "lowest", "height"):
+        page.choose("base", base)
+        page.choose("level", 600)
+        (wanted,) = volumes(run, saved, 600 if base == "height" else base)
+        assert wanted["name"] == f"2 {MARKUP}"
+        assert page.numbers("Area")[0] == pytest.approx(wanted["area_m2"], abs=0.06)
+        net, sigma = page.numbers("Net")
+        assert net == pytest.approx(wanted["volume_m3"], abs=0.25 * wanted["sigma_m3"])
+        assert sigma == pytest.approx(wanted["sigma_m3"], rel=0.25)
+
+
+def check_model(page, size):
+    viewer, (x, y) = "document.querySelector('model-viewer')", np.divide(size, 2).tolist()
+    page.press("turn")
+    page.tab.wait_for(f"{viewer}?.loaded")
+    before = page.tab.value(f"{viewer}.getCameraOrbit().radius")
+    for kind, shift in (("mousePressed", 0), ("mouseMoved", 80), ("mouseReleased", 80)):
+        page.tab.ask("Input.dispatchMouseEvent", type=kind, x=x + shift, y=y, button="left", buttons=1, clickCount=1)
+    page.tab.wait_for(f"Math.abs({viewer}.getCameraOrbit().theta) > 0.1")
+    page.tab.ask("Input.dispatchMouseEvent", type="mouseWheel", x=x, y=y, deltaX=0, deltaY=-300)
+    page.tab.wait_for(f"{viewer}.getCameraOrbit().radius < 0.95 * {before}")
+
+
+@pytest.mark.slow
+@in_browser
+@pytest.mark.parametrize(("name", "unit_m"), [("sparse", 1.0), ("dense_in_feet", 1200 / 3937)])
+def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m):
+    folder = request.getfixturevalue(name)
+    with rasterio.open(folder / "surface.tif") as file:
+        level = round(float(np.ma.median(file.read(1, masked=True))), 1)
+    with opened(chromium()) as tab:
+        page = WebPage(tab, (folder / "site" / "index.html").as_uri())
+        for shift_m, radius_m in ((0.0, 14.0), (-6.0, 8.0)):
+            polygon = shapely.Polygon(pentagon(middle(folder) + shift_m / unit_m, radius_m / unit_m))
+            file = write_outline(tmp_path / "a.geojson", polygon, crs=tab.value("site.crs"))
+            for base in ("plane", "outline", "lowest", level):
+                (wanted,), found = volumes(folder / "run", file, base), page.measure(polygon, base)
+                sigmas = np.array([wanted[key] for key in ("sigma_m3", "sigma_cut_m3", "sigma_fill_m3")])
+                off = np.subtract(found["values"], [wanted[key] for key in ("volume_m3", "cut_m3", "fill_m3")])
+                assert np.all(np.abs(off) <= 0.25 * sigmas + 1e-6), base
+                np.testing.assert_allclose(found["sigmas"], sigmas, rtol=0.25, atol=1e-3)
+                assert bool(found["warnings"]) == bool(wanted["warning"])
+        assert "too few points" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]

@@ -1,0 +1,110 @@
+"""Uses an exported web map in a browser, with the mouse or a finger."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+from urllib.request import url2pathname
+
+import numpy as np
+import shapely
+from PIL import Image
+from scipy.spatial import KDTree
+
+from tests.support.browser import Tab
+
+DESKTOP, PHONE = (1366, 768), (390, 844)
+_REQUEST = "Network.requestWillBeSent"
+
+
+def read_site(folder: Path) -> dict[str, Any]:
+    """What the page knows of its data."""
+    return dict(json.loads((folder / "files" / "site.js").read_text().removeprefix("const site = ").rstrip(";\n")))
+
+
+def layer_values(folder: Path, name: str) -> Any:
+    """The values of some pixels of a layer, as a reader gets them from its legend."""
+    layer = next(one for one in read_site(folder)["layers"] if one["name"] == name)
+    files = (folder / "files").glob(f"{layer['key']}_{layer['finest']}_*.webp")
+    pixels = np.concatenate([np.asarray(Image.open(file).convert("RGBA"))[::4, ::4].reshape(-1, 4) for file in files])
+    stops, shares = np.array(layer["legend"]["stops"]), np.linspace(0.0, 1.0, 256)
+    colours = np.column_stack([np.interp(shares, np.linspace(0.0, 1.0, len(stops)), one) for one in stops.T])
+    return np.linspace(*layer["legend"]["limits"], 256)[KDTree(colours).query(pixels[pixels[:, 3] > 0, :3])[1]]
+
+
+class WebPage:
+    """The page at an address, in a window of a size."""
+
+    def __init__(self, tab: Tab, address: str, size: tuple[int, int] = DESKTOP) -> None:
+        self.tab, self._is_phone = tab, size == PHONE
+        width, height = size
+        tab.ask(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=self._is_phone
+        )
+        tab.ask("Emulation.setTouchEmulationEnabled", enabled=self._is_phone)
+        tab.ask("Page.navigate", url=address)
+        tab.wait_for("Boolean(window.webMap) && document.readyState === 'complete'")
+        self.settle()
+
+    def settle(self) -> None:
+        """Waits for the results and the pictures."""
+        self.tab.value("new Promise(done => setTimeout(() => requestAnimationFrame(done), 50))")
+        self.tab.wait_for("!document.querySelector('[aria-busy=true]') && [...document.images].every(a => a.complete)")
+
+    def text(self, selector: str) -> str:
+        """What an element shows."""
+        return str(self.tab.value(f"document.querySelector('{selector}').innerText"))
+
+    def numbers(self, name: str) -> list[float]:
+        """Those of one result."""
+        line = next(one for one in self.text("#results").splitlines() if one.startswith(name))
+        return [float(one.replace(",", "")) for one in re.findall(r"-?\d[\d,]*\.?\d*", line)]
+
+    def press(self, name: str) -> None:
+        """Clicks the element with this id, where it is on the screen."""
+        box = self.tab.value(f"document.getElementById('{name}').getBoundingClientRect().toJSON()")
+        self._tap(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+
+    def choose(self, name: str, value: object) -> None:
+        """Sets a list or a field."""
+        self.tab.value(
+            f"(a => {{ a.value = {json.dumps(value)}; a.dispatchEvent(new Event('change')) }})"
+            f"(document.getElementById('{name}'))"
+        )
+        self.settle()
+
+    def look_at(self, box: Sequence[float]) -> None:
+        """Shows a box of the CRS, above the results."""
+        self.tab.value(
+            f"void webMap.fitBounds([[{box[1]}, {box[0]}], [{box[3]}, {box[2]}]], "
+            "{animate: false, paddingTopLeft: [30, 30], paddingBottomRight: [30, 330]})"
+        )
+        self.settle()
+
+    def click(self, *places: Sequence[float]) -> None:
+        """Clicks places of the CRS."""
+        for x, y, *_ in places:
+            at = self.tab.value(f"({{...webMap.latLngToContainerPoint([{y}, {x}])}})")
+            self._tap(at["x"], at["y"] + self.tab.value("webMap.getContainer().getBoundingClientRect().top"))
+
+    def measure(self, polygon: shapely.Polygon, base: str | float) -> dict[str, Any]:
+        """What the page computes for an exact polygon, before it rounds."""
+        rings = [ring.coords[:-1] for ring in (polygon.exterior, *polygon.interiors)]
+        return dict(self.tab.value(f"measureVolume(site, {json.dumps(rings)}, {json.dumps(base)}, [])"))
+
+    def loaded_bytes(self) -> int:
+        """The size of all files that the page has loaded from a disk."""
+        asked = {one["params"]["request"]["url"] for one in self.tab.events if one.get("method") == _REQUEST}
+        return sum(Path(url2pathname(url[7:])).stat().st_size for url in asked if url.startswith("file://"))
+
+    def _tap(self, x: float, y: float) -> None:
+        if self._is_phone:
+            self.tab.ask("Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": x, "y": y}])
+            self.tab.ask("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
+        else:
+            for kind in ("mousePressed", "mouseReleased"):
+                self.tab.ask("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        self.settle()

@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import shapely
 from PIL import Image
+from rasterio.windows import Window
 
 from pipeline.exports.pictures import PictureSource, open_raster
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
@@ -83,7 +84,9 @@ class WebLayers:
         with open_raster(path) as file:
 
             def read(box: tuple[float, ...], size: int) -> AnyArray:
-                found = file.read(1, window=file.window(*box), out_shape=(size, size), masked=True, boundless=True)
+                west, south, east, north = np.subtract(box, (file.bounds.left, file.bounds.top) * 2) / file.res[0]
+                window = Window(west, -north, east - west, north - south)
+                found = file.read(1, window=window, out_shape=(size, size), masked=True, boundless=True)
                 return np.asarray(found.astype(np.float32).filled(np.nan))
 
             layer = replace(layer, values=read(file.bounds, _SAMPLE_PX))

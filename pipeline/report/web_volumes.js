@@ -23,12 +23,32 @@ const measureVolume = (() => {
     return plane;
   }
 
+  // The draws of NumPy's `default_rng(0)`: PCG64 (O'Neill). On rough ground, other draws can choose another plane.
+  function seededDraws() {
+    let state = 35399562948360463058890781895381311971n, halves = [];
+    const next = () => {
+      if (!halves.length) {
+        state = BigInt.asUintN(128, state * 0x2360ed051fc65da44385df649fccf645n + 87136372517582989555478159403783844777n);
+        const mixed = BigInt.asUintN(64, (state >> 64n) ^ state), word = ((mixed << 64n) | mixed) >> (state >> 122n);
+        halves = [word >> 32n, word].map((half) => Number(BigInt.asUintN(32, half)));
+      }
+      return halves.pop();
+    };
+    const shuffled = ([...items]) => {
+      for (let i = items.length - 1; i > 0;) {
+        const j = next() & (-1 >>> Math.clz32(i));
+        if (j <= i) [items[i], items[j], i] = [items[j], items[i], i - 1];
+      }
+      return items;
+    };
+    return { below: (count) => Math.floor((next() / 2 ** 32) * count), shuffled };
+  }
+
   // The points on the plane that most of them share, unless the others lie beyond no step.
   function findMain(points) {
-    let state = 1;
-    const random = () => (state = (state * 48271) % 2147483647) / 2147483647;
-    const sample = sortedBy(points, random).slice(0, 500), share = 0.4 + (0.6 * 3) / sample.length;
-    const trials = range(200).map(() => fitPlane(range(3).map(() => points[Math.floor(random() * points.length)])));
+    const draws = seededDraws(), triples = range(200).map(() => range(3).map(() => points[draws.below(points.length)]));
+    const sample = draws.shuffled(points).slice(0, 500), share = 0.4 + (0.6 * 3) / sample.length;
+    const trials = triples.filter((one) => new Set(one).size === 3).map((one) => fitPlane(one));
     const misfit = (plane) => quantile(sample.map((point) => Math.abs(point[2] - plane.at(point))), share);
     const [best] = sortedBy(trials, misfit), limit = Math.max(8 * misfit(best), 0.05), off = (point) => point[2] - best.at(point);
     const main = points.filter((point) => Math.abs(off(point)) <= limit), nearest = neighbours(main);

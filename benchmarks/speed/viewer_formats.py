@@ -26,7 +26,6 @@ from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid
-from pipeline.report.web_layers import WebLayers
 
 TRANSFORM = output_transform("auto", EnuFrame(47.0, 8.0, 400.0), "ellipsoidal")
 TILE_CELLS = 1024
@@ -56,6 +55,8 @@ def convert(path: Path) -> str:
 
 def write_web_tiles(orthophoto: Path) -> str:
     """As `convert`, for the tiles of the web map."""
+    from pipeline.report.web_layers import WebLayers  # noqa: PLC0415 - its memory must not count for the others
+
     limit_threads()
     with TemporaryDirectory(dir=orthophoto.parent) as folder:
         start = time.process_time()

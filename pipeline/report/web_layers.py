@@ -34,7 +34,7 @@ _POINTS_PER_SCRIPT = 20_000
 # Web spaces limit the size of a file, some to 25 MB.
 _BYTES_PER_SCRIPT = 6 << 20
 _QUALITY = 90
-# Heights are rounded to a millimetre, so that they can be compressed.
+# Sigmas are rounded to a millimetre, so that they can be compressed.
 _STEPS_PER_M = 1024
 _FILLED_GREY = 170
 # East, north, up: from the north-west, as in printed maps.
@@ -111,7 +111,8 @@ class WebLayers:
                 continue
             shared_m = np.sqrt(np.maximum(cells.sigma_m**2 - cells.sigma_local_m**2, 0.0))
             layers = np.array([cells.height_m, cells.sigma_local_m, shared_m, cells.sigma_gap_m, known + 2 * measured])
-            layers = np.round(layers * (known | measured) * _STEPS_PER_M) / _STEPS_PER_M
+            layers[1:] = np.round(layers[1:] * _STEPS_PER_M) / _STEPS_PER_M
+            layers *= known | measured
             name = self._write_script(f"heights_{len(tiles)}", layers.astype("<f4").tobytes())
             tiles.append({"name": name, "box": tile.box, "rows": tile.rows, "columns": tile.columns})
             samples.append(layers[:2, known | measured][:, ::step].astype(np.float32))

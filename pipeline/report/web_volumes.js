@@ -48,7 +48,9 @@ const measureVolume = (() => {
   function findMain(points) {
     const draws = seededDraws(), triples = range(200).map(() => range(3).map(() => points[draws.below(points.length)]));
     const sample = draws.shuffled(points).slice(0, 500), share = 0.4 + (0.6 * 3) / sample.length;
-    const trials = triples.filter((one) => new Set(one).size === 3).map((one) => fitPlane(one));
+    // Three points on one line give no plane.
+    const trials = triples.filter((one) => area([one]) > 1e-6).map((one) => fitPlane(one));
+    if (!trials.length) return points;
     const misfit = (plane) => quantile(sample.map((point) => Math.abs(point[2] - plane.at(point))), share);
     const [best] = sortedBy(trials, misfit), limit = Math.max(8 * misfit(best), 0.05), off = (point) => point[2] - best.at(point);
     const main = points.filter((point) => Math.abs(off(point)) <= limit), nearest = neighbours(main);

@@ -25,6 +25,7 @@ from pipeline.geodesy.conversion_record import check_same_conversion
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.map_datum import map_geoid
 from pipeline.geometry.arrays import Floats
+from pipeline.images.cache import remove_working_copies
 from pipeline.points.reprojection import run_transform
 from pipeline.stereo.dense_photos import DenseJob, PhotoYield
 from pipeline.stereo.dense_tiles import TileShare, write_tile
@@ -35,7 +36,9 @@ from stages.runs.loading import load_flight, load_map_facts, resolve_farthest
 from stages.runs.settings import DenseConfig
 
 Result = TypeVar("Result")
-_SHARD = 4
+_SHARD = 2
+# With `maps = "needed"`, a photo gets no map if this number of others show each of its places as well.
+_ENOUGH_MAPS = 3
 # Sparse points that a pair must have.
 _FEWEST_SEEDS = 10
 # Sparse points that are taken from a pair.
@@ -58,7 +61,10 @@ def run(config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPT
 
 
 def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
-    _for_each_photo(context, DenseJob.prepare, job, plans, "photos")
+    seen = dict.fromkeys(name for plan in plans for name in (plan.frame_id, *plan.sources))
+    alone = [ViewPlan(name, np.zeros((0, 3)), (), (), ()) for name in seen]
+    _for_each_photo(context, DenseJob.prepare, job, alone, "photos")
+    remove_working_copies(context.cache)
     _for_each_photo(context, DenseJob.search, job, plans, "searches")
     yields = _for_each_photo(context, DenseJob.finish, job, plans, "maps")
     by_tile: dict[str, list[TileShare]] = {}
@@ -70,7 +76,7 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     write = partial(_write_tile, context.output_path("dense") / DENSE_POINTS, job.scratch, job.transform.crs, times)
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)
-    return _summarize(context, plans, yields, rows)
+    return _summarize(context, job, plans, yields, rows)
 
 
 def plan_photos(config: DenseConfig, context: Context) -> tuple[DenseJob, list[ViewPlan]]:
@@ -93,10 +99,12 @@ def plan_photos(config: DenseConfig, context: Context) -> tuple[DenseJob, list[V
     }
     range_m = resolve_farthest(context, context.setting("depth.max_range_m"))
     folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
-    job = DenseJob(flight, lenses, views, levels, range_m, transform, context.setting("fuse.tile_m"), *folders)
+    job = DenseJob(
+        flight, lenses, views, levels, range_m, transform, context.setting("fuse.tile_m"), *folders, cache=context.cache
+    )
     if context.setting("depth.max_range_m") != "auto":
         job = replace(job, map_range_m=range_m)
-    return job, list(plan_views(views, seeds))
+    return job, list(plan_views(views, seeds, _ENOUGH_MAPS if config.maps == "needed" else np.inf))
 
 
 def _transform_of_points(context: Context) -> MetricTransform:
@@ -146,8 +154,11 @@ def _write_tile(
         return write_tile(path, shares, crs, time_ns)
 
 
-def _summarize(context: Context, plans: Sequence[ViewPlan], yields: Sequence[PhotoYield], rows: int) -> str:
+def _summarize(
+    context: Context, job: DenseJob, plans: Sequence[ViewPlan], yields: Sequence[PhotoYield], rows: int
+) -> str:
     empty = [plan.frame_id for plan, one in zip(plans, yields, strict=True) if not one.filled]
+    lacking = job.views.keys() - {plan.frame_id for plan in plans} | {*empty}
     maps, photos = len(plans) - len(empty), context.read("frames").num_rows
     filled = sum(one.filled for one in yields) / maps
     spacing_m = float(np.median(np.concatenate([one.spacings_m for one in yields])))
@@ -159,7 +170,7 @@ def _summarize(context: Context, plans: Sequence[ViewPlan], yields: Sequence[Pho
         conversion=sparse.conversion,
         photos=photos,
         maps=maps,
-        frames_without_map=empty,
+        frames_without_map=[name for name in job.views if name in lacking],
         filled_share=filled,
         points=rows,
         spacing_m=spacing_m,

@@ -18,7 +18,6 @@ from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows
 from pipeline.flight import Flight, places_from_table, remove_geoid_slope
 from pipeline.geometry.epipolar import EpipolarTolerance
-from pipeline.images.cache import remove_working_copies
 from pipeline.matching.earlier_matches import EarlierMatches, add_keys
 from pipeline.matching.guides import GuidedPair, guide_pairs
 from pipeline.matching.matcher import SearchLimits
@@ -48,7 +47,6 @@ def run(config: MatchConfig, context: Context) -> str:
         list(context.map(band.extract, wanted, shard=FEATURE_SHARD, label="images", here=here))
     work = partial(_match_shard, matcher, earlier)
     context.map_to_dataset("matches", work, keyed, shard=matcher.shard_size(len(pairs)), label="pairs", here=here)
-    remove_working_copies(context.cache)
     for note in dict.fromkeys(band.notes):
         context.warn(note)
     counts = count_rows(context.output_path("matches"), ("pair_id", "matcher", "inlier"))

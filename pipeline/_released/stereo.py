@@ -1,16 +1,18 @@
-"""The loops of the dense search with unweighted windows, and maps of the confirmed depths alone."""
+"""Loops of the dense search, some with unweighted windows, and maps of the confirmed depths alone."""
 
 from __future__ import annotations
 
 import numpy as np
 from numpy import float32 as f32
 
-from pipeline.geometry.arrays import AnyArray, Singles
+from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 from pipeline.geometry.compiled import compiled
+from pipeline.geometry.lanes import least
 from pipeline.stereo.completion import measure_roughness
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths
-from pipeline.stereo.sweep_kernels import MID_GREY, NOISE_VARIANCE, PROBE_PX, WINDOW, map_pixel
+from pipeline.stereo.sweep_kernels import MID_GREY, NOISE_VARIANCE, PROBE_PX, WINDOW, map_pixel, pack_corners_into
 from pipeline.stereo.views import PinholeView, PixelMapping
+from pipeline.stereo.window_kernels import Windows, find_peaks, find_tiles, score_tiles
 
 _OUTSIDE, _LOWEST_PEAK, _FARTHEST_PEAK, _SAMPLES, _BEST_PX = 1e5, 0.5, 1.5, 8.0, 0.05
 _PATCH_STEP = 0.03
@@ -142,4 +144,89 @@ def _resample(u: Singles, v: Singles, own: Singles, inverse: Singles, sigma: Sin
                         spread += weight * sigma[top + j, left + i]
             if weights > f32(0.2):
                 out[0, y, x], out[1, y, x] = weights / mean, spread / mean
+    return out
+
+
+def pack_corners(grey: Bytes) -> AnyArray:
+    """The result of `pack_corners_into`."""
+    pack_corners_into(grey, packed := np.zeros(grey.shape, np.uint32))
+    return packed
+
+
+def score_surfaces(
+    grey: Bytes,
+    likeness: float,
+    sources: AnyArray,
+    mappings: Singles,
+    tones: Singles,
+    surfaces: Singles,
+    offsets: Singles,
+    alike: float,
+    unit: float,
+) -> Bytes:
+    """As `score_tiles`, but (height, width, k); a surface is tried where it differs from the first by `alike`."""
+    moved = (surfaces[k % len(surfaces)] + offset for k, offset in enumerate(offsets))
+    tried = np.array([find_tiles(np.abs(one - surfaces[0]) >= alike) for one in moved])
+    tried[0] = True
+    found = score_tiles(
+        grey, Windows.from_stride(1), likeness, sources, mappings, tones, surfaces, offsets, tried, unit
+    )
+    return np.ascontiguousarray(found.transpose(1, 2, 0))
+
+
+def measure_peaks(grey: Bytes, likeness: float, sources: AnyArray, mappings: Singles, surface: Singles) -> Singles:
+    """As `find_peaks`, at every pixel."""
+    return find_peaks(grey, Windows.from_stride(1), likeness, sources, mappings, surface)
+
+
+@compiled
+def add_vertical_paths(
+    support: Singles, labels: Singles, jump: Singles, slope: float, reach: int, total: Singles
+) -> None:
+    """Adds the costs of the paths from above and below of semi-global matching (Hirschmueller 2008) to `total`.
+
+    Each pixel has its own candidates `labels` (k, height, width). A change costs `slope` per unit, and at most `jump`.
+    Candidates whose indices differ by more than `reach` always cost `jump`.
+    """
+    count, height, width = support.shape
+    old, new, best = np.empty((count, width), f32), np.empty((count, width), f32), np.empty(width, f32)
+    old_lowest, new_lowest, rate = np.empty(width, f32), np.empty(width, f32), f32(slope)
+    for step in (1, -1):
+        new.fill(0)
+        new_lowest.fill(0)
+        for i in range(height):
+            y = i if step > 0 else height - 1 - i
+            before = y - step if i else y
+            old, new, old_lowest, new_lowest = new, old, new_lowest, old_lowest
+            new_lowest.fill(1e9)
+            for k in range(count):
+                last = min(k + reach, count - 1)
+                for x in range(width):
+                    best[x] = old_lowest[x] + jump[y, x]
+                for a in range(max(k - reach, 0), last + 1, 3):
+                    b, c = min(a + 1, last), min(a + 2, last)
+                    for x in range(width):
+                        from_a = old[a, x] + rate * abs(labels[k, y, x] - labels[a, before, x])
+                        from_b = old[b, x] + rate * abs(labels[k, y, x] - labels[b, before, x])
+                        from_c = old[c, x] + rate * abs(labels[k, y, x] - labels[c, before, x])
+                        best[x] = least(least(from_a, from_b), least(from_c, best[x]))
+                for x in range(width):
+                    new[k, x] = best[x] - old_lowest[x] - support[k, y, x]
+                for x in range(width):
+                    new_lowest[x] = least(new[k, x], new_lowest[x])
+                    total[k, y, x] += new[k, x]
+
+
+@compiled
+def pick_cheapest(total: Singles, labels: Singles) -> Singles:
+    """The label (height, width) with the lowest cost."""
+    count, height, width = total.shape
+    out, lowest = np.zeros((height, width), f32), np.empty(width, f32)
+    for y in range(height):
+        lowest.fill(1e9)
+        for k in range(count):
+            for x in range(width):
+                new, old = labels[k, y, x], out[y, x]
+                out[y, x] = new if total[k, y, x] < lowest[x] else old
+                lowest[x] = min(lowest[x], total[k, y, x])
     return out

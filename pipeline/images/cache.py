@@ -1,6 +1,7 @@
 """Keeps reduced copies of the photos in a run's cache, so that each photo is decoded once.
 
-The working copy is grey and uncompressed, and stays until the photos are matched. The preview is a small colour JPEG.
+The working copy is grey and uncompressed, and stays until the photos are matched, or until `dense` in the same run.
+The preview is a small colour JPEG.
 A copy that is missing or damaged is made again from its photo, with the same pixels.
 """
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache
 
 import numpy as np
 
@@ -71,13 +72,23 @@ def hilbert_index(cells: Ints) -> Ints:
     Source: Hilbert, "Ueber die stetige Abbildung einer Linie auf ein Flaechenstueck", Math. Ann. 38 (1891).
     """
     x, y = (np.array(cells[:, axis], np.int64) for axis in (0, 1))
-    index = np.zeros(len(x), np.int64)
-    for bit in range(_BITS - 1, -1, -1):
-        side = np.int64(1) << bit
-        right, upper = (x & side) != 0, (y & side) != 0
-        index += side * side * ((3 * right) ^ upper)
-        x, y = x & (side - 1), y & (side - 1)
-        mirrored = right & ~upper
-        x, y = np.where(mirrored, side - 1 - x, x), np.where(mirrored, side - 1 - y, y)
-        x, y = np.where(upper, x, y), np.where(upper, y, x)
-    return index
+    # The upper byte of a cell says how the curve is turned within its square; then the lower byte is looked up.
+    distances, turns = _tabulate_curve()
+    upper = (x >> 8 & 255) << 8 | y >> 8 & 255
+    return distances[upper] << 16 | distances[turns[upper] << 16 | (x & 255) << 8 | y & 255]
+
+
+@cache
+def _tabulate_curve() -> tuple[Ints, Ints]:
+    """For each turn and each of 256 by 256 cells: the distance along the curve, and the turn within the cell.
+
+    The lower bit of a turn swaps x and y, and the upper one mirrors both.
+    """
+    turn, x, y = np.indices((4, 256, 256)).reshape(3, -1)
+    distance = np.zeros_like(x)
+    for bit in range(7, -1, -1):
+        a, b = ((one >> bit ^ turn >> 1) & 1 for one in (x, y))
+        right, upper = np.where(turn & 1, (b, a), (a, b))
+        distance = distance << 2 | (3 * right) ^ upper
+        turn = turn ^ (1 - upper) * (1 + 2 * right)
+    return distance, turn

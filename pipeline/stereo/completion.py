@@ -16,12 +16,27 @@ import numpy as np
 from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
-from pipeline.geometry.compiled import compiled
+from pipeline.geometry.compiled import compiled, in_place
+from pipeline.geometry.lanes import (
+    LANE_NUMBERS,
+    LANES,
+    Lanes,
+    add_up,
+    gather,
+    least,
+    load,
+    make_aligned,
+    most,
+    root,
+    store,
+    to_float,
+    where,
+)
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView
 from pipeline.stereo.sweep_kernels import WINDOW, map_pixel, parallax_rate
-from pipeline.stereo.views import PinholeView, PixelMapping
+from pipeline.stereo.views import PinholeView, PixelMapping, grid_pixels
 
 # Depths belong to one surface if they differ by less than this parallax, px.
 _SAME_PX = 1.0
@@ -37,6 +52,11 @@ _UNAGREED = 0.2
 _AREA = 0.035
 # Steps down and across to the eight neighbours. The last one is opposite to the first, and so on.
 _DIRECTIONS = np.array([step for step in product((-1, 0, 1), repeat=2) if any(step)])
+# Steps of parallax, for the search for patches.
+_LEVELS_PER_PX = 16.0
+# The bits of a pixel's kind, for `_fill`.
+_MEASURED, _AGREED, _TEXTURED = 1, 2, 4
+_NO_PLANE = f32(1e-30)
 _WINDOW = np.ones((WINDOW, WINDOW), np.uint8)
 
 
@@ -91,28 +111,32 @@ def complete_depths(
     for other, theirs in others:
         _compare_parallax(inverse, ref.view.mapping_to(other), theirs.inverse, agree, rate)
     step, parallax_px = 1.0 / np.maximum(rate, 1e-6), inverse * rate
-    covered, agreed = (rate > 0.0) & (ref.grey > 0), _in_patches(parallax_px, agree > 0.0, options.smallest_patch)
+    levels = (np.minimum(parallax_px, 2000.0) * _LEVELS_PER_PX + 1.0).astype(np.int16)
+    covered, agreed = (rate > 0.0) & (ref.grey > 0), _in_patches(levels, agree > 0.0, options.smallest_patch)
 
     # Confirmed: `check_depths` has kept a sample on the same surface.
     mean = _interpolate_samples(checked.inverse, inverse, _SAME_PX * step)
     confirmed = agreed & (mean > 0.0)
-    inverse, sigma = np.where(confirmed, (mean, mean * _enlarge(checked.sigma)), (inverse, sigma))
+    cv2.copyTo(mean, confirmed.view(np.uint8), inverse)
+    cv2.copyTo(mean * _enlarge(checked.sigma), confirmed.view(np.uint8), sigma)
 
     # Clear: confirmed, or well supported on a surface that is too large for chance.
     supported = covered & (support > options.least_support)
     at_infinity, large = supported & (parallax_px < options.infinity_px), STRIDE**2 * options.smallest_pair_patch
-    clear = confirmed | _in_patches(parallax_px, at_infinity | (supported & agreed), large)
+    clear = confirmed | _in_patches(levels, at_infinity | (supported & agreed), large)
     textured = cv2.morphologyEx(ref.grey, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > _LIKE_GREY
     unmatched = _find_unmatched(textured & ~clear, options)
 
     # Measured: confirmed, at infinity, or a sharp match that other maps share. All other pixels are guessed.
     sharp = cv2.blur(np.minimum(sigma * rate, 1.0), _WINDOW.shape) < options.match_sigma_px / len(others) ** 0.5
     shared = at_infinity | (sharp & (agree >= min(len(others), 2)))
-    measured = confirmed | _in_patches(parallax_px, shared & (clear | ~unmatched), options.smallest_patch)
-    spread = _fill(inverse, step, measured, agreed, textured & ~unmatched, ref.grey)
+    measured = confirmed | _in_patches(levels, shared & (clear | ~unmatched), options.smallest_patch)
+    kinds = measured * np.uint8(_MEASURED) | agreed * np.uint8(_AGREED) | (textured & ~unmatched) * np.uint8(_TEXTURED)
+    flat = inverse.ravel(), step.ravel(), kinds.ravel(), ref.grey.astype(f32).ravel()
+    inverse, spread = _fill(*flat, _count_steps(measured), inverse.shape[1]).reshape(2, *inverse.shape)
     gap_px = cv2.distanceTransform((~measured | at_infinity).astype(np.uint8), cv2.DIST_L2, 3).clip(max=sum(rate.shape))
     like_sky, sky = _find_sky(ref, inverse, gap_px, up, options)
-    doubt = np.hypot((_GUESS_PX + options.guess_growth * gap_px) * step, spread)
+    doubt = np.sqrt(((_GUESS_PX + options.guess_growth * gap_px) * step) ** 2 + spread**2)
     # Where the photos cannot tell, infinity lies within three sigma.
     sigma = np.where(measured, sigma, np.maximum(doubt, (like_sky | unmatched) * inverse / 3))
 
@@ -132,20 +156,22 @@ def complete_depths(
 
 def _enlarge(samples: AnyArray) -> AnyArray:
     """The value of its sample for each pixel."""
-    return samples.repeat(STRIDE, axis=1).repeat(STRIDE, axis=0)
+    return cv2.resize(samples, None, fx=STRIDE, fy=STRIDE, interpolation=cv2.INTER_NEAREST)
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:
     """For each pixel, the mean of the samples around it, or else the nearest one; 0 if both differ from `own`."""
     nearest, weights = _enlarge(np.where(samples > 0.0, samples, np.nan)), np.full(STRIDE, 1.0 / STRIDE)
     mean = cv2.sepFilter2D(nearest, -1, weights, weights, anchor=(0, 0))
-    return np.select([np.abs(values - own) < tolerance for values in (mean, nearest)], [mean, nearest])
+    out = np.zeros_like(own)
+    for values in (nearest, mean):
+        cv2.copyTo(values, (cv2.absdiff(values, own) < tolerance).view(np.uint8), out)
+    return out
 
 
-def _in_patches(parallax_px: Singles, kept: Bools, size: int) -> Bools:
+def _in_patches(levels: AnyArray, kept: Bools, size: int) -> Bools:
     """The kept pixels that lie on a surface of more than `size` pixels."""
-    levels = (np.minimum(parallax_px, 2000.0) * 16.0 + 1.0).astype(np.int16) * kept
-    return cv2.filterSpeckles(levels, 0, size, 16.0 * _SAME_PX)[0] > 0
+    return cv2.filterSpeckles(levels * kept, 0, size, _LEVELS_PER_PX * _SAME_PX)[0] > 0
 
 
 def _reach_infinity(parallax_px: Singles, covered: Bools, options: DenseOptions) -> Bools:
@@ -163,7 +189,9 @@ def _find_edges(inverse: Singles, step: Singles, options: DenseOptions) -> Bools
 def _find_unmatched(failed: Bools, options: DenseOptions) -> Bools:
     """The areas in which most pixels failed to match: waves, things that move, or depths outside the search."""
     square = np.ones((2 * int(_AREA * max(failed.shape)) + 1,) * 2, np.uint8)
-    unmatched = cv2.blur(failed.astype(f32), square.shape) > options.unmatched_share
+    unmatched = cv2.boxFilter(failed.view(np.uint8), cv2.CV_32F, square.shape) > options.unmatched_share
+    if not unmatched.any():
+        return unmatched
     return cv2.dilate(unmatched.astype(np.uint8), square) > 0
 
 
@@ -172,6 +200,10 @@ def _find_sky(ref: GreyView, inverse: Singles, gap_px: AnyArray, up: Floats, opt
     grey, inverse, gap_px = (values[::STRIDE, ::STRIDE] for values in (ref.grey, inverse, gap_px))
     radius_px = options.sky_radius * max(ref.grey.shape)
     cores = (gap_px > radius_px) & (grey > 0)
+    camera = ref.view.pinhole
+    corners = camera.rays(grid_pixels(camera, 2)) @ ref.view.pose.rotation.T
+    if not cores.any() or np.all(corners @ up <= 0.0):
+        return [np.zeros(ref.grey.shape, np.bool_)] * 2
     count, labels = cv2.connectedComponents(cores.astype(np.uint8))
 
     def mean(values: AnyArray) -> Floats:
@@ -183,7 +215,7 @@ def _find_sky(ref: GreyView, inverse: Singles, gap_px: AnyArray, up: Floats, opt
     found = like_sky, like_sky & (mean(inverse[cores]) * options.room_m < 1.0)
     # From its core, a gap grows back to the measured depths.
     square = np.ones((2 * int(min(radius_px, gap_px.max()) / STRIDE) + WINDOW,) * 2, np.uint8)
-    return [_enlarge(cv2.dilate(gaps[labels].astype(np.uint8), square) > 0) for gaps in found]
+    return [_enlarge(cv2.dilate(gaps[labels].astype(np.uint8), square)) > 0 for gaps in found]
 
 
 def measure_roughness(inverse: Singles) -> AnyArray:
@@ -220,60 +252,100 @@ def _compare_parallax(inverse: Singles, mapping: PixelMapping, theirs: Singles, 
 
 
 @compiled
-def _fill(inverse: Singles, step: Singles, measured: Bools, agreed: Bools, textured: Bools, grey: Bytes) -> Singles:
-    """Guesses the other pixels from the nearest measured ones in eight directions; returns how much these differ.
+def _fill(inverse: Singles, step: Singles, kinds: Bytes, grey: Singles, steps: AnyArray, width: int) -> Singles:
+    """Guesses the pixels that are not measured from the nearest measured ones in eight directions.
 
-    A pixel on which two maps agree keeps a depth among theirs, unless it is plain and they span a plane.
-    `step` is one pixel of parallax.
+    Gives (2, pixels) the inverse depths, and how much those ones differ. All images are flat; `step` is one pixel of
+    parallax, `steps` come from `_count_steps`. A pixel on which two maps agree keeps a depth among theirs, unless it is
+    plain and they span a plane.
     """
-    (height, width), spread, reach = inverse.shape, np.zeros(inverse.shape, f32), _count_steps(measured)
-    values, weights, lines = np.empty(8, f32), np.empty(8, f32), np.empty(4, f32)
-    for y in range(height):
-        for x in range(width):
-            if measured[y, x]:
-                continue
-            own, same, steps = inverse[y, x], f32(_SAME_PX) * step[y, x], reach[y, x]
-            total = highest = square = plane = f32(0)
-            lowest = f32(np.inf)
+    out, values, weights = np.empty((2, len(inverse)), f32), make_aligned(8 * LANES), make_aligned(8 * LANES)
+    for first in range(0, len(inverse), LANES):
+        i = min(first, len(inverse) - LANES)
+        own, kind, same = load(inverse, i), load(kinds, i), f32(_SAME_PX) * load(step, i)
+        value, spread = own, own * f32(0)
+        total, lowest, highest, square = spread, spread + f32(np.inf), spread, spread
+        if add_up(to_float(kind & _MEASURED)) < LANES:
             for k in range(8):
-                j, i = y + steps[k] * _DIRECTIONS[k, 0], x + steps[k] * _DIRECTIONS[k, 1]
+                count = load(steps[k], i)
+                places = load(LANE_NUMBERS, 0) + i + count * (_DIRECTIONS[k, 0] * width + _DIRECTIONS[k, 1])
                 # Near pixels, and those with the same grey, are most likely on the same surface.
-                values[k], weights[k] = (
-                    inverse[j, i],
-                    _weigh(grey[j, i], grey[y, x]) * f32(steps[k] > 0) / f32(WINDOW + steps[k]),
+                weight = _weigh(gather(grey, places) - load(grey, i)) / to_float(count + WINDOW)
+                other, weight = gather(inverse, places), where(count > 0, weight, f32(0))
+                lowest, highest = (
+                    least(where(count > 0, other, lowest), lowest),
+                    most(where(count > 0, other, highest), highest),
                 )
-                if steps[k]:
-                    total, lowest, highest = total + weights[k], min(lowest, values[k]), max(highest, values[k])
-            for k in range(4):
-                a, b = f32(steps[k]), f32(steps[7 - k])
-                lines[k] = (values[k] * b + values[7 - k] * a) / (a + b) if a and b else np.nan
-            # A plane spans the gap if three of the four lines between opposite directions meet.
-            for k in range(4):
-                a, b, c = lines[k - 1], lines[k - 2], lines[k - 3]
-                if abs(a - b) < same and abs(b - c) < same and abs(a - c) < same:
-                    plane = (a + b + c) / f32(3)
-            keep = agreed[y, x] and lowest - same < own < highest + same and (textured[y, x] or not plane)
-            value = own if keep else plane or _take_quantile(values, weights, f32(_QUANTILE) * total)
-            for k in range(8):
-                square += weights[k] * (values[k] - value) ** 2
-            inverse[y, x], spread[y, x] = value, abs(plane - value) if plane else np.sqrt(square / total)
-    return spread
+                total = total + weight
+                store(values, k * LANES, other)
+                store(weights, k * LANES, weight)
+            plane = _span_plane(values, steps, i, same)
+            keep = (kind & _AGREED > 0) & (lowest - same < own) & (own < highest + same)
+            keep = keep & ((kind & _TEXTURED > 0) | (plane < _NO_PLANE))
+            guess = where(plane < _NO_PLANE, _take_quantiles(values, weights, f32(_QUANTILE) * total), plane)
+            value = where(keep | (kind & _MEASURED > 0), own, guess)
+            for k in range(0, 8 * LANES, LANES):
+                square = square + load(weights, k) * (load(values, k) - value) * (load(values, k) - value)
+            spread = where(
+                kind & _MEASURED > 0, spread, where(plane < _NO_PLANE, root(square / total), abs(plane - value))
+            )
+        store(out[0], i, value)
+        store(out[1], i, spread)
+    return out
+
+
+@in_place
+def _span_plane(values: Singles, steps: AnyArray, i: int, same: Lanes) -> Lanes:
+    """The inverse depth at which three of the four lines between opposite directions meet, or 0."""
+    lines = (
+        _span_line(values, steps, i, 0),
+        _span_line(values, steps, i, 1),
+        _span_line(values, steps, i, 2),
+        _span_line(values, steps, i, 3),
+    )
+    plane = load(values, 0) * f32(0)
+    for k in range(4):
+        a, b, c = lines[(k + 3) % 4], lines[(k + 2) % 4], lines[(k + 1) % 4]
+        plane = where((abs(a - b) < same) & (abs(b - c) < same) & (abs(a - c) < same), (a + b + c) / f32(3), plane)
+    return plane
+
+
+@in_place
+def _span_line(values: Singles, steps: AnyArray, i: int, k: int) -> Lanes:
+    a, b = to_float(load(steps[k], i)), to_float(load(steps[7 - k], i))
+    return where(a * b > 0, (load(values, k * LANES) * b + load(values, (7 - k) * LANES) * a) / (a + b), f32(np.nan))
+
+
+@in_place
+def _take_quantiles(values: Singles, weights: Singles, limit: Lanes) -> Lanes:
+    """In each lane, the largest value below which the weights sum to at most the limit."""
+    found = zero = limit * f32(0)
+    for k in range(0, len(values), LANES):
+        value, below = load(values, k), zero
+        for other in range(0, len(values), LANES):
+            below = below + where(load(values, other) < value, load(weights, other), zero)
+        found = where((limit >= below) & (load(weights, k) > 0), most(found, value), found)
+    return found
 
 
 @compiled
 def _count_steps(measured: Bools) -> AnyArray:
-    """(height, width, 8) steps to the next measured pixel in each direction; 0 if there is none."""
+    """(8, height * width) steps to the next measured pixel in each direction; 0 if there is none."""
     height, width = measured.shape
-    out = np.zeros((height, width, 8), np.int16)
-    # The first four directions lead to pixels that come earlier, and the others to later ones.
-    for way, first in ((1, 0), (-1, 4)):
-        for y in range(height) if way > 0 else range(height - 1, -1, -1):
-            for x in range(width) if way > 0 else range(width - 1, -1, -1):
-                for k in range(first, first if measured[y, x] else first + 4):
-                    j, i = y + _DIRECTIONS[k, 0], x + _DIRECTIONS[k, 1]
-                    if 0 <= j < height and 0 <= i < width and (measured[j, i] or out[j, i, k]):
-                        out[y, x, k] = out[j, i, k] + 1
-    return out
+    out = np.zeros((8, height, width), np.int16)
+    for k, (down, across) in enumerate(_DIRECTIONS):
+        first, last = max(-across, 0), width - max(across, 0)
+        for y in range(height - 1 - down, -1, -1) if down >= 0 else range(1, height):
+            own, is_own, count = out[k, y, first:last], measured[y, first:last], last - first
+            other, is_other = out[k, y + down, first + across :], measured[y + down, first + across :]
+            if down:
+                for x in range(count):
+                    own[x] = (other[x] + 1) * ((is_other[x] | (other[x] > 0)) > is_own[x])
+                continue
+            steps = 0
+            for x in range(count) if across < 0 else range(count - 1, -1, -1):
+                steps = own[x] = (steps + 1) * ((is_other[x] | (steps > 0)) > is_own[x])
+    return out.reshape(8, -1)
 
 
 @compiled
@@ -287,14 +359,15 @@ def _snap_edges(inverse: Singles, edges: Bools, agreed: Bools, grey: Bytes, radi
                 for k in range(side**2):
                     at = y - radius + k // side, x - radius + k % side
                     values[k] = inverse[at]
-                    weights[k] = _weigh(grey[at], grey[y, x]) * f32(1.0 if agreed[at] else _UNAGREED)
+                    weights[k] = _weigh(f32(grey[at]) - f32(grey[y, x])) * f32(1.0 if agreed[at] else _UNAGREED)
                 out[y, x] = _take_quantile(values, weights, f32(0.5) * weights.sum())
     return out
 
 
 @compiled
-def _weigh(grey: Any, other: Any) -> Any:
-    return f32(1) / (f32(1) + ((f32(grey) - f32(other)) / f32(_LIKE_GREY)) ** 2)
+def _weigh(apart: Any) -> Any:
+    """The weight of a neighbour whose grey differs by so much."""
+    return f32(1) / (f32(1) + apart * apart * f32(_LIKE_GREY**-2.0))
 
 
 @compiled

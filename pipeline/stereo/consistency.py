@@ -10,7 +10,8 @@ import numpy as np
 from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
-from pipeline.geometry.compiled import compiled
+from pipeline.geometry.compiled import in_place
+from pipeline.geometry.lanes import LANES, add_up, gather, least, load, store, to_int, where
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
@@ -62,17 +63,18 @@ def check_depths(
     """Keeps the depths that more maps confirm than look through."""
     inverse, (sigma, support) = np.maximum(raw.inverse[::STRIDE, ::STRIDE], 0.0), raw.samples
     variance = (sigma / np.maximum(inverse, 1e-9)) ** 2
-    camera, sums = view.pinhole, np.zeros((6, *inverse.shape), f32)
+    camera = view.pinhole
     rows, columns = np.ogrid[: camera.height : STRIDE, : camera.width : STRIDE]
     slant = (1.0 + ((columns - camera.cx) / camera.fx) ** 2 + ((rows - camera.cy) / camera.fx) ** 2).astype(f32)
     planes = _fit_planes(view, np.abs(raw.inverse[::STRIDE, ::STRIDE]))
-    foreshortening = f32(options.foreshortening)
+    own, sums = (np.zeros((count, -(-inverse.size // LANES) * LANES), f32) for count in (8, 6))
+    for flat, values in zip(own, (columns, rows, inverse, variance, slant, *planes), strict=True):
+        flat[: inverse.size].reshape(inverse.shape)[:] = values
     for other, theirs in neighbours:
-        # How much larger the slope of the surface makes it in the other view.
-        baseline_m = ((other.pose.centre - view.pose.centre) @ view.pose.rotation).astype(f32)
-        facing, mapping = 1.0 - np.tensordot(baseline_m, planes, 1), view.mapping_to(other)
-        terms = f32(other.pinhole.cx), f32(other.pinhole.cy), f32(other.pinhole.fx), f32(camera.fx), foreshortening
-        _compare(inverse, variance, slant, facing, mapping, terms, theirs.inverse, theirs.samples[0], sums)
+        baseline_m, lens = (other.pose.centre - view.pose.centre) @ view.pose.rotation, other.pinhole
+        terms = tuple(map(f32, (lens.cx, lens.cy, lens.fx, camera.fx, options.foreshortening, *baseline_m)))
+        _compare(own, view.mapping_to(other), terms, theirs.inverse, theirs.samples[0], sums)
+    sums = sums[:, : inverse.size].reshape(6, *inverse.shape)
     agree, weight = sums[_AGREE], sums[_WEIGHT] + 1.0 / variance
     change = sums[_CHANGE] / weight
     scatter = np.maximum(sums[_SQUARE] / weight - change**2, 0.0)
@@ -107,54 +109,44 @@ def _without_speckles(inverse: Singles, kept: Bools, size: int) -> Bools:
     return cv2.filterSpeckles(levels, 0, size, 1000.0 * _PATCH_STEP)[0] > 0
 
 
-@compiled
+@in_place
 def _compare(
-    inverse: Singles,
-    variance: Singles,
-    slant: Singles,
-    facing: Singles,
-    mapping: PixelMapping,
-    terms: tuple[f32, ...],
-    theirs: Singles,
-    their_sigmas: Singles,
-    sums: Singles,
+    own: Singles, mapping: PixelMapping, terms: tuple[f32, ...], theirs: Singles, their_sigmas: Singles, sums: Singles
 ) -> None:
-    """Adds the verdict of another map to `sums`; `slant` is the square of range over depth."""
-    n, (cx, cy, focal, own_focal, foreshortening) = inverse.shape[1], terms
-    height, width, stride = f32(theirs.shape[0]), f32(theirs.shape[1]), np.int32(theirs.shape[1])
-    their_inverse, their_sigma = theirs.ravel(), their_sigmas.ravel()
-    place, expected, better = np.empty(n, np.uint32), np.empty(n, f32), np.empty(n, f32)
-    sample, seen, sigma = np.empty(n, np.uint32), np.empty(n, f32), np.empty(n, f32)
-    agree, weight, change = np.empty(n, f32), np.empty(n, f32), np.empty(n, f32)
-    for y in range(len(inverse)):
-        for x in range(n):
-            u, v, scale = map_pixel(mapping, f32(np.int32(STRIDE * x)), f32(STRIDE * y), inverse[y, x], height / f32(2))
-            their_slant = f32(1) + ((u - cx) * (u - cx) + (v - cy) * (v - cy)) / (focal * focal)
-            zoom = scale * focal / own_focal
-            better[x] = f32((their_slant < slant[y, x] * zoom * zoom) & (facing[y, x] * scale > foreshortening))
-            u, v = u + f32(0.5), v + f32(0.5)
-            inside = (scale > f32(0)) & (u >= f32(0)) & (v >= f32(0)) & (u < width) & (v < height)
-            i, j = np.int32(u if inside else f32(0)), np.int32(v if inside else f32(0))
-            place[x], sample[x] = j * stride + i, (j >> 1) * (stride >> 1) + (i >> 1)
-            expected[x] = inverse[y, x] * (scale if inside else f32(0))
-        for x in range(n):
-            seen[x], sigma[x] = their_inverse[place[x]], their_sigma[sample[x]]
-        for x in range(n):
-            both = (seen[x] > f32(0)) & (expected[x] > f32(0))
-            # Differences count as shares of the depth in this view.
-            depth = inverse[y, x] / (expected[x] * expected[x]) if both else f32(1)
-            nearer, spread = (seen[x] - expected[x]) * depth, sigma[x] * depth * sigma[x] * depth
-            limit = f32(_SIGMAS**2) * (variance[y, x] + spread) + f32(_SHARE**2)
-            agrees = f32(both & (nearer * nearer < limit))
-            agree[x], weight[x], change[x] = agrees, agrees / spread, agrees * nearer
-            apart = nearer * nearer > f32(4) * limit
-            sums[_THROUGH, y, x] += f32(both & apart & (nearer < f32(0)))
-            # A finer map takes the point over if it agrees. If it only could see the point, two such maps are needed.
-            better[x] *= f32(0.5) * (agrees + f32(both & ~apart))
-        for x in range(n):
-            sums[_AGREE, y, x] += agree[x]
-            sums[_BETTER, y, x] += better[x]
-        for x in range(n):
-            sums[_WEIGHT, y, x] += weight[x]
-            sums[_CHANGE, y, x] += weight[x] * change[x]
-            sums[_SQUARE, y, x] += weight[x] * change[x] * change[x]
+    """Adds the verdict of another map to `sums` (6, samples).
+
+    `own` (8, samples) has column, row, inverse depth, variance, the square of range over depth, and the plane.
+    """
+    cx, cy, focal, own_focal, foreshortening, right, down, ahead = terms
+    (height, width), zero = theirs.shape, load(own[2], 0) * f32(0)
+    for i in range(0, own.shape[1], LANES):
+        inverse, variance, slant = load(own[2], i), load(own[3], i), load(own[4], i)
+        u, v, scale = map_pixel(mapping, load(own[0], i), load(own[1], i), inverse, f32(height / 2))
+        inside = (inverse > 0) & (scale > 0) & (u >= -0.5) & (v >= -0.5) & (u < width - 0.5) & (v < height - 0.5)
+        if not add_up(where(inside, f32(1), zero)):
+            continue
+        column, row = (
+            least(to_int(where(inside, u + f32(0.5), zero)), width - 1),
+            least(to_int(where(inside, v + f32(0.5), zero)), height - 1),
+        )
+        seen, expected = gather(theirs, row * width + column), inverse * scale
+        both = inside & (seen > 0)
+        # Differences count as shares of the depth in this view.
+        depth = where(both, inverse / (expected * expected), f32(1))
+        sigma = gather(their_sigmas, (row >> 1) * (width >> 1) + (column >> 1)) * depth
+        nearer, limit = (seen - expected) * depth, f32(_SIGMAS**2) * (variance + sigma * sigma) + f32(_SHARE**2)
+        agrees, apart = both & (nearer * nearer < limit), nearer * nearer > f32(4) * limit
+        count, weight = where(agrees, f32(1), zero), where(agrees, f32(1) / (sigma * sigma), zero)
+        change = where(agrees, nearer, zero)
+        their_slant, zoom = (
+            f32(1) + ((u - cx) * (u - cx) + (v - cy) * (v - cy)) / (focal * focal),
+            scale * focal / own_focal,
+        )
+        # How much larger the slope of the surface makes it in the other view.
+        facing = f32(1) - right * load(own[5], i) - down * load(own[6], i) - ahead * load(own[7], i)
+        is_finer = both & (their_slant < slant * zoom * zoom) & (facing * scale > foreshortening)
+        # A finer map takes the point over if it agrees. If it only could see the point, two such maps are needed.
+        better = where(is_finer, f32(0.5) * (count + where(apart, zero, f32(1))), zero)
+        through = where(both & apart & (nearer < 0), f32(1), zero)
+        for k, added in enumerate((count, through, weight, weight * change, weight * change * change, better)):
+            store(sums[k], i, load(sums[k], i) + added)

@@ -18,10 +18,11 @@ from pipeline.flight import Flight, select
 from pipeline.fusion.tile_fusion import grade_quality
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.enu import has_unit
-from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Ints
 from pipeline.geometry.matches import SeenLens
+from pipeline.images.cache import WORKING_PX, read_luminance, read_preview
 from pipeline.images.fixed_pattern import hidden_pixels
-from pipeline.images.reading import prepare_grey, read_reduced, resize_image, resize_quickly, to_full_pixels
+from pipeline.images.reading import prepare_grey, read_reduced, resize_image, to_full_pixels
 from pipeline.points.geoparquet import COVARIANCE
 from pipeline.stereo.colours import balance_colours, sample_tones
 from pipeline.stereo.completion import complete_depths
@@ -65,23 +66,32 @@ class DenseJob:
     maps: Path  # The folder for the depth maps
     map_range_m: float = np.inf  # As `max_range_m`, which is for the points
     options: DenseOptions = DENSE_OPTIONS
+    cache: Path | None = None  # Of the run, with the copies of the photos
 
     def subset(self, plans: list[ViewPlan]) -> DenseJob:
         """Only what some photos need."""
-        names = sorted({name for plan in plans for name in (plan.frame_id, *plan.partners, *plan.neighbours)})
+        names = sorted(
+            {name for plan in plans for name in (plan.frame_id, *plan.partners, *plan.sources, *plan.neighbours)}
+        )
         lenses, views = select(self.lenses, names), select(self.views, names)
         return replace(self, flight=self.flight.subset(names), lenses=lenses, views=views)
 
     def prepare(self, plan: ViewPlan) -> None:
-        """Step 1: decodes the photo and stores its view."""
+        """Step 1: stores the view of the photo."""
         name, view = plan.frame_id, self.views[plan.frame_id]
         if self._file(name, "grey").exists():
             return
         size = view.camera.width, view.camera.height
         image = self.flight.images[name]
-        photo = read_reduced(image, max(size))
-        grey = prepare_grey(image, resize_image(np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8), size))
-        grey, colour = view.undistort(grey, resize_quickly(photo, size), hidden_pixels(image, size))
+        if self.cache and max(size) <= WORKING_PX:
+            luminance, photo = read_luminance(image, self.cache), read_preview(image, self.cache)
+        else:
+            photo = read_reduced(image, max(size))
+            luminance = np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8)
+        luminance = resize_image(luminance, size)
+        grey, colour = view.undistort(
+            prepare_grey(image, luminance), _tint(luminance, photo), hidden_pixels(image, size)
+        )
         self._save(name, colour=colour, tones=sample_tones(colour, grey), grey=grey)
 
     def load_view(self, name: str) -> GreyView:
@@ -108,12 +118,12 @@ class DenseJob:
 
     def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
         name, view, raw = plan.frame_id, self.views[plan.frame_id], self._raw(plan.frame_id)
-        neighbours = ((self.views[other], self._raw(other)) for other in plan.neighbours)
+        neighbours = [(self.views[other], self._raw(other)) for other in plan.neighbours]
         checked = check_depths(view, raw, neighbours, self.max_range_m, self.options)
         if not checked.inverse.any():
             return 0.0, np.zeros(0, DENSE_POINT)
-        ref, sources = self.load_view(name), [(self.views[other], self._raw(other)) for other in plan.sources]
-        whole = complete_depths(ref, raw, checked, sources, _UP, self.options).within(view, self.map_range_m)
+        ref, nearest = self.load_view(name), neighbours[: len(plan.sources)]
+        whole = complete_depths(ref, raw, checked, nearest, _UP, self.options).within(view, self.map_range_m)
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
         pixels, depth_m = np.stack(np.nonzero(kept)[::-1]).T * STRIDE, 1.0 / inverse[kept]
@@ -170,10 +180,18 @@ class DenseJob:
         return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}.npy"
 
     def _load(self, name: str, kind: str) -> AnyArray:
-        return np.load(self._file(name, kind))
+        # Most of a neighbour's map is never read.
+        return np.asarray(np.load(self._file(name, kind), mmap_mode="c"))
 
     def _save(self, name: str, **arrays: AnyArray) -> None:
         """Stores arrays in their order: the last one marks the step as done."""
         for kind, values in arrays.items():
             with finished_file(self._file(name, kind), self.scratch) as path:
                 np.save(path, values)
+
+
+def _tint(luminance: Bytes, small: Bytes) -> Bytes:
+    """Red, green and blue from an image's luminance and a smaller copy in colour, as in a JPEG file."""
+    colour = cv2.resize(cv2.cvtColor(small, cv2.COLOR_RGB2YCrCb), luminance.shape[::-1])
+    cv2.insertChannel(luminance, colour, 0)
+    return np.asarray(cv2.cvtColor(colour, cv2.COLOR_YCrCb2RGB), np.uint8)

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Floats, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 from pipeline.stereo import sweep_kernels as kernels
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.views import PinholeView
 from pipeline.stereo.walls import add_walls
+from pipeline.stereo.window_kernels import Windows, find_peaks, find_tiles, score_tiles
 
 # The first search goes beyond the farthest sparse points by this share of their inverse depth.
 _FARTHER = 0.1
@@ -40,6 +42,7 @@ _LEAST_JUMP = 1.5
 _LIKENESS = 6.0
 # Sigma of a surface that no pair measures, in pixels of parallax. Smoothing evens out smaller bends.
 _UNMEASURED_PX = 0.7
+_EVERY_PIXEL, _EVERY_SECOND = Windows.from_stride(1), Windows.from_stride(2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +70,7 @@ def search_depths(
     plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane if sources[1:] else options.main_plane / 2)
     step = _parallax_step(ref.view, [one.view for one in sources], seeds)
     beyond = options.range_margin * max(plane.shape) * step
-    lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane))
+    lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane[::4, ::4]))
     if lowest - infinity < options.infinity_range * (highest - lowest):
         lowest = max(min(lowest, infinity), -float(plane.max()))
     count = (highest - lowest) / step
@@ -105,10 +108,11 @@ def _fit_plane(view: PinholeView, seeds: Floats, main_plane: float) -> tuple[Any
     if np.median(np.abs(rest)) >= main_plane * np.median(np.abs(inverse - usual)):
         factors = np.array([0.0, 0.0, usual])
     rows, columns = np.ogrid[: camera.height, : camera.width]
-    plane = ((columns - middle[0]) * factors[0] + (rows - middle[1]) * factors[1]) / camera.width + factors[2]
+    across, down = (columns - middle[0]) * factors[0] / camera.width, (rows - middle[1]) * factors[1] / camera.width
+    plane = across.astype(np.float32) + (down + factors[2]).astype(np.float32)
     rest = inverse - np.maximum(terms @ factors, 0.0)
     lowest, highest = np.quantile(rest - _FARTHER * inverse, 0.003), np.quantile(rest + _NEARER * inverse, 0.997)
-    return np.maximum(plane, 0.0).astype(np.float32), float(lowest), float(highest)
+    return np.maximum(plane, 0.0), float(lowest), float(highest)
 
 
 def _parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seeds: Floats) -> float:
@@ -158,7 +162,7 @@ class _Level:
         corners = np.zeros((len(sources), *np.max([src.grey.shape for src in sources], axis=0)), np.uint32)
         mappings = np.array([ref.view.mapping_to(src.view) for src in sources])
         for src, out, mapping in zip(sources, corners, mappings, strict=True):
-            out[: src.grey.shape[0], : src.grey.shape[1]] = kernels.pack_corners(src.grey)
+            kernels.pack_corners_into(src.grey, out)
             # The rolling shutter counts rows from the middle of the padded array.
             mapping[:, 3] += mapping[:, 5] * (len(out) - len(src.grey)) / 2
         self.warps = corners, mappings
@@ -190,69 +194,65 @@ class _Level:
         support = self.score(self.plane[None], offsets)
         if self._options.plain_variance and not self._sources[1:]:
             self._add_coarse_support(support, offsets)
+        support = np.asarray(cv2.transpose(support.reshape(count, -1)), np.uint8).reshape(*self.plane.shape, count)
         best = kernels.pick_along_paths(support, self._ref.grey, *costs)
         return cv2.medianBlur(lowest + float(apart) * best, 3)
 
     def choose(self, relief: AnyArray) -> AnyArray:
         """The best of a relief and of those with its edges moved in and out."""
-        window = np.ones((7, 7), np.uint8)
-        reliefs = np.stack([relief, cv2.erode(relief, window), cv2.dilate(relief, window)])
-        scores = self.score(reliefs + self.plane, np.zeros(len(reliefs), np.float32))
-        support = np.array(cv2.split(scores), np.float32)
-        contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8)).astype(np.float32)
-        jump = self._unit * self._jump * _LIKENESS / (_LIKENESS + contrast)
-        slope, turned = self._unit * self._slope / self.step, _transpose(support)
-        total = np.zeros_like(turned)
-        kernels.add_vertical_paths(turned, _transpose(reliefs), _transpose(jump[None])[0], slope, len(reliefs), total)
-        total = _transpose(total)
-        kernels.add_vertical_paths(support, reliefs, jump, slope, len(reliefs), total)
-        return cv2.medianBlur(kernels.pick_cheapest(total, reliefs), 3)
+        window, reliefs = np.ones((7, 7), np.uint8), np.empty((3, *relief.shape), np.float32)
+        reliefs[0] = relief
+        cv2.erode(relief, window, reliefs[1])
+        cv2.dilate(relief, window, reliefs[2])
+        tried = [find_tiles(cv2.absdiff(one, relief) >= self.step) for one in reliefs[1:]]
+        support = self.score(reliefs + self.plane, np.zeros(3, np.float32), np.array([tried[0] | tried[1], *tried]))
+        contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8))
+        words = cv2.merge([*support, contrast]).view(np.int32)[..., 0]
+        costs = self._unit * self._slope / self.step, self._unit * self._jump, _LIKENESS
+        return cv2.medianBlur(kernels.pick_of_three(words, reliefs, tuple(map(np.float32, costs))), 3)
 
     def refine(self, relief: AnyArray) -> Singles:
         """As `search_depths`: the weighted mean of the pairs that find their best match next to this relief."""
         # A window measures only its mean offset, so it would keep the ripples of the relief.
-        inverse = self._smooth(relief, 3) + self.plane
+        inverse, sums = self._smooth(relief, 3) + self.plane, np.empty((3, *relief.shape), np.float32)
+        # Neighbouring windows measure nearly the same. A single source needs all of them against the noise.
+        windows = _EVERY_SECOND if self._sources[1:] else _EVERY_PIXEL
         # The subpixel position needs more pixels than the search, so they may differ twice as much.
-        sums = kernels.measure_peaks(self._ref.grey, 2 * _LIKENESS, *self.warps, inverse)
-        weight = _average(sums[0], 3) + (_UNMEASURED_PX * self.step) ** -2
-        sums[0] = inverse + _average(sums[1], 3) / weight
-        sums[1] = 1.0 / np.sqrt(weight)
+        peaks = find_peaks(self._ref.grey, windows, 2 * _LIKENESS, *self.warps, inverse)
+        spread = partial(cv2.pyrUp, dstsize=relief.shape[::-1]) if self._sources[1:] else partial(_average, size=3)
+        weight, change, support = map(spread, peaks)
+        weight += (_UNMEASURED_PX * self.step) ** -2
+        sums[0], sums[1] = inverse + change / weight, 1.0 / np.sqrt(weight)
         # The less a pixel measures, the more it follows its surroundings.
         pull = 1.0 / (1.0 + weight * (self._options.smooth_px * self.step * len(self._sources)) ** 2)
         sums[0] += pull * (self._smooth(sums[0], 7) - sums[0])
         # The wide mean evens out chance matches; the narrow one keeps an outline from supporting the sky beside it.
-        sums[2] = np.minimum(_average(sums[2], 7), 3.0 * _average(sums[2], 3))
+        wide = spread(_average(peaks[2], 3)) if self._sources[1:] else _average(peaks[2], 7)
+        np.minimum(wide, 3.0 * support, out=sums[2])
         return sums
 
     def _add_coarse_support(self, support: AnyArray, offsets: Singles) -> None:
         """Mixes in the support at half the size, the more the plainer a place is: there, small windows match noise."""
         coarse, grey, side = self.halve(), self._ref.grey.astype(np.float32), 2 * kernels.WINDOW + 1
-        wide = coarse.score(coarse.plane[None], offsets)
         variance = np.maximum(_average(grey**2, side) - _average(grey, side) ** 2, 0.0)
-        for y, share in enumerate(1.0 / (1.0 + variance[..., None] / self._options.plain_variance)):
-            support[y] = (1.0 - share) * support[y] + share * wide[y // 2].repeat(2, axis=0) + 0.5
+        share = 1.0 / (1.0 + variance / self._options.plain_variance)
+        for own, wide in zip(support, coarse.score(coarse.plane[None], offsets), strict=True):
+            own[:] = (1.0 - share) * own + share * wide.repeat(2, axis=0).repeat(2, axis=1) + 0.5
 
-    def score(self, surfaces: Singles, offsets: Singles) -> AnyArray:
-        """The support (height, width, k) for some surfaces, or for one at several offsets."""
-        alike = self.step if len(surfaces) > 1 else 0.0
-        return kernels.score_surfaces(
-            self._ref.grey, _LIKENESS, *self.warps, self._tones, surfaces, offsets, alike, self._unit
+    def score(self, surfaces: Singles, offsets: Singles, tried: Bools | None = None) -> AnyArray:
+        """The support (k, height, width) for some surfaces, or for one at several offsets; see `score_tiles`."""
+        if tried is None:
+            tried = np.ones((len(offsets), *find_tiles(self._ref.grey > 0).shape), np.bool_)
+        return score_tiles(
+            self._ref.grey, _EVERY_PIXEL, _LIKENESS, *self.warps, self._tones, surfaces, offsets, tried, self._unit
         )
 
     def _smooth(self, values: AnyArray, radius: int) -> AnyArray:
-        for _ in range(2):
-            values = cv2.transpose(kernels.smooth_columns(values, radius, _UNMEASURED_PX * self.step))
-        return values
+        tolerance = _UNMEASURED_PX * self.step
+        return kernels.smooth_rows(kernels.smooth_columns(values, radius, tolerance), radius, tolerance)
 
 
 def _average(values: AnyArray, size: int) -> AnyArray:
     """The mean of each window. The running sums of `cv2.blur` would carry the rounding of a huge value along."""
     weights = np.full(size, 1.0 / size, np.float32)
     return cv2.sepFilter2D(values, -1, weights, weights)
-
-
-def _transpose(planes: Singles) -> Singles:
-    out = np.empty((len(planes), *planes.shape[:0:-1]), np.float32)
-    for plane, turned in zip(planes, out, strict=True):
-        cv2.transpose(plane, turned)
-    return out

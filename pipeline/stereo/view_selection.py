@@ -1,4 +1,4 @@
-"""Chooses the views in which a view is searched, and those whose depth maps check its own."""
+"""Chooses the views that get a depth map, those in which each is searched, and those whose maps check its own."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 from scipy.spatial import cKDTree
 
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Bools, Floats
 from pipeline.stereo.views import PinholeView, grid_pixels
 
 _CANDIDATES, _NODES = 32, 14
@@ -22,6 +22,10 @@ _BEST_PARALLAX_RAD = np.radians(6.5)
 _SAME_PLACE_RAD = np.radians(0.5)
 # A view without sparse matches in common may have other light, or a pose that fits less well.
 _UNPROVEN = 0.75
+# A view stands in for another at a place that it sees from within this angle, and at least this large.
+_SAME_SIDE_RAD, _SAME_SIZE = np.radians(45.0), 0.8
+# The share of a view that may lack enough stand-ins.
+_SPARED = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +36,16 @@ class ViewPlan:
     seeds: Floats  # (n, 3) sparse points that it sees, ENU
     partners: tuple[str, ...]  # The frames with which it shares them
     sources: tuple[str, ...]  # The frames to search in
-    neighbours: tuple[str, ...]  # The frames to compare the map with
+    neighbours: tuple[str, ...]  # The frames to compare the map with; first those of the sources that have a map
 
 
-def plan_views(views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str], Floats]) -> Iterator[ViewPlan]:
-    """Plans each view from the sparse points (n, 3) of pairs; views that no chain of pairs connects never meet."""
+def plan_views(
+    views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str], Floats], enough: float = np.inf
+) -> Iterator[ViewPlan]:
+    """Plans the views from the sparse points (n, 3) of pairs; views that no chain of pairs connects never meet.
+
+    A view gets no plan if `enough` others show each of its places as well.
+    """
     names, parts = list(views), DisjointSet(views)
     shared: dict[str, dict[str, Floats]] = {name: {} for name in names}
     for (ref, src), points in seeds.items():
@@ -46,12 +55,60 @@ def plan_views(views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str],
     # Similar views stand at the same place and look at the same place.
     places = np.array([[*views[name].pose.centre, *np.median(seen[name], axis=0)] for name in names])
     nearest = np.asarray(cKDTree(places).query(places, min(_CANDIDATES, len(names)))[1])
-    for (name, points), near in zip(seen.items(), nearest, strict=True):
+    overlaps, ahead = {}, {name: points[views[name].project(points)[1] > 0.0] for name, points in seen.items()}
+    for name, near in zip(names, nearest, strict=True):
         others = {*shared[name], *(names[k] for k in near if parts.connected(name, names[k]))} - {name}
-        ahead = points[views[name].project(points)[1] > 0.0]
-        chosen = _choose(views[name], {other: views[other] for other in sorted(others)}, ahead, shared[name])
-        nearer = _nearer_points(views[name], ahead, np.concatenate([seen[other] for other in chosen[1]]))
-        yield ViewPlan(name, np.concatenate([ahead, nearer]), tuple(shared[name]), *chosen)
+        overlaps[name] = _Overlaps.measure(views[name], {other: views[other] for other in sorted(others)}, ahead[name])
+    mapped = _thin_out(overlaps, enough)
+    for name in filter(mapped.__contains__, names):
+        chosen = _choose(overlaps[name], shared[name], mapped)
+        nearer = _nearer_points(views[name], ahead[name], np.concatenate([seen[one] for one in chosen[1] or chosen[0]]))
+        yield ViewPlan(name, np.concatenate([ahead[name], nearer]), tuple(shared[name]), *chosen)
+
+
+@dataclass(frozen=True, slots=True)
+class _Overlaps:
+    """How other views see a grid of places all over one view; arrays are (views, places)."""
+
+    names: list[str]
+    visible: Bools
+    parallax_rad: Floats
+    zoom: Floats  # The size of a place in them, over that in this view
+
+    @classmethod
+    def measure(cls, ref: PinholeView, others: Mapping[str, PinholeView], seeds: Floats) -> _Overlaps:
+        pixels, depth_m = ref.project(seeds)
+        nodes = grid_pixels(ref.pinhole, _NODES)
+        points = ref.points(nodes, depth_m[cKDTree(pixels).query(nodes)[1]])
+        visible = np.array([view.pinhole.contains(view.project(points)[0]) for view in others.values()])
+        rays = points - np.array([view.pose.centre for view in (ref, *others.values())])[:, None]
+        range_m = np.linalg.norm(rays, axis=2)
+        cosine = np.sum(rays[1:] * rays[0], axis=2) / (range_m[1:] * range_m[0])
+        zoom = np.array([[view.pinhole.fx / ref.pinhole.fx] for view in others.values()]) * range_m[0] / range_m[1:]
+        return cls(list(others), visible, np.arccos(np.clip(cosine, -1.0, 1.0)), zoom)
+
+
+def _thin_out(overlaps: Mapping[str, _Overlaps], enough: float) -> set[str]:
+    """The views that remain after all that can be spared are left out, the best covered first."""
+    stand_ins = {
+        name: dict(
+            zip(one.names, one.visible & (one.parallax_rad < _SAME_SIDE_RAD) & (one.zoom > _SAME_SIZE), strict=True)
+        )
+        for name, one in overlaps.items()
+    }
+    counts = {name: np.sum(list(rows.values()), axis=0) for name, rows in stand_ins.items()}
+    served: dict[str, list[str]] = {name: [] for name in overlaps}
+    for name, one in overlaps.items():
+        for other in one.names:
+            served[other].append(name)
+    kept = set(overlaps)
+    for name in sorted(overlaps, key=lambda name: -np.quantile(counts[name], _SPARED)):
+        after = {other: counts[other] - stand_ins[other][name] for other in served[name]}
+        left_out = counts[name], *(count for other, count in after.items() if other not in kept)
+        if all(np.mean(count < enough) <= _SPARED for count in left_out):
+            kept.remove(name)
+            counts |= after
+    return kept
 
 
 def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
@@ -62,28 +119,19 @@ def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
     return found[:: max(30 * len(found) // len(own), 3)]
 
 
-def _choose(
-    ref: PinholeView, others: Mapping[str, PinholeView], seeds: Floats, partners: Collection[str]
-) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Sources and neighbours, such that each part of the view has some."""
-    pixels, depth_m = ref.project(seeds)
-    nodes = grid_pixels(ref.pinhole, _NODES)
-    depth_m = depth_m[cKDTree(pixels).query(nodes)[1]]
-    points, names = ref.points(nodes, depth_m), list(others)
-    visible = np.array([view.pinhole.contains(view.project(points)[0]) for view in others.values()])
-    rays = points - np.array([view.pose.centre for view in (ref, *others.values())])[:, None]
-    range_m = np.linalg.norm(rays, axis=2)
-    cosine = np.sum(rays[1:] * rays[0], axis=2) / (range_m[1:] * range_m[0])
-    parallax = np.arccos(np.clip(cosine, -1.0, 1.0)) / _BEST_PARALLAX_RAD
-    zoom = np.array([[view.pinhole.fx / ref.pinhole.fx] for view in others.values()]) * range_m[0] / range_m[1:]
-    worth = visible * np.minimum(zoom, 1.0 / zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
+def _choose(overlaps: _Overlaps, partners: Collection[str], mapped: Collection[str]) -> tuple[tuple[str, ...], ...]:
+    """Sources, and neighbours among the `mapped` views, such that each part of the view has some."""
+    names, visible, parallax = overlaps.names, overlaps.visible, overlaps.parallax_rad / _BEST_PARALLAX_RAD
+    worth = visible * np.minimum(overlaps.zoom, 1.0 / overlaps.zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
     worth *= np.array([[1.0 if name in partners else _UNPROVEN] for name in names])
     worth[parallax.max(axis=1) * _BEST_PARALLAX_RAD < _SAME_PLACE_RAD] = 0.0
     sources = _cover(worth, [], _MOST_SOURCES) or [names.index(min(partners))]
     before = np.cumsum([0.0, *visible[sources].mean(axis=1)])[:-1]
     sources = [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]
     # The nearest cameras decide which view gives a point.
-    neighbours = _cover(visible / (1.0 + parallax), sources, _MOST_NEIGHBOURS)
+    has_map = np.array([name in mapped for name in names])
+    given = [k for k in sources if has_map[k]]
+    neighbours = _cover(visible * has_map[:, None] / (1.0 + parallax), given, _MOST_NEIGHBOURS)
     return tuple(names[k] for k in sources), tuple(names[k] for k in neighbours)
 
 

@@ -17,9 +17,10 @@ import numpy as np
 from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Singles
-from pipeline.geometry.compiled import compiled
+from pipeline.geometry.compiled import compiled, in_place
+from pipeline.geometry.lanes import LANES, add_up, load, make_aligned, most, store, where
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
-from pipeline.stereo.sweep_kernels import MATCH_SIGMA_PX, MID_GREY, NOISE_VARIANCE, as_mapping, interpolate, map_pixel
+from pipeline.stereo.sweep_kernels import MATCH_SIGMA_PX, MID_GREY, NOISE_VARIANCE, map_pixel, sample_grey
 from pipeline.stereo.views import PinholeView
 
 # A window is a disc of this radius around the middle of its block, px.
@@ -60,7 +61,7 @@ def add_walls(
 ) -> None:
     """Changes a result of `search_depths` where a wall fits better than a level plane.
 
-    `warps` are the sources and mappings of `score_surfaces`. `step` is the inverse depth of one pixel of parallax.
+    `warps` are the sources and mappings of `score_tiles`. `step` is the inverse depth of one pixel of parallax.
     """
     # From the column and row of a block to the ray through its middle.
     rays = view.pose.rotation @ np.linalg.inv(view.pinhole.calibration_matrix) @ [[2, 0, 0.5], [0, 2, 0.5], [0, 0, 1]]
@@ -107,8 +108,12 @@ def _grow(
     """(rows, columns, 3) the wall of each block and its score; 0 where the level plane at `inverse` fits better."""
     walls, level = np.zeros((*inverse.shape, 3), f32), np.zeros(inverse.shape, f32)
     offers, queue = np.zeros(inverse.shape, np.uint8), np.empty((4 * _OFFERS * inverse.size + 5, 4), f32)
-    window, fractions, words = np.empty(_TAPS, f32), np.empty((2, _TAPS), f32), np.empty(_TAPS, np.uint32)
-    scene = rays, sources.ravel(), sources.shape, mappings, window, fractions, words
+    window, factors = make_aligned(_TAPS), make_aligned(18 * LANES)
+    # Each source has a lane.
+    for n in range(min(len(mappings), LANES)):
+        for k in range(18):
+            factors[k * LANES + n] = mappings[n, k // 6, k % 6]
+    scene = rays, sources, factors, window, make_aligned(6 * LANES)
     for seed in seeds:
         queue[0], head, tail = seed[:4], 0, 1
         while head < tail:
@@ -121,23 +126,23 @@ def _grow(
             offers[row, column] += not is_seed
             if not level[row, column]:
                 level[row, column] = _score(scene, x, y, (f32(0), f32(0), inverse[row, column] / up))
-            least = max(level[row, column], walls[row, column, 2], f32(_SEED if is_seed else _GROW))
-            if is_seed and least > _SETTLED:
+            lowest = max(level[row, column], walls[row, column, 2], f32(_SEED if is_seed else _GROW))
+            if is_seed and lowest > _SETTLED:
                 continue
-            plane, score = _fit(scene, x, y, plane, (seed[4], seed[5]), is_seed, least, step)
-            if score > least:
+            plane, score = _fit(scene, x, y, plane, (seed[4], seed[5]), is_seed, lowest, step)
+            if score > lowest:
                 walls[row, column] = plane[0], plane[1], score
                 for i, j in ((1, 0), (-1, 0), (0, 1), (0, -1)):
                     queue[tail], tail = (x + f32(i), y + f32(j), plane[0], plane[1]), tail + 1
     return walls
 
 
-@compiled
-def _fit(scene: Any, x: Any, y: Any, plane: Any, limits: Any, is_seed: bool, least: Any, step: Any) -> Any:
+@in_place
+def _fit(scene: Any, x: Any, y: Any, plane: Any, limits: Any, is_seed: bool, lowest: Any, step: Any) -> Any:
     """Moves and turns a wall while its score rises; returns both. A seed first tries the depths between its limits."""
     (east, north, _), score, first = _ray(scene[0], x, y), f32(-1), _FOOT_PX if is_seed else 1
     for k in range(first + (12 if is_seed else 4)):
-        if (k == first and score < least - (_SEED - _GROW)) or (k == first + 2 and not is_seed and score > _SETTLED):
+        if (k == first and score < lowest - (_SEED - _GROW)) or (k == first + 2 and not is_seed and score > _SETTLED):
             break
         own = other = plane[0] * east + plane[1] * north
         turn, move = f32(0), k - first
@@ -170,7 +175,7 @@ def _on_plane(plane: Any, rays: Any, x: Any, y: Any) -> tuple[Any, Any, Any]:
     return x + x + f32(0.5), y + y + f32(0.5), plane[0] * east + plane[1] * north + plane[2] * up
 
 
-@compiled
+@in_place
 def _cut_window(grey: Bytes, column: int, row: int, window: Singles) -> bool:
     """The grey values around a block, scaled for a correlation; returns whether they all lie in the photo."""
     if not (0 < column < grey.shape[1] // 2 - 1 and 0 < row < grey.shape[0] // 2 - 1):
@@ -185,35 +190,43 @@ def _cut_window(grey: Bytes, column: int, row: int, window: Singles) -> bool:
     return bool(darkest > 0)
 
 
-@compiled
+@in_place
+def _load_row(factors: Singles, row: int) -> Any:
+    """A row of the mappings into all sources."""
+    values = factors[6 * row * LANES :]
+    first = load(values, 0), load(values, LANES), load(values, 2 * LANES)
+    return (*first, load(values, 3 * LANES), load(values, 4 * LANES), load(values, 5 * LANES))
+
+
+@in_place
 def _score(scene: Any, x: Any, y: Any, plane: Any) -> Any:
     """The mean correlation of a block's window with the two best sources that see the front of a plane."""
-    rays, sources, (count, height, width), mappings, window, fractions, words = scene
-    own, middle, best, second = _on_plane(plane, rays, x, y), f32(height / 2), f32(0), f32(0)
+    rays, sources, factors, window, warps = scene
+    (count, height, width), best, second = sources.shape, f32(0), f32(0)
+    own, middle = _on_plane(plane, rays, x, y), f32(height / 2)
     beside, below = _on_plane(plane, rays, x + f32(0.5), y), _on_plane(plane, rays, x, y + f32(0.5))
-    for n in range(count if own[2] > 0 else 0):
-        mapping = as_mapping(mappings[n])
-        u, v, scale = map_pixel(mapping, own[0], own[1], own[2], middle)
-        if not (scale > 0 and 0 < u < width and 0 < v < height):
+    mapping = _load_row(factors, 0), _load_row(factors, 1), _load_row(factors, 2)
+    u, v, scale = map_pixel(mapping, own[0], own[1], own[2], middle)
+    ux, vx, _ = map_pixel(mapping, beside[0], beside[1], beside[2], middle)
+    uy, vy, _ = map_pixel(mapping, below[0], below[1], below[2], middle)
+    ux, vx, uy, vy = ux - u, vx - v, uy - u, vy - v
+    # The back of a plane has a negative area.
+    reach, area = f32(_RADIUS) * most(abs(ux) + abs(uy), abs(vx) + abs(vy)) + f32(1), ux * vy - uy * vx
+    sees = (reach < u) & (reach < v) & (reach < f32(width) - u) & (reach < f32(height) - v) & (scale > f32(0))
+    sees = sees & (area > f32(_NARROWEST)) & (area < f32(1 / _NARROWEST))
+    for k, values in enumerate((where(sees, u, f32(0)), v, ux, vx, uy, vy)):
+        store(warps, k * LANES, values)
+    for n in range(min(count, LANES) if own[2] > 0 else 0):
+        if not warps[n]:
             continue
-        ux, vx, _ = map_pixel(mapping, beside[0], beside[1], beside[2], middle)
-        uy, vy, _ = map_pixel(mapping, below[0], below[1], below[2], middle)
-        ux, vx, uy, vy = ux - u, vx - v, uy - u, vy - v
-        # The back of a plane has a negative area.
-        reach, area = f32(_RADIUS) * max(abs(ux) + abs(uy), abs(vx) + abs(vy)) + f32(1), ux * vy - uy * vx
-        if not (_NARROWEST < area < 1 / _NARROWEST and reach < min(u, v, width - u, height - v)):
-            continue
-        top, stride = np.int32(n * height), np.int32(width)
-        for i in range(len(words)):
-            a, b = u + ux * _ACROSS[i] + uy * _DOWN[i], v + vx * _ACROSS[i] + vy * _DOWN[i]
-            fractions[0, i], fractions[1, i] = a - f32(np.int32(a)), b - f32(np.int32(b))
-            words[i] = np.int32(np.int32(top + np.int32(b)) * stride + np.int32(a))
-        for i in range(_TAPS):
-            words[i] = sources[words[i]]
-        total = square = mixed = f32(0)
-        for i in range(len(words)):
-            value = interpolate(words[i], fractions[0, i], fractions[1, i]) - f32(MID_GREY)
-            total, square, mixed = total + value, square + value * value, mixed + window[i] * value
-        value = mixed / np.sqrt((square - total * total / f32(_TAPS)) / f32(_TAPS) + f32(NOISE_VARIANCE))
+        total = square = mixed = load(window, 0) * f32(0)
+        for i in range(0, _TAPS, LANES):
+            across, down = load(_ACROSS, i), load(_DOWN, i)
+            a = warps[n] + warps[2 * LANES + n] * across + warps[4 * LANES + n] * down
+            b = warps[LANES + n] + warps[3 * LANES + n] * across + warps[5 * LANES + n] * down
+            grey = sample_grey(sources[n], a, b) - f32(MID_GREY)
+            total, square, mixed = total + grey, square + grey * grey, mixed + load(window, i) * grey
+        mean = add_up(total) / f32(_TAPS)
+        value = add_up(mixed) / np.sqrt(add_up(square) / f32(_TAPS) - mean * mean + f32(NOISE_VARIANCE))
         best, second = max(best, value), max(second, min(best, value))
     return f32(0.5) * (best + max(second, f32(_SECOND) * best))

@@ -106,7 +106,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        5,
+        6,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),

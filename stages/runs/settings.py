@@ -440,6 +440,9 @@ class DenseConfig(StageConfig):
         "auto",
         description="Longer side of a depth map; twice as much takes four times as long; auto: by the photos (px)",
     )
+    maps: Literal["needed", "all"] | None = Field(
+        None, description="needed: no map for a photo whose places three others show as well; default: all"
+    )
 
 
 class ScoreConfig(StageConfig):

@@ -210,6 +210,8 @@ def run_stages(
                 forecast.finish(name, record["seconds"])
                 reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
             records[name] = record
+            if forecast.workload.photos and name == ("dense" if "dense" in names else "match"):
+                import_quickly("pipeline.images.cache").remove_working_copies(folder.cache)
             if name == "ingest":
                 check(record["facts"])
         if stale:

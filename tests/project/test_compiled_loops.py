@@ -155,5 +155,5 @@ def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
                 size = np.abs(theirs[np.isfinite(theirs)]).max(initial=0.0)
                 # Scores are rounded to bytes. A peak's weight is a second difference of nearly equal correlations in
                 # single precision, which keeps a digit less.
-                slack = {"score_surfaces": 1.0, "measure_peaks": 3e-3 * size}.get(loop.__name__, 1e-4 * size)
+                slack = {"score_tiles": 1.0, "find_peaks": 3e-3 * size}.get(loop.__name__, 1e-4 * size)
                 np.testing.assert_allclose(ours, theirs, rtol=1e-3, atol=slack, err_msg=loop.__name__)

@@ -34,7 +34,7 @@ def test_the_loops_of_dense_are_ready_before_its_workers_start():
 from pipeline.stereo import completion, consistency, sweep_kernels, walls
 from stages.commands import workers
 workers.load_kernels(["dense"], 1)
-for loop in sweep_kernels.pick_cheapest, walls._grow, consistency._compare, completion._snap_edges:
+for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, completion._snap_edges:
     print(len(loop.signatures))
 """
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == ["1"] * 4

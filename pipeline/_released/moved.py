@@ -339,6 +339,7 @@ MOVED = {
     "pipeline.stereo.sweep_kernels:add_vertical_paths": "pipeline._released.stereo",
     "pipeline.stereo.sweep_kernels:measure_peaks": "pipeline._released.stereo",
     "pipeline.stereo.sweep_kernels:pack_corners": "pipeline._released.stereo",
+    "pipeline.stereo.sweep_kernels:pick_along_paths": "pipeline._released.stereo",
     "pipeline.stereo.sweep_kernels:pick_cheapest": "pipeline._released.stereo",
     "pipeline.stereo.sweep_kernels:place_probes": "pipeline._released.stereo",
     "pipeline.stereo.sweep_kernels:score_surfaces": "pipeline._released.stereo",

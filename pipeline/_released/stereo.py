@@ -7,10 +7,18 @@ from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 from pipeline.geometry.compiled import compiled
-from pipeline.geometry.lanes import least
+from pipeline.geometry.lanes import LANES, least
 from pipeline.stereo.completion import measure_roughness
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths
-from pipeline.stereo.sweep_kernels import MID_GREY, NOISE_VARIANCE, PROBE_PX, WINDOW, map_pixel, pack_corners_into
+from pipeline.stereo.sweep_kernels import (
+    MID_GREY,
+    NOISE_VARIANCE,
+    PROBE_PX,
+    WINDOW,
+    map_pixel,
+    pack_corners_into,
+    pick_of_many,
+)
 from pipeline.stereo.views import PinholeView, PixelMapping
 from pipeline.stereo.window_kernels import Windows, find_peaks, find_tiles, score_tiles
 
@@ -164,14 +172,18 @@ def score_surfaces(
     alike: float,
     unit: float,
 ) -> Bytes:
-    """As `score_tiles`, but (height, width, k); a surface is tried where it differs from the first by `alike`."""
-    moved = (surfaces[k % len(surfaces)] + offset for k, offset in enumerate(offsets))
-    tried = np.array([find_tiles(np.abs(one - surfaces[0]) >= alike) for one in moved])
-    tried[0] = True
-    found = score_tiles(
-        grey, Windows.from_stride(1), likeness, sources, mappings, tones, surfaces, offsets, tried, unit
-    )
-    return np.ascontiguousarray(found.transpose(1, 2, 0))
+    """As `score_tiles` for all tiles; `alike` has no effect."""
+    del alike
+    tried, out = np.array([find_tiles(grey >= 0)] * len(offsets)), np.zeros((*grey.shape, len(offsets)), np.uint8)
+    score_tiles(grey, Windows.from_stride(1), likeness, sources, mappings, tones, surfaces, offsets, tried, unit, out)
+    return out
+
+
+def pick_along_paths(support: Bytes, grey: Bytes, slope: int, jumps: AnyArray) -> Singles:
+    """As `pick_of_many`, among all surfaces."""
+    count = support.shape[2]
+    ranges = np.full((*grey.shape, 2), (0, count), np.int16)
+    return pick_of_many(np.pad(support, ((0, 0), (0, 0), (0, -count % LANES))), ranges, grey, slope, jumps)
 
 
 def measure_peaks(grey: Bytes, likeness: float, sources: AnyArray, mappings: Singles, surface: Singles) -> Singles:

@@ -34,7 +34,7 @@ def load(values: AnyArray, first: int) -> Lanes:
 
 
 def store(values: AnyArray, first: int, lanes: Lanes) -> None:
-    """The reverse of `load`, for float32."""
+    """The reverse of `load`."""
     values[first : first + LANES] = lanes
 
 
@@ -66,6 +66,11 @@ def root(value: Any) -> Any:
 def add_up(lanes: Lanes) -> Any:
     """The sum of float32."""
     return lanes.sum()
+
+
+def find_least(lanes: Lanes) -> Any:
+    """The lowest of int32."""
+    return lanes.min()
 
 
 @compiled
@@ -163,7 +168,9 @@ def _emit_load(context: Any, builder: Any, signature: Any, values: Any) -> Any:
 
 
 def _emit_store(context: Any, builder: Any, signature: Any, values: Any) -> Any:
-    builder.store(values[2], _address(context, builder, signature, values), align=4)
+    wanted = ir.VectorType(context.get_data_type(signature.args[0].dtype), LANES)
+    lanes = values[2] if values[2].type == wanted else builder.trunc(values[2], wanted)
+    builder.store(lanes, _address(context, builder, signature, values), align=1)
     return context.get_dummy_value()
 
 
@@ -202,6 +209,10 @@ def _emit_sum(_: Any, builder: Any, __: Any, values: Any) -> Any:
     return _call(builder, f"vector.reduce.fadd.v{LANES}f32", single, single(0.0), *values, fastmath=("reassoc", "nsz"))
 
 
+def _emit_least(_: Any, builder: Any, __: Any, values: Any) -> Any:
+    return _call(builder, f"vector.reduce.smin.v{LANES}i32", ir.IntType(32), *values)
+
+
 def _type_where(mask: Any, a: Any, b: Any) -> Any:
     return _common(a, b) or _like(mask, max(a, b))
 
@@ -213,6 +224,7 @@ _define(where, _type_where, _emit_where)
 _define(root, lambda value: value, partial(_emit_unary, "sqrt"))
 _define(abs, lambda value: _common(value, value), partial(_emit_unary, "fabs"), (_LanesType,))
 _define(add_up, lambda _: types.float32, _emit_sum)
+_define(find_least, lambda _: types.int32, _emit_least)
 _define_conversion(to_float, types.float32, "sitofp")
 _define_conversion(to_int, types.int32, "fptosi")
 for _names in (

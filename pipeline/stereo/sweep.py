@@ -13,19 +13,25 @@ from functools import partial
 
 import cv2
 import numpy as np
+from scipy.ndimage import maximum_filter1d
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
+from pipeline.geometry.lanes import LANES
 from pipeline.stereo import sweep_kernels as kernels
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.views import PinholeView
 from pipeline.stereo.walls import add_walls
-from pipeline.stereo.window_kernels import Windows, find_peaks, find_tiles, score_tiles
+from pipeline.stereo.window_kernels import Windows, find_peaks, find_ranges, find_tiles, mark_tiles, score_tiles
 
 # The first search goes beyond the farthest sparse points by this share of their inverse depth.
 _FARTHER = 0.1
 # It goes further beyond the nearest ones, as trees often have none.
 _NEARER = 0.4
 _MOST_SURFACES = 320
+# A first search at one of this number of finest levels is narrowed by a coarser one. Beyond them, poles vanish.
+_NARROWED_LEVELS = 2
+# Of the surfaces that are tried near a coarser result, this number lie behind it.
+_BEHIND = 2
 # With several sources, the surfaces of the first search are this parallax apart, px.
 _APART_PX = 1.3
 # Limit of pixels times surfaces in the first search. Each takes three bytes.
@@ -42,6 +48,8 @@ _LEAST_JUMP = 1.5
 _LIKENESS = 6.0
 # Sigma of a surface that no pair measures, in pixels of parallax. Smoothing evens out smaller bends.
 _UNMEASURED_PX = 0.7
+# The supports of three reliefs, as bytes, where the first one has no edge and stays.
+_STAYING = 0x707080
 _EVERY_PIXEL, _EVERY_SECOND = Windows.from_stride(1), Windows.from_stride(2)
 
 
@@ -81,7 +89,9 @@ def search_depths(
     pyramid = [_Level(ref, sources, tones, plane, step, options)]
     for _ in range(max(first, 1)):
         pyramid.append(pyramid[-1].halve())
-    found = pyramid[first].refine(pyramid[first].sweep(lowest, highest))
+    found = pyramid[first].refine(
+        pyramid[first].sweep(lowest, highest, may_narrow=first < min(levels, _NARROWED_LEVELS))
+    )
     coarse = found if first else pyramid[1].refine(np.ascontiguousarray((found[0] - plane)[::2, ::2]))
     for level in pyramid[:first][::-1]:
         coarse, found = found, level.refine(level.choose(_enlarge(found[0], level.step) - level.plane))
@@ -184,19 +194,29 @@ class _Level:
             self._options,
         )
 
-    def sweep(self, lowest: float, highest: float) -> AnyArray:
+    def sweep(self, lowest: float, highest: float, *, may_narrow: bool = False) -> AnyArray:
         """The best relief between two limits."""
         apart_px = _APART_PX if self._sources[1:] else 1.0
         count = int(min((highest - lowest) / (apart_px * self.step) + 3, _MOST_SURFACES))
         offsets, apart = np.linspace(lowest, highest, count, dtype=np.float32, retstep=True)
         jumps = np.maximum(self._jump * _LIKENESS / (_LIKENESS + np.arange(256)), _LEAST_JUMP * self._slope)
         costs = round(apart_px * self._slope * self._unit), (jumps * self._unit).astype(np.int16)
-        support = self.score(self.plane[None], offsets)
+        tried = self.list_tiles(count)
+        if may_narrow and self._options.near_surfaces < count and self._sources[1:]:
+            tried &= self._find_near(self.halve().sweep(lowest, highest), offsets)
+        support = self.score(self.plane[None], offsets, tried)
         if self._options.plain_variance and not self._sources[1:]:
             self._add_coarse_support(support, offsets)
-        support = np.asarray(cv2.transpose(support.reshape(count, -1)), np.uint8).reshape(*self.plane.shape, count)
-        best = kernels.pick_along_paths(support, self._ref.grey, *costs)
-        return cv2.medianBlur(lowest + float(apart) * best, 3)
+        best = kernels.pick_of_many(support, find_ranges(tried, support.shape), self._ref.grey, *costs)
+        return cv2.medianBlur(offsets[0] + float(apart) * best, 3)
+
+    def _find_near(self, coarse: AnyArray, offsets: Singles) -> Bools:
+        """(k, rows, columns) the offsets that are worth trying in each tile, from a relief of the coarser level."""
+        nearest = np.rint((coarse - offsets[0]) / (offsets[1] - offsets[0])).clip(0, len(offsets) - 1)
+        labels = cv2.resize(nearest, self.plane.shape[::-1], interpolation=cv2.INTER_NEAREST).astype(np.int64)
+        # Further towards the camera: the coarser level sees only the foot of a pole.
+        size = int(self._options.near_surfaces)
+        return maximum_filter1d(mark_tiles(labels, len(offsets)), size, axis=0, origin=(size - 1) // 2 - _BEHIND)
 
     def choose(self, relief: AnyArray) -> AnyArray:
         """The best of a relief and of those with its edges moved in and out."""
@@ -204,10 +224,11 @@ class _Level:
         reliefs[0] = relief
         cv2.erode(relief, window, reliefs[1])
         cv2.dilate(relief, window, reliefs[2])
-        tried = [find_tiles(cv2.absdiff(one, relief) >= self.step) for one in reliefs[1:]]
-        support = self.score(reliefs + self.plane, np.zeros(3, np.float32), np.array([tried[0] | tried[1], *tried]))
+        tried = find_tiles(cv2.max(relief - reliefs[1], reliefs[2] - relief) >= self.step)
         contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8))
-        words = cv2.merge([*support, contrast]).view(np.int32)[..., 0]
+        words = contrast.astype(np.int32) << 24 | _STAYING
+        support = words.view(np.uint8).reshape(*relief.shape, 4)
+        self.score(reliefs + self.plane, np.zeros(3, np.float32), np.array([tried] * 3), support)
         costs = self._unit * self._slope / self.step, self._unit * self._jump, _LIKENESS
         return cv2.medianBlur(kernels.pick_of_three(words, reliefs, tuple(map(np.float32, costs))), 3)
 
@@ -235,17 +256,20 @@ class _Level:
         """Mixes in the support at half the size, the more the plainer a place is: there, small windows match noise."""
         coarse, grey, side = self.halve(), self._ref.grey.astype(np.float32), 2 * kernels.WINDOW + 1
         variance = np.maximum(_average(grey**2, side) - _average(grey, side) ** 2, 0.0)
-        share = 1.0 / (1.0 + variance / self._options.plain_variance)
-        for own, wide in zip(support, coarse.score(coarse.plane[None], offsets), strict=True):
-            own[:] = (1.0 - share) * own + share * wide.repeat(2, axis=0).repeat(2, axis=1) + 0.5
+        wide = coarse.score(coarse.plane[None], offsets, coarse.list_tiles(len(offsets)))
+        for y, share in enumerate(1.0 / (1.0 + variance[..., None] / self._options.plain_variance)):
+            support[y] = (1.0 - share) * support[y] + share * wide[y // 2].repeat(2, axis=0) + 0.5
 
-    def score(self, surfaces: Singles, offsets: Singles, tried: Bools | None = None) -> AnyArray:
-        """The support (k, height, width) for some surfaces, or for one at several offsets; see `score_tiles`."""
-        if tried is None:
-            tried = np.ones((len(offsets), *find_tiles(self._ref.grey > 0).shape), np.bool_)
-        return score_tiles(
-            self._ref.grey, _EVERY_PIXEL, _LIKENESS, *self.warps, self._tones, surfaces, offsets, tried, self._unit
-        )
+    def score(self, surfaces: Singles, offsets: Singles, tried: Bools, out: Bytes | None = None) -> Bytes:
+        """The support (height, width, k or more) for some surfaces, or for one at several offsets."""
+        grey = self._ref.grey
+        out = np.zeros((*grey.shape, -(-len(offsets) // LANES) * LANES), np.uint8) if out is None else out
+        score_tiles(grey, _EVERY_PIXEL, _LIKENESS, *self.warps, self._tones, surfaces, offsets, tried, self._unit, out)
+        return out
+
+    def list_tiles(self, count: int) -> Bools:
+        """(count, rows, columns) the tiles that show the photo, for each of some surfaces."""
+        return np.array([find_tiles(self._ref.grey > 0)] * count)
 
     def _smooth(self, values: AnyArray, radius: int) -> AnyArray:
         tolerance = _UNMEASURED_PX * self.step

@@ -6,7 +6,6 @@ from typing import Any
 
 import numpy as np
 from numpy import float32 as f32
-from numpy import int16 as i16
 
 from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 from pipeline.geometry.compiled import compiled, in_place
@@ -14,6 +13,7 @@ from pipeline.geometry.lanes import (
     LANE_NUMBERS,
     LANES,
     Lanes,
+    find_least,
     gather,
     least,
     load,
@@ -35,8 +35,8 @@ NOISE_VARIANCE = 0.5
 PROBE_PX = 0.6
 # Sigma of a usual match, px.
 MATCH_SIGMA_PX = 0.2
-# A cost that no path reaches.
-_BARRED = 10_000
+# A cost that no path reaches; eight of them fit into 16 bits.
+_BARRED = 8_000
 
 
 @compiled
@@ -101,39 +101,57 @@ def parallax_rate(mapping: PixelMapping, u: Any, v: Any, scale: Any) -> Any:
 
 
 @compiled
-def pick_along_paths(support: Bytes, grey: Bytes, slope: int, jumps: AnyArray) -> Singles:
-    """Semi-global matching (Hirschmueller 2008) on eight paths: the best of k surfaces in a row, with a fraction.
+def pick_of_many(support: Bytes, ranges: AnyArray, grey: Bytes, slope: int, jumps: AnyArray) -> Singles:
+    """Semi-global matching (Hirschmueller 2008) on eight paths: the best of surfaces in a row, with a fraction.
 
-    `support` is (height, width, k). The next surface costs `slope`, any other `jumps` (256,) of the change of grey.
+    `support` is (height, width, k), with k a multiple of LANES. A pixel takes a surface in its `ranges` (height, width,
+    2). The next surface costs `slope`, any other `jumps` (256,) of the change of grey.
     """
-    height, width, count = support.shape
-    total, out = np.zeros((height, width, count), i16), np.empty((height, width), f32)
+    (height, width, count), lane = support.shape, load(LANE_NUMBERS, 0)
+    gains, total, out = support.ravel(), np.zeros(support.size, np.uint16), np.empty((height, width), f32)
+    size = count + LANES
     for way in (1, -1):
-        # By the parity of the row, the path and the column. Columns and surfaces have a margin.
-        costs, lowest = np.zeros((2, 4, width + 2, count + 2), i16), np.zeros((2, 4, width + 2), i16)
-        costs[..., 0] = costs[..., -1] = _BARRED
+        # By the parity of the row, the column and the path. Columns and surfaces have a margin.
+        costs, lowest = np.full((2 * (width + 2) * 4 + 1) * size, _BARRED, np.uint16), np.full(8 * (width + 2), _BARRED)
+        written = np.zeros((2, width, 2), ranges.dtype)
         for y in range(height) if way > 0 else range(height - 1, -1, -1):
             for x in range(width) if way > 0 else range(width - 1, -1, -1):
-                gain, sums = support[y, x], total[y, x]
+                first, last, pixel = ranges[y, x, 0], ranges[y, x, 1], (y * width + x) * count
+                own = 4 * ((y & 1) * (width + 2) + x + 1)
+                if written[y & 1, x, 0] != first or written[y & 1, x, 1] != last:
+                    written[y & 1, x, 0], written[y & 1, x, 1] = first, last
+                    costs[own * size + LANES : (own + 4) * size] = _BARRED
                 for path in range(4):
                     row, column = (y - way, x + path - 2) if path else (y, x - way)
                     other = grey[min(max(row, 0), height - 1), min(max(column, 0), width - 1)]
-                    old, new = costs[row & 1, path, column + 1], costs[y & 1, path, x + 1]
-                    base, cheapest = lowest[row & 1, path, column + 1], i16(_BARRED)
-                    limit = i16(base + jumps[abs(np.int32(grey[y, x]) - np.int32(other))])
-                    for k in range(count):
-                        best = least(least(old[k + 1], limit), i16(least(old[k], old[k + 2]) + i16(slope)))
-                        cost = i16(best - base - gain[k])
-                        new[k + 1], sums[k], cheapest = cost, i16(sums[k] + cost), least(cost, cheapest)
-                    lowest[y & 1, path, x + 1] = cheapest
+                    before, cheapest = 4 * ((row & 1) * (width + 2) + column + 1) + path, lane + _BARRED
+                    base, jump = lowest[before], jumps[abs(np.int32(grey[y, x]) - np.int32(other))]
+                    for k in range(first // LANES * LANES, last, LANES):
+                        at = before * size + LANES + k
+                        beside = least(load(costs, at - 1), load(costs, at + 1)) + slope
+                        cost = (
+                            least(least(load(costs, at), base + jump), beside) + (255 - base) - load(gains, pixel + k)
+                        )
+                        cost = where(lane < last - k, cost, _BARRED)
+                        store(costs, (own + path) * size + LANES + k, cost)
+                        store(total, pixel + k, load(total, pixel + k) + cost)
+                        cheapest = least(cost, cheapest)
+                    lowest[own + path] = find_least(cheapest)
                 if way < 0:
-                    key = np.int32(2**30)
-                    for k in range(count):
-                        key = least(np.int32(np.int32(sums[k]) * 1024 + k), key)
-                    k = int(key & 1023)
-                    a, b, c = f32(sums[max(k - 1, 0)]), f32(sums[k]), f32(sums[min(k + 1, count - 1)])
-                    out[y, x] = f32(k) + f32(0.5) * (a - c) / most(a + c - b - b, f32(1))
+                    out[y, x] = _find_cheapest(total[pixel:], first // LANES * LANES, last)
     return out
+
+
+@in_place
+def _find_cheapest(sums: AnyArray, first: int, last: int) -> Any:
+    """The place of the lowest sum in a range, by a parabola through it and its neighbours."""
+    lane = load(LANE_NUMBERS, 0)
+    keys = lane + 2**30
+    for k in range(first, last, LANES):
+        keys = least(load(sums, k) * 1024 + lane + k, keys)
+    k = int(find_least(keys) & 1023)
+    a, b, c = f32(sums[max(k - 1, first)]), f32(sums[k]), f32(sums[min(k + 1, last - 1)])
+    return f32(k) + f32(0.5) * (a - c) / most(a + c - b - b, f32(1))
 
 
 @in_place

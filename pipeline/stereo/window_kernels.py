@@ -42,8 +42,6 @@ _CENTRE_SHARE = 0.25
 _CENTRE_GREY = 25.0
 # The support that a source gives a place outside it: about that of a wrong match.
 _CHANCE = 0.25
-# The support in a tile that is skipped.
-_SKIPPED = 128
 # The size of a tile includes a margin of half a window.
 _HALF, _COLUMNS, _ROWS = WINDOW // 2, 64, 28
 _HEIGHT, _WIDTH = _ROWS - 2 * _HALF, _COLUMNS - 2 * _HALF
@@ -77,6 +75,22 @@ def find_tiles(mask: Bools) -> Bools:
     """(rows, columns) the tiles that have a pixel of a mask."""
     rows = np.array([mask[top : top + _HEIGHT].any(axis=0) for top in range(0, len(mask), _HEIGHT)])
     return np.logical_or.reduceat(rows, np.arange(0, mask.shape[1], _WIDTH), axis=1)
+
+
+def mark_tiles(labels: Ints, count: int) -> Bools:
+    """(count, rows, columns) the tiles that have a pixel with each label."""
+    (rows, columns), marks = (
+        np.ogrid[: len(labels), : labels.shape[1]],
+        np.zeros((count, *find_tiles(labels > 0).shape), np.bool_),
+    )
+    marks[labels, rows // _HEIGHT, columns // _WIDTH] = True
+    return marks
+
+
+def find_ranges(tried: Bools, shape: tuple[int, ...]) -> AnyArray:
+    """(height, width, 2) the first label that is tried in the tile of each pixel, and the one after the last."""
+    ranges = np.dstack([tried.argmax(axis=0), len(tried) - tried[::-1].argmax(axis=0)]).astype(np.int16)
+    return np.ascontiguousarray(ranges.repeat(_WIDTH, axis=1)[:, : shape[1]].repeat(_HEIGHT, axis=0)[: shape[0]])
 
 
 @in_place
@@ -244,27 +258,23 @@ def score_tiles(
     offsets: Singles,
     tried: Bools,
     unit: float,
-) -> Bytes:
-    """The support (k, height, width) by all sources for inverse depths, of which each gives up to `unit`.
+    out: Bytes,
+) -> None:
+    """`out` (height, width, k) gets the support by all sources for inverse depths, of which each gives up to `unit`.
 
     `surfaces` has k planes, or one for all `offsets` (k,). `sources` (n, rows, columns) are packed corners, and
-    `mappings` (n, 3, 6) lead into them; `tones` (n, 2) are for `_add_support`. In a tile in which a surface is not
-    `tried` (k, rows, columns), it gets a little less than the first one. If that is not tried, the tile is skipped.
+    `mappings` (n, 3, 6) lead into them; `tones` (n, 2) are for `_add_support`. Only the tiles that are `tried`
+    (k, rows, columns) are written.
     """
-    out, scores = np.empty((len(offsets), *grey.shape), np.uint8), np.empty((2, windows.number), np.uint8)
-    tile, support = _make_tile(windows), make_aligned(windows.number)
+    tile, support, score = _make_tile(windows), make_aligned(windows.number), np.empty(windows.number, np.uint8)
     inverse, warped = make_aligned(_CELLS), make_aligned(_PLANE)
     for row, column in np.ndindex(tried.shape[1], tried.shape[2]):
         top, left, cut, lowest, highest = row * _HEIGHT, column * _WIDTH, -1, f32(0), f32(0)
-        if tried[0, row, column]:
-            _weigh_windows(grey, windows, top, left, likeness, tile)
         for k, offset in enumerate(offsets):
-            score = scores[min(k, 1)]
             if not tried[k, row, column]:
-                for i in range(windows.number):
-                    score[i] = scores[0, i] - (scores[0, i] >> 3) if k else _SKIPPED
-                _paste_tile(score, 1, top, left, out[k])
                 continue
+            if cut < 0:
+                _weigh_windows(grey, windows, top, left, likeness, tile)
             if cut != k % len(surfaces):
                 cut = k % len(surfaces)
                 _cut_tile(surfaces[cut], windows, top, left, inverse)
@@ -277,8 +287,7 @@ def score_tiles(
                     _add_support(tile, warped, windows.taps, tones[n], support)
             for i in range(windows.number):
                 score[i] = np.int32(least(support[i] * f32(unit) + f32(0.5), f32(255)))
-            _paste_tile(score, 1, top, left, out[k])
-    return out
+            _paste_tile(score, 1, top, left, out[:, :, k])
 
 
 @compiled

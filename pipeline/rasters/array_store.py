@@ -5,7 +5,7 @@ Any file may be damaged, or vanish at any time; it is then computed again. So pr
 
 from __future__ import annotations
 
-import io
+import math
 import os
 import shutil
 import zlib
@@ -14,12 +14,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import write_cache_file
 
 # Folders beside a new one that stay: those of other CRSs and qualities, or of earlier results.
 _MOST_FOLDERS = 4
+# It packs little but the empty parts, and takes hardly any time.
+_CODEC, _CHECK_BYTES = pa.Codec("lz4_raw"), 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,18 +44,26 @@ class ArrayStore:
         return any(os.path.isfile(folder / name) for folder in self.folders)  # noqa: PTH113 - never raises
 
     def load(self, name: str) -> Singles | None:
-        """None if it is missing or damaged."""
+        """None if it is missing or damaged. The array is read only."""
         for folder in self.folders:
-            with suppress(OSError, ValueError, zlib.error):
-                return np.asarray(np.load(io.BytesIO(zlib.decompress((folder / name).read_bytes()))), np.float32)
+            with suppress(OSError):
+                data = memoryview((folder / name).read_bytes())
+                if len(data) > _CHECK_BYTES and data[-_CHECK_BYTES:] == _check(data[:-_CHECK_BYTES]):
+                    shape = np.frombuffer(data, np.int64, data[0], 1).tolist()
+                    values = _CODEC.decompress(data[1 + 8 * len(shape) : -_CHECK_BYTES], 4 * math.prod(shape))
+                    return np.frombuffer(values, np.float32).reshape(shape)
         return None
 
     def save(self, name: str, values: Singles) -> Singles:
         """Returns the values."""
-        stream = io.BytesIO()
-        np.save(stream, values)
+        packed = _CODEC.compress(np.ascontiguousarray(values, np.float32).ravel().data, asbytes=True)
+        data = bytes([values.ndim]) + np.array(values.shape, np.int64).tobytes() + packed
         for folder in self.folders:
             with suppress(OSError):
-                write_cache_file(folder / name, zlib.compress(stream.getvalue(), 1))
+                write_cache_file(folder / name, data + _check(data))
                 break
         return values
+
+
+def _check(data: bytes | memoryview) -> bytes:
+    return zlib.crc32(data).to_bytes(_CHECK_BYTES)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from typing import TypeVar
 
 import numpy as np
 import shapely
 
 from pipeline.geometry.arrays import Bools
 from pipeline.points.selection import empty_area_error
-from pipeline.rasters.geotiff import RasterTile
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.tiff_blocks import EncodedTile, RasterTile
+
+_Tile = TypeVar("_Tile", RasterTile, EncodedTile)
 
 
 def crop_grid(grid: Grid, area: shapely.Geometry | None) -> Grid:
@@ -42,19 +45,28 @@ def cells_inside(grid: Grid, area: shapely.Geometry | None, *, touching: bool = 
     return np.asarray(rasterio.features.geometry_mask([area], grid.shape, place, all_touched=touching, invert=True))
 
 
+def clip_tile(tile: RasterTile, area: shapely.Geometry | None, *, touching: bool = False) -> RasterTile:
+    """Empties the cells outside an area."""
+    if area is None:
+        return tile
+    known = np.isfinite(tile.values[0]) if tile.valid is None else tile.valid
+    valid = known & cells_inside(tile.window, area, touching=touching)
+    # A mask alone would hand on the neighbour's plot to anyone who turns it off.
+    return RasterTile(tile.window, np.where(valid, tile.values, np.nan if tile.values.dtype.kind == "f" else 0), valid)
+
+
 def clip_tiles(
     tiles: Iterable[RasterTile], area: shapely.Geometry | None, *, touching: bool = False
 ) -> Iterator[RasterTile]:
-    """Empties the cells outside an area; raises an EmptyResultError at the end if no value is left."""
-    if area is None:
-        yield from tiles
-        return
-    is_empty = True
+    """`clip_tile` and `require_values`."""
+    return require_values((clip_tile(tile, area, touching=touching) for tile in tiles), area)
+
+
+def require_values(tiles: Iterable[_Tile], area: shapely.Geometry | None) -> Iterator[_Tile]:
+    """The same tiles; raises an EmptyResultError at the end if an area has left no value in them."""
+    is_empty = area is not None
     for tile in tiles:
-        known = np.isfinite(tile.values[0]) if tile.valid is None else tile.valid
-        valid = known & cells_inside(tile.window, area, touching=touching)
-        is_empty, floats = is_empty and not valid.any(), tile.values.dtype.kind == "f"
-        # A mask alone would hand on the neighbour's plot to anyone who turns it off.
-        yield RasterTile(tile.window, np.where(valid, tile.values, np.nan if floats else 0), valid)
+        is_empty = is_empty and not tile.has_values
+        yield tile
     if is_empty:
         raise empty_area_error("no cell with a value has its middle there")

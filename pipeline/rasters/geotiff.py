@@ -1,12 +1,17 @@
-"""Writes cloud-optimised GeoTIFFs tile by tile."""
+"""Writes cloud-optimised GeoTIFFs tile by tile.
+
+GDAL states the tags and `tiff_blocks` compresses the values, in any process. Here they are only put in order.
+"""
 
 from __future__ import annotations
 
+import pickle
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any
+from tempfile import TemporaryFile
+from typing import IO, Any
 from warnings import catch_warnings
 
 import numpy as np
@@ -16,13 +21,11 @@ from pipeline.engine.errors import UsageError
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import axis_directions, has_map_axes, horizontal_part, metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Bools
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.tiff_blocks import BLOCK_CELLS, Block, BlockLayout, BlockPart, BlockPlace, EncodedTile, RasterTile
+from pipeline.rasters.tiff_file import write_tiff
 
-BLOCK_CELLS = 512
-"""Edge of the blocks in the file. Tiles that are multiples of it are the fastest to write."""
-
-_CACHE_BYTES = 128 << 20
+__all__ = ["BLOCK_CELLS", "Band", "RasterTile", "own_band_names", "write_blocks", "write_cog"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,18 +35,6 @@ class Band:
     name: str
     unit: str = ""
     imagery: Mapping[str, str] | None = None  # tags of this domain, such as the wavelength
-
-
-_ALPHA = Band("alpha")
-
-
-@dataclass(frozen=True, slots=True)
-class RasterTile:
-    """The values of a window."""
-
-    window: Grid
-    values: AnyArray  # (bands, rows, columns)
-    valid: Bools | None = None  # (rows, columns) the cells with a value; floats may use NaN instead
 
 
 def write_cog(
@@ -59,33 +50,70 @@ def write_cog(
     tags: Mapping[str, str] | None = None,
     alpha: bool = False,
 ) -> None:
-    """Writes tiles, with overviews; raises an OSError if the disk is full. `options` are those of GDAL's driver COG.
+    """As `write_blocks`, but compresses the tiles itself. With `options` of its driver COG, GDAL copies the file.
 
     Cells without a tile or a value are NaN in floats, and masked in integers. Colours may have `alpha` instead.
     """
-    # Slow to import.
-    import rasterio.shutil  # noqa: PLC0415
-    from rasterio._err import CPLE_BaseError  # noqa: PLC0415
+    layout = BlockLayout(grid, len(bands), dtype, alpha=alpha)
+    write_blocks(path, crs, layout, bands, map(layout.encode, tiles), verdict=verdict, tags=tags)
+    if options:
+        import rasterio.shutil  # noqa: PLC0415 - slow to import
 
-    if alpha:
-        bands, tiles = [*bands, _ALPHA], map(_with_alpha, tiles)
-    chosen = {
-        "compress": "deflate", "level": 1, "predictor": "yes", "blocksize": BLOCK_CELLS, "bigtiff": "if_safer",
-        "overview_resampling": "average", **{key.lower(): value for key, value in (options or {}).items()},
-    }  # fmt: skip
-    # The driver can only copy a finished raster.
-    with (
-        TemporaryDirectory(prefix=".epitransfer-", dir=path.parent, ignore_cleanup_errors=True) as folder,
-        rasterio.Env(GDAL_CACHEMAX=_CACHE_BYTES, GDAL_TIFF_INTERNAL_MASK=True, ZSTD_LEVEL_OVERVIEW=1),
-    ):
-        plain = Path(folder) / "tiles.tif"
-        try:
-            _write_tiles(plain, crs, grid, bands, tiles, dtype, {**(tags or {}), **verdict_tags(verdict)})
-            _check_written(plain)
-            rasterio.shutil.copy(plain, path, driver="COG", **chosen)
-            _check_written(path)
-        except (CPLE_BaseError, rasterio.errors.RasterioError, SystemError) as error:
-            raise OSError(f"{error}; is the disk full?") from error
+        chosen = {"compress": "deflate", "predictor": "yes"} | {key.lower(): one for key, one in options.items()}
+        with rasterio.MemoryFile() as memory:
+            rasterio.shutil.copy(path, memory.name, driver="COG", **chosen)
+            path.write_bytes(memory.getbuffer())
+
+
+def write_blocks(
+    path: Path,
+    crs: CRS,
+    layout: BlockLayout,
+    bands: Sequence[Band],
+    tiles: Iterable[EncodedTile],
+    *,
+    verdict: Judgement | None = None,
+    tags: Mapping[str, str] | None = None,
+) -> None:
+    """Writes what `layout.encode` made of some tiles, with overviews; raises an OSError if the disk is full."""
+    model = _write_model(crs, layout, bands, {**(tags or {}), **verdict_tags(verdict)})
+    # The smallest overview comes first in the file, and is known last.
+    with TemporaryFile(dir=path.parent) as file:
+        spool = _Spool(file)
+        for tile in tiles:
+            spool.add(tile.blocks, tile.parts)
+        while spool.parts:
+            place = min(spool.parts)
+            block, halved = layout.join(place, [*map(spool.read, spool.parts.pop(place))])
+            spool.add({place: block} if block else {}, halved)
+        empty = layout.empty_block()
+        sizes = defaultdict(lambda: [*map(len, empty)], spool.sizes)
+        write_tiff(path, model, layout, sizes, lambda at: spool.read(spool.blocks[at]) if at in spool.blocks else empty)
+
+
+class _Spool:
+    """Keeps blocks and their parts in a file, and knows where they start."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self.blocks: dict[BlockPlace, int] = {}
+        self.sizes: dict[BlockPlace, list[int]] = {}
+        self.parts: dict[BlockPlace, list[int]] = defaultdict(list)
+
+    def add(self, blocks: Mapping[BlockPlace, Block], parts: Iterable[BlockPart]) -> None:
+        for place, block in blocks.items():
+            self.blocks[place], self.sizes[place] = self._write(block), [*map(len, block)]
+        for part in parts:
+            self.parts[part.place].append(self._write(part))
+
+    def read(self, start: int) -> Any:
+        self._file.seek(start)
+        return pickle.load(self._file)  # noqa: S301 - our own file
+
+    def _write(self, value: object) -> int:
+        start = self._file.seek(0, 2)
+        pickle.dump(value, self._file, pickle.HIGHEST_PROTOCOL)
+        return start
 
 
 def own_band_names(path: Path) -> tuple[str, ...]:
@@ -99,46 +127,33 @@ def own_band_names(path: Path) -> tuple[str, ...]:
         return ()
 
 
-def _with_alpha(tile: RasterTile) -> RasterTile:
-    opaque = np.full(tile.window.shape, 255, np.uint8) * (True if tile.valid is None else tile.valid)
-    return RasterTile(tile.window, np.concatenate([tile.values, opaque[None]]))
-
-
-def _write_tiles(
-    path: Path,
-    crs: CRS,
-    grid: Grid,
-    bands: Sequence[Band],
-    tiles: Iterable[RasterTile],
-    dtype: str,
-    tags: Mapping[str, str],
-) -> None:
+def _write_model(crs: CRS, layout: BlockLayout, bands: Sequence[Band], tags: Mapping[str, str]) -> bytes:
+    """A file with all tags of a raster, but only one cell."""
     import rasterio  # noqa: PLC0415 - slow to import
 
-    floats = np.issubdtype(dtype, np.floating)
+    grid, bands = layout.grid, [*bands, *[Band("alpha")] * layout.alpha]
     profile = {
-        "driver": "GTiff", "width": grid.columns, "height": grid.rows, "count": len(bands), "dtype": dtype,
-        "nodata": np.nan if floats else None, "crs": rasterio.CRS.from_wkt(_stored_crs(crs).to_wkt("WKT2_2019")),
+        "driver": "GTiff", "width": 1, "height": 1, "count": len(bands), "dtype": layout.dtype,
+        "nodata": np.nan if layout.is_float else None, "alpha": "yes" if layout.alpha else "unspecified",
+        "crs": rasterio.CRS.from_wkt(_stored_crs(crs).to_wkt("WKT2_2019")),
         "transform": rasterio.Affine(grid.cell, 0.0, grid.west, 0.0, -grid.cell, grid.north),
         "photometric": "rgb" if [band.name for band in bands[:3]] == ["red", "green", "blue"] else "minisblack",
-        "tiled": True, "blockxsize": BLOCK_CELLS, "blockysize": BLOCK_CELLS, "bigtiff": "yes",
-        "compress": "zstd", "zstd_level": 1, **({"alpha": "yes"} if _ALPHA in bands else {}),
+        "tiled": True, "blockxsize": BLOCK_CELLS, "blockysize": BLOCK_CELLS, "sparse_ok": True, "interleave": "pixel",
+        "endianness": "little", "bigtiff": "no", "compress": "deflate", "predictor": 3 if layout.is_float else 2,
     }  # fmt: skip
-    with rasterio.open(path, "w", **profile) as file:
-        file.update_tags(CRS_WITH_HEIGHTS=crs.to_wkt("WKT2_2019"), **tags)
-        for number, band in enumerate(bands, 1):
-            file.set_band_description(number, band.name)
-            file.set_band_unit(number, band.unit)
-            if band.imagery:
-                file.update_tags(number, ns="IMAGERY", **band.imagery)
-                # Older readers show only the default domain.
-                file.update_tags(number, **band.imagery)
-        for tile in tiles:
-            window = rasterio.windows.Window.from_slices(*grid.slices(tile.window))
-            values = np.where(tile.valid, tile.values, np.nan) if floats and tile.valid is not None else tile.values
-            file.write(values.astype(dtype, copy=False), window=window)
-            if not floats and _ALPHA not in bands:
-                file.write_mask(np.ones(tile.window.shape, bool) if tile.valid is None else tile.valid, window=window)
+    if layout.jpeg_quality:
+        profile |= {"compress": "jpeg", "photometric": "ycbcr", "predictor": 1}
+    with rasterio.MemoryFile() as memory:
+        with memory.open(**profile) as file:
+            file.update_tags(CRS_WITH_HEIGHTS=crs.to_wkt("WKT2_2019"), **tags)
+            for number, band in enumerate(bands, 1):
+                file.set_band_description(number, band.name)
+                file.set_band_unit(number, band.unit)
+                if band.imagery:
+                    file.update_tags(number, ns="IMAGERY", **band.imagery)
+                    # Older readers show only the default domain.
+                    file.update_tags(number, **band.imagery)
+        return bytes(memory.read())
 
 
 def _stored_crs(crs: CRS) -> CRS:
@@ -171,18 +186,3 @@ def _survives_geotiff(crs: CRS) -> bool:
     if not found:
         return False
     return has_map_axes(found) if has_map_axes(crs) else axis_directions(found) == axis_directions(crs)
-
-
-def _check_written(path: Path) -> None:
-    """Raises an OSError if a block is missing: GDAL does not report a disk that fills up while it closes a file."""
-    import rasterio  # noqa: PLC0415 - slow to import
-
-    length = path.stat().st_size
-    with rasterio.open(path) as file:
-        for (row, column), _ in file.block_windows(1):
-            start, size = (
-                int(file.get_tag_item(f"BLOCK_{name}_{column}_{row}", "TIFF", bidx=1) or 0)
-                for name in ("OFFSET", "SIZE")
-            )
-            if not size or start + size > length:
-                raise OSError("a part of the raster is missing; is the disk full?")

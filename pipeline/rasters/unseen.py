@@ -10,6 +10,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
+from pipeline.engine.digests import digest_json
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
@@ -17,6 +18,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
+from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import disc
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
@@ -44,10 +46,11 @@ class DepthMap:
 
     path: Path
     photo: PlacedPhoto
+    store: ArrayStore = ArrayStore(())  # keeps the depths in its holes
 
     def look_at(self, places: Floats, cache: Path) -> tuple[Bools, Bools]:
         """Whether places (n, 3) lie in a hole of this map, and whether something much nearer probably covers them."""
-        photo, depth_m = self.photo, continue_depths(self.path, self.photo.image, cache)
+        photo, depth_m = self.photo, _load_holes(self.path, self.photo.image, cache, self.store)
         size = np.array(depth_m.shape[::-1])
         pixels = np.nan_to_num(photo.simplify().project(places)) * size / (photo.camera.width, photo.camera.height)
         u, v = np.clip(pixels, 0, size - 1).astype(np.int64).T
@@ -94,7 +97,12 @@ def _is_fair(shares: Singles) -> Bools:
     return shares < np.hypot(np.quantile(known, 0.25) if known.size else 0.0, _GUESS_SIGMA)
 
 
-@lru_cache(maxsize=32)
+@lru_cache(maxsize=64)
+def _load_holes(path: Path, image: ImageFile, cache: Path, store: ArrayStore) -> Singles:
+    kept = store.load(name := f"holes_{digest_json([image.sha256, path.name])[:16]}")
+    return store.save(name, continue_depths(path, image, cache)) if kept is None else kept
+
+
 def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
     """Rough depths (height, width) in the wide holes of a depth map, m; infinite elsewhere.
 

@@ -147,7 +147,7 @@ def build_map_layers(
     maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if dense else []
     model = Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
     try:
-        site = add_depth_maps(view_site(flight, transform, sample, sample.num_rows, model.relief), maps, run.cache)
+        site = add_depth_maps(view_site(flight, transform, sample, sample.num_rows, model.relief), model.maps, run.cache)
     except EmptyResultError:
         return ()
     wanted = site.overlap > 0.0

@@ -7,7 +7,7 @@ Every filter has a limited reach, so that neighbouring tiles agree.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import InitVar, dataclass, replace
+from dataclasses import InitVar, dataclass, field, replace
 from functools import partial
 
 import cv2
@@ -21,7 +21,7 @@ from pipeline.rasters.gridding import (
     disc,
     gap_distance,
 )
-from pipeline.rasters.ortho.sight import find_hidden
+from pipeline.rasters.ortho.sight import Obstacles
 from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.
@@ -50,6 +50,11 @@ class Drape:
     obstacles: Singles  # the heights that block a view; `lift` leaves them
     highest: InitVar[Singles | None]  # released programs pass it; its default is the property below
     beyond: Relief | None = None  # what blocks a view beyond the grid
+    _sight: Obstacles = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self, _: object) -> None:
+        reliefs = Relief(self.grid, self.obstacles), self.beyond
+        object.__setattr__(self, "_sight", Obstacles([one for one in reliefs if one]))
 
     @classmethod
     def from_surface(cls, cells: SurfaceCells, unit_m: float, grid: Grid, coarse: Relief) -> Drape:
@@ -94,14 +99,11 @@ class Drape:
 
     def hides(self, rows: Ints, columns: Ints, eye: Floats) -> Bools:
         """Whether the surface lies between each of some cells and a higher point (3,)."""
-        places = self.places(rows, columns)
-        places[:, 2] += 0.5 * STEP_CELLS * self.grid.cell
-        return self.covers(places, eye)
+        return self.covers(self.places(rows, columns), eye)
 
     def covers(self, places: Floats, eye: Floats) -> Bools:
-        """As `hides`, for any places (n, 3)."""
-        near = Relief(self.grid, self.obstacles)
-        return find_hidden([near, self.beyond] if self.beyond else [near], places, eye)
+        """As `hides`, for any places (n, 3). Noise of the surface hides nothing."""
+        return self._sight.hide(places, eye, 0.5 * STEP_CELLS * self.grid.cell)
 
     def widen(self, window: Grid, mask: Bools, reach: int) -> Bools:
         """Some cells of a window, and those within `reach` cells that do not lie above them on a roof."""

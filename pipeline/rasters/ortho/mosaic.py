@@ -1,37 +1,30 @@
-"""One tile of an orthophoto: chooses the best photo that sees each cell of the surface, and blends the photos."""
+"""One tile of an orthophoto, in three steps: plan a patch for each photo, paint the patches, and blend them.
+
+The patches of one photo can be painted together, also those of other tiles. So each photo is decoded once.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 import cv2
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import disc, resample
-from pipeline.rasters.ortho.drape import Drape, crop, enclose, interpolate
+from pipeline.rasters.gridding import resample
+from pipeline.rasters.ortho.choice import LAST_RESORT, MARGIN_CELLS, NO_PHOTO, choose_photos, group_cells
+from pipeline.rasters.ortho.drape import Drape, crop, enclose
+from pipeline.rasters.ortho.kernels import add_squares, sample_cells, warp_squares
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 
-_NO_PHOTO = -1
-# Distances are in cells of the surface. A seam reaches two cells to each side.
+# A seam reaches two cells of the surface to each side.
 _SEAM_CELLS = 2
 # Wider seams would show edges twice.
 _SEAM_PX = 12.0
-# Places that no photo sees stay empty from this radius on: in cells of the coarse site, and its limits in cells.
-_HOLE_SHARE, _HOLE_CELLS = 0.75, (3, 16)
-# Holes and seams depend on the cells within this distance.
-_MARGIN_CELLS = 60
-# Factor for the merit or the weight of a photo that does not show a cell.
-_LAST_RESORT = 1e-8
-# The outline of a roof is not exact, so a photo loses merit so near to what is hidden in it.
-_DOUBT_CELLS, _DOUBT = 8, 0.1
-# What is lower is no wall.
-_LOWEST_WALL_CELLS = 30
-# Photos are warped in blocks, most of which need only one or two of them.
-_BLOCK_PX = 384
+# Pixels are interpolated between the middles of cells, so a tile needs one more cell; and that needs its seams.
+_BORDER_CELLS = 1 + _SEAM_CELLS
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,189 +37,161 @@ class Mosaic:
     drape: Drape  # the surface that was used
 
 
+@dataclass(frozen=True, slots=True)
+class Patch:
+    """The cells of a tile to which a photo adds something, and their neighbours."""
+
+    grid: Grid  # the tile with its border
+    cells: Ints  # (n,) counted row by row
+    layers: Singles  # (4, n) the share of the photo, and `side` and the two `levels` of the drape
+
+
+@dataclass(frozen=True, slots=True)
+class PaintedPatch:
+    """The pixels of a patch, times their shares. They come in squares between the middles of four cells."""
+
+    corners: Ints  # (n, 2) row and column of the upper left cell; 0 is the one before the tile
+    values: AnyArray  # (n, zoom, zoom, bands) bytes; or floats with one more band, the share, which is 0 without a value
+
+
+@dataclass(frozen=True, slots=True)
+class MosaicPlan:
+    """Which photos make a tile."""
+
+    chosen: Ints  # as in `Mosaic`
+    drape: Drape
+    is_shown: Bools  # the cells that have a photo, with one more on each side
+    patches: dict[int, Patch]  # by the number of the view
+
+
 def render_mosaic(
     site: CoarseSite, drape: Drape, tile: Grid, zoom: int, bands: int, read: Callable[[GroundView], AnyArray]
 ) -> Mosaic:
-    """Renders a window of the surface with `zoom` pixels along each cell.
+    """All three steps for a window of the surface, with `zoom` pixels along each cell."""
+    plan = plan_mosaic(site, drape, tile, zoom)
+    views = ((site.views[number], patch) for number, patch in plan.patches.items())
+    painted = (paint_patch(view, read_pictures(view, read), patch, zoom) for view, patch in views)
+    values, valid = blend_patches(painted, plan.is_shown, zoom, bands)
+    return Mosaic(values.astype(np.float32), valid, plan.chosen, plan.drape)
 
-    `read` gives the values (height, width, bands) of a photo at any size. If views have lenses, each gives one band.
+
+def plan_mosaic(site: CoarseSite, drape: Drape, tile: Grid, zoom: int) -> MosaicPlan:
+    """Chooses the photos for a window of the surface, and their shares at the seams."""
+    grid, around = crop(drape.grid, tile.padded(MARGIN_CELLS).box) or tile, tile.padded(_BORDER_CELLS)
+    chosen, drape = choose_photos(site, drape, grid)
+    chosen = _cut_out(chosen, grid, around)
+    height, *layers = (_cut_out(one, drape.grid, around).ravel() for one in (drape.height, drape.side, *drape.levels))
+    total, weights = np.zeros(chosen.size, np.float32), {}
+    for number, own in group_cells(chosen):
+        cells, weight = _feather(own, around, zoom)
+        # A seam must not reach beyond the border of a photo, nor behind a roof.
+        seam, view = np.flatnonzero((weight > 0.0) & (chosen.ravel()[cells] != number)), site.views[number]
+        places = _find_places(around, cells[seam], height[cells[seam]])
+        weight[seam[~view.contains(places) | drape.covers(places, view.photo.centre)]] *= LAST_RESORT
+        total[cells] += weight
+        weights[number] = cells, weight
+    total[total == 0.0] = 1.0
+    patches = {
+        number: Patch(around, cells, np.array([weight / total[cells], *(layer[cells] for layer in layers)]))
+        for number, (cells, weight) in weights.items()
+    }
+    return MosaicPlan(chosen[around.slices(tile)], drape, chosen[around.slices(tile.padded(1))] != NO_PHOTO, patches)
+
+
+def _cut_out(values: AnyArray, grid: Grid, window: Grid) -> AnyArray:
+    """The values in a window; those at the border of their grid continue beyond it."""
+    part = grid.overlap(window)
+    widths = [(at.start, count - at.stop) for at, count in zip(window.slices(part), window.shape, strict=True)]
+    return np.pad(values[grid.slices(part)], widths, "edge")
+
+
+def _feather(own: Ints, grid: Grid, zoom: int) -> tuple[Ints, Singles]:
+    """The cells of a `Patch` around those for which its photo was chosen, and its weights there."""
+    size, mask = 2 * _SEAM_CELLS + 1, np.zeros(grid.shape, np.uint8)
+    mask.ravel()[own] = 1
+    at = grid.slices(grid.overlap(enclose(grid, mask).padded(_SEAM_CELLS + 2)))
+    rows, columns = np.nonzero(cv2.dilate(mask[at], np.ones((size + 2, size + 2), np.uint8)).view(np.bool_))
+    weight = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
+    cells = (rows + at[0].start) * grid.columns + columns + at[1].start
+    return cells.astype(np.int32), weight ** np.float32(np.clip(size * zoom / _SEAM_PX, 1.0, 4.0))
+
+
+def _find_places(grid: Grid, cells: Ints, height: Singles) -> Floats:
+    (rows, columns), (x, y) = np.divmod(cells, grid.columns), grid.centres()
+    return np.stack([x[columns], y[rows], height], axis=1)
+
+
+def read_pictures(view: GroundView, read: Callable[[GroundView], AnyArray]) -> list[AnyArray]:
+    """What `paint_patch` needs. `read` gives the values (height, width, bands) of a photo at any size.
+
+    If the view has lenses, each gives one band.
     """
-    grid = crop(drape.grid, tile.padded(_MARGIN_CELLS).box) or tile
-    (chosen, trust), own = _choose_photos(site, drape, grid), grid.slices(tile)
-    if (unseen := trust < _DOUBT).any():
-        radius = int(np.clip(_HOLE_SHARE * site.grid.cell / grid.cell, *_HOLE_CELLS))
-        holes = _find_holes(drape, grid, unseen, radius)
-        chosen[holes] = _NO_PHOTO
-        strips = drape.widen(grid, unseen, _DOUBT_CELLS // 2) & (trust < 1.0)
-        # A narrow strip would show the roof before it again. At the height of this roof it shows the ground beyond.
-        lifted = drape.lift(grid, strips & ~holes, 2 * radius)
-        # In a lane, it would show the opposite wall.
-        walls = _find_walls(site, drape, lifted, grid, chosen * strips + _NO_PHOTO * ~strips)
-        chosen[cv2.morphologyEx((walls & unseen).view(np.uint8), cv2.MORPH_OPEN, disc(_HOLE_CELLS[0])) > 0] = _NO_PHOTO
-        drape = drape.lift(grid, strips & ~holes & ~walls, 2 * radius) if walls.any() else lifted
-    sums = np.zeros((tile.rows * zoom, tile.columns * zoom, bands), np.float32)
-    weights = np.zeros(sums.shape[:2], np.float32)
-    for number in np.flatnonzero(np.bincount(chosen.ravel() + 1)[1:]):
-        mask, view = chosen == number, site.views[number]
-        window = crop(grid, enclose(grid, mask).padded(_SEAM_CELLS + 2).box) or grid
-        if (shown := crop(tile, window.box)) is None:
-            continue
-        pictures = [read(one) for one in [*map(view.of_lens, view.lenses)] or [view]]
-        warp = _plan_warp(view, drape, window, mask[grid.slices(window)], [one.shape for one in pictures], zoom)
-        for block in shown.tiles(max(_BLOCK_PX // zoom, 1)):
-            around = crop(window, block.padded(1).box) or block
-            layers = [layer[window.slices(around)] for layer in warp]
-            if layers[0].any():
-                values, weight = _warp(pictures, layers, zoom)
-                source, target = (_zoomed(one.slices(block), zoom) for one in (around, tile))
-                sums[target] += values[source]
-                weights[target] += weight[source]
-        # Before the next one is decoded.
-        del pictures
-    valid = cv2.resize((chosen != _NO_PHOTO).astype(np.uint8) * 255, None, fx=zoom, fy=zoom)[_zoomed(own, zoom)] > 127
-    valid &= weights > 0.0
-    weights[~valid] = np.inf
-    for band in range(bands):
-        sums[..., band] /= weights
-    return Mosaic(sums, valid, chosen[own], drape)
+    pictures = (np.atleast_3d(read(one)) for one in [*map(view.of_lens, view.lenses)] or [view])
+    return [np.ascontiguousarray(one, np.uint8 if one.dtype == np.uint8 else np.float32) for one in pictures]
 
 
-def _choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Floats]:
-    """The number of the best view of each cell, and the factor for its merit: 1 if it clearly sees the cell."""
-    windows = {k: window for k, view in enumerate(site.views) if (window := crop(grid, view.window.box))}
-    best_case = np.zeros(grid.shape, np.float32)
-    for number, window in windows.items():
-        view, at = site.views[number], grid.slices(window)
-        np.maximum(best_case[at], resample(view.merit, view.window, window), out=best_case[at])
-    best = np.where(site.covers(grid), 0.0, np.inf).astype(np.float32)
-    chosen, trust = np.full(grid.shape, _NO_PHOTO, np.int64), np.ones(grid.shape)
-    covered = np.zeros(drape.grid.shape, np.bool_)
-    # Most cells are seen by their best photo. Only the others need a test of further photos.
-    for is_first in (True, False):
-        for number, window in windows.items():
-            view, at = site.views[number], grid.slices(window)
-            merit = resample(view.merit, view.window, window)
-            cells = np.nonzero((merit > best[at]) & ((merit == best_case[at]) == is_first))
-            if not len(cells[0]):
-                continue
-            inside, hidden = _test_sight(view, drape, window, cells, covered)
-            shadow = np.zeros(window.shape, np.uint8)
-            shadow[cells] = hidden
-            doubtful = drape.widen(window, cv2.erode(shadow, disc(1)) > 0, _DOUBT_CELLS)[cells]
-            factor = np.select([hidden, doubtful], [_LAST_RESORT, _DOUBT], 1.0)
-            score = merit[cells] * inside * factor
-            better = score > best[at][cells]
-            won = cells[0][better], cells[1][better]
-            best[at][won], chosen[at][won], trust[at][won] = score[better], number, factor[better]
-    return chosen, trust
+def paint_patch(view: GroundView, pictures: Sequence[AnyArray], patch: Patch, zoom: int) -> PaintedPatch:
+    """Projects the pictures of a view on the surface."""
+    grid, (share, side, foot, top) = patch.grid, patch.layers
+    rows, columns = np.divmod(patch.cells, grid.columns)
+    squares = _find_squares(patch)
+    factors = share[:, None]
+    if view.gain is not None:
+        factors = factors * sample_cells(view.gain, view.window, grid, rows, columns)
+    places, beside, parts = _find_places(grid, patch.cells, foot), np.flatnonzero(foot != top), []
+    tops = _find_places(grid, patch.cells[beside], top[beside])
+    for photo, picture in zip(view.lenses or (view.photo,), pictures, strict=True):
+        pixels = np.tile(photo.project(places).astype(np.float32), 2)
+        pixels[beside, 2:] = photo.project(tops)
+        scale = np.array(2 * [picture.shape[1] / photo.camera.width, picture.shape[0] / photo.camera.height], "f4")
+        parts.append(warp_squares(picture, squares, (pixels + 0.5) * scale - 0.5, side, factors, zoom))
+    values = np.concatenate(parts, axis=3) if len(parts) > 1 else parts[0]
+    if values.dtype != np.uint8:
+        ones, anywhere = np.ones((1, 1, 1), np.float32), np.zeros((len(share), 4), np.float32)
+        values = np.concatenate([values, warp_squares(ones, squares, anywhere, side, share[:, None], zoom)], axis=3)
+        values[~np.isfinite(values).all(axis=3)] = 0.0
+    return PaintedPatch(np.column_stack([rows[squares[:, 0]], columns[squares[:, 0]]]) - _SEAM_CELLS, values)
 
 
-def _find_holes(drape: Drape, grid: Grid, unseen: Bools, radius: int) -> Bools:
-    """Wide hidden places, with the gaps in the points beside them, which are most likely hidden too."""
-    holes = cv2.erode(unseen.astype(np.uint8), disc(radius))
-    beside = drape.widen(grid, holes > 0, 2 * radius + 4)
-    doubtful = ((unseen | drape.is_gap[drape.grid.slices(grid)]) & beside).astype(np.uint8)
-    for _ in range(radius + 2):
-        holes = cv2.bitwise_and(cv2.dilate(holes, disc(2)), doubtful)
-    return np.asarray(cv2.morphologyEx(holes, cv2.MORPH_CLOSE, disc(3)) > 0)
+def _find_squares(patch: Patch) -> Ints:
+    """(n, 4) the places in `cells` of the corners of each square in the tile that has a share, row by row."""
+    grid, share = patch.grid, patch.layers[0]
+    rows, columns = np.divmod(patch.cells, grid.columns)
+    is_inside = (np.minimum(rows, columns) >= _SEAM_CELLS) & (rows < grid.rows - _BORDER_CELLS)
+    first = patch.cells[is_inside & (columns < grid.columns - _BORDER_CELLS)]
+    numbers = np.full(grid.rows * grid.columns, -1, np.int32)
+    numbers[patch.cells] = np.arange(len(share))
+    corners = numbers[first + np.array([[0], [1], [grid.columns], [grid.columns + 1]])]
+    return np.ascontiguousarray(corners.compress((corners.min(axis=0) >= 0) & (share[corners].max(axis=0) > 0.0), 1).T)
 
 
-def _find_walls(site: CoarseSite, drape: Drape, lifted: Drape, grid: Grid, chosen: Ints) -> Bools:
-    """The lifted cells whose rays would meet something else before they come down to the height of the ground."""
-    at, walls = drape.grid.slices(grid), np.zeros(grid.shape, np.bool_)
-    chosen = np.where(lifted.height[at] > drape.height[at] + _LOWEST_WALL_CELLS * grid.cell, chosen, _NO_PHOTO)
-    for number in np.flatnonzero(np.bincount(chosen.ravel() + 1)[1:]):
-        cells, eye = np.nonzero(chosen == number), site.views[number].photo.centre
-        rows, columns = (index + part.start for index, part in zip(cells, at, strict=True))
-        sights = lifted.places(rows, columns) - eye
-        ends = eye + sights * ((drape.height[rows, columns] - eye[2]) / np.minimum(sights[:, 2], -grid.cell))[:, None]
-        ends[:, 2] += _LOWEST_WALL_CELLS * grid.cell
-        walls[cells] = drape.covers(ends, eye)
-    return walls
+def blend_patches(patches: Iterable[PaintedPatch], is_shown: Bools, zoom: int, bands: int) -> tuple[AnyArray, Bools]:
+    """The values (rows, columns, bands) of a tile, and which pixels have one. Pictures of bytes give bytes."""
+    shape = [(count - 1) * zoom for count in is_shown.shape]
+    sums = None
+    for patch in patches:
+        sums = np.zeros((*shape, patch.values.shape[3]), patch.values.dtype) if sums is None else sums
+        add_squares(patch.values, patch.corners, sums)
+    inner = slice(zoom - zoom // 2, -(zoom // 2) or None)
+    sums = (np.zeros((*shape, bands), np.uint8) if sums is None else sums)[inner, inner]
+    valid = cv2.resize(is_shown * np.uint8(255), None, fx=zoom, fy=zoom)[zoom:-zoom, zoom:-zoom] > 127
+    if sums.dtype == np.uint8:
+        return sums if is_shown.all() else np.atleast_3d(cv2.copyTo(sums, valid.view(np.uint8))), valid
+    valid &= sums[..., -1] > 0.0
+    return sums[..., :-1] / np.where(valid, sums[..., -1], np.inf)[..., None], valid
 
 
-def _test_sight(
-    view: GroundView, drape: Drape, window: Grid, cells: Sequence[Ints], covered: Bools
-) -> tuple[Bools, Bools]:
-    """Whether some cells of a window lie within a photo, and whether they are hidden.
-
-    `covered` collects the gaps of the drape that lie behind something which it lacks.
-    """
-    rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
-    photo, places = view.photo.simplify(), drape.places(rows, columns)
-    inside = (photo.inset(photo.project(places)) > 0.0) & (places[:, 2] < photo.centre[2])
-    for lens in view.lenses:
-        inside &= lens.camera.contains(lens.simplify().project(places))
-    hidden = np.zeros_like(inside)
-    if inside.any():
-        hidden[inside] = drape.hides(rows[inside], columns[inside], photo.centre)
-    if view.look_at and (free := inside & ~hidden).any():
-        in_hole, is_covered = view.look_at(places[free])
-        at = rows[free], columns[free]
-        covered[at] |= is_covered & drape.is_gap[at]
-        # The same thing may stand before it in other photos that have no depth there.
-        hidden[free] = is_covered | (in_hole & covered[at])
-    return inside, hidden
-
-
-def _plan_warp(
-    view: GroundView, drape: Drape, window: Grid, mask: Bools, shapes: Sequence[tuple[int, ...]], zoom: int
-) -> list[AnyArray]:
-    """For each cell: the weight of a photo and of its bands, the side of a wall, and two levels' pixels by lens."""
-    size, layers = 2 * _SEAM_CELLS + 1, list[AnyArray]()
-    weight = cv2.GaussianBlur(mask.astype(np.float32), (size, size), 0.0) ** min(max(size * zoom / _SEAM_PX, 1.0), 4.0)
-    cells = np.nonzero(cv2.dilate(weight, np.ones((3, 3), np.uint8)))
-    rows, columns = (index + part.start for index, part in zip(cells, drape.grid.slices(window), strict=True))
-    beside = np.flatnonzero(drape.levels[0][rows, columns] != drape.levels[1][rows, columns])
-    # A seam must not reach beyond the border of a photo, nor behind a roof.
-    places, wrong, seam = drape.places(rows, columns), np.zeros(len(rows), np.bool_), ~mask[cells]
-    for photo, shape in zip(view.lenses or (view.photo,), shapes, strict=True):
-        scale, pixels = (shape[1] / photo.camera.width, shape[0] / photo.camera.height), photo.project(places)
-        maps = np.zeros((2, *window.shape, 2), np.float32)
-        maps[:, cells[0], cells[1]] = (pixels + 0.5) * scale - 0.5
-        for level, found in zip(drape.levels, maps, strict=True):
-            of_level = photo.project(drape.places(rows[beside], columns[beside], level))
-            found[cells[0][beside], cells[1][beside]] = (of_level + 0.5) * scale - 0.5
-        wrong |= photo.inset(pixels) == 0.0
-        layers += list(np.nan_to_num(maps, copy=False))
-    wrong[seam] |= drape.hides(rows[seam], columns[seam], view.photo.centre)
-    weight[cells] *= np.where(wrong, _LAST_RESORT, 1.0)
-    factors = weight if view.gain is None else weight[..., None] * resample(view.gain, view.window, window)
-    return [weight, factors, drape.side[drape.grid.slices(window)], *layers]
-
-
-def _warp(pictures: Sequence[AnyArray], layers: Sequence[AnyArray], zoom: int) -> tuple[AnyArray, AnyArray]:
-    """The weighted values (rows, columns, bands) of the pixels of a block, and their weights."""
-    enlarge = partial(cv2.resize, dsize=None, fx=zoom, fy=zoom)
-    weight, factors, side, *maps = layers
-    weight, factors, parts = enlarge(weight), enlarge(factors), []
-    is_top = (enlarge(side) > 0.0).view(np.uint8) if side.any() else None
-    for picture, foot, top in zip(pictures, maps[::2], maps[1::2], strict=True):
-        pixels = enlarge(foot)
-        if is_top is not None:
-            cv2.copyTo(enlarge(top), is_top, pixels)
-        parts.append(interpolate(picture, *cv2.split(pixels)))
-    values = np.dstack(parts) if len(parts) > 1 else np.atleast_3d(parts[0])
-    if values.dtype.kind == "f":
-        missing = ~np.isfinite(values).all(axis=2)
-        values[missing], weight[missing] = 0.0, 0.0
-    return values * np.atleast_3d(factors), weight
-
-
-def _zoomed(cells: Sequence[slice], zoom: int) -> tuple[slice, ...]:
-    return tuple(slice(part.start * zoom, part.stop * zoom) for part in cells)
-
-
-def position_sigmas(site: CoarseSite, mosaic: Mosaic, tile: Grid, pixel: float) -> Singles:
+def position_sigmas(site: CoarseSite, mosaic: Mosaic | MosaicPlan, tile: Grid, pixel: float) -> Singles:
     """Horizontal sigmas (2, rows, columns) in m, with and without that of the points there; NaN without a photo.
 
     The rest is the error of the surface, as the photo looks across it, and half a pixel.
     """
     drape = mosaic.drape
     at, (x, y) = drape.grid.slices(tile), tile.centres()
-    # The last row is that of _NO_PHOTO.
+    # The last row is that of NO_PHOTO.
     table = np.array([*((*view.photo.centre, view.resolution) for view in site.views), (np.nan,) * 4])
-    east, north, up, resolution = table.T[:, mosaic.chosen]
-    slant = np.hypot(east - x, north - y[:, None]) / (up - drape.height[at])
-    own_m = np.hypot(slant * drape.sigma[at], 0.5 * np.maximum(resolution, pixel)) * site.units_m[0]
+    east, north, up, resolution = (table - (x[0], y[0], 0.0, 0.0)).T.astype(np.float32).take(mosaic.chosen, axis=1)
+    x, y = (x - x[0]).astype(np.float32), (y - y[0]).astype(np.float32)
+    slant = np.sqrt((east - x) ** 2 + (north - y[:, None]) ** 2) / (up - drape.height[at])
+    own_m = np.hypot(slant * drape.sigma[at], 0.5 * np.maximum(resolution, float(pixel))) * float(site.units_m[0])
     return np.array([np.hypot(resample(site.sigma_m, site.grid, tile), own_m), own_m], np.float32)

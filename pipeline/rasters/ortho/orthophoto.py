@@ -1,14 +1,22 @@
-"""Writes a true orthophoto and the raster of its horizontal sigma, tile by tile."""
+"""Writes a true orthophoto and the raster of its horizontal sigma.
+
+Workers plan the tiles, paint the patches of each photo, then blend and compress the tiles. Files carry the patches.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from dataclasses import dataclass
+import pickle
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
 
+import cv2
 import numpy as np
 import shapely
 
@@ -20,16 +28,17 @@ from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import read_preview
+from pipeline.images.image_files import ImageFile
 from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.photo_values import PhotoValues
-from pipeline.rasters.clipping import cells_inside, clip_tiles, crop_grid, touches
+from pipeline.rasters.clipping import cells_inside, clip_tile, clip_tiles, crop_grid, require_values, touches
 from pipeline.rasters.coverage import Coverage
-from pipeline.rasters.geotiff import Band, RasterTile, write_cog
+from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ortho.bands import OrthoBands, equalise_exposures, select_photos
 from pipeline.rasters.ortho.drape import MARGIN_CELLS, Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, prefer_sharp_photos, sample_colours, sample_detail
-from pipeline.rasters.ortho.mosaic import position_sigmas, render_mosaic
+from pipeline.rasters.ortho.mosaic import blend_patches, paint_patch, plan_mosaic, position_sigmas, read_pictures
 from pipeline.rasters.ortho.views import (
     CoarseSite,
     GroundView,
@@ -38,17 +47,19 @@ from pipeline.rasters.ortho.views import (
     outline_site,
 )
 from pipeline.rasters.surface import Surface
+from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile
 
 # Edge of a tile by the pixels along a cell of the surface: whole cells, whole blocks of the file, and limited memory.
-_TILE_PX = {1: 1024, 2: 1536, 3: 1536} | dict.fromkeys((4, 6, 8, 12, 16, 24, 32, 48, 64), 3072)
+_TILE_PX = {1: 1024, 2: 1536, 3: 1536, 5: 2560, 10: 2560} | dict.fromkeys((4, 6, 8, 12, 16, 24, 32, 48, 64), 3072)
 # With more bands than three, tiles are halved until they have no more values than this.
 _TILE_VALUES = 3 * 3072**2
 # A cell of the sigma raster has at least 24 pixels along its edge.
 _SIGMA_PX = 24
 # Above this share of the site, the holes get a note.
 _MISSING_SHARE = 0.01
-# If the cells that suit the pixels are within this factor of the default ones, the default surface is used.
+# Pixels that are this many times as wide as the cells of the default surface get a coarser one.
 _SAME_CELLS = 1.5
+_JPEG_QUALITY, _PAINTED = 92, ".painted"
 _SIGMA_BANDS = (
     Band("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
     Band("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
@@ -64,6 +75,24 @@ class _TileJob:
     bands: OrthoBands
     zoom: int  # pixels along a cell of the surface
     sigma_cells: int  # cells of the surface along one of the sigma raster
+    layout: BlockLayout
+    folder: Path
+
+    def save(self, name: str, value: object) -> Path:
+        with (self.folder / name).open("wb") as stream:
+            pickle.dump(value, stream, pickle.HIGHEST_PROTOCOL)
+        return self.folder / name
+
+
+@dataclass(frozen=True, slots=True)
+class _TilePlan:
+    """A window of the surface whose photos are chosen."""
+
+    window: Grid
+    patches: dict[ImageFile, Path]
+    is_shown: Path  # as in `MosaicPlan`
+    sigma: RasterTile
+    coverage: Coverage
 
 
 def write_orthophoto(
@@ -91,7 +120,7 @@ def write_orthophoto(
     surface = surface or Surface.open(points, work)
     site = site or outline_site(flight, transform, points, surface.relief)
     cell = cell or float(f"{site.resolution:.2g}")
-    wanted = site.spacing / cell
+    wanted = surface.spacing / cell * float(__import__('os').environ.get('ZF', 1))
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom / wanted)))
     sigma_cells = 2 ** max(math.ceil(math.log2(_SIGMA_PX / zoom)), 0)
     sigma_grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, cell * zoom * sigma_cells)
@@ -99,45 +128,35 @@ def write_orthophoto(
     surface_grid = _rescale(sigma_grid, cell * zoom)
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
-    site, bands = _even_out(site, bands, work, cache)
-    site = add_depth_maps(keep_roofs_whole(site), surface.maps, cache)
-    if not 1.0 / _SAME_CELLS < surface_grid.cell / surface.grid.cell < _SAME_CELLS:
+    site, bands = _even_out(add_depth_maps(site, surface.maps, cache), bands, work, cache)
+    site = keep_roofs_whole(site)
+    if surface_grid.cell > _SAME_CELLS * surface.grid.cell:
         surface = surface.with_cell(surface_grid.cell)
     surface.prepare(work, points.area and points.area.buffer(MARGIN_CELLS * surface_grid.cell))
-    job, tile_px = _TileJob(surface, points.area, bands, zoom, sigma_cells), _TILE_PX[zoom]
+    tile_px = _TILE_PX[zoom]
     while tile_px**2 * len(bands.names) > _TILE_VALUES and tile_px % (2 * zoom * sigma_cells) == 0:
         tile_px //= 2
     windows = [tile for tile in surface_grid.tiles(tile_px // zoom) if touches(tile, points.area)]
-    parts = ((tile, site.subset(tile.padded(MARGIN_CELLS).box)) for tile in windows)
-    sigmas, coverages = list[RasterTile](), list[Coverage]()
-
-    def tiles() -> Iterator[RasterTile]:
-        for picture, sigma, coverage in work.map_each(
-            partial(_render_tile, job), (one for one in parts if one[1].views), "tiles"
-        ):
-            coverages.append(coverage)
-            if np.isfinite(sigma.values).any():
-                sigmas.append(sigma)
-                yield picture
-        if not sigmas:
+    parts = [(k, tile, site.subset(tile.padded(MARGIN_CELLS).box)) for k, tile in enumerate(windows)]
+    quality = _JPEG_QUALITY if bands.are_colours and not lossless else None
+    layout = BlockLayout(grid, len(bands.names), bands.dtype, quality, alpha=lossless and bands.are_colours)
+    unit, of_bands, tags = values.unit if values else "", values.tags if values else (), {"VALUES": bands.meaning}
+    layers = [Band(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
+    with TemporaryDirectory(dir=work.scratch, ignore_cleanup_errors=True) as folder:
+        job = _TileJob(replace(surface, recent={}), points.area, bands, zoom, sigma_cells, layout, Path(folder))
+        plans = list(work.map_each(partial(_plan_tile, job), (one for one in parts if one[2].views), "seams"))
+        if not (shown := [plan for plan in plans if plan.sigma.has_values]):
             raise EmptyResultError(
                 "E-ORTHO-02", "the orthophoto would be empty", found=f"cells of {cell * site.units_m[0]:.3g} m",
                 expected="cells much smaller than the site", hint="leave out --cell",
             )  # fmt: skip
-
-    options = {"compress": "jpeg", "quality": 92} if bands.are_colours and not lossless else None
-    unit, of_bands, tags = values.unit if values else "", values.tags if values else (), {"VALUES": bands.meaning}
-    layers = [Band(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
-    pictures, alpha = clip_tiles(tiles(), points.area), lossless and bands.are_colours
-    write_cog(
-        path, points.crs, grid, layers, pictures, dtype=bands.dtype, options=options, verdict=verdict, tags=tags,
-        alpha=alpha,
-    )  # fmt: skip
-    sigmas = list(clip_tiles(sigmas, points.area, touching=True))
+        tiles = require_values(_render_tiles(job, site, shown, work), points.area)
+        write_blocks(path, points.crs, layout, layers, tiles, verdict=verdict, tags=tags)
+    sigmas = list(clip_tiles((plan.sigma for plan in shown), points.area, touching=True))
     if sigma_path:
         write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas, verdict=verdict)
     known = np.concatenate([tile.values[0][np.isfinite(tile.values[0])] for tile in sigmas])
-    coverage = Coverage.join(coverages)
+    coverage = Coverage.join(plan.coverage for plan in plans)
     if min(1.0 - coverage.missing_share, site.share) < 0.5:
         say("warning: the orthophoto lacks most of the site: no photo sees it from above")
     elif coverage.missing_share > _MISSING_SHARE:
@@ -166,24 +185,62 @@ def _sample_preview(cache: Path, view: GroundView) -> tuple[Singles, Singles]:
     return sample_colours(view, preview), sample_detail(view, preview)
 
 
-def _render_tile(job: _TileJob, part: tuple[Grid, CoarseSite]) -> tuple[RasterTile, RasterTile, Coverage]:
-    """The pixels, the sigmas and the coverage of a window of the surface."""
-    tile, site = part
-    around, pixels = tile.padded(MARGIN_CELLS), _rescale(tile, tile.cell / job.zoom)
+def _plan_tile(job: _TileJob, part: tuple[int, Grid, CoarseSite]) -> _TilePlan:
+    """Stores the patches of a window of the surface."""
+    number, tile, site = part
+    around, coarse = tile.padded(MARGIN_CELLS), _rescale(tile, tile.cell * job.sigma_cells)
     cells = job.surface.read(around)
-    drape = Drape.from_surface(cells, float(site.units_m[0]), around, site.relief)
-    read = partial(job.bands.read, pixels.cell)
-    mosaic = render_mosaic(site, drape, tile, job.zoom, len(site.views[0].lenses or job.bands.names), read)
-    combine = job.bands.calibrated and job.bands.calibrated.combine
-    values, dtype = combine(mosaic.values) if combine else mosaic.values, np.dtype(job.bands.dtype)
-    if dtype.kind != "f":
-        np.clip(np.rint(values, out=values), np.iinfo(dtype).min, np.iinfo(dtype).max, out=values)
-    coarse = _rescale(tile, tile.cell * job.sigma_cells)
-    sigmas = position_sigmas(site, mosaic, tile, pixels.cell)
-    squares = np.ma.masked_invalid(sigmas**2).reshape(2, coarse.rows, job.sigma_cells, coarse.columns, -1)
-    measured, shown = cells.is_measured[around.slices(tile)], mosaic.chosen >= 0
-    return (
-        RasterTile(pixels, values.transpose(2, 0, 1).astype(dtype, order="C"), mosaic.valid),
-        RasterTile(coarse, np.sqrt(squares.mean(axis=(2, 4)).filled(np.nan)).astype(np.float32)),
-        Coverage.count(measured, shown, site.covers(tile), cells_inside(tile, job.area)),
+    plan = plan_mosaic(site, Drape.from_surface(cells, float(site.units_m[0]), around, site.relief), tile, job.zoom)
+    patches = {site.views[k].photo.image: job.save(f"{number}-{k}", patch) for k, patch in plan.patches.items()}
+    squares = position_sigmas(site, plan, tile, tile.cell / job.zoom) ** 2
+    total, count = (
+        np.array([cv2.resize(layer, coarse.shape[::-1], interpolation=cv2.INTER_AREA) for layer in layers])
+        for layers in (np.fmax(squares, 0.0), np.isfinite(squares).astype(np.float32))
     )
+    measured = cells.is_measured[around.slices(tile)]
+    return _TilePlan(
+        tile,
+        patches,
+        job.save(str(number), plan.is_shown),
+        RasterTile(coarse, np.sqrt(total / np.where(count > 0.0, count, np.nan))),
+        Coverage.count(measured, plan.chosen >= 0, site.covers(tile), cells_inside(tile, job.area)),
+    )
+
+
+def _render_tiles(job: _TileJob, site: CoarseSite, plans: Sequence[_TilePlan], work: Work) -> Iterator[EncodedTile]:
+    files = defaultdict(list)
+    for plan in plans:
+        for image, file in plan.patches.items():
+            files[image].append(file)
+    photos = [(view, files[view.photo.image]) for view in site.views if view.photo.image in files]
+    list(work.map_each(partial(_paint_photo, job), photos, "photos"))
+    for plan, tile in zip(plans, work.map_each(partial(_finish_tile, job), plans, "tiles"), strict=True):
+        # Not in the worker: a cluster may have to repeat its shard.
+        for file in plan.patches.values():
+            file.unlink()
+            file.with_suffix(_PAINTED).unlink()
+        yield tile
+
+
+def _paint_photo(job: _TileJob, part: tuple[GroundView, Sequence[Path]]) -> None:
+    view, files = part
+    pictures = read_pictures(view, partial(job.bands.read, job.layout.grid.cell))
+    for file in files:
+        job.save(file.name + _PAINTED, paint_patch(view, pictures, _load(file), job.zoom))
+
+
+def _finish_tile(job: _TileJob, plan: _TilePlan) -> EncodedTile:
+    patches = (_load(file.with_suffix(_PAINTED)) for file in plan.patches.values())
+    values, valid = blend_patches(patches, _load(plan.is_shown), job.zoom, job.layout.bands)
+    if combine := job.bands.calibrated and job.bands.calibrated.combine:
+        values = combine(values)
+    if values.dtype.kind == "f" and not job.layout.is_float:
+        limits = np.iinfo(job.layout.dtype)
+        np.clip(np.rint(values, out=values), limits.min, limits.max, out=values)
+    tile = RasterTile(_rescale(plan.window, job.layout.grid.cell), np.moveaxis(values, 2, 0), valid)
+    return job.layout.encode(clip_tile(tile, job.area))
+
+
+def _load(file: Path) -> Any:
+    with file.open("rb") as stream:
+        return pickle.load(stream)  # noqa: S301 - our own file, just written

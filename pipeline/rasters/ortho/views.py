@@ -19,6 +19,7 @@ from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, nu
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Singles
+from pipeline.images.fixed_pattern import shows_scene
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outline, resample
@@ -67,6 +68,14 @@ class GroundView:
         return replace(
             self, photo=photo, resolution=self.resolution * self.photo.camera.focal_px / photo.camera.focal_px
         )
+
+    def contains(self, places: Floats) -> Bools:
+        """Whether places (n, 3) lie within the photo and those of its lenses, to a few pixels, and in no mask."""
+        inside = places[:, 2] < self.photo.centre[2]
+        for photo in (self.photo, *self.lenses):
+            pixels, size = photo.simplify().project(places), (photo.camera.width, photo.camera.height)
+            inside &= photo.camera.contains(pixels) & shows_scene(photo.image, pixels, size)
+        return inside
 
     def least_px(self, pixel: float) -> int:
         """The longer side that the photo needs for pixels of this size on the ground."""

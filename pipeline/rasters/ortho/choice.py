@@ -1,0 +1,149 @@
+"""Chooses the best photo that sees each cell of the surface, and decides on the cells that none sees."""
+
+from __future__ import annotations
+
+import cv2
+import numpy as np
+
+from pipeline.geometry.arrays import Bools, Ints, Singles
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import STEP_CELLS, disc, resample
+from pipeline.rasters.ortho.drape import Drape, crop, enclose
+from pipeline.rasters.ortho.kernels import sample_cells
+from pipeline.rasters.ortho.views import CoarseSite, GroundView
+
+NO_PHOTO = -1
+LAST_RESORT = 1e-8
+"""Factor for the merit or the weight of a photo that does not show a cell."""
+MARGIN_CELLS = 60
+"""The choice depends on the cells within this distance."""
+
+# Places that no photo sees stay empty from this radius on: in cells of the coarse site, and its limits in cells.
+_HOLE_SHARE, _HOLE_CELLS = 0.75, (3, 16)
+# The outline of a roof is not exact, so a photo loses merit so near to what is hidden in it.
+_DOUBT_CELLS, _DOUBT = 8, 0.1
+# What is lower is no wall.
+_LOWEST_WALL_CELLS = 30
+
+
+def choose_photos(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Drape]:
+    """The number of the view for each cell of a window, and the surface to project it on."""
+    chosen, trust = _find_best_views(site, drape, grid)
+    if (unseen := trust < _DOUBT).any():
+        radius = int(np.clip(_HOLE_SHARE * site.grid.cell / grid.cell, *_HOLE_CELLS))
+        holes = _find_holes(drape, grid, unseen, radius)
+        chosen[holes] = NO_PHOTO
+        strips = drape.widen(grid, unseen, _DOUBT_CELLS // 2) & (trust < 1.0)
+        # A narrow strip would show the roof before it again. At the height of this roof it shows the ground beyond.
+        lifted = drape.lift(grid, strips & ~holes, 2 * radius)
+        # In a lane, it would show the opposite wall.
+        walls = _find_walls(site, drape, lifted, grid, np.where(strips, chosen, NO_PHOTO))
+        chosen[cv2.morphologyEx((walls & unseen).view(np.uint8), cv2.MORPH_OPEN, disc(_HOLE_CELLS[0])) > 0] = NO_PHOTO
+        drape = drape.lift(grid, strips & ~holes & ~walls, 2 * radius) if walls.any() else lifted
+    return chosen, drape
+
+
+def _find_best_views(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Singles]:
+    """The number of the best view of each cell, and the factor for its merit: 1 if it clearly sees the cell."""
+    favourite, best_case = _find_favourites(site, grid)
+    best, covered = np.zeros(favourite.size, np.float32), np.zeros(favourite.size, np.bool_)
+    chosen, trust = np.full_like(favourite, NO_PHOTO), np.ones_like(best)
+
+    def compete(number: int, cells: Ints, merit: Singles) -> None:
+        factor = _rate_sight(site.views[number], drape, grid, cells, covered)
+        better = np.flatnonzero(merit * factor > best[cells])
+        won = cells[better]
+        best[won], chosen[won], trust[won] = merit[better] * factor[better], number, factor[better]
+
+    # Most cells are seen by their favourite. Only the others need a test of further photos.
+    for number, cells in group_cells(favourite):
+        compete(number, cells, best_case[cells])
+    rest = np.flatnonzero((best < best_case) & (favourite != NO_PHOTO))
+    rows, columns = np.divmod(rest, grid.columns)
+    for number, view in enumerate(site.views):
+        merit = sample_cells(view.merit, view.window, grid, rows, columns, beyond=0.0)[:, 0]
+        some = np.flatnonzero(merit > best[rest])
+        if len(some := some[favourite[rest[some]] != number]):
+            compete(number, rest[some], merit[some])
+    return chosen.reshape(grid.shape), trust.reshape(grid.shape)
+
+
+def group_cells(numbers: Ints) -> list[tuple[int, Ints]]:
+    """Each view in an array of their numbers, with its places in the flattened array."""
+    order = np.argsort(numbers, axis=None, kind="stable")
+    groups = np.split(order, np.cumsum(np.bincount(numbers.ravel() - NO_PHOTO)))
+    return [(number, cells) for number, cells in enumerate(groups[1:]) if len(cells)]
+
+
+def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[Ints, Singles]:
+    """The view with the highest merit in each cell of the site, and this merit; row by row."""
+    square, coarse = np.ones((3, 3), np.uint8), site.grid.padded(2)
+    parts = [(view, coarse.overlap(view.window)) for view in site.views]
+    least = np.zeros(coarse.shape, np.float32)
+    for view, part in parts:
+        lowest = cv2.erode(view.merit, square, borderValue=(0.0,))[view.window.slices(part)]
+        np.maximum(least[coarse.slices(part)], lowest, out=least[coarse.slices(part)])
+    favourite, best = np.full(grid.shape, NO_PHOTO, np.int16), np.zeros(grid.shape, np.float32)
+    for number, (view, part) in enumerate(parts):
+        # The coarse cells tell where a view has no chance.
+        has_chance = cv2.dilate(view.merit, square)[view.window.slices(part)] >= least[coarse.slices(part)]
+        if has_chance.any() and (window := crop(grid, enclose(part, has_chance).box)):
+            merit, at = resample(view.merit, view.window, window), grid.slices(window)
+            np.copyto(favourite[at], number, where=merit > best[at])
+            np.maximum(best[at], merit, out=best[at])
+    favourite[~site.covers(grid)] = NO_PHOTO
+    return favourite.ravel(), best.ravel()
+
+
+def _rate_sight(view: GroundView, drape: Drape, grid: Grid, cells: Ints, covered: Bools) -> Singles:
+    """The factor for the merit of a photo in some cells of a window, which are counted row by row; 0 outside it.
+
+    `covered` collects the gaps of the drape that lie behind something which it lacks.
+    """
+    (rows, columns), (down, across) = np.divmod(cells, grid.columns), drape.grid.slices(grid)
+    places, factor = drape.places(rows + down.start, columns + across.start), np.zeros(len(cells), np.float32)
+    inside = np.flatnonzero(view.contains(places))
+    cells, rows, columns, places = (one.take(inside, axis=0) for one in (cells, rows, columns, places))
+    hidden = drape.covers(places, view.photo.centre)
+    if view.look_at and len(free := np.flatnonzero(~hidden)):
+        in_hole, is_covered = view.look_at(places.take(free, axis=0))
+        holes, is_covered = free[in_hole], is_covered[in_hole]
+        covered[cells[holes]] |= is_covered & drape.is_gap[down, across][rows[holes], columns[holes]]
+        # The same thing may stand before it in other photos that have no depth there.
+        hidden[holes] = is_covered | covered[cells[holes]]
+    factor[inside] = np.where(hidden, LAST_RESORT, np.where(_is_near(drape, grid, rows, columns, hidden), _DOUBT, 1.0))
+    return factor
+
+
+def _is_near(drape: Drape, grid: Grid, rows: Ints, columns: Ints, hidden: Bools) -> Bools:
+    """Which of some cells of a window lie near a patch of the hidden ones."""
+    near, shadow = np.zeros(grid.shape, np.bool_), np.zeros(grid.shape, np.uint8)
+    shadow[rows[hidden], columns[hidden]] = 1
+    if (shadow := cv2.erode(shadow, disc(1))).any():
+        window = grid.overlap(enclose(grid, shadow).padded(_DOUBT_CELLS))
+        near[grid.slices(window)] = drape.widen(window, shadow[grid.slices(window)] > 0, _DOUBT_CELLS)
+    return near[rows, columns]
+
+
+def _find_holes(drape: Drape, grid: Grid, unseen: Bools, radius: int) -> Bools:
+    """Wide hidden places, with the gaps in the points beside them, which are most likely hidden too."""
+    holes = cv2.erode(unseen.astype(np.uint8), disc(radius))
+    beside = drape.widen(grid, holes > 0, 2 * radius + 4)
+    doubtful = ((unseen | drape.is_gap[drape.grid.slices(grid)]) & beside).astype(np.uint8)
+    for _ in range(radius + 2):
+        holes = cv2.bitwise_and(cv2.dilate(holes, disc(2)), doubtful)
+    return np.asarray(cv2.morphologyEx(holes, cv2.MORPH_CLOSE, disc(3)) > 0)
+
+
+def _find_walls(site: CoarseSite, drape: Drape, lifted: Drape, grid: Grid, chosen: Ints) -> Bools:
+    """The lifted cells whose rays would meet something else before they come down to the height of the ground."""
+    at, walls = drape.grid.slices(grid), np.zeros(grid.shape, np.bool_)
+    chosen = np.where(lifted.height[at] > drape.height[at] + _LOWEST_WALL_CELLS * grid.cell, chosen, NO_PHOTO)
+    for number, places in group_cells(chosen):
+        cells, eye = np.divmod(places, grid.columns), site.views[number].photo.centre
+        rows, columns = (index + part.start for index, part in zip(cells, at, strict=True))
+        sights = lifted.places(rows, columns) - eye
+        ends = eye + sights * ((drape.height[rows, columns] - eye[2]) / np.minimum(sights[:, 2], -grid.cell))[:, None]
+        ends[:, 2] += (_LOWEST_WALL_CELLS - 0.5 * STEP_CELLS) * grid.cell
+        walls[cells] = drape.covers(ends, eye)
+    return walls

@@ -65,6 +65,7 @@ class ExportFormat:
     has_classes: bool = False  # the writer takes `is_ground`
     extra: str | None = None  # the key in `EXTRAS` of the packages that the writer needs
     has_levels: bool = False  # of detail, in many files on the globe; so the size of the site does not limit the detail
+    takes_work: bool = False  # the writer of points takes `work`
 
     def fits(self, path: Path) -> bool:
         """Whether a file has one of the suffixes."""
@@ -82,6 +83,7 @@ class ExportFormat:
 
 # Of the terrain, these formats get the points on the ground.
 _points = partial(ExportFormat, kind=FormatKind.POINTS, products=(Product.POINTS, Product.DENSE, Product.TERRAIN))
+_las = partial(_points, writer="pipeline.exports.las:write_las", has_classes=True, takes_work=True)
 _geotiff = partial(ExportFormat, (".tif", ".tiff"), FormatKind.RASTER)
 _mesh = partial(ExportFormat, kind=FormatKind.MESH, products=(Product.MESH,))
 _contours = partial(ExportFormat, kind=FormatKind.LINES, products=(Product.CONTOURS,))
@@ -89,8 +91,8 @@ _volumes = partial(ExportFormat, kind=FormatKind.VOLUMES, products=(Product.VOLU
 
 FORMATS = (
     _points((".copc.laz",), writer="pipeline.exports.las:write_copc", has_classes=True, extra="gis"),
-    _points((".laz",), writer="pipeline.exports.las:write_las", options={"compressed": True}, has_classes=True),
-    _points((".las",), writer="pipeline.exports.las:write_las", options={"compressed": False}, has_classes=True),
+    _las((".laz",), options={"compressed": True}),
+    _las((".las",), options={"compressed": False}),
     _points((".ply",), writer="pipeline.exports.point_files:write_ply", companions=(CRS_FILE,)),
     _points((".gpkg",), writer="pipeline.exports.geopackage:write_gpkg"),
     _points((".csv",), writer="pipeline.exports.point_files:write_csv", companions=(CRS_FILE, VERDICT_FILE)),

@@ -13,19 +13,22 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import laspy
+import lazrs
 import numpy as np
 import pyarrow as pa
 from laspy.header import GpsTimeType
-from laspy.vlrs.known import WktCoordinateSystemVlr
+from laspy.vlrs.known import LasZipVlr, WktCoordinateSystemVlr
 from laspy.vlrs.vlrlist import VLRList
 from pyproj import CRS
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.verdict import Judgement, verdict_fields
+from pipeline.engine.work import Work
 from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals, has_map_axes
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
@@ -68,13 +71,51 @@ def write_las(
     compressed: bool,
     is_ground: GroundTest | None = None,
     verdict: Judgement | None = None,
+    work: Work | None = None,
 ) -> None:
-    """Writes a dataset as LAS or LAZ, one row group at a time."""
-    header = _header(points)
+    """Writes a dataset as LAS or LAZ. Each row group is one chunk, which a worker makes and compresses."""
+    header, chunks = _header(points), list[tuple[int, int]]()
     header.vlrs.extend(_verdict_records(verdict))
-    with laspy.open(path, mode="w", header=header, do_compress=compressed) as writer:
-        for table in points.within(None, _COLUMNS):
-            writer.write_points(_las_points(table, header, is_ground))
+    header.partial_reset()
+    coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)  # noqa: FBT003
+    if compressed:
+        header.vlrs.append(LasZipVlr(coding.record_data()))
+        header.set_compressed(True)
+    pack = partial(_pack_group, points, coding.record_data() if compressed else None, is_ground)
+    groups = points.list_groups()
+    with path.open("wb") as file:
+        header.write_to(file)
+        # For the place of the table of chunks.
+        file.write(bytes(8 * compressed))
+        for count, corners, data in chain.from_iterable((work or Work()).map_each(pack, groups, "points")):
+            file.write(data)
+            chunks.append((count, len(data)))
+            header.mins, header.maxs = np.minimum(header.mins, corners[0]), np.maximum(header.maxs, corners[1])
+        table_start = file.tell()
+        if compressed:
+            lazrs.write_chunk_table(file, chunks, coding)
+        header.point_count = header.number_of_points_by_return[0] = sum(count for count, _ in chunks)
+        file.seek(0)
+        header.write_to(file, ensure_same_size=True)
+        file.write(struct.pack("<q", table_start) * compressed)
+
+
+def _pack_group(
+    points: PointDataset, coding: bytes | None, is_ground: GroundTest | None, group: tuple[Path, int]
+) -> list[tuple[int, Floats, bytes]]:
+    """Unless a row group is empty: the number of its points, their corners (2, 3), and their bytes."""
+    header, chunks = _header(points), []
+    for table in points.with_group(group[1]).file_tables(group[0], _COLUMNS):
+        if table.num_rows:
+            records = _las_points(table, header, is_ground).array
+            corners = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T
+            data = records.tobytes()
+            if coding:
+                # The chunk lies between the place of its table and this table.
+                data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))  # noqa: FBT003
+                data = data[8 : struct.unpack_from("<q", data)[0]]
+            chunks.append((len(records), corners * header.scales + header.offsets, data))
+    return chunks
 
 
 def gps_time(times_ns: Ints) -> Floats:

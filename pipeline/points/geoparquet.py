@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -135,6 +136,7 @@ class PointDataset:
     """
 
     area: Any = None  # the shapely polygons that products of these points are cut to
+    _group: int | None = None  # the only row group that is read of each file
 
     def __init__(self, folder: Path, correlation_m: float = 0.0) -> None:
         self.correlation_m = correlation_m
@@ -201,6 +203,16 @@ class PointDataset:
                 if inside.num_rows:
                     yield inside
 
+    def list_groups(self) -> list[tuple[Path, int]]:
+        """Each file with the numbers of its row groups, in the order of the points."""
+        return [(path, group) for path in self.files for group in range(_metadata(path)[0].num_row_groups)]
+
+    def with_group(self, group: int) -> Self:
+        """A copy that reads only this row group of a file. Its number of rows and its bounds stay."""
+        limited = copy.copy(self)
+        limited._group = group  # noqa: SLF001
+        return limited
+
     def files_within(self, box: Sequence[float]) -> list[Path]:
         """The files whose bounds touch a box."""
         touched = np.all((self.boxes[:, :2] <= box[2:]) & (self.boxes[:, 3:5] >= box[:2]), axis=1)
@@ -215,7 +227,7 @@ class PointDataset:
             with pq.ParquetFile(path, arrow_extensions_enabled=False) as file:
                 # Earlier versions lack some columns.
                 stored = names is not None and {*names} <= {*file.schema_arrow.names} - {GEOMETRY}
-                for group in range(file.num_row_groups):
+                for group in range(file.num_row_groups) if self._group is None else [self._group]:
                     if box is not None and not _touches(file.metadata, group, box):
                         continue
                     if stored:

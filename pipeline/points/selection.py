@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Self
 
 import numpy as np
 import pyarrow as pa
@@ -32,6 +33,12 @@ class PointView(PointDataset):
                 boxes.append([*parts[:, 1:4].min(axis=0), *parts[:, 4:].max(axis=0)])
         if boxes:
             self._set_boxes(np.array(boxes))
+
+    def with_group(self, group: int) -> Self:
+        """As `PointDataset.with_group`."""
+        limited = super().with_group(group)
+        limited._points = self._points.with_group(group)  # noqa: SLF001
+        return limited
 
 
 class SelectedPoints(PointView):

@@ -9,14 +9,15 @@ import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from functools import partial
+from importlib import import_module
+from typing import Any
 
 import cv2
 import numpy as np
 
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
-from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles, plain
+from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
 
@@ -32,7 +33,6 @@ _SMOOTHING_ROUNDS, _BLUR_ROUNDS = 24, 8
 _CHANCE_CELLS = 2
 # Up to this radius, bays among the undecided cells of a gap are undecided too.
 _LANE_CELLS = 8
-_CELLS_AT_ONCE = 50_000
 # Two sides of a gap are one surface up to this slope between them.
 _JOINING_SLOPE = 0.4
 # One sigma of the slope between a filled place and the nearest point.
@@ -61,17 +61,10 @@ def average_cells(
     size = grid.rows * grid.columns
     count, sums, limit = np.zeros(size, np.int64), np.zeros((1 + values, size)), np.full(size, -np.inf)
     for cell, sigma, columns in parts:
-        np.add.at(count, cell, 1)
-        weight = sigma**-2.0
-        if layer is not Layer.ALL:
-            # The very highest or lowest point is so by chance.
-            level = layer.value * columns[0]
-            np.maximum.at(limit, cell, level - np.maximum(thickness, _LAYER_SIGMAS * sigma))
-            # A cell may have points in several parts.
-            sums[:, cell[layer.value * sums[1, cell] < np.nan_to_num(limit[cell]) * sums[0, cell]]] = 0.0
-            weight = weight * (level >= limit[cell])
-        for total, value in zip(sums, (1.0, *columns), strict=True):
-            np.add.at(total, cell, weight * value)
+        # The very highest or lowest point is so by chance.
+        reach = np.maximum(thickness, _LAYER_SIGMAS * plain(sigma))
+        numbers = np.array(cell, np.int64)
+        _kernels().add_points(numbers, plain(sigma), plain(columns), float(layer.value), reach, limit, count, sums)
     sums[1:] /= np.where(sums[0] > 0.0, sums[0], np.nan)
     return count.reshape(grid.shape), sums[0].reshape(grid.shape), sums[1:].reshape(values, *grid.shape)
 
@@ -80,10 +73,10 @@ def good_points(points: PointDataset, grid: Grid) -> Iterator[tuple[Ints, Floats
     """Yields the points on a grid in parts, without the worst: cell numbers, xyz, local and whole sigma of z (m)."""
     for table in points.within(grid.padded(1).box, ("sigma_local_m", "sigma_z_m")):
         good = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)
-        xyz = coordinates(table)[good]
-        cell, inside = grid.cell_numbers(xyz)
+        xyz = np.array([table.column(axis).to_numpy().take(good) for axis in "xyz"])
+        cell, inside = grid.cell_numbers(xyz.T)
         own, whole = (table.column(name).to_numpy()[good[inside]] for name in ("sigma_local_m", "sigma_z_m"))
-        yield cell, xyz[inside], own.astype(np.float64), whole.astype(np.float64)
+        yield cell, xyz.compress(inside, axis=1).T, own.astype(np.float64), whole.astype(np.float64)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,10 +124,10 @@ def find_outline(has_points: Bools, bay_cells: int) -> Bools:
 
 
 def gap_distance(gap: Bools) -> Singles:
-    """How many cells each cell lies from the nearest one that is no gap."""
+    """How many cells each cell lies from the nearest one that is no gap, within 2 %."""
     if gap.all():
         return np.full(gap.shape, np.inf, np.float32)
-    return np.asarray(cv2.distanceTransform(gap.view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE), np.float32)
+    return np.asarray(cv2.distanceTransform(gap.view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_5), np.float32)
 
 
 def fill_gaps(height: Floats) -> tuple[Floats, Floats]:
@@ -178,19 +171,14 @@ def fill_surface(
     Beyond REACH_CELLS the `coarse` heights count, so that tiles agree. Without them, the reach has no limit.
     If cells are smaller than the distance between the points, `cell` is that distance, and `width` their edge.
     """
-    height, known = height.astype(np.float32), np.isfinite(height)
+    height, known = height.astype(np.float32, order="C"), np.isfinite(height)
     distance, sigma = gap_distance(~known), np.zeros(height.shape, np.float32)
     near = ~find_wide_gaps(known)
     far = distance > (np.inf if coarse is None else REACH_CELLS)
     for region, is_hidden in ((near, False), (~far, True), (~far, False)):
         if not (gap := region & np.isnan(height)).any():
             continue
-        sides, cells = _look_around(height, gap)
-        if coarse is not None:
-            sides = np.where(cells > REACH_CELLS, coarse[gap].astype(np.float32), sides)
-            cells = np.minimum(cells, REACH_CELLS)
-        parts = (np.array_split(one, 1 + cells.shape[1] // _CELLS_AT_ONCE, axis=1) for one in (sides, cells))
-        found = np.hstack(list(map(partial(_interpolate_sides, cell=cell, is_hidden=is_hidden), *parts)))
+        found = _interpolate_gap(height, gap, cell, coarse, is_hidden=is_hidden)
         height[gap], sigma[gap] = found[0], np.maximum(sigma[gap], found[1])
         if is_hidden:
             # From the middle of a lane, no ray may find its ends.
@@ -208,52 +196,30 @@ def fill_surface(
 
 def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:
     """Smooths heights over about four cells times `width`. Walls stay upright, and planes stay as they are."""
-    height, step = np.asarray(cv2.medianBlur(cv2.medianBlur(height, 5), 5), np.float32), STEP_CELLS * cell
+    height, step = np.asarray(cv2.medianBlur(cv2.medianBlur(height, 5), 5), np.float32), STEP_CELLS * float(cell)
     for _ in range(math.ceil(_BLUR_ROUNDS * width**2)):
         median, mean = cv2.medianBlur(height, 5), cv2.blur(height, (5, 5), borderType=cv2.BORDER_REPLICATE)
         rise = cv2.morphologyEx(height, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8))
         # More medians would bite the corners off.
-        at_wall = np.where(np.abs(median - height) < 2.0 * step, median, height)
-        height = np.where(rise > 1.5 * step, at_wall, mean).astype(np.float32)
+        cv2.copyTo(median, (cv2.absdiff(median, height) < 2.0 * step).view(np.uint8), height)
+        cv2.copyTo(mean, (rise <= 1.5 * step).view(np.uint8), height)
     return height
 
 
-def _look_around(height: Singles, gap: Bools) -> tuple[Singles, Singles]:
-    """The first height (8, n) in eight directions from some cells, and its distance in cells; infinite without one."""
-    columns = height.shape[1]
-    numbers = np.where(np.isfinite(height), np.arange(height.size, dtype=np.int32).reshape(height.shape), -1)
-    row, column = np.nonzero(gap)
-    sides, cells = np.empty((2, 8, len(row)), np.float32)
-    for ray in range(8):
-        turns, slant = divmod(ray, 2)
-        source = np.rot90(numbers, turns).copy()
-        for before, line in zip(source[:-1, : source.shape[1] - slant], source[1:, slant:], strict=True):
-            np.copyto(line, before, where=line < 0)
-        found = np.rot90(source, -turns)[row, column]
-        sides[ray] = np.where(found < 0, np.inf, height.ravel()[found])
-        cells[ray] = np.where(found < 0, np.inf, np.hypot(found // columns - row, found % columns - column))
-    return sides, cells
+def _interpolate_gap(height: Singles, gap: Bools, cell: float, coarse: AnyArray | None, *, is_hidden: bool) -> Singles:
+    """(2, n) the heights in a gap from the first ones in eight directions, or NaN; and how much these scatter."""
+    sides, cells = np.empty((2, np.count_nonzero(gap), 8), np.float32)
+    _kernels().look_around(height, gap, np.full((8, sum(gap.shape)), -1), sides, cells)
+    if coarse is not None:
+        np.copyto(sides, coarse[gap, None], where=cells > REACH_CELLS, casting="same_kind")
+        np.minimum(cells, REACH_CELLS, out=cells)
+    found, cell = np.empty((2, len(sides)), np.float32), float(cell)
+    _kernels().interpolate_sides(sides, cells, STEP_CELLS * cell, _JOINING_SLOPE * cell, is_hidden, found)
+    return found
 
 
-def _interpolate_sides(sides: Singles, cells: Singles, cell: float, *, is_hidden: bool) -> tuple[Singles, Singles]:
-    """The mean (n,) of those sides (8, n) that belong to one surface, and the scatter of all sides about it.
-
-    A hidden place with only one low side stays NaN: it lies in a lane or on a roof, as its neighbours will show.
-    """
-    order = np.argsort(sides, axis=0, kind="stable")
-    # The very lowest side may be a wrong match, or lie beyond a notch in the edge of a roof.
-    count = np.isfinite(sides).sum(axis=0)
-    rank = np.minimum(count // 2, 1) if is_hidden else count // 2
-    chosen = np.take_along_axis(order, rank[None], axis=0)
-    level, way = (np.take_along_axis(one, chosen, axis=0) for one in (sides, cells))
-    with np.errstate(invalid="ignore"):
-        off = np.nan_to_num(sides - level, posinf=0.0, neginf=0.0)
-        # Weights of one over the distance keep a plane plane.
-        weight = (np.abs(off) < cell * (STEP_CELLS + _JOINING_SLOPE * (cells + way))) / cells
-        mean = np.sum(weight * off, axis=0) / np.sum(weight, axis=0)
-        scatter = np.sqrt(np.sum((off - mean) ** 2 / cells, axis=0) / np.sum(1.0 / cells, axis=0))
-        is_undecided = is_hidden & ((off < 0.0) & (weight == 0.0)).any(axis=0)
-        return np.where(is_undecided, np.nan, level[0] + mean), np.nan_to_num(scatter)
+def _kernels() -> Any:
+    return import_module("pipeline.rasters.kernels")
 
 
 def resample(values: AnyArray, source: Grid, target: Grid, *, nearest: bool = False) -> Singles:

@@ -28,7 +28,11 @@ class PlacedPhoto:
 
     def project(self, places: Floats) -> Floats:
         """The pixels (..., 2) of places (..., 3)."""
-        return self.camera.project((places - self.centre) @ self.cam_from_map.T)
+        return self.camera.project(self.to_camera(places))
+
+    def to_camera(self, places: Floats) -> Floats:
+        """Places (..., 3) on the axes of the camera, m."""
+        return (places - self.centre) @ self.cam_from_map.T
 
     def simplify(self) -> PlacedPhoto:
         """Without rolling shutter and residual distortion: a few pixels off, and much quicker to project."""

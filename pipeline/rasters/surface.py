@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
+from functools import partial
 from pathlib import Path
 
 import cv2
@@ -30,11 +31,12 @@ from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.array_store import ArrayStore
-from pipeline.rasters.clipping import clip_tiles, crop_grid, touches
-from pipeline.rasters.geotiff import Band, RasterTile, write_cog
+from pipeline.rasters.clipping import clip_tile, crop_grid, require_values, touches
+from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
 from pipeline.rasters.grid import Grid, Relief, check_size
 from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
 from pipeline.rasters.surface_overview import SurfaceOverview, build_overview
+from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile
 from pipeline.rasters.unseen import DepthMap
 from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls
 
@@ -274,14 +276,18 @@ def write_surface(
         )
     surface.prepare(work, area)
 
-    def read(window: Grid) -> RasterTile:
-        cells = surface.read(window)
-        return RasterTile(window, np.array([cells.height_m / units[2], cells.sigma_m, cells.count]), cells.is_known)
-
     bands = (Band("height", unit_symbols(points.crs)[1]), SIGMA_BAND, Band("points", "1"))
-    tiles = (read(grid.overlap(tile)) for tile in surface.list_tiles(grid) if touches(tile, area))
-    write_cog(path, points.crs, grid, bands, clip_tiles(tiles, area), verdict=verdict)
+    layout = BlockLayout(grid, len(bands))
+    windows = [tile for tile in grid.tiles(TILE_CELLS) if touches(tile, area) and surface.list_tiles(tile)]
+    tiles = work.map_each(partial(_encode_tile, surface, layout, area), windows, "tiles")
+    write_blocks(path, points.crs, layout, bands, require_values(tiles, area), verdict=verdict)
     return grid
+
+
+def _encode_tile(surface: Surface, layout: BlockLayout, area: shapely.Geometry | None, window: Grid) -> EncodedTile:
+    cells, unit_m = surface.read(window), metres_per_unit(surface.points.crs)[2]
+    values = cv2.merge([(cells.height_m / unit_m).astype(np.float32), cells.sigma_m, cells.count])
+    return layout.encode(clip_tile(RasterTile(window, np.moveaxis(values, 2, 0), cells.is_known), area))
 
 
 def write_grid(

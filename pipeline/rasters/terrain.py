@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
@@ -76,14 +77,27 @@ class TerrainModel:
 
     def sample(self, layer: AnyArray, xy: Floats) -> AnyArray:
         """A layer at places (..., 2); numbers are interpolated."""
-        at = np.array(self.grid.locate(xy)) - 0.5
-        return ndimage.map_coordinates(layer, at, order=0 if layer.dtype == bool else 1, mode="nearest")
+        return _sample(self.grid, layer, xy)
 
     def is_ground(self, table: pa.Table) -> Bools:
         """Which points of a table lie on the ground; those of the worst quality never do."""
-        xyz = coordinates(table)
-        off_m = np.abs(xyz[:, 2] - self.sample(self.height, xyz)) * metres_per_unit(self.crs)[2]
-        return (off_m < GROUND_M) & (table.column("quality").to_numpy() < WORST_QUALITY)
+        return self.ground_test(table)
+
+    @property
+    def ground_test(self) -> Callable[[pa.Table], Bools]:
+        """`is_ground` for workers: without the layers that it does not need."""
+        return partial(_is_ground, self.grid, self.height, GROUND_M / metres_per_unit(self.crs)[2])
+
+
+def _sample(grid: Grid, layer: AnyArray, xy: Floats) -> AnyArray:
+    at = np.array(grid.locate(xy)) - 0.5
+    return ndimage.map_coordinates(layer, at, order=0 if layer.dtype == bool else 1, mode="nearest")
+
+
+def _is_ground(grid: Grid, height: Floats, thickness: float, table: pa.Table) -> Bools:
+    xyz = coordinates(table)
+    is_near = np.abs(xyz[:, 2] - _sample(grid, height, xyz)) < thickness
+    return np.asarray(is_near & (table.column("quality").to_numpy() < WORST_QUALITY))
 
 
 def build_terrain(points: PointDataset, work: Work) -> TerrainModel:

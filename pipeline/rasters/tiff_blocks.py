@@ -111,7 +111,7 @@ class BlockLayout:
         for part in parts:
             values[part.at], valid[part.at] = part.values, part.valid
         if self.is_float and not valid.all():
-            values[~valid] = np.nan
+            np.copyto(values, np.nan, where=~valid[..., None])
         block, (level, row, column) = self._compress(values, valid) if valid.any() else (), place
         if level + 1 == len(self.shapes):
             return block, []
@@ -162,16 +162,20 @@ def _halve(values: AnyArray, valid: Bools) -> tuple[AnyArray, Bools]:
     size, is_float = (BLOCK_CELLS // 2,) * 2, values.dtype.kind == "f"
     if not valid.any():
         return values[::2, ::2], valid[::2, ::2]
-    if values.dtype == np.uint8 and values.shape[2] <= 4 and valid.all():
-        return np.atleast_3d(cv2.resize(values, size)), valid[::2, ::2]
-    halved, exact = np.empty((*size, values.shape[2]), values.dtype), np.result_type(values, np.float32)
-    for band in range(values.shape[2]):
-        layer = values[..., band].astype(exact)
-        known = valid & np.isfinite(layer)
-        total, share = (cv2.resize(one, size) for one in (np.where(known, layer, 0.0), known.astype(exact)))
-        mean = total / np.where(share > 0.0, share, np.nan if is_float else 1.0)
-        halved[..., band] = mean if is_float else np.rint(mean)
-    return halved, cv2.resize(valid * np.uint8(4), size) > 0
+    count = cv2.resize(valid * np.uint8(4), size)
+    if values.dtype.name in ("uint8", "uint16", "int16", "float32") and values.shape[2] <= 4:
+        halved = np.atleast_3d(cv2.resize(values, size))
+        # OpenCV cannot leave cells out.
+        rest = (count > 0) & ((count < 4) | (np.isnan(halved.dot(np.ones(values.shape[2], "f4"))) if is_float else False))
+    else:
+        halved, rest = values[::2, ::2].copy(), count > 0
+    rows, columns = np.nonzero(rest)
+    fours = 2 * rows + np.array([[0], [0], [1], [1]]), 2 * columns + np.array([[0], [1], [0], [1]])
+    known = valid[fours][..., None] & np.isfinite(values[fours])
+    with np.errstate(invalid="ignore"):
+        mean = np.where(known, values[fours], 0).sum(axis=0, dtype=np.float64) / known.sum(axis=0)
+    halved[rows, columns] = mean if is_float else np.rint(mean)
+    return halved, count > 0
 
 
 def _predict(values: AnyArray) -> AnyArray:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -20,12 +21,12 @@ from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import disc
+from pipeline.rasters.gridding import gap_distance
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 
-# Every second row and column gives a ray.
-_STRIDE = 2
+# Along the longer side of a depth map; a usual one gives a ray in every second row and column.
+_MOST_RAYS = 700
 # A depth whose sigma exceeds the usual one by more than this share of it is a guess across an edge or a tree.
 _GUESS_SIGMA = 0.04
 # A ray counts as measured if it ends at the points, with at most this multiple of the usual sigma of such rays.
@@ -51,10 +52,10 @@ class DepthMap:
     def look_at(self, places: Floats, cache: Path) -> tuple[Bools, Bools]:
         """Whether places (n, 3) lie in a hole of this map, and whether something much nearer probably covers them."""
         photo, depth_m = self.photo, _load_holes(self.path, self.photo.image, cache, self.store)
-        size = np.array(depth_m.shape[::-1])
-        pixels = np.nan_to_num(photo.simplify().project(places)) * size / (photo.camera.width, photo.camera.height)
-        u, v = np.clip(pixels, 0, size - 1).astype(np.int64).T
-        share = depth_m[v, u] / ((places - photo.centre) @ photo.cam_from_map[2])
+        in_camera, (rows, columns) = photo.to_camera(places), depth_m.shape
+        pixels = photo.simplify().camera.resize(columns, rows).project(in_camera).T + 0.5
+        u, v = (np.fmin(np.fmax(at, 0.0), n - 1).astype(np.int64) for at, n in zip(pixels, (columns, rows), strict=True))
+        share = depth_m.take(v * columns + u) / in_camera[:, 2]
         return np.isfinite(share), share < _NEARER_SHARE
 
 
@@ -94,7 +95,12 @@ def search_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: 
 def _is_fair(shares: Singles) -> Bools:
     """Which depths are no wild guesses, by their sigmas as shares of them. Much of each comes from poses and lens."""
     known = shares[np.isfinite(shares)]
-    return shares < np.hypot(np.quantile(known, 0.25) if known.size else 0.0, _GUESS_SIGMA)
+    return shares < math.hypot(_quantile(known, 0.25) if known.size else 0.0, _GUESS_SIGMA)
+
+
+def _quantile(values: Singles, share: float) -> float:
+    """Quicker than NumPy's, which interpolates."""
+    return float(np.partition(values, rank := int(share * len(values)))[rank])
 
 
 @lru_cache(maxsize=64)
@@ -108,61 +114,61 @@ def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
 
     Each surface goes on up to the next edge in the photo. So a roof is known to go on where only one photo sees it.
     """
-    depth_m, sigma_m = (layer[::_STRIDE, ::_STRIDE] for layer in read_depth_map(path))
-    in_hole = cv2.dilate(cv2.medianBlur(np.isnan(depth_m).view(np.uint8), _HOLE_PX), disc(_HOLE_PX // 2)) > 0
-    levels: AnyArray = np.where(_is_fair(sigma_m / depth_m), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(
-        np.int32
-    )
-    levels = cv2.watershed(cv2.resize(read_preview(image, cache), depth_m.shape[::-1]), levels)
+    depth_m, shares, *_ = _read_sparsely(path)
+    is_middle = cv2.blur(np.isnan(depth_m) * np.uint8(255), (_HOLE_PX,) * 2, borderType=cv2.BORDER_REPLICATE) > 127
+    found = np.full(depth_m.shape, np.inf, np.float32)
+    if not is_middle.any():
+        return found
+    in_hole = gap_distance(~is_middle) < 0.5 * _HOLE_PX
+    levels: AnyArray = np.where(_is_fair(shares), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(np.int32)
+    levels = cv2.watershed(cv2.resize(read_preview(image, cache), depth_m.shape[::-1]), levels).astype(np.float32)
     # Lines between the levels have none.
-    levels = np.where(levels > 0, levels, cv2.dilate(levels.astype(np.float32), np.ones((3, 3), np.uint8)))
-    return np.where(in_hole & (levels > 0), _LEAST_M * np.exp(_LEVEL_SHARE * levels), np.inf).astype(np.float32)
+    cv2.copyTo(cv2.dilate(levels, np.ones((3, 3), np.uint8)), (levels <= 0.0).view(np.uint8), levels)
+    np.copyto(found, _LEAST_M * np.exp(_LEVEL_SHARE * levels), where=in_hole & (levels > 0.0))
+    return found
+
+
+def _read_sparsely(path: Path) -> tuple[Singles, Singles, int, tuple[int, int]]:
+    """Depths and their sigmas as shares in some rows and columns; the step between these; width and height."""
+    depth_m, sigma_m = read_depth_map(path)
+    stride = -(-max(depth_m.shape) // _MOST_RAYS)
+    some_m = np.ascontiguousarray(depth_m[::stride, ::stride])
+    return some_m, sigma_m[::stride, ::stride] / some_m, stride, (depth_m.shape[1], depth_m.shape[0])
 
 
 def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
-    photo, (depth_m, sigma_m) = depth_map.photo, read_depth_map(depth_map.path)
-    pixels = _STRIDE * np.argwhere(_is_fair((sigma_m / depth_m)[::_STRIDE, ::_STRIDE]))
-    depths_m, shares = depth_m[*pixels.T], sigma_m[*pixels.T] / depth_m[*pixels.T]
-    in_photo = to_full_pixels(
-        pixels[:, ::-1].astype(np.float64), depth_m.shape[::-1], (photo.camera.width, photo.camera.height)
-    )
-    sights = np.nan_to_num((photo.camera.rays(in_photo) * depths_m[:, None]) @ np.linalg.inv(photo.cam_from_map).T)
-    cell, on_grid = grid.cell_numbers(photo.centre + sights)
-    sights, shares = sights[on_grid], shares[on_grid]
-    height, same = photo.centre[2] + sights[:, 2], _SAME_SHARE * np.linalg.norm(sights, axis=1)
-    off = np.abs(height - measured.ravel()[cell])
+    photo, (depth_m, shares, stride, size) = depth_map.photo, _read_sparsely(depth_map.path)
+    fair = np.flatnonzero(_is_fair(shares))
+    pixels = stride * np.array(np.divmod(fair, depth_m.shape[1])[::-1], np.float64).T
+    rays = photo.camera.rays(to_full_pixels(pixels, size, (photo.camera.width, photo.camera.height)))
+    sights = (np.linalg.inv(photo.cam_from_map) @ rays.T).astype(np.float32) * depth_m.take(fair)
+    # NaN, beyond the fold of a lens, lies on no grid.
+    cell, on_grid = grid.cell_numbers((photo.centre[:2, None] + np.fmax(sights[:2], -1e12)).T)
+    sights, shares = sights.compress(on_grid, axis=1), shares.take(fair[on_grid])
+    height, same = photo.centre[2] + sights[2], _SAME_SHARE * np.sqrt(np.square(sights).sum(axis=0))
+    off = np.abs(height - measured.take(cell))
     is_firm = off < same
     if is_firm.any():
-        is_firm &= shares < _USUAL_SIGMAS * np.median(shares[is_firm])
+        is_firm &= shares < _USUAL_SIGMAS * _quantile(shares[is_firm], 0.5)
     gaps = np.flatnonzero(np.isnan(off))
     gaps = gaps[np.argsort(-height[gaps])]
     top = gaps[np.unique(cell[gaps], return_index=True)[1]]
-    window, lowest_ray = _find_lowest_rays(grid, photo.centre, sights[is_firm])
+    window, lowest_ray = _find_lowest_rays(grid, photo.centre, sights.compress(is_firm, axis=1))
     return _Sight(window, lowest_ray, cell[top], np.array([height[top], same[top]]))
 
 
-def _find_lowest_rays(grid: Grid, eye: Floats, sights: Floats) -> tuple[Grid, Singles]:
-    """A window, and the height of the lowest of some rays (n, 3) from an eye above each of its cells.
+def _find_lowest_rays(grid: Grid, eye: Floats, sights: Singles) -> tuple[Grid, Singles]:
+    """A window, and the height of the lowest of some rays (3, n) from an eye above each of its cells."""
+    from pipeline.rasters.kernels import find_lowest_rays  # noqa: PLC0415 - slow to import
 
-    Along each spoke from the foot of the eye, the lowest ray is the steepest of those that end farther out.
-    """
-    ends = np.vstack([eye, eye + sights])[:, :2]
-    window = grid.overlap(Grid.covering((*ends.min(axis=0), *ends.max(axis=0)), grid.cell))
-    radii = np.hypot(*sights[:, :2].T)
-    step = max(grid.cell, radii.max(initial=0.0) / _MOST_RINGS)
-    rings = int(radii.max(initial=0.0) / step) + 1
-
-    def locate(east: AnyArray, north: AnyArray) -> tuple[Ints, Ints]:
-        spoke = np.floor(np.arctan2(north, east) * (_SPOKES / (2.0 * np.pi))).astype(np.int64) % _SPOKES
-        return np.minimum(np.hypot(east, north) / step, rings).astype(np.int64), spoke
-
-    slopes = np.full((rings + 1, _SPOKES), np.inf)
-    np.minimum.at(slopes, locate(*sights[:, :2].T), sights[:, 2] / np.maximum(radii, 0.5 * step))
-    slopes = np.minimum.accumulate(slopes[::-1])[::-1]
-    x, y = window.centres()
-    east, north = (x - eye[0]).astype(np.float32), (y[:, None] - eye[1]).astype(np.float32)
-    drop = slopes[locate(east, north)] * np.maximum(np.hypot(east, north), 0.5 * step)
-    return window, (eye[2] + drop).astype(np.float32)
+    low, high = (eye + part(sights, axis=1, initial=0.0) for part in (np.min, np.max))
+    window = grid.overlap(Grid.covering((*low[:2], *high[:2]), grid.cell))
+    radius = float(np.sqrt(np.square(sights[:2]).sum(axis=0).max(initial=0.0)))
+    step = max(float(grid.cell), radius / _MOST_RINGS)
+    slopes, drops = np.full((int(radius / step) + 2, _SPOKES), np.inf, np.float32), np.empty(window.shape, np.float32)
+    x, y = ((one - at).astype(np.float32) for one, at in zip(window.centres(), eye, strict=False))
+    find_lowest_rays(sights, x, y, step, slopes, drops)
+    return window, drops + np.float32(eye[2])
 
 
 def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> Singles:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import cv2
 import numpy as np
-from scipy.ndimage import map_coordinates
 
 from pipeline.geometry.arrays import AnyArray, Singles
 from pipeline.rasters.gridding import STEP_CELLS, disc
@@ -23,7 +22,8 @@ WALL_MARGIN_CELLS = 4 * int(_HOUSE_CELLS)
 _LEAST_AGREEMENT = 0.25
 # At least this share of the way, a wall lies between its two sides.
 _LEAST_SHARE = 0.55
-_CELLS_AT_ONCE = 50_000
+# cv2.remap takes less than 32,767 rows.
+_CELLS_AT_ONCE = 4_000
 
 
 def straighten_walls(height: Singles, cell: float) -> Singles:
@@ -33,23 +33,19 @@ def straighten_walls(height: Singles, cell: float) -> Singles:
     is_wall = cv2.morphologyEx(plain, cv2.MORPH_GRADIENT, disc(1)) > step
     if not is_wall.any():
         return height
-    normal, agreement = _wall_directions(plain, is_wall)
-    near = (cv2.dilate(is_wall.view(np.uint8), disc(_ACROSS_CELLS - 2)) > 0) & (agreement > _LEAST_AGREEMENT)
-    cells, straight = np.argwhere(near), height.copy()
-    along = np.arange(-_ALONG_CELLS, _ALONG_CELLS + 1, 2)
+    cells = np.flatnonzero(cv2.dilate(is_wall.view(np.uint8), disc(_ACROSS_CELLS - 2)).view(np.bool_))
+    normals, agreement = _wall_directions(plain, is_wall, cells)
+    cells, normals = cells[agreement > _LEAST_AGREEMENT], normals[agreement > _LEAST_AGREEMENT]
+    along, straight = np.arange(-_ALONG_CELLS, _ALONG_CELLS + 1, 2, np.float32), height.copy()
     for first in range(0, len(cells), _CELLS_AT_ONCE):
-        row, column = cells[first : first + _CELLS_AT_ONCE].T
-        down, right = np.sin(normal[row, column])[:, None], np.cos(normal[row, column])[:, None]
+        row, column = np.divmod(cells[first : first + _CELLS_AT_ONCE], height.shape[1])
+        down, right = (part(normals[first : first + _CELLS_AT_ONCE, None]) for part in (np.sin, np.cos))
+        u, v = column[:, None].astype(np.float32) - along * down, row[:, None].astype(np.float32) + along * right
         before, here, behind = (
-            map_coordinates(
-                plain,
-                (row[:, None] + across * down + along * right, column[:, None] + across * right - along * down),
-                order=1,
-                mode="nearest",
-            )
+            cv2.remap(plain, u + across * right, v + across * down, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)
             for across in (-_ACROSS_CELLS, 0, _ACROSS_CELLS)
         )
-        one, middle, other = (np.median(line, axis=1) for line in (before, here, behind))
+        one, middle, other = (np.sort(line)[:, len(along) // 2] for line in (before, here, behind))
         rise = other - one
         is_long = np.mean((behind - before) * np.sign(rise)[:, None] > 0.5 * np.abs(rise)[:, None], axis=1)
         side, now = np.where(np.abs(middle - one) < np.abs(middle - other), one, other), height[row, column]
@@ -60,20 +56,21 @@ def straighten_walls(height: Singles, cell: float) -> Singles:
     return straight
 
 
-def _wall_directions(height: AnyArray, is_wall: AnyArray) -> tuple[AnyArray, AnyArray]:
-    """For each cell, the angle of the normal of the nearest wall, and how well the walls around agree with it."""
-    smooth = cv2.GaussianBlur(height - height.min(), (0, 0), 2.0)
-    angle = np.arctan2(cv2.Scharr(smooth, -1, 0, 1), cv2.Scharr(smooth, -1, 1, 0))
-    weight = is_wall.astype(np.float32)
+def _wall_directions(height: AnyArray, is_wall: AnyArray, cells: AnyArray) -> tuple[AnyArray, AnyArray]:
+    """For some cells (n,), the angle of the normal of the nearest wall, and how well the walls around agree with it."""
+    smooth, walls = cv2.GaussianBlur(height - height.min(), (0, 0), 2.0), np.flatnonzero(is_wall)
+    angle = np.arctan2(cv2.Scharr(smooth, -1, 0, 1).take(walls), cv2.Scharr(smooth, -1, 1, 0).take(walls))
+    (rows, columns), wanted = (np.divmod(one, height.shape[1]) for one in (walls, cells))
 
-    def mean(times: int, sigma: float) -> AnyArray:
-        cos, sin = (cv2.GaussianBlur(weight * part(times * angle), (0, 0), sigma) for part in (np.cos, np.sin))
-        return cos + 1j * sin
+    def mean(values: AnyArray, sigma: float, factor: int) -> AnyArray:
+        """In cells that are `factor` times as wide, which is quicker."""
+        shape = -(-height.shape[0] // factor), -(-height.shape[1] // factor)
+        sums = np.bincount(rows // factor * shape[1] + columns // factor, values, shape[0] * shape[1])
+        blurred = cv2.GaussianBlur(sums.reshape(shape).astype(np.float32), (0, 0), sigma / factor)
+        return cv2.resize(blurred, None, fx=factor, fy=factor)[wanted]
 
     # Four times the angle is the same for all walls of a house. The wall itself decides between its two axes.
-    house = mean(4, _HOUSE_CELLS)
-    axis = np.angle(house) / 4.0
-    is_across = np.cos(np.angle(mean(2, _WALL_CELLS)) - 2.0 * axis) < 0.0
-    return axis + 0.5 * np.pi * is_across, np.abs(house) / np.maximum(
-        cv2.GaussianBlur(weight, (0, 0), _HOUSE_CELLS), 1e-6
-    )
+    cos, sin, weight = (mean(one, _HOUSE_CELLS, 4) for one in (np.cos(4 * angle), np.sin(4 * angle), np.ones_like(angle)))
+    axis = np.arctan2(sin, cos) / 4.0
+    along = sum(mean(part(2.0 * angle), _WALL_CELLS, 2) * part(2.0 * axis) for part in (np.cos, np.sin))
+    return axis + np.float32(0.5 * np.pi) * (along < 0.0), np.hypot(cos, sin) / np.maximum(weight, 1e-6)

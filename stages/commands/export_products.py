@@ -188,14 +188,14 @@ class Exporter:
             say("note: the points have no classes, because the search for the ground needs a map with a unit")
         elif job.format.has_classes:
             try:
-                is_ground = self._terrain_model(job).is_ground
+                is_ground = self._terrain_model(job).ground_test
             except EmptyResultError:
                 say("note: the points have no classes, because no ground was found")
         job.write_points(job.points, is_ground)
         return job.source
 
     def _ground_points(self, job: _Job) -> str:
-        is_ground = self._terrain_model(job).is_ground
+        is_ground = self._terrain_model(job).ground_test
         ground = SelectedPoints(job.points, is_ground)
         if not ground.rows:
             raise empty_area_error("none of its points is on the ground")
@@ -486,4 +486,5 @@ class _Job:
 
     def write_points(self, points: PointDataset, is_ground: GroundTest | None) -> None:
         with self.new_file() as path:
-            self.write(points, path, **({"is_ground": is_ground} if is_ground else {}))
+            named = {"is_ground": is_ground, "work": self.work if self.format.takes_work else None}
+            self.write(points, path, **{name: value for name, value in named.items() if value})

@@ -8,8 +8,6 @@ from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
 from pipeline.geometry.compiled import in_place, inlined
 from pipeline.rasters.grid import Grid
 
-_ZERO, _HALF, _WHITE = np.array([0.0, 0.5, 255.0], np.float32)
-
 
 def sample_cells(
     values: Singles, source: Grid, target: Grid, rows: Ints, columns: Ints, *, beyond: float | None = None
@@ -29,89 +27,17 @@ def _sample_cells(values: Singles, u: Floats, v: Floats, rows: Ints, columns: In
     for i in range(len(rows)):
         x, y = u[columns[i]], v[rows[i]]
         if -reach < x < width - 1 + reach and -reach < y < height - 1 + reach:
-            (left, right, a), (top, bottom, b) = _between(np.float32(x), width), _between(np.float32(y), height)
+            (left, right, a), (top, bottom, b) = _between(x, width), _between(y, height)
             for k in range(bands):
-                upper = _mix(values[top, left, k], values[top, right, k], a)
-                found[i, k] = _mix(upper, _mix(values[bottom, left, k], values[bottom, right, k], a), b)
+                upper = (1.0 - a) * values[top, left, k] + a * values[top, right, k]
+                found[i, k] = (1.0 - b) * upper + b * ((1.0 - a) * values[bottom, left, k] + a * values[bottom, right, k])
 
 
 @inlined
-def _between(at: np.float32, size: int) -> tuple[np.uint32, np.uint32, np.float32]:
-    """The pixels before and after a place, and the share of the second. The border continues; NaN is the first."""
-    at = min(at, np.float32(size - 1)) if at > _ZERO else _ZERO
-    first = np.int32(at)
-    return np.uint32(first), np.uint32(min(first + 1, size - 1)), at - np.float32(first)
-
-
-@inlined
-def _mix(one: np.float32, other: np.float32, share: np.float32) -> np.float32:
-    return np.float32(one) + (np.float32(other) - np.float32(one)) * share
-
-
-def warp_squares(
-    picture: AnyArray, squares: Ints, pixels: Singles, side: Singles, factors: Singles, zoom: int
-) -> AnyArray:
-    """The values (n, zoom, zoom, bands) of a picture in squares (n, 4) of cells, in its own type.
-
-    Each cell has two pixels (cells, 4), of which the second counts where `side` is positive; and `factors` (cells,
-    bands or 1). All are interpolated.
-    """
-    values = np.empty((len(squares), zoom, zoom, picture.shape[2]), picture.dtype)
-    steps = ((np.arange(zoom) + zoom // 2 + 0.5) / zoom - 0.5).astype(np.float32)
-    factors = np.array(np.broadcast_to(factors, (len(side), picture.shape[2])), np.float32, order="C")
-    _warp_squares(picture, squares, pixels, side, factors, steps, values)
-    return values
-
-
-@in_place
-def _warp_squares(
-    picture: AnyArray, squares: Ints, pixels: Singles, side: Singles, factors: Singles, steps: Singles, values: AnyArray
-) -> None:
-    # The compiler unrolls the loop over a known number of bands.
-    if picture.shape[2] == 3:
-        _warp_bands(picture, 3, squares, pixels, side, factors, steps, values)
-    else:
-        _warp_bands(picture, picture.shape[2], squares, pixels, side, factors, steps, values)
-
-
-@inlined
-def _warp_bands(
-    picture: AnyArray,
-    bands: int,
-    squares: Ints,
-    pixels: Singles,
-    side: Singles,
-    factors: Singles,
-    steps: Singles,
-    values: AnyArray,
-) -> None:
-    height, width = picture.shape[:2]
-    for n in range(len(squares)):
-        p, q, r, s = np.uint32(squares[n, 0]), np.uint32(squares[n, 1]), np.uint32(squares[n, 2]), np.uint32(squares[n, 3])
-        for i in range(len(steps)):
-            down = steps[i]
-            sides = _mix(side[p], side[r], down), _mix(side[q], side[s], down)
-            starts, ends = _mix_pixels(pixels, p, r, down), _mix_pixels(pixels, q, s, down)
-            for j in range(len(steps)):
-                along = steps[j]
-                if _mix(sides[0], sides[1], along) > _ZERO:
-                    u, v = _mix(starts[2], ends[2], along), _mix(starts[3], ends[3], along)
-                else:
-                    u, v = _mix(starts[0], ends[0], along), _mix(starts[1], ends[1], along)
-                (left, right, a), (top, bottom, b) = _between(u, width), _between(v, height)
-                for k in range(bands):
-                    upper = _mix(picture[top, left, k], picture[top, right, k], a)
-                    value = _mix(upper, _mix(picture[bottom, left, k], picture[bottom, right, k], a), b)
-                    value *= _mix(_mix(factors[p, k], factors[r, k], down), _mix(factors[q, k], factors[s, k], down), along)
-                    values[n, i, j, k] = min(value + _HALF, _WHITE) if values.itemsize == 1 else value
-
-
-@inlined
-def _mix_pixels(pixels: Singles, one: int, other: int, share: np.float32) -> tuple[np.float32, ...]:
-    return (
-        _mix(pixels[one, 0], pixels[other, 0], share), _mix(pixels[one, 1], pixels[other, 1], share),
-        _mix(pixels[one, 2], pixels[other, 2], share), _mix(pixels[one, 3], pixels[other, 3], share),
-    )  # fmt: skip
+def _between(at: float, size: int) -> tuple[int, int, float]:
+    """The cells before and after a place, and the share of the second."""
+    at = min(max(at, 0.0), size - 1.0)
+    return int(at), min(int(at) + 1, size - 1), at - int(at)
 
 
 def add_squares(values: AnyArray, corners: Ints, sums: AnyArray) -> None:

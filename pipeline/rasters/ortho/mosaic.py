@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 import cv2
 import numpy as np
@@ -15,8 +16,8 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import resample
 from pipeline.rasters.ortho.choice import LAST_RESORT, MARGIN_CELLS, NO_PHOTO, choose_photos, group_cells
-from pipeline.rasters.ortho.drape import Drape, crop, enclose
-from pipeline.rasters.ortho.kernels import add_squares, sample_cells, warp_squares
+from pipeline.rasters.ortho.drape import Drape, crop, enclose, interpolate
+from pipeline.rasters.ortho.kernels import add_squares, sample_cells
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 
 # A seam reaches two cells of the surface to each side.
@@ -25,6 +26,8 @@ _SEAM_CELLS = 2
 _SEAM_PX = 12.0
 # Pixels are interpolated between the middles of cells, so a tile needs one more cell; and that needs its seams.
 _BORDER_CELLS = 1 + _SEAM_CELLS
+# cv2.remap takes less than 32,767 columns.
+_AT_ONCE_PX = 32_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,24 +136,29 @@ def read_pictures(view: GroundView, read: Callable[[GroundView], AnyArray]) -> l
 def paint_patch(view: GroundView, pictures: Sequence[AnyArray], patch: Patch, zoom: int) -> PaintedPatch:
     """Projects the pictures of a view on the surface."""
     grid, (share, side, foot, top) = patch.grid, patch.layers
-    rows, columns = np.divmod(patch.cells, grid.columns)
-    squares = _find_squares(patch)
-    factors = share[:, None]
-    if view.gain is not None:
-        factors = factors * sample_cells(view.gain, view.window, grid, rows, columns)
-    places, beside, parts = _find_places(grid, patch.cells, foot), np.flatnonzero(foot != top), []
-    tops = _find_places(grid, patch.cells[beside], top[beside])
+    (rows, columns), squares = np.divmod(patch.cells, grid.columns), _find_squares(patch)
+    places, beside, maps = _find_places(grid, patch.cells, foot), np.flatnonzero(foot != top), []
     for photo, picture in zip(view.lenses or (view.photo,), pictures, strict=True):
-        pixels = np.tile(photo.project(places).astype(np.float32), 2)
-        pixels[beside, 2:] = photo.project(tops)
-        scale = np.array(2 * [picture.shape[1] / photo.camera.width, picture.shape[0] / photo.camera.height], "f4")
-        parts.append(warp_squares(picture, squares, (pixels + 0.5) * scale - 0.5, side, factors, zoom))
-    values = np.concatenate(parts, axis=3) if len(parts) > 1 else parts[0]
-    if values.dtype != np.uint8:
-        ones, anywhere = np.ones((1, 1, 1), np.float32), np.zeros((len(share), 4), np.float32)
-        values = np.concatenate([values, warp_squares(ones, squares, anywhere, side, share[:, None], zoom)], axis=3)
-        values[~np.isfinite(values).all(axis=3)] = 0.0
-    return PaintedPatch(np.column_stack([rows[squares[:, 0]], columns[squares[:, 0]]]) - _SEAM_CELLS, values)
+        scale = np.array([[picture.shape[1] / photo.camera.width], [picture.shape[0] / photo.camera.height]], "f4")
+        pixels = np.array([photo.project(places).T] * 2, np.float32, order="C")
+        pixels[1][:, beside] = photo.project(_find_places(grid, patch.cells[beside], top[beside])).T
+        maps.append(np.fmax((pixels + 0.5) * scale - 0.5, -1.0))
+    bands, is_bytes = sum(one.shape[2] for one in pictures), pictures[0].dtype == np.uint8
+    factors = share[:, None] * (1 if view.gain is None else sample_cells(view.gain, view.window, grid, rows, columns))
+    values = np.empty((len(squares), zoom**2, bands + (not is_bytes)), pictures[0].dtype)
+    size = _AT_ONCE_PX // zoom**2
+    for first in range(0, len(squares), size):
+        some, painted = squares[first : first + size], values[first : first + size]
+        found = [_warp(picture, pixels, side, some, zoom) for picture, pixels in zip(pictures, maps, strict=True)]
+        plain, weights = np.concatenate(found, axis=2), _enlarge(factors, some, zoom).reshape(len(some), zoom**2, -1)
+        if is_bytes:
+            lines = (one.reshape(1, -1) for one in (plain, np.broadcast_to(weights, plain.shape), painted))
+            cv2.multiply(*lines, dtype=cv2.CV_8U)
+        else:
+            painted[..., :-1], painted[..., -1] = plain * weights, _enlarge(share, some, zoom)
+            painted[~np.isfinite(painted).all(axis=2)] = 0.0
+    corners = np.column_stack([rows[squares[:, 0]], columns[squares[:, 0]]]) - _SEAM_CELLS
+    return PaintedPatch(corners, values.reshape(len(squares), zoom, zoom, values.shape[2]))
 
 
 def _find_squares(patch: Patch) -> Ints:
@@ -159,10 +167,33 @@ def _find_squares(patch: Patch) -> Ints:
     rows, columns = np.divmod(patch.cells, grid.columns)
     is_inside = (np.minimum(rows, columns) >= _SEAM_CELLS) & (rows < grid.rows - _BORDER_CELLS)
     first = patch.cells[is_inside & (columns < grid.columns - _BORDER_CELLS)]
-    numbers = np.full(grid.rows * grid.columns, -1, np.int32)
+    numbers = np.full(grid.rows * grid.columns, -1)
     numbers[patch.cells] = np.arange(len(share))
-    corners = numbers[first + np.array([[0], [1], [grid.columns], [grid.columns + 1]])]
-    return np.ascontiguousarray(corners.compress((corners.min(axis=0) >= 0) & (share[corners].max(axis=0) > 0.0), 1).T)
+    corners = numbers.take(first + np.array([[0], [1], [grid.columns], [grid.columns + 1]]))
+    return corners.T.compress((corners.min(axis=0) >= 0) & (share.take(corners).max(axis=0) > 0.0), axis=0)
+
+
+def _warp(picture: AnyArray, pixels: Singles, side: Singles, squares: Ints, zoom: int) -> AnyArray:
+    """The values (n, zoom², bands) in some squares, from u and v (2, 2, cells) at the foot and the top of walls."""
+    u, v = (_enlarge(one, squares, zoom) for one in pixels[0])
+    if len(walls := np.unique(np.flatnonzero(side.take(squares) > 0.0) // 4)):
+        is_top = _enlarge(side, squares[walls], zoom) > 0.0
+        for found, of_top in zip((u, v), pixels[1], strict=True):
+            found[walls] = np.where(is_top, _enlarge(of_top, squares[walls], zoom), found[walls])
+    # OpenCV is quicker with long rows.
+    return interpolate(picture, u.reshape(zoom, -1), v.reshape(zoom, -1)).reshape(*u.shape, -1)
+
+
+def _enlarge(values: Singles, squares: Ints, zoom: int) -> Singles:
+    """Interpolates the values (cells[, bands]) at the pixels of some squares: (n, zoom² × bands)."""
+    return values.take(squares, axis=0).reshape(len(squares), -1) @ _corner_weights(zoom, values[0].size)
+
+
+@lru_cache(maxsize=8)
+def _corner_weights(zoom: int, bands: int) -> Singles:
+    steps = (np.arange(zoom) + zoom // 2 + 0.5) / zoom - 0.5
+    along = np.array([1.0 - steps, steps])
+    return np.kron(np.kron(along, along), np.eye(bands)).astype(np.float32)
 
 
 def blend_patches(patches: Iterable[PaintedPatch], is_shown: Bools, zoom: int, bands: int) -> tuple[AnyArray, Bools]:

@@ -69,10 +69,15 @@ def _follow_rays(
     Above the ceiling of a level, a ray jumps by the edge of its squares and tries a coarser one; below, a finer one.
     """
     west, north, cell, rows, columns = grid
+    blocked = 0.0
     for i in range(len(places)):
         x, y, z = (places[i, 0] - west) / cell, (north - places[i, 1]) / cell, places[i, 2] + lift
         east, south, up = (eye[0] - west) / cell - x, (north - eye[1]) / cell - y, eye[2] - z
         share, level, step = followed[i], 2, 1.0 / max(abs(east), abs(south), 1.0)
+        # What has blocked the last ray often blocks this one too.
+        column, row = x + blocked * east, y + blocked * south
+        if up > 0.0 and blocked > share and 0.0 <= column < columns and 0.0 <= row < rows:
+            share = np.inf if ceilings[int(row) * columns + int(column)] > z + blocked * up else share
         while up > 0.0 and share < 1.0:
             column, row, height = x + share * east, y + share * south, z + share * up
             if not (0.0 <= column < columns and 0.0 <= row < rows and height < top):
@@ -87,7 +92,7 @@ def _follow_rays(
                 # Just into the next cell.
                 share, level = share + min(_to_edge(column, east), _to_edge(row, south)) + 0.01 * step, 1
             else:
-                share = np.inf
+                share, blocked = np.inf, min(share + 2.0 * step, 1.0)
         followed[i] = share
 
 

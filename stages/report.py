@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 def run(config: ReportConfig, context: Context) -> str:
     """Writes `report/index.html` and the QGIS project `report/map.qgs`."""
     # Slow to import, and no other stage needs them.
+    from pipeline.report.map_layers import open_map_surface  # noqa: PLC0415
     from pipeline.report.page import render_page  # noqa: PLC0415
 
     letterhead = load_letterhead(config.team, config.logo)
@@ -39,6 +40,9 @@ def run(config: ReportConfig, context: Context) -> str:
     _show_crs_of_points(context, records)
     paths = {name: path for name, path in paths.items() if path.exists()}
     run_data = RunData(paths, records, temperature_settings(context.configuration))
+    if run_data.dense_points:
+        # Here all workers can share it.
+        open_map_surface(run_data, run_data.dense_points, context)
     folder = context.output_path("report")
     halves: tuple[Callable[[], Any], ...] = (
         partial(_write_map, run_data, config.title, folder),

@@ -39,7 +39,9 @@ def write_bands(
     index: Index | None = None,
 ) -> str:
     """As `write_orthophoto`, with all bands or with an index; `reflectance` is that of the panel."""
-    survey = survey_bands(outline_site(flight, transform, points, surface.relief), panels, reflectance, work, index)
+    survey = survey_bands(
+        outline_site(flight, transform, points, surface.relief, work), panels, reflectance, work, index
+    )
     for warning in survey.warnings:
         say(f"warning: {warning}")
     summary = write_orthophoto(

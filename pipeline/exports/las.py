@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -33,6 +32,7 @@ from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals, has_map_axes
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.selection import map_tables
 from pipeline.readers.gps_time import GPS_EPOCH, LEAP_DAYS
 
 GroundTest = Callable[[pa.Table], Bools]
@@ -81,13 +81,12 @@ def write_las(
     if compressed:
         header.vlrs.append(LasZipVlr(coding.record_data()))
         header.set_compressed(True)
-    pack = partial(_pack_group, points, coding.record_data() if compressed else None, is_ground)
-    groups = points.list_groups()
+    pack = partial(_pack_chunk, _header(points), coding.record_data() if compressed else None, is_ground)
     with path.open("wb") as file:
         header.write_to(file)
         # For the place of the table of chunks.
         file.write(bytes(8 * compressed))
-        for count, corners, data in chain.from_iterable((work or Work()).map_each(pack, groups, "points")):
+        for count, corners, data in map_tables(pack, points, _COLUMNS, work):
             file.write(data)
             chunks.append((count, len(data)))
             header.mins, header.maxs = np.minimum(header.mins, corners[0]), np.maximum(header.maxs, corners[1])
@@ -100,22 +99,17 @@ def write_las(
         file.write(struct.pack("<q", table_start) * compressed)
 
 
-def _pack_group(
-    points: PointDataset, coding: bytes | None, is_ground: GroundTest | None, group: tuple[Path, int]
-) -> list[tuple[int, Floats, bytes]]:
-    """Unless a row group is empty: the number of its points, their corners (2, 3), and their bytes."""
-    header, chunks = _header(points), []
-    for table in points.with_group(group[1]).file_tables(group[0], _COLUMNS):
-        if table.num_rows:
-            records = _las_points(table, header, is_ground).array
-            corners = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T
-            data = records.tobytes()
-            if coding:
-                # The chunk lies between the place of its table and this table.
-                data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))  # noqa: FBT003
-                data = data[8 : struct.unpack_from("<q", data)[0]]
-            chunks.append((len(records), corners * header.scales + header.offsets, data))
-    return chunks
+def _pack_chunk(
+    header: laspy.LasHeader, coding: bytes | None, is_ground: GroundTest | None, table: pa.Table
+) -> tuple[int, Floats, bytes]:
+    """The number of the points, their lowest and highest coordinates (2, 3), and their bytes."""
+    records = _las_points(table, header, is_ground).array
+    corners, data = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T, records.tobytes()
+    if coding:
+        data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))  # noqa: FBT003
+        # The chunk lies between the place of its table and this table.
+        data = data[8 : struct.unpack_from("<q", data)[0]]
+    return len(records), corners * header.scales + header.offsets, data
 
 
 def gps_time(times_ns: Ints) -> Floats:

@@ -85,14 +85,16 @@ def _class_edges(heights: Floats) -> list[float]:
     return [float(np.floor(heights.min()) - 1.0), *inner.tolist(), float(np.ceil(heights.max()) + 1.0)]
 
 
-def surface_style(points: PointDataset) -> str:
+def surface_style(points: PointDataset, heights: AnyArray | None = None) -> str:
     """A QGIS style that shows the first band of a surface, its heights; QGIS would mix all bands to one colour."""
-    return _QML.format(raster_renderer(_sample_heights(points), unit_symbols(points.crs)[1]))
+    return _QML.format(
+        raster_renderer(_sample_heights(points) if heights is None else heights, unit_symbols(points.crs)[1])
+    )
 
 
-def write_surface_style(points: PointDataset, raster: Path) -> None:
-    """Writes the style beside a raster of these points."""
-    STYLE_FILE.beside(raster).write_text(surface_style(points), encoding="utf-8")
+def write_surface_style(points: PointDataset, raster: Path, heights: AnyArray | None = None) -> None:
+    """Writes the style beside a raster of these points, or for a sample (n,) of other heights."""
+    STYLE_FILE.beside(raster).write_text(surface_style(points, heights), encoding="utf-8")
 
 
 def raster_renderer(values: AnyArray, unit: str = "") -> str:

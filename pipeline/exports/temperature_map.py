@@ -34,7 +34,7 @@ def write_temperature(
     settings: TemperatureConfig,
 ) -> str:
     """As `write_orthophoto`, in degrees Celsius. Nothing evens out the photos; the summary says how they differ."""
-    survey = survey_temperatures(outline_site(flight, transform, points, surface.relief), settings, work)
+    survey = survey_temperatures(outline_site(flight, transform, points, surface.relief, work), settings, work)
     for warning in survey.warnings:
         say(f"warning: {warning}")
     summary = write_orthophoto(

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import Self
+from typing import Self, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -13,8 +14,13 @@ import shapely
 from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools
 from pipeline.points.geoparquet import PointDataset, bounds_of
+
+Result = TypeVar("Result")
+# Row groups in a shard.
+_GROUPS = 4
 
 
 class PointView(PointDataset):
@@ -80,6 +86,26 @@ class AreaPoints(PointView):
                 yield table
             elif (inside := shapely.intersects_xy(self._region, x, y)).any():
                 yield table.filter(inside)
+
+
+def map_tables(
+    function: Callable[[pa.Table], Result], points: PointDataset, columns: Sequence[str], work: Work | None = None
+) -> Iterator[Result]:
+    """Applies a function to each table of `points.within(None, columns)`, in the workers if there is a `work`."""
+    if work is None:
+        return map(function, points.within(None, columns))
+    read, groups = partial(_apply_to_groups, function, points, columns), points.list_groups()
+    return chain.from_iterable(work.map(read, groups, shard=_GROUPS, label="points", here=len(groups) <= _GROUPS))
+
+
+def _apply_to_groups(
+    function: Callable[[pa.Table], Result],
+    points: PointDataset,
+    columns: Sequence[str],
+    groups: Sequence[tuple[Path, int]],
+) -> list[Result]:
+    tables = (table for path, group in groups for table in points.with_group(group).file_tables(path, columns))
+    return [function(table) for table in tables if table.num_rows]
 
 
 def select_area(points: PointDataset, area: shapely.Geometry | None, margin: float = 0.0) -> PointDataset:

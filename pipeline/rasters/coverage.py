@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import astuple, dataclass
+from functools import partial
 
 import numpy as np
 import shapely
 
+from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools
 from pipeline.rasters.clipping import cells_inside, touches
 from pipeline.rasters.grid import Grid
@@ -49,11 +51,18 @@ def count_coverage(
     read: Callable[[Grid], tuple[Bools, Bools]],
     covers: Callable[[Grid], Bools] | None,
     area: shapely.Geometry | None,
+    work: Work | None = None,
 ) -> Coverage:
     """`read` gives the measured and the known cells of a window, and `covers` those of the site, if it is known."""
+    tiles = [tile for tile in grid.tiles(_TILE_CELLS) if touches(tile, area)]
+    return Coverage.join((work or Work()).map_each(partial(_count_tile, read, covers, area), tiles, "coverage"))
 
-    def count(tile: Grid) -> Coverage:
-        measured, known = read(tile)
-        return Coverage.count(measured, known, covers(tile) if covers else known, cells_inside(tile, area))
 
-    return Coverage.join(count(tile) for tile in grid.tiles(_TILE_CELLS) if touches(tile, area))
+def _count_tile(
+    read: Callable[[Grid], tuple[Bools, Bools]],
+    covers: Callable[[Grid], Bools] | None,
+    area: shapely.Geometry | None,
+    tile: Grid,
+) -> Coverage:
+    measured, known = read(tile)
+    return Coverage.count(measured, known, covers(tile) if covers else known, cells_inside(tile, area))

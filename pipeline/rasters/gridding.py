@@ -6,7 +6,7 @@ Gaps in smooth things, such as the terrain, are spanned by `fill_gaps`. Those am
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from importlib import import_module
@@ -58,15 +58,28 @@ def average_cells(
 
     Each part has the cell numbers (n,) of some points, their sigmas (n,), and their values (values, n), height first.
     """
-    size = grid.rows * grid.columns
-    count, sums, limit = np.zeros(size, np.int64), np.zeros((1 + values, size)), np.full(size, -np.inf)
-    for cell, sigma, columns in parts:
+    sums = _CellSums(grid, values, layer, thickness)
+    for part in parts:
+        sums.add(*part)
+    return sums.average()
+
+
+class _CellSums:
+    """Collects the parts of `average_cells`."""
+
+    def __init__(self, grid: Grid, values: int, layer: Layer, thickness: float) -> None:
+        size, self._shape, self._sign, self._thickness = grid.rows * grid.columns, grid.shape, layer.value, thickness
+        self._totals = np.full(size, -np.inf), np.zeros(size, np.int64), np.zeros((1 + values, size))
+
+    def add(self, cell: Ints, sigma: AnyArray, columns: AnyArray) -> None:
         # The very highest or lowest point is so by chance.
-        reach = np.maximum(thickness, _LAYER_SIGMAS * plain(sigma))
-        numbers = np.array(cell, np.int64)
-        _kernels().add_points(numbers, plain(sigma), plain(columns), float(layer.value), reach, limit, count, sums)
-    sums[1:] /= np.where(sums[0] > 0.0, sums[0], np.nan)
-    return count.reshape(grid.shape), sums[0].reshape(grid.shape), sums[1:].reshape(values, *grid.shape)
+        reach = np.maximum(self._thickness, _LAYER_SIGMAS * plain(sigma))
+        _kernels().add_points(plain(cell, np.int64), plain(sigma), plain(columns), self._sign, reach, *self._totals)
+
+    def average(self) -> tuple[Ints, Floats, Floats]:
+        _, count, sums = self._totals
+        sums[1:] /= np.where(sums[0] > 0.0, sums[0], np.nan)
+        return count.reshape(self._shape), sums[0].reshape(self._shape), sums[1:].reshape(-1, *self._shape)
 
 
 def good_points(points: PointDataset, grid: Grid) -> Iterator[tuple[Ints, Floats, Floats, Floats]]:
@@ -96,23 +109,32 @@ class PointCells:
         cls, points: PointDataset, grid: Grid, layer: Layer = Layer.ALL, thickness_m: float = 0.0
     ) -> PointCells:
         """Reads only the points on the grid."""
+        return cls.of_layers(points, grid, {layer: thickness_m})[0]
+
+    @classmethod
+    def of_layers(cls, points: PointDataset, grid: Grid, thicknesses_m: Mapping[Layer, float]) -> list[PointCells]:
+        """As `from_points` for each of some layers; reads the points once."""
         # From this corner on, squares keep their digits.
-        units, corner = metres_per_unit(points.crs), (grid.west, grid.north, points.bounds[2])
+        units, corner = metres_per_unit(points.crs), np.array([grid.west, grid.north, points.bounds[2]])
+        layers = [_CellSums(grid, 7, *one) for one in thicknesses_m.items()]
+        for cell, xyz, own, whole in good_points(points, grid):
+            x, y, z = (xyz.T - corner[:, None]) * units[:, None]
+            columns = np.array([z, z * z, x, y, own, own**2, np.maximum(whole**2 - own**2, 0.0)])
+            for sums in layers:
+                sums.add(cell, own, columns)
+        return [cls._from_sums(sums, points, grid.cell * units[0], corner[2] * units[2]) for sums in layers]
 
-        def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
-            for cell, xyz, own, whole in good_points(points, grid):
-                x, y, z = ((xyz - corner) * units).T
-                yield cell, own, np.array([z, z * z, x, y, own, own**2, np.maximum(whole**2 - own**2, 0.0)])
-
-        count, weight, (z, square, x, y, own, variance, common) = average_cells(grid, parts(), 7, layer, thickness_m)
+    @classmethod
+    def _from_sums(cls, sums: _CellSums, points: PointDataset, cell_m: float, lowest_m: float) -> PointCells:
+        count, weight, (z, square, x, y, own, variance, common) = sums.average()
         used = weight * variance
         # How much the points of a cell differ, relative to their sigmas: relief, edges and errors.
         spread = weight * (square - z**2) / np.maximum(used - 1.0, 1.0)
         local = np.maximum(spread, 1.0) / weight
         if points.is_dense:
-            independent = max(1.0, grid.cell * units[0] / points.correlation_m) ** 2
+            independent = max(1.0, cell_m / points.correlation_m) ** 2
             local *= np.maximum(used / independent, 1.0)
-        return cls(count, x, y, z + corner[2] * units[2], own, np.sqrt(local), np.sqrt(common))
+        return cls(count, x, y, z + lowest_m, own, np.sqrt(local), np.sqrt(common))
 
 
 def find_outline(has_points: Bools, bay_cells: int) -> Bools:
@@ -191,7 +213,7 @@ def fill_surface(
     # Single rays leave streaks.
     if not near.all():
         height = np.where(near, height, blur_between_walls(height, cell))
-    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * (width or cell)) * distance)
+    return height, np.sqrt(sigma**2 + (np.float32(_GAP_SLOPE * (width or cell)) * distance) ** 2)
 
 
 def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:

@@ -6,13 +6,13 @@ A cloth pressed against the map from below touches the ground, and spans houses 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import partial
 
 import cv2
 import numpy as np
 from scipy import ndimage
-from scipy.sparse import coo_array
+from scipy.sparse import csr_array
 from scipy.sparse.csgraph import connected_components
 from scipy.spatial import KDTree
 
@@ -65,16 +65,15 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
     units = metres_per_unit(points.crs)
     cell_m = window.cell * units[0]
     grid = window.padded(int(np.ceil(0.6 * _WIDEST_ROOF_M / max(cell_m, 0.5))))
-    lowest = PointCells.from_points(points, grid, Layer.LOWEST, GROUND_M)
+    lowest, highest = PointCells.of_layers(points, grid, {Layer.LOWEST: GROUND_M, Layer.HIGHEST: 0.0})
     known = lowest.height_m > find_water_floor(lowest.height_m, cell_m, is_dense=points.is_dense)
     cells = np.flatnonzero(known)
     xyz = np.column_stack([lowest.east_m[known], lowest.north_m[known], lowest.height_m[known]])
     sigmas = np.column_stack([lowest.point_sigma_m[known], lowest.sigma_common_m[known]])
-    top_m = np.nan_to_num(PointCells.from_points(points, grid, Layer.HIGHEST).height_m, nan=-np.inf)
+    top_m = np.nan_to_num(highest.height_m, nan=-np.inf)
     layers = np.full((3, *grid.shape), np.nan, np.float32)
-    rows = _select_ground(xyz, cell_m)
-    if len(rows) >= _NEIGHBOURS:
-        planes = _Planes.fit(xyz[rows])
+    rows, planes = _select_ground(xyz, cell_m)
+    if planes:
         row, column = np.divmod(cells[rows], grid.columns)
         to_middle = np.column_stack([column + 0.5, -row - 0.5]) * cell_m - xyz[rows, :2]
         height = xyz[rows, 2] + np.sum(planes.slope.clip(-_STEEPEST, _STEEPEST) * to_middle, axis=1)
@@ -88,9 +87,9 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
     return GroundTile(window, lowest.count[inner] > 0, layers[:, *inner])
 
 
-def _select_ground(xyz: Floats, cell_m: float) -> Ints:
-    """The rows of the points (n, 3), m, that lie on the ground."""
-    rows = np.arange(len(xyz))
+def _select_ground(xyz: Floats, cell_m: float) -> tuple[Ints, _Planes | None]:
+    """The rows of the points (n, 3), m, that lie on the ground; and their planes, if they are enough."""
+    rows, planes = np.arange(len(xyz)), _Planes.fit(xyz, xyz) if len(xyz) >= _NEIGHBOURS else None
     for passes in (
         _has_support,
         partial(_is_not_buried, cell_m),
@@ -98,9 +97,10 @@ def _select_ground(xyz: Floats, cell_m: float) -> Ints:
         partial(_is_on_ground, cell_m),
         _is_no_spike,
     ):
-        if len(rows) >= _NEIGHBOURS:
-            rows = rows[passes(xyz[rows], _Planes.fit(xyz[rows]))]
-    return rows
+        if planes:
+            rows = rows[stays := passes(xyz.take(rows, axis=0), planes)]
+            planes = planes.keep(stays, xyz.take(rows, axis=0)) if len(rows) >= _NEIGHBOURS else None
+    return rows, planes
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +114,22 @@ class _Planes:
     above: Floats  # (n,) height of the point above it, m
 
     @classmethod
-    def fit(cls, xyz: Floats) -> _Planes:
-        distance, neighbours = KDTree(xyz[:, :2], balanced_tree=False).query(xyz[:, :2], _NEIGHBOURS)
+    def fit(cls, xyz: Floats, some: Floats) -> _Planes:
+        """Those of some of the points."""
+        tree = KDTree(xyz[:, :2], balanced_tree=False, compact_nodes=False)
+        distance, neighbours = tree.query(some[:, :2], _NEIGHBOURS)
         planes = fit_heights(xyz.T.astype(np.float32).take(np.transpose(neighbours), 1).T, damping=1e-3)
         return cls(np.asarray(neighbours), np.asarray(distance), planes.slope, planes.scatter, planes.above[0])
+
+    def keep(self, stays: Bools, xyz: Floats) -> _Planes:
+        """The planes among the points (n, 3) that stay. Only those that lose a neighbour change."""
+        neighbours, *others = (getattr(self, one.name).compress(stays, axis=0) for one in fields(self))
+        kept = _Planes(np.where(stays, np.cumsum(stays) - 1, -1).take(neighbours), *others)
+        if len(changed := np.unique(np.flatnonzero(kept.neighbours < 0) // _NEIGHBOURS)):
+            new = _Planes.fit(xyz, xyz[changed])
+            for one in fields(self):
+                getattr(kept, one.name)[changed] = getattr(new, one.name)
+        return kept
 
 
 def _has_support(xyz: Floats, planes: _Planes) -> Bools:
@@ -169,8 +181,9 @@ def _is_on_ground(cell_m: float, xyz: Floats, planes: _Planes) -> Bools:
 
 def _connect(neighbours: Ints, linked: Bools) -> Ints:
     """The number of each point's group, given which of its neighbours (n, k) it is linked to."""
-    point, nth = np.nonzero(np.broadcast_to(linked, neighbours.shape))
-    links = coo_array((np.ones(len(point), bool), (point, neighbours[point, nth])), shape=(len(neighbours),) * 2)
+    count, each = neighbours.shape
+    ends = np.where(linked, neighbours, np.arange(count)[:, None]).astype(np.int32).ravel()
+    links = csr_array((np.ones(len(ends)), ends, np.arange(count + 1, dtype=np.int32) * each), shape=(count, count))
     return connected_components(links, directed=False)[1].astype(np.int64)
 
 

@@ -15,7 +15,7 @@ _DOWN, _ACROSS = (-1, -1, 0, -1, 1, 1, 0, 1), (0, -1, 1, 1, 0, 1, -1, -1)
 
 @in_place
 def add_points(
-    cell: Ints, sigma: Floats, columns: Floats, sign: float, reach: Floats, limit: Floats, count: Ints, sums: Floats
+    cell: Ints, sigma: Floats, columns: Floats, sign: int, reach: Floats, limit: Floats, count: Ints, sums: Floats
 ) -> None:
     """Adds the weights and weighted values of points to `sums`, unless `sign` times their height is below `limit`.
 
@@ -83,7 +83,12 @@ def _look_back(
 
 @in_place
 def interpolate_sides(
-    sides: Singles, cells: Singles, step: float, slope: float, is_hidden: bool, found: Singles  # noqa: FBT001
+    sides: Singles,
+    cells: Singles,
+    step: float,
+    slope: float,
+    is_hidden: bool,
+    found: Singles,  # noqa: FBT001
 ) -> None:
     """The mean (2, n) of those sides (n, 8) that belong to one surface, and the scatter of all sides about it.
 

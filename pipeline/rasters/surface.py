@@ -16,6 +16,7 @@ from pathlib import Path
 
 import cv2
 import numpy as np
+import pyarrow as pa
 import shapely
 from pyproj import CRS
 
@@ -27,9 +28,9 @@ from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
-from pipeline.geometry.arrays import Bools, Floats, Singles
-from pipeline.points.geoparquet import PointDataset, coordinates
-from pipeline.points.selection import WORST_QUALITY
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.selection import WORST_QUALITY, map_tables
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.clipping import clip_tile, crop_grid, require_values, touches
 from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
@@ -66,17 +67,22 @@ def check_good_points(points: PointDataset) -> None:
         )  # fmt: skip
 
 
-def cell_size(points: PointDataset, per_cell: float = _POINTS_PER_CELL) -> float:
+def cell_size(points: PointDataset, per_cell: float = _POINTS_PER_CELL, work: Work | None = None) -> float:
     """The edge of cells that contain a few points each, in the unit of the CRS: 1, 2 or 5 times a power of ten."""
     # Blocks with about 50 points if the points filled the whole box.
     box_m2 = np.prod(np.maximum(np.subtract(points.bounds[3:5], points.bounds[:2]), 0.1))
     blocks = Grid.covering(points.box, float(np.sqrt(50.0 * box_m2 / points.rows))).padded(1)
     covered = np.zeros(blocks.rows * blocks.columns, bool)
-    for table in points.within(None, ()):
-        covered[blocks.cell_numbers(coordinates(table))[0]] = True
+    for numbers in map_tables(partial(_find_blocks, blocks), points, (), work):
+        covered[numbers] = True
     wanted = float(np.sqrt(per_cell * covered.sum() / points.rows)) * blocks.cell
     power = 10.0 ** np.floor(np.log10(wanted))
     return float(min((edge * power for edge in (*_EDGES, 10.0)), key=lambda edge: abs(np.log(edge / wanted))))
+
+
+def _find_blocks(blocks: Grid, table: pa.Table) -> Ints:
+    numbers = blocks.cell_numbers(np.array([table.column(axis).to_numpy() for axis in "xy"]).T)[0]
+    return numbers[np.diff(numbers, prepend=-1) != 0]
 
 
 def covered_tiles(points: PointDataset, grid: Grid, size: int = TILE_CELLS) -> list[Grid]:
@@ -145,9 +151,9 @@ class Surface:
         key = digest_json([what, points.bounds, points.crs.to_wkt(), TILE_CELLS, source_digest()])[:16]
         store = ArrayStore(tuple(one / _FOLDER / key for one in (source and source.cache, work.scratch) if one))
         store.make_room()
-        maps = [replace(one, store=store) for one in maps]
+        maps = [replace(one, store=store, previews=source and source.cache) for one in maps]
         if (stored := store.load("spacing")) is None:
-            stored = store.save("spacing", np.array([cell_size(points, 1.0)], np.float32))
+            stored = store.save("spacing", np.array([cell_size(points, 1.0, work)], np.float32))
         spacing = float(f"{stored[0]:.1g}")
         coarse = SurfaceOverview.plan_grid(points, spacing)
         if (layers := store.load("overview")) is None:
@@ -195,13 +201,19 @@ class Surface:
         layers = (resample(layer, around, window, nearest=True) for layer in others)
         return SurfaceCells(np.where(is_slope, smooth_m, sharp_m), *layers)
 
+    def read_coverage(self, window: Grid) -> tuple[Bools, Bools]:
+        """The measured cells of any grid, and the known ones."""
+        cells = self.read(window)
+        return cells.is_measured, cells.is_known
+
     def _read(self, window: Grid) -> Singles:
         wide, tiles = self.overview, self.list_tiles(window)
         layers = np.zeros((len(fields(SurfaceCells)), *window.shape), np.float32)
         if sum(np.prod(window.overlap(tile).shape) for tile in tiles) < np.prod(window.shape):
-            whole_m = np.hypot(wide.sigma_local_m, wide.sigma_common_m)
-            for layer, values in zip(layers, (wide.height_m, whole_m, *[wide.sigma_local_m] * 2), strict=False):
-                layer[:] = resample(values, wide.grid, window)
+            height_m, local_m, common_m = (
+                resample(one, wide.grid, window) for one in (wide.height_m, wide.sigma_local_m, wide.sigma_common_m)
+            )
+            layers[:4] = height_m, np.sqrt(local_m**2 + common_m**2), local_m, local_m
         for tile in tiles:
             part = window.overlap(tile)
             layers[:, *window.slices(part)] = self._load(tile)[:, *tile.slices(part)]
@@ -228,7 +240,7 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
     points, spacing, coarse = surface.points, surface.spacing, surface.overview
     grid, units = window.padded(REACH_CELLS + WALL_MARGIN_CELLS), metres_per_unit(points.crs)
     # The distance between the points separates walls from slopes, however small the cells are.
-    cell_m = max(grid.cell, spacing) * units[0]
+    cell_m = float(max(grid.cell, spacing) * units[0])
     cells = PointCells.from_points(points, grid, Layer.HIGHEST, 0.5 * STEP_CELLS * cell_m)
     wide_m, wide_sigma_m, common_m, floor_m, inside = (
         resample(layer, coarse.grid, grid)
@@ -237,7 +249,7 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
     measured = cells.height_m > floor_m
     is_gap = find_wide_gaps(measured, spacing / grid.cell)
     guess_m, ray_m = (resample(layer, coarse.grid, grid, nearest=True) for layer in (coarse.guess_m, coarse.ray_m))
-    known_m = np.select([measured, is_gap], [cells.height_m, guess_m], np.nan)
+    known_m = np.where(measured, cells.height_m.astype(np.float32), np.where(is_gap, guess_m, np.nan))
     rough_m, added_m = fill_surface(known_m, cell_m, wide_m, grid.cell * units[0])
     height_m = rough_m
     # Sparse points, or large cells, are too coarse to show where a wall runs.
@@ -245,12 +257,15 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
         height_m = straighten_walls(np.asarray(cv2.medianBlur(rough_m, 3), np.float32), cell_m)
     # Unseen is not flat: anything may stand in a gap, up to the lowest ray. That lies within two sigma.
     added_m = np.fmax(added_m, is_gap * np.abs(ray_m - height_m) / 2.0)
-    own_m, common_m = np.where(measured, (cells.sigma_local_m, cells.sigma_common_m), (wide_sigma_m, common_m))
+    own_m, common_m = (
+        np.where(measured, one.astype(np.float32), wide)
+        for one, wide in ((cells.sigma_local_m, wide_sigma_m), (cells.sigma_common_m, common_m))
+    )
     # A wall may stand one cell farther in or out.
     rise_m = cv2.morphologyEx(height_m, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
     wall_m = np.maximum(rise_m * (rise_m > STEP_CELLS * cell_m), np.abs(height_m - rough_m)) / 2.0
     local_m, within = np.sqrt(own_m**2 + added_m**2 + wall_m**2), measured | (inside > _LEAST_INSIDE)
-    layers = height_m, np.hypot(local_m, common_m), local_m, added_m * is_gap, cells.count * measured, within
+    layers = height_m, np.sqrt(local_m**2 + common_m**2), local_m, added_m * is_gap, cells.count * measured, within
     return np.array([layer[grid.slices(window)] for layer in layers], np.float32)
 
 

@@ -75,6 +75,12 @@ class TerrainModel:
         """The share of the map in which the ground was seen."""
         return float(self.measured.sum() / self.mapped.sum())
 
+    def sample_heights(self) -> AnyArray:
+        """(n,) some of the heights; measured ones, if there are any."""
+        step = 1 + math.isqrt(self.height.size // _OVERVIEW_CELLS)
+        heights, measured = self.height[::step, ::step], self.measured[::step, ::step]
+        return heights[measured] if measured.any() else heights.ravel()
+
     def sample(self, layer: AnyArray, xy: Floats) -> AnyArray:
         """A layer at places (..., 2); numbers are interpolated."""
         return _sample(self.grid, layer, xy)
@@ -105,7 +111,7 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
     check_good_points(points)
     units, extent = metres_per_unit(points.crs), np.subtract(points.box[2:], points.box[:2])
     finest = min(_FINEST_M / units[0], extent.max() / _FEWEST_ACROSS)
-    cell = cell_size(points)
+    cell = cell_size(points, work=work)
     if cell * units[0] > _COARSE_M:
         cell /= 2.5
     grid = Grid.covering(points.box, round_up(max(cell, finest, 1.01 * np.sqrt(extent.prod() / MOST_HEIGHTS))))

@@ -166,7 +166,9 @@ def _halve(values: AnyArray, valid: Bools) -> tuple[AnyArray, Bools]:
     if values.dtype.name in ("uint8", "uint16", "int16", "float32") and values.shape[2] <= 4:
         halved = np.atleast_3d(cv2.resize(values, size))
         # OpenCV cannot leave cells out.
-        rest = (count > 0) & ((count < 4) | (np.isnan(halved.dot(np.ones(values.shape[2], "f4"))) if is_float else False))
+        rest = (count > 0) & (
+            (count < 4) | (np.isnan(halved.dot(np.ones(values.shape[2], "f4"))) if is_float else False)
+        )
     else:
         halved, rest = values[::2, ::2].copy(), count > 0
     rows, columns = np.nonzero(rest)

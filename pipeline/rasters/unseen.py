@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 
 import cv2
 import numpy as np
 
 from pipeline.engine.digests import digest_json
+from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
@@ -21,12 +23,14 @@ from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import gap_distance
+from pipeline.rasters.gridding import gap_distance, resample
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 
 # Along the longer side of a depth map; a usual one gives a ray in every second row and column.
 _MOST_RAYS = 700
+# Between so many of them, a lens bends rays by much less than a pixel.
+_LATTICE = 4
 # A depth whose sigma exceeds the usual one by more than this share of it is a guess across an edge or a tree.
 _GUESS_SIGMA = 0.04
 # A ray counts as measured if it ends at the points, with at most this multiple of the usual sigma of such rays.
@@ -48,13 +52,23 @@ class DepthMap:
     path: Path
     photo: PlacedPhoto
     store: ArrayStore = ArrayStore(())  # keeps the depths in its holes
+    previews: Path | None = None  # the cache of the run; with it, `search_gaps` fills the store
+
+    @property
+    def name(self) -> str:
+        """Its name in the store."""
+        return f"holes_{digest_json([self.photo.image.sha256, self.path.name])[:16]}"
 
     def look_at(self, places: Floats, cache: Path) -> tuple[Bools, Bools]:
         """Whether places (n, 3) lie in a hole of this map, and whether something much nearer probably covers them."""
-        photo, depth_m = self.photo, _load_holes(self.path, self.photo.image, cache, self.store)
+        photo, depth_m = self.photo, self.store.load(self.name)
+        if depth_m is None:
+            depth_m = self.store.save(self.name, _continue_depths(_Depths.read(self.path), photo.image, cache))
         in_camera, (rows, columns) = photo.to_camera(places), depth_m.shape
         pixels = photo.simplify().camera.resize(columns, rows).project(in_camera).T + 0.5
-        u, v = (np.fmin(np.fmax(at, 0.0), n - 1).astype(np.int64) for at, n in zip(pixels, (columns, rows), strict=True))
+        u, v = (
+            np.fmin(np.fmax(at, 0.0), n - 1).astype(np.int64) for at, n in zip(pixels, (columns, rows), strict=True)
+        )
         share = depth_m.take(v * columns + u) / in_camera[:, 2]
         return np.isfinite(share), share < _NEARER_SHARE
 
@@ -92,35 +106,42 @@ def search_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: 
     return lowest_ray, _agree(grid, np.concatenate(cells), *np.hstack(heights))
 
 
-def _is_fair(shares: Singles) -> Bools:
-    """Which depths are no wild guesses, by their sigmas as shares of them. Much of each comes from poses and lens."""
-    known = shares[np.isfinite(shares)]
-    return shares < math.hypot(_quantile(known, 0.25) if known.size else 0.0, _GUESS_SIGMA)
+@dataclass(frozen=True, slots=True)
+class _Depths:
+    """Some rows and columns of a depth map."""
+
+    depth_m: Singles
+    shares: Singles  # its sigma, as a share of it
+    is_fair: Bools  # no wild guess. Much of each sigma comes from poses and lens
+    stride: int
+    size: tuple[int, int]  # width and height of the whole map
+
+    @classmethod
+    def read(cls, path: Path) -> _Depths:
+        whole_m, sigma_m = read_depth_map(path)
+        stride = -(-max(whole_m.shape) // _MOST_RAYS)
+        depth_m = np.ascontiguousarray(whole_m[::stride, ::stride])
+        shares = sigma_m[::stride, ::stride] / depth_m
+        is_fair = shares < math.hypot(_quantile(shares[np.isfinite(shares)], 0.25), _GUESS_SIGMA)
+        return cls(depth_m, shares, is_fair, stride, (whole_m.shape[1], whole_m.shape[0]))
 
 
 def _quantile(values: Singles, share: float) -> float:
-    """Quicker than NumPy's, which interpolates."""
-    return float(np.partition(values, rank := int(share * len(values)))[rank])
+    """0 without values. It is quicker than NumPy's, which interpolates."""
+    return float(np.partition(values, rank := int(share * len(values)))[rank]) if len(values) else 0.0
 
 
-@lru_cache(maxsize=64)
-def _load_holes(path: Path, image: ImageFile, cache: Path, store: ArrayStore) -> Singles:
-    kept = store.load(name := f"holes_{digest_json([image.sha256, path.name])[:16]}")
-    return store.save(name, continue_depths(path, image, cache)) if kept is None else kept
-
-
-def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
-    """Rough depths (height, width) in the wide holes of a depth map, m; infinite elsewhere.
+def _continue_depths(depths: _Depths, image: ImageFile, cache: Path) -> Singles:
+    """Rough depths (rows, columns) in the wide holes of a depth map, m; infinite elsewhere.
 
     Each surface goes on up to the next edge in the photo. So a roof is known to go on where only one photo sees it.
     """
-    depth_m, shares, *_ = _read_sparsely(path)
+    depth_m, found = depths.depth_m, np.full(depths.depth_m.shape, np.inf, np.float32)
     is_middle = cv2.blur(np.isnan(depth_m) * np.uint8(255), (_HOLE_PX,) * 2, borderType=cv2.BORDER_REPLICATE) > 127
-    found = np.full(depth_m.shape, np.inf, np.float32)
     if not is_middle.any():
         return found
     in_hole = gap_distance(~is_middle) < 0.5 * _HOLE_PX
-    levels: AnyArray = np.where(_is_fair(shares), np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(np.int32)
+    levels: AnyArray = np.where(depths.is_fair, np.log(depth_m / _LEAST_M) / _LEVEL_SHARE, 0.0).astype(np.int32)
     levels = cv2.watershed(cv2.resize(read_preview(image, cache), depth_m.shape[::-1]), levels).astype(np.float32)
     # Lines between the levels have none.
     cv2.copyTo(cv2.dilate(levels, np.ones((3, 3), np.uint8)), (levels <= 0.0).view(np.uint8), levels)
@@ -128,28 +149,33 @@ def continue_depths(path: Path, image: ImageFile, cache: Path) -> Singles:
     return found
 
 
-def _read_sparsely(path: Path) -> tuple[Singles, Singles, int, tuple[int, int]]:
-    """Depths and their sigmas as shares in some rows and columns; the step between these; width and height."""
-    depth_m, sigma_m = read_depth_map(path)
-    stride = -(-max(depth_m.shape) // _MOST_RAYS)
-    some_m = np.ascontiguousarray(depth_m[::stride, ::stride])
-    return some_m, sigma_m[::stride, ::stride] / some_m, stride, (depth_m.shape[1], depth_m.shape[0])
+def _find_rays(photo: PlacedPhoto, depths: _Depths) -> list[Singles]:
+    """x, y and z (rows, columns) on the map of the rays to a depth of 1 m. Only every few are computed exactly."""
+    (rows, columns), size = depths.depth_m.shape, (photo.camera.width, photo.camera.height)
+    pixels = np.mgrid[: rows + _LATTICE : _LATTICE, : columns + _LATTICE : _LATTICE][::-1].transpose(1, 2, 0)
+    rays = photo.camera.rays(to_full_pixels(pixels * depths.stride, depths.size, size))
+    lattice, all_rays = (
+        Grid(0.5 - _LATTICE / 2, _LATTICE / 2 - 0.5, _LATTICE, *rays.shape[:2]),
+        Grid(0, 0, 1, rows, columns),
+    )
+    return [resample(rays @ axis, lattice, all_rays) for axis in np.linalg.inv(photo.cam_from_map)]
 
 
 def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
-    photo, (depth_m, shares, stride, size) = depth_map.photo, _read_sparsely(depth_map.path)
-    fair = np.flatnonzero(_is_fair(shares))
-    pixels = stride * np.array(np.divmod(fair, depth_m.shape[1])[::-1], np.float64).T
-    rays = photo.camera.rays(to_full_pixels(pixels, size, (photo.camera.width, photo.camera.height)))
-    sights = (np.linalg.inv(photo.cam_from_map) @ rays.T).astype(np.float32) * depth_m.take(fair)
+    photo, depths = depth_map.photo, _Depths.read(depth_map.path)
+    if depth_map.previews:
+        # The orthophoto will ask for them, and would have to read the map again.
+        with suppress(InputError):
+            depth_map.store.save(depth_map.name, _continue_depths(depths, photo.image, depth_map.previews))
+    fair, shares = np.flatnonzero(depths.is_fair), depths.shares
+    sights = np.array([(axis * depths.depth_m).take(fair) for axis in _find_rays(photo, depths)])
     # NaN, beyond the fold of a lens, lies on no grid.
     cell, on_grid = grid.cell_numbers((photo.centre[:2, None] + np.fmax(sights[:2], -1e12)).T)
     sights, shares = sights.compress(on_grid, axis=1), shares.take(fair[on_grid])
     height, same = photo.centre[2] + sights[2], _SAME_SHARE * np.sqrt(np.square(sights).sum(axis=0))
     off = np.abs(height - measured.take(cell))
     is_firm = off < same
-    if is_firm.any():
-        is_firm &= shares < _USUAL_SIGMAS * _quantile(shares[is_firm], 0.5)
+    is_firm &= shares < _USUAL_SIGMAS * _quantile(shares[is_firm], 0.5)
     gaps = np.flatnonzero(np.isnan(off))
     gaps = gaps[np.argsort(-height[gaps])]
     top = gaps[np.unique(cell[gaps], return_index=True)[1]]

@@ -70,7 +70,9 @@ def _wall_directions(height: AnyArray, is_wall: AnyArray, cells: AnyArray) -> tu
         return cv2.resize(blurred, None, fx=factor, fy=factor)[wanted]
 
     # Four times the angle is the same for all walls of a house. The wall itself decides between its two axes.
-    cos, sin, weight = (mean(one, _HOUSE_CELLS, 4) for one in (np.cos(4 * angle), np.sin(4 * angle), np.ones_like(angle)))
+    cos, sin, weight = (
+        mean(one, _HOUSE_CELLS, 4) for one in (np.cos(4 * angle), np.sin(4 * angle), np.ones_like(angle))
+    )
     axis = np.arctan2(sin, cos) / 4.0
     along = sum(mean(part(2.0 * angle), _WALL_CELLS, 2) * part(2.0 * axis) for part in (np.cos, np.sin))
     return axis + np.float32(0.5 * np.pi) * (along < 0.0), np.hypot(cos, sin) / np.maximum(weight, 1e-6)

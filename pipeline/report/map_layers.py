@@ -144,10 +144,11 @@ def build_map_layers(
     points = dense or run.points
     sample = sample_points(dense, (*SITE_COLUMNS, "sigma_z_m"), _MOST_DENSE_POINTS) if dense else run.point_sample
     transform, work = run.map_frame.transform or local_output_transform("local"), Work()
-    maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if dense else []
-    model = Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
+    model = open_map_surface(run, points, work)
     try:
-        site = add_depth_maps(view_site(flight, transform, sample, sample.num_rows, model.relief), model.maps, run.cache)
+        site = add_depth_maps(
+            view_site(flight, transform, sample, sample.num_rows, model.relief), model.maps, run.cache
+        )
     except EmptyResultError:
         return ()
     wanted = site.overlap > 0.0
@@ -197,6 +198,14 @@ def build_map_layers(
         *([replace(surface, sigmas_m=None)] if is_unusable(run.judgement) else [surface, *sigmas]),
         coarse("overlap", site.overlap[at], "overlap (photos)"),
     )
+
+
+def open_map_surface(run: RunData, points: PointDataset, work: Work) -> Surface:
+    """The surface through the sparse or the dense points of a run, which keeps its overview."""
+    flight = replace(run.flight, images=run.images).subset(run.mapped)
+    transform = run.map_frame.transform or local_output_transform("local")
+    maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if points.is_dense else []
+    return Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
 
 
 def _choose_previews(run: RunData, site: CoarseSite, pixel: float) -> _Previews:

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import cache
-from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +50,7 @@ from pipeline.points.reprojection import points_transform
 from pipeline.points.selection import SelectedPoints, empty_area_error, select_area, select_quality
 from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import Contours, trace_contours
-from pipeline.rasters.coverage import Coverage, count_coverage
+from pipeline.rasters.coverage import count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import MOST_HEIGHTS, Surface
@@ -72,7 +71,7 @@ from stages.runs.results import (
 from stages.runs.surfaces import load_posed_photos, open_surface
 from stages.runs.workflow import stored_configuration, temperature_settings
 
-_LITTLE_GROUND = 0.15
+_LITTLE_GROUND, _STYLE_POINTS = 0.15, 100_000
 # Their writers take the arguments of `write_orthophoto`.
 _MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATURE)
 # Metres of the map around an area that a product needs: for what hides it, and for the gaps at its edge.
@@ -203,28 +202,32 @@ class Exporter:
         return f"{ground.rows} ground points of {job.source}"
 
     def _surface(self, job: _Job) -> str:
+        from pipeline.rasters.ortho.views import sample_points  # noqa: PLC0415 - slow
+
         with job.new_file() as path:
             surface = self._surface_model(job).with_cell(job.cell)
             grid = job.write(surface, path, job.cell, job.work, area=job.points.area)
-            write_surface_style(job.points, path)
-            coverage = self._coverage(job, grid, lambda tile: attrgetter("is_measured", "is_known")(surface.read(tile)))
+            sample = sample_points(job.points, (), _STYLE_POINTS, job.work)
+            write_surface_style(job.points, path, sample.column("z").to_numpy())
+            coverage = count_coverage(grid, surface.read_coverage, self._find_site(job), job.points.area, job.work)
         return f"surface from {job.source}, {job.describe(grid)}; {coverage}"
 
     def _surface_model(self, job: _Job) -> Surface:
         """The surface of the whole map in its default cells, with the CRS and the quality of the job."""
         return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
 
-    def _coverage(self, job: _Job, grid: Grid, read: Callable[[Grid], tuple[Bools, Bools]]) -> Coverage:
+    def _find_site(self, job: _Job) -> Callable[[Grid], Bools] | None:
+        """The test of which cells belong to the site."""
         # It imports numba, which is slow.
         from pipeline.rasters.ortho.views import outline_site  # noqa: PLC0415
 
-        covers = None
         # The surface of a wall or a room has no site around it.
         with suppress(EmptyResultError):
             if flight := load_posed_photos(self._folder):
                 relief = self._surface_model(job).relief
-                covers = outline_site(flight, self._transform(job.whole), job.points, relief).covers
-        return count_coverage(grid, read, covers, job.points.area)
+                site = outline_site(flight, self._transform(job.whole), job.points, relief, job.work)
+                return replace(site, views=()).covers
+        return None
 
     def _terrain(self, job: _Job) -> str:
         grid = None if job.cell is None else crop_grid(Grid.covering(job.points.box, job.cell), job.points.area)
@@ -234,12 +237,13 @@ class Exporter:
             terrain = self._terrain_model(job)
             grid = grid or crop_grid(terrain.grid, job.points.area)
             job.write(terrain, path, grid, job.work, area=job.points.area)
-            write_surface_style(SelectedPoints(job.points, terrain.is_ground), path)
+            write_surface_style(job.points, path, terrain.sample_heights())
             own = crop_grid(terrain.grid, job.points.area)
             layers = terrain.measured, terrain.mapped
-            coverage = self._coverage(
-                job, own, lambda tile: (layers[0][at := terrain.grid.slices(tile)], layers[1][at])
-            )
+            coverage = count_coverage(
+                own, lambda tile: (layers[0][at := terrain.grid.slices(tile)], layers[1][at]), self._find_site(job),
+                job.points.area,
+            )  # fmt: skip
         return f"terrain from {job.source}, {job.describe(grid)}; {coverage}"
 
     def _trace_contours(self, job: _Job) -> Contours:

@@ -22,7 +22,9 @@ def sample_cells(
 
 
 @in_place
-def _sample_cells(values: Singles, u: Floats, v: Floats, rows: Ints, columns: Ints, reach: float, found: Singles) -> None:
+def _sample_cells(
+    values: Singles, u: Floats, v: Floats, rows: Ints, columns: Ints, reach: float, found: Singles
+) -> None:
     height, width, bands = values.shape
     for i in range(len(rows)):
         x, y = u[columns[i]], v[rows[i]]
@@ -30,7 +32,9 @@ def _sample_cells(values: Singles, u: Floats, v: Floats, rows: Ints, columns: In
             (left, right, a), (top, bottom, b) = _between(x, width), _between(y, height)
             for k in range(bands):
                 upper = (1.0 - a) * values[top, left, k] + a * values[top, right, k]
-                found[i, k] = (1.0 - b) * upper + b * ((1.0 - a) * values[bottom, left, k] + a * values[bottom, right, k])
+                found[i, k] = (1.0 - b) * upper + b * (
+                    (1.0 - a) * values[bottom, left, k] + a * values[bottom, right, k]
+                )
 
 
 @inlined

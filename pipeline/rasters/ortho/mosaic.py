@@ -54,7 +54,9 @@ class PaintedPatch:
     """The pixels of a patch, times their shares. They come in squares between the middles of four cells."""
 
     corners: Ints  # (n, 2) row and column of the upper left cell; 0 is the one before the tile
-    values: AnyArray  # (n, zoom, zoom, bands) bytes; or floats with one more band, the share, which is 0 without a value
+    values: (
+        AnyArray  # (n, zoom, zoom, bands) bytes; or floats with one more band, the share, which is 0 without a value
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -118,7 +118,7 @@ def write_orthophoto(
     """
     flight, bands = (flight, OrthoBands.from_values(values)) if values else select_photos(flight)
     surface = surface or Surface.open(points, work)
-    site = site or outline_site(flight, transform, points, surface.relief)
+    site = site or outline_site(flight, transform, points, surface.relief, work)
     cell = cell or float(f"{site.resolution:.2g}")
     wanted = max(site.spacing, surface.spacing) / cell
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom / wanted)))

@@ -15,12 +15,14 @@ import pyarrow as pa
 
 from pipeline.depth.estimation import FEWEST_DEPTHS
 from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.work import Work
 from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, numpy_columns
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.images.fixed_pattern import shows_scene
 from pipeline.points.geoparquet import PointDataset
+from pipeline.points.selection import map_tables
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outline, resample
 from pipeline.rasters.ortho.drape import crop, enclose
@@ -121,10 +123,13 @@ def mapped_frames(depths: Mapping[tuple[Any, ...], int], pairs: Mapping[str, Fra
     return sorted(frames_of_pairs(pair for name, pair in pairs.items() if name in good))
 
 
-def sample_points(points: PointDataset, columns: Sequence[str], most: int) -> pa.Table:
+def sample_points(points: PointDataset, columns: Sequence[str], most: int, work: Work | None = None) -> pa.Table:
     """About `most` points or fewer; they are stored along a curve, so every n-th one shows all parts."""
-    step, tables = math.ceil(points.rows / most), points.within(None, columns)
-    return pa.concat_tables(tables if step == 1 else (table.take(np.arange(0, len(table), step)) for table in tables))
+    return pa.concat_tables(map_tables(partial(_thin_out, math.ceil(points.rows / most)), points, columns, work))
+
+
+def _thin_out(step: int, table: pa.Table) -> pa.Table:
+    return table if step == 1 else table.take(np.arange(0, len(table), step))
 
 
 def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total: int, relief: Relief) -> CoarseSite:
@@ -165,13 +170,15 @@ def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total
     return CoarseSite(grid, height, sigma_m, overlap, views, units_m, resolution, spacing, float(share), relief)
 
 
-def outline_site(flight: Flight, transform: FrameTransform, points: PointDataset, relief: Relief) -> CoarseSite:
+def outline_site(
+    flight: Flight, transform: FrameTransform, points: PointDataset, relief: Relief, work: Work | None = None
+) -> CoarseSite:
     """The site of a flight as its orthophoto shows it."""
     most = min(_POINTS_PER_PHOTO * max(len(flight.images), 1), _MOST_POINTS)
-    site = trim_rim(view_site(flight, transform, sample_points(points, SITE_COLUMNS, most), points.rows, relief))
+    site = view_site(flight, transform, sample_points(points, SITE_COLUMNS, most, work), points.rows, relief)
     # Arrow would keep the memory of the sample.
     pa.default_memory_pool().release_unused()
-    return site
+    return trim_rim(site)
 
 
 def trim_rim(site: CoarseSite) -> CoarseSite:

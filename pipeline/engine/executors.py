@@ -126,6 +126,7 @@ class ProcessExecutor:
         self._jobs = min(jobs, _MOST_WINDOWS_PROCESSES) if sys.platform == "win32" else jobs
         self._pool: ProcessPoolExecutor | None = None
         self._others: frozenset[BaseProcess] = frozenset()
+        self._starting = threading.Lock()
 
     def prepare(self, module: str) -> None:
         """As `Executor.prepare`. On Linux the workers then start as copies of this process, and import nothing."""
@@ -147,7 +148,8 @@ class ProcessExecutor:
 
     def map(self, function: Callable[[Item], Result], items: Iterable[Item]) -> Iterator[Result]:
         """As `Executor.map`; only a few shards per process wait, which limits memory."""
-        pool = self._pool or self._create_pool("spawn")
+        with self._starting:
+            pool = self._pool or self._create_pool("spawn")
         source = iter(items)
         waiting: deque[Future[Result]] = deque()
         try:

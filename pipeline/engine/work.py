@@ -121,7 +121,8 @@ def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> R
     return function(item)
 
 
-@lru_cache(maxsize=1)
+# Two exports may run side by side.
+@lru_cache(maxsize=2)
 def _load_job(file: Path) -> Callable[[Any], Any]:
     # For workers of a cluster: loading the function imports the numeric libraries.
     limit_threads()

@@ -186,9 +186,9 @@ class Destination:
         """Whether this very export was interrupted, or has lost something since."""
         return self._has_same_key and not self._is_whole
 
-    def describe(self, summary: str) -> None:
-        """Stores one line on the finished export."""
-        self._store(replace(self._record, summary=summary))
+    def describe(self, summary: str, timing: Mapping[str, object] | None = None) -> None:
+        """Stores one line on the finished export, and where its time went."""
+        self._store(replace(self._record, summary=summary, timing=timing or {}))
 
     def check(self) -> None:
         """Raises what can be told before the work: a file in the way, or a file in place of the folder."""

@@ -77,7 +77,7 @@ def write_las(
     header, chunks = _header(points), list[tuple[int, int]]()
     header.vlrs.extend(_verdict_records(verdict))
     header.partial_reset()
-    coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)  # noqa: FBT003
+    coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)
     if compressed:
         header.vlrs.append(LasZipVlr(coding.record_data()))
         header.set_compressed(True)
@@ -106,7 +106,7 @@ def _pack_chunk(
     records = _las_points(table, header, is_ground).array
     corners, data = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T, records.tobytes()
     if coding:
-        data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))  # noqa: FBT003
+        data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))
         # The chunk lies between the place of its table and this table.
         data = data[8 : struct.unpack_from("<q", data)[0]]
     return len(records), corners * header.scales + header.offsets, data

@@ -35,6 +35,7 @@ class ExportRecord:
     renews: bool = False
     is_finished: bool = False
     summary: str = ""
+    timing: Mapping[str, Any] = field(default_factory=dict)  # as that of a stage, with its `seconds`
 
 
 _RECORD = TypeAdapter(ExportRecord)

@@ -88,7 +88,7 @@ def interpolate_sides(
     step: float,
     slope: float,
     is_hidden: bool,
-    found: Singles,  # noqa: FBT001
+    found: Singles,
 ) -> None:
     """The mean (2, n) of those sides (n, 8) that belong to one surface, and the scatter of all sides about it.
 
@@ -114,8 +114,8 @@ def interpolate_sides(
 
 
 @inlined
-def _choose_side(sides: Singles, is_hidden: bool) -> int:  # noqa: FBT001
-    """The middle one; if hidden, the second lowest: the lowest may be a wrong match, or lie beyond a notch in a roof."""
+def _choose_side(sides: Singles, is_hidden: bool) -> int:
+    """The middle one. If hidden, the second lowest: the lowest may be a wrong match, or lie beyond a roof's notch."""
     count = chosen = 0
     for ray in range(8):
         count += sides[ray] < np.inf
@@ -148,7 +148,7 @@ def find_lowest_rays(sights: Singles, x: Singles, y: Singles, step: float, slope
 
 
 @inlined
-def _locate(x: np.float32, y: np.float32, step: float, slopes: AnyArray) -> tuple[int, int, float]:
+def _locate(x: float, y: float, step: float, slopes: AnyArray) -> tuple[int, int, float]:
     """Ring, spoke and radius. Spokes are even along the edges of a diamond, which spares the arc tangent."""
     rings, spokes = slopes.shape
     radius, turn = max(math.sqrt(x * x + y * y), 0.5 * step), 0.25 - 0.25 * x / max(abs(x) + abs(y), 1e-9)

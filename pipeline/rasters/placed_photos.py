@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
+import cv2
 import numpy as np
 
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import Floats, plain
 from pipeline.geometry.cameras import Camera
 from pipeline.images.fixed_pattern import shows_scene
 from pipeline.images.image_files import ImageFile
@@ -32,7 +33,11 @@ class PlacedPhoto:
 
     def to_camera(self, places: Floats) -> Floats:
         """Places (..., 3) on the axes of the camera, m."""
-        return (places - self.centre) @ self.cam_from_map.T
+        if not np.size(places):
+            return places
+        # NumPy takes five times as long.
+        affine = np.column_stack([self.cam_from_map, -self.cam_from_map @ self.centre])
+        return np.asarray(cv2.transform(plain(places).reshape(-1, 1, 3), affine), np.float64).reshape(np.shape(places))
 
     def simplify(self) -> PlacedPhoto:
         """Without rolling shutter and residual distortion: a few pixels off, and much quicker to project."""

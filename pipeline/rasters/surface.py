@@ -151,7 +151,7 @@ class Surface:
         key = digest_json([what, points.bounds, points.crs.to_wkt(), TILE_CELLS, source_digest()])[:16]
         store = ArrayStore(tuple(one / _FOLDER / key for one in (source and source.cache, work.scratch) if one))
         store.make_room()
-        maps = [replace(one, store=store, previews=source and source.cache) for one in maps]
+        maps = [replace(one, store=store, previews=source.cache if source else None) for one in maps]
         if (stored := store.load("spacing")) is None:
             stored = store.save("spacing", np.array([cell_size(points, 1.0, work)], np.float32))
         spacing = float(f"{stored[0]:.1g}")

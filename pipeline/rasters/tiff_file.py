@@ -45,7 +45,7 @@ def write_tiff(
     starts = np.cumsum(lengths + 8).reshape(lengths.shape) - lengths - 4
     is_big, own = bool(lengths.sum() > _MOST_CLASSIC_BYTES), _read_tags(model)
 
-    def describe(level: int, is_mask: bool, first: int) -> _Tags:  # noqa: FBT001
+    def describe(level: int, is_mask: bool, first: int) -> _Tags:
         tags = {tag: one for tag, one in own.items() if not level or tag < _FIRST_PRIVATE or tag == _NO_DATA}
         if is_mask:
             tags = {tag: _numbers(_SHORT, value) for tag, value in _MASK_TAGS.items()}

@@ -43,6 +43,7 @@ _HOLE_PX, _LEVEL_SHARE, _LEAST_M = 31, 0.03, 1e-3
 _NEARER_SHARE = 0.85
 # Directions around a camera, and the most steps along one.
 _SPOKES, _MOST_RINGS = 1024, 2048
+_NO_STORE = ArrayStore(())
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +52,7 @@ class DepthMap:
 
     path: Path
     photo: PlacedPhoto
-    store: ArrayStore = ArrayStore(())  # keeps the depths in its holes
+    store: ArrayStore = _NO_STORE  # keeps the depths in its holes
     previews: Path | None = None  # the cache of the run; with it, `search_gaps` fills the store
 
     @property

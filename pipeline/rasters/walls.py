@@ -36,7 +36,7 @@ def straighten_walls(height: Singles, cell: float) -> Singles:
     cells = np.flatnonzero(cv2.dilate(is_wall.view(np.uint8), disc(_ACROSS_CELLS - 2)).view(np.bool_))
     normals, agreement = _wall_directions(plain, is_wall, cells)
     cells, normals = cells[agreement > _LEAST_AGREEMENT], normals[agreement > _LEAST_AGREEMENT]
-    along, straight = np.arange(-_ALONG_CELLS, _ALONG_CELLS + 1, 2, np.float32), height.copy()
+    along, straight = np.arange(-_ALONG_CELLS, _ALONG_CELLS + 1, 2, dtype=np.float32), height.copy()
     for first in range(0, len(cells), _CELLS_AT_ONCE):
         row, column = np.divmod(cells[first : first + _CELLS_AT_ONCE], height.shape[1])
         down, right = (part(normals[first : first + _CELLS_AT_ONCE, None]) for part in (np.sin, np.cos))

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -14,6 +17,7 @@ import typer
 from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
+from pipeline.engine.progress import say, send_messages
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
@@ -183,18 +187,37 @@ def run_exports(
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
 
     done: list[Export] = []
+    beside: dict[Path, Future[Export]] = {}
+    messages: dict[Path, list[str]] = defaultdict(list)
 
-    def write(request: ExportRequest) -> None:
+    def write(request: ExportRequest) -> Export:
         request.to.parent.mkdir(parents=True, exist_ok=True)
         same_crs = [one.to for one in requests if one is not request and one.crs == request.crs]
-        done.append(exporter.write(request, overwrite=False, renews=True, same_crs=same_crs))
+        return exporter.write(request, overwrite=False, renews=True, same_crs=same_crs)
 
-    with folder.lock(), open_exporter(folder.root, jobs, scheduler) as exporter:
+    def write_quietly(request: ExportRequest) -> Export:
+        with send_messages(messages[request.to].append):
+            return write(request)
+
+    def finish(request: ExportRequest) -> None:
+        try:
+            done.append(beside[request.to].result() if request.to in beside else write(request))
+        finally:
+            for message in messages[request.to]:
+                say(message)
+
+    with folder.lock(), ExitStack() as stack:
+        # After Ctrl-C, the workers end first; so the thread does not wait for them.
+        stack.callback((thread := ThreadPoolExecutor(1)).shutdown, cancel_futures=True)
+        exporter = stack.enter_context(open_exporter(folder.root, jobs, scheduler))
         requests = check_exports(folder, configuration)
         folder.digests.save()
+        if (jobs > 1 or scheduler) and len({one.is_beside for one in requests}) > 1:
+            exporter.start_workers()
+            beside.update((one.to, thread.submit(write_quietly, one)) for one in requests if one.is_beside)
         # One file that fails does not keep the others from being written.
-        run_checks(*(partial(write, request) for request in requests))
-    return done
+        run_checks(*(partial(finish, one) for one in sorted(requests, key=lambda one: one.to in beside)))
+    return sorted(done, key=lambda export: [one.to for one in requests].index(export.path))
 
 
 def _uses_name(request: ExportRequest, path: Path) -> bool:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from threading import Lock
+from typing import Any, ParamSpec, TypeVar
 
 import pyarrow as pa
 import shapely
@@ -15,13 +17,14 @@ from pyproj import CRS
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError, MissingInformationError, UsageError, quote
-from pipeline.engine.executors import DaskExecutor, Executor, local_executor
+from pipeline.engine.executors import DaskExecutor, Executor, import_quickly, local_executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, read_table
+from pipeline.engine.timing import ShardClock
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
@@ -78,6 +81,8 @@ _MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATUR
 _MARGINS_M = {Product.SURFACE: 15.0, Product.MESH: 15.0} | dict.fromkeys((*_MOSAICS, Product.WEBMAP), 50.0)
 # The ground filter looks 50 m far to tell a roof from a hill.
 _GROUND_MARGIN_M = 50.0
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result")
 
 
 @contextmanager
@@ -107,16 +112,34 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
     return Provenance(folder, key, renews, same_crs)
 
 
+def _once(function: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
+    """Keeps the results of a function. A second thread waits for the first."""
+    kept, lock = cache(function), Lock()
+
+    def call(*arguments: _Arguments.args, **named: _Arguments.kwargs) -> _Result:
+        with lock:
+            return kept(*arguments, **named)  # type: ignore[arg-type]
+
+    return call
+
+
 class Exporter:
-    """Writes products of one run. Those that use the same points share their terrain model."""
+    """Writes products of one run, also in two threads. Those that use the same points share their terrain model."""
 
     def __init__(self, run: Path, executor: Executor) -> None:
         self._run, self._folder, self._executor = run, RunFolder(run), executor
-        self._open_points = cache(open_points)
-        self._read_area = cache(read_area)
+        self._open_points = _once(open_points)
+        self._read_area = _once(read_area)
         self.measure = cache(measure_run)
+        self._terrain_lock, self._surface_lock = Lock(), Lock()
         self._terrains: dict[tuple[object, ...], TerrainModel] = {}
         self._verdict, self._has_unit = self._folder.judgement, self._folder.facts.ingest.has_unit
+
+    def start_workers(self) -> None:
+        """Call it before a second thread starts: only a process with one thread can start its workers as copies."""
+        for module in ("rasterio.features", "pipeline.rasters.kernels"):
+            import_quickly(module)
+        self._executor.prepare("pipeline.rasters.ortho.orthophoto")
 
     def write(
         self, request: ExportRequest, *, overwrite: bool, renews: bool = False, same_crs: Collection[Path] = ()
@@ -129,12 +152,15 @@ class Exporter:
             summary = ": ".join(filter(None, ("up to date", destination.summary)))
         else:
             others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.REPORT: export_report}
-            write = self._model if request.is_model else others.get(request.product, self._map)
+            clock, began = ShardClock(), time.perf_counter()
+            write = self._model if request.is_model else others.get(request.product, partial(self._map, clock))
             summary = label_lengths(write(request, provenance, overwrite=overwrite), has_unit=self._has_unit)
-            Destination(request.to, request.format, overwrite, provenance).describe(summary)
+            seconds = time.perf_counter() - began
+            timing = {"seconds": round(seconds, 3), "is_beside": request.is_beside} | clock.to_json(seconds)
+            Destination(request.to, request.format, overwrite, provenance).describe(summary, timing)
         return Export(request.to, request.product, summary, self._verdict)
 
-    def _map(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _map(self, clock: ShardClock, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
         whole = self._open_points(self._run, request.crs, dense=dense)
@@ -160,6 +186,7 @@ class Exporter:
             request.to.parent.mkdir(parents=True, exist_ok=True)
         with self._scratch(request.to) as scratch:
             work = Work(self._executor, ProgressReporter(), scratch)
+            work.clock = clock
             return write(_Job(request, overwrite, points, work, provenance, self._verdict, whole))
 
     def _area(self, request: ExportRequest, whole: PointDataset) -> shapely.Geometry | None:
@@ -214,7 +241,8 @@ class Exporter:
 
     def _surface_model(self, job: _Job) -> Surface:
         """The surface of the whole map in its default cells, with the CRS and the quality of the job."""
-        return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
+        with self._surface_lock:
+            return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
 
     def _find_site(self, job: _Job) -> Callable[[Grid], Bools] | None:
         """The test of which cells belong to the site."""
@@ -394,10 +422,11 @@ class Exporter:
 
     def _terrain_model(self, job: _Job) -> TerrainModel:
         key = job.points.is_dense, job.request.crs, job.request.max_quality, job.request.area
-        if key not in self._terrains:
-            self._check_ground()
-            points = self._select(job.whole, job.request, _GROUND_MARGIN_M) if job.request.area else job.points
-            self._terrains[key] = build_terrain(points, job.work)
+        with self._terrain_lock:
+            if key not in self._terrains:
+                self._check_ground()
+                points = self._select(job.whole, job.request, _GROUND_MARGIN_M) if job.request.area else job.points
+                self._terrains[key] = build_terrain(points, job.work)
         terrain = clip_terrain(self._terrains[key], job.points.area)
         share = terrain.measured_share
         if share < _LITTLE_GROUND and job.request.product in (Product.TERRAIN, Product.CONTOURS):

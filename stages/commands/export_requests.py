@@ -48,6 +48,11 @@ class ExportRequest:
         """Whether it is a folder with a COLMAP model."""
         return self.format.kind is FormatKind.MODEL
 
+    @property
+    def is_beside(self) -> bool:
+        """Whether a workflow writes it beside its other files. These products keep only a few cores busy."""
+        return self.product in (Product.POINTS, Product.DENSE, Product.TERRAIN, Product.CONTOURS) and not self.is_model
+
     def check_unit(self, facts: IngestFacts) -> None:
         """Raises an error if the file needs metres, and the map has no unit. A GIS would measure a raster in metres."""
         if self.product not in _WITHOUT_UNIT:

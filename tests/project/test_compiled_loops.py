@@ -21,6 +21,11 @@ from pipeline.meshes.tiles import look_at
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.meshes.views import draw_parts, project, projection_matrix
 from pipeline.orientation.quick_sift import detect_features
+from pipeline.rasters import kernels as raster_kernels
+from pipeline.rasters.grid import Grid, Relief
+from pipeline.rasters.gridding import Layer, average_cells, fill_surface
+from pipeline.rasters.ortho.kernels import add_squares, sample_cells
+from pipeline.rasters.ortho.sight import find_hidden
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import Renderer, Shader, camera_rays
 from pipeline.simulation.site import Site
@@ -122,13 +127,26 @@ def mesh():
     kernels.add_depths(projection_matrix(view), sight, first[None], first, np.zeros((8, 8, 8, 2), np.float32))
 
 
+def rasters():
+    rng, grid = np.random.default_rng(0), Grid(0.0, 20.0, 1.0, 20, 24)
+    parts = [(rng.integers(0, 400, 200), np.full(200, 0.1), 3.0 * rng.random((2, 200)))] * 2
+    heights = average_cells(grid, parts, 2, Layer.HIGHEST)[2][0]
+    fill_surface(heights, 0.1, np.zeros(grid.shape))
+    heights = fill_surface(heights, 0.1)[0]
+    find_hidden([Relief(grid, heights)], rng.uniform((-2, -2, 0), (26, 22, 4), (50, 3)), np.array([30.0, 9.0, 20.0]))
+    sample_cells(heights, grid, grid.padded(2), np.arange(24), np.arange(24), beyond=0.0)
+    add_squares(np.full((2, 2, 2, 3), 200, np.uint8), np.array([[0, 1], [0, 1]]), np.zeros((2, 4, 3), np.uint8))
+    sights, (x, y) = rng.uniform(-9.0, 9.0, (3, 50)).astype(np.float32), np.float32(rng.uniform(-12.0, 12.0, (2, 5)))
+    raster_kernels.find_lowest_rays(sights, x, y, 1.0, np.full((14, 8), np.inf, "f4"), np.zeros((5, 5), "f4"))
+
+
 def arrays_in(value):
     if isinstance(value, tuple):
         return [array for part in value for array in arrays_in(part)]
     return [] if value is None else [np.asarray(value, float)]
 
 
-@pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render, mesh])
+@pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render, mesh, rasters])
 def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
     # Loops that call others can be compiled only before these are replaced.
     work()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Ints, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Ints, Singles
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import STEP_CELLS, disc, resample
 from pipeline.rasters.ortho.drape import Drape, crop, enclose
@@ -75,7 +75,7 @@ def group_cells(numbers: Ints) -> list[tuple[int, Ints]]:
     return [(number, cells) for number, cells in enumerate(groups[1:]) if len(cells)]
 
 
-def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[Ints, Singles]:
+def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[AnyArray, Singles]:
     """The view with the highest merit in each cell of the site, and this merit; row by row."""
     square, coarse = np.ones((3, 3), np.uint8), site.grid.padded(2)
     parts = [(view, coarse.overlap(view.window)) for view in site.views]
@@ -83,7 +83,11 @@ def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[Ints, Singles]:
     for view, part in parts:
         lowest = cv2.erode(view.merit, square, borderValue=(0.0,))[view.window.slices(part)]
         np.maximum(least[coarse.slices(part)], lowest, out=least[coarse.slices(part)])
-    favourite, best = np.full(grid.shape, NO_PHOTO, np.int16), np.zeros(grid.shape, np.float32)
+    # Narrow numbers are the quickest to sort.
+    favourite, best = (
+        np.full(grid.shape, NO_PHOTO, np.min_scalar_type(NO_PHOTO - 2 * len(parts))),
+        np.zeros(grid.shape, np.float32),
+    )
     for number, (view, part) in enumerate(parts):
         # The coarse cells tell where a view has no chance.
         has_chance = cv2.dilate(view.merit, square)[view.window.slices(part)] >= least[coarse.slices(part)]
@@ -103,7 +107,7 @@ def _rate_sight(view: GroundView, drape: Drape, grid: Grid, cells: Ints, covered
     (rows, columns), (down, across) = np.divmod(cells, grid.columns), drape.grid.slices(grid)
     places, factor = drape.places(rows + down.start, columns + across.start), np.zeros(len(cells), np.float32)
     inside = np.flatnonzero(view.contains(places))
-    cells, rows, columns, places = (one.take(inside, axis=0) for one in (cells, rows, columns, places))
+    cells, rows, columns, places = cells[inside], rows[inside], columns[inside], places.take(inside, axis=0)
     hidden = drape.covers(places, view.photo.centre)
     if view.look_at and len(free := np.flatnonzero(~hidden)):
         in_hole, is_covered = view.look_at(places.take(free, axis=0))
@@ -111,18 +115,20 @@ def _rate_sight(view: GroundView, drape: Drape, grid: Grid, cells: Ints, covered
         covered[cells[holes]] |= is_covered & drape.is_gap[down, across][rows[holes], columns[holes]]
         # The same thing may stand before it in other photos that have no depth there.
         hidden[holes] = is_covered | covered[cells[holes]]
-    factor[inside] = np.where(hidden, LAST_RESORT, np.where(_is_near(drape, grid, rows, columns, hidden), _DOUBT, 1.0))
+    factor[inside] = np.where(hidden, LAST_RESORT, np.where(_is_near(drape, grid, cells, hidden), _DOUBT, 1.0))
     return factor
 
 
-def _is_near(drape: Drape, grid: Grid, rows: Ints, columns: Ints, hidden: Bools) -> Bools:
+def _is_near(drape: Drape, grid: Grid, cells: Ints, hidden: Bools) -> Bools:
     """Which of some cells of a window lie near a patch of the hidden ones."""
-    near, shadow = np.zeros(grid.shape, np.bool_), np.zeros(grid.shape, np.uint8)
-    shadow[rows[hidden], columns[hidden]] = 1
-    if (shadow := cv2.erode(shadow, disc(1))).any():
-        window = grid.overlap(enclose(grid, shadow).padded(_DOUBT_CELLS))
-        near[grid.slices(window)] = drape.widen(window, shadow[grid.slices(window)] > 0, _DOUBT_CELLS)
-    return near[rows, columns]
+    if hidden.all() or not hidden.any():
+        return hidden
+    near, shadow = np.zeros((2, *grid.shape), np.bool_)
+    shadow.ravel()[cells[hidden]] = True
+    window = grid.overlap(enclose(grid, shadow.view(np.uint8)).padded(_DOUBT_CELLS))
+    if (patches := cv2.erode(shadow[grid.slices(window)].view(np.uint8), disc(1)) > 0).any():
+        near[grid.slices(window)] = drape.widen(window, patches, _DOUBT_CELLS)
+    return near.take(cells)
 
 
 def _find_holes(drape: Drape, grid: Grid, unseen: Bools, radius: int) -> Bools:

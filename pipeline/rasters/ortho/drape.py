@@ -89,7 +89,7 @@ class Drape:
         new_height, new_levels, new_side = _erect_walls(raised, self.grid.cell)
         pairs = zip((new_height, *new_levels, new_side), (self.height, *self.levels, self.side), strict=True)
         height, foot, top, side = (np.where(near, new, old) for new, old in pairs)
-        sigma = np.hypot(self.sigma, raised - self.height)
+        sigma = np.sqrt(self.sigma**2 + (raised - self.height) ** 2)
         return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side, highest=None)
 
     def places(self, rows: Ints, columns: Ints, level: Singles | None = None) -> Floats:
@@ -148,7 +148,7 @@ def crop(grid: Grid, box: tuple[float, ...]) -> Grid | None:
     return grid.window(top, left, bottom - top, right - left)
 
 
-def enclose(grid: Grid, mask: Bools) -> Grid:
+def enclose(grid: Grid, mask: AnyArray) -> Grid:
     """The smallest window of a grid with all cells of a mask."""
-    left, top, columns, rows = cv2.boundingRect(mask.astype(np.uint8))
+    left, top, columns, rows = cv2.boundingRect(mask.astype(np.uint8, copy=False))
     return grid.window(top, left, rows, columns)

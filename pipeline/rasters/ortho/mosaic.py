@@ -54,9 +54,8 @@ class PaintedPatch:
     """The pixels of a patch, times their shares. They come in squares between the middles of four cells."""
 
     corners: Ints  # (n, 2) row and column of the upper left cell; 0 is the one before the tile
-    values: (
-        AnyArray  # (n, zoom, zoom, bands) bytes; or floats with one more band, the share, which is 0 without a value
-    )
+    # (n, zoom, zoom, bands) bytes; or floats with one more band: the share, which is 0 without a value
+    values: AnyArray
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +76,7 @@ def render_mosaic(
     views = ((site.views[number], patch) for number, patch in plan.patches.items())
     painted = (paint_patch(view, read_pictures(view, read), patch, zoom) for view, patch in views)
     values, valid = blend_patches(painted, plan.is_shown, zoom, bands)
-    return Mosaic(values.astype(np.float32), valid, plan.chosen, plan.drape)
+    return Mosaic(values.astype(np.float32), valid, plan.chosen.astype(np.int64), plan.drape)
 
 
 def plan_mosaic(site: CoarseSite, drape: Drape, tile: Grid, zoom: int) -> MosaicPlan:
@@ -154,12 +153,12 @@ def paint_patch(view: GroundView, pictures: Sequence[AnyArray], patch: Patch, zo
         found = [_warp(picture, pixels, side, some, zoom) for picture, pixels in zip(pictures, maps, strict=True)]
         plain, weights = np.concatenate(found, axis=2), _enlarge(factors, some, zoom).reshape(len(some), zoom**2, -1)
         if is_bytes:
-            lines = (one.reshape(1, -1) for one in (plain, np.broadcast_to(weights, plain.shape), painted))
-            cv2.multiply(*lines, dtype=cv2.CV_8U)
+            weights = np.broadcast_to(weights, plain.shape)
+            cv2.multiply(plain.reshape(1, -1), weights.reshape(1, -1), painted.reshape(1, -1), dtype=cv2.CV_8U)
         else:
             painted[..., :-1], painted[..., -1] = plain * weights, _enlarge(share, some, zoom)
             painted[~np.isfinite(painted).all(axis=2)] = 0.0
-    corners = np.column_stack([rows[squares[:, 0]], columns[squares[:, 0]]]) - _SEAM_CELLS
+    corners = np.column_stack([rows, columns]).astype(np.int64).take(squares[:, 0], axis=0) - _SEAM_CELLS
     return PaintedPatch(corners, values.reshape(len(squares), zoom, zoom, values.shape[2]))
 
 
@@ -178,7 +177,7 @@ def _find_squares(patch: Patch) -> Ints:
 def _warp(picture: AnyArray, pixels: Singles, side: Singles, squares: Ints, zoom: int) -> AnyArray:
     """The values (n, zoom², bands) in some squares, from u and v (2, 2, cells) at the foot and the top of walls."""
     u, v = (_enlarge(one, squares, zoom) for one in pixels[0])
-    if len(walls := np.unique(np.flatnonzero(side.take(squares) > 0.0) // 4)):
+    if len(walls := np.flatnonzero((side.take(squares.T) > 0.0).any(axis=0))):
         is_top = _enlarge(side, squares[walls], zoom) > 0.0
         for found, of_top in zip((u, v), pixels[1], strict=True):
             found[walls] = np.where(is_top, _enlarge(of_top, squares[walls], zoom), found[walls])
@@ -187,7 +186,7 @@ def _warp(picture: AnyArray, pixels: Singles, side: Singles, squares: Ints, zoom
 
 
 def _enlarge(values: Singles, squares: Ints, zoom: int) -> Singles:
-    """Interpolates the values (cells[, bands]) at the pixels of some squares: (n, zoom² × bands)."""
+    """Interpolates the values (cells[, bands]) at the pixels of some squares: (n, zoom² * bands)."""
     return values.take(squares, axis=0).reshape(len(squares), -1) @ _corner_weights(zoom, values[0].size)
 
 

@@ -214,12 +214,9 @@ def _render_tiles(job: _TileJob, site: CoarseSite, plans: Sequence[_TilePlan], w
             files[image].append(file)
     photos = [(view, files[view.photo.image]) for view in site.views if view.photo.image in files]
     list(work.map_each(partial(_paint_photo, job), photos, "photos"))
-    for plan, tile in zip(plans, work.map_each(partial(_finish_tile, job), plans, "tiles"), strict=True):
-        # Not in the worker: a cluster may have to repeat its shard.
-        for file in plan.patches.values():
-            file.unlink()
-            file.with_suffix(_PAINTED).unlink()
-        yield tile
+    yield from work.map_each(partial(_finish_tile, job), plans, "tiles")
+    # This takes seconds. It is a step of its own, because a cluster may have to repeat a shard.
+    list(work.map_each(_remove_patches, plans, "temporary files"))
 
 
 def _paint_photo(job: _TileJob, part: tuple[GroundView, Sequence[Path]]) -> None:
@@ -239,6 +236,12 @@ def _finish_tile(job: _TileJob, plan: _TilePlan) -> EncodedTile:
         np.clip(np.rint(values, out=values), limits.min, limits.max, out=values)
     tile = RasterTile(_rescale(plan.window, job.layout.grid.cell), np.moveaxis(values, 2, 0), valid)
     return job.layout.encode(clip_tile(tile, job.area))
+
+
+def _remove_patches(plan: _TilePlan) -> None:
+    for file in plan.patches.values():
+        file.unlink(missing_ok=True)
+        file.with_suffix(_PAINTED).unlink(missing_ok=True)
 
 
 def _load(file: Path) -> Any:

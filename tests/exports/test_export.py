@@ -37,6 +37,8 @@ from pipeline.engine.errors import ResourceError
 from tests.support.files.point_files import export_points
 from pipeline.points.geoparquet import PointDataset
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+# Python would leave the cut files of modules that are imported later.
+sys.dont_write_bytecode = True
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_FSIZE, (int(sys.argv[3]), int(sys.argv[3])))
     for suffix in sys.argv[4:]:

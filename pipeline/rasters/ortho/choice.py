@@ -85,7 +85,7 @@ def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[AnyArray, Singles]:
         np.maximum(least[coarse.slices(part)], lowest, out=least[coarse.slices(part)])
     # Narrow numbers are the quickest to sort.
     favourite, best = (
-        np.full(grid.shape, NO_PHOTO, np.min_scalar_type(NO_PHOTO - 2 * len(parts))),
+        np.full(grid.shape, NO_PHOTO, np.int16),
         np.zeros(grid.shape, np.float32),
     )
     for number, (view, part) in enumerate(parts):

@@ -8,6 +8,7 @@ usage: python -m benchmarks.speed.two_processes ARGUMENTS OF RUN      for exampl
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -33,7 +34,8 @@ def read_timings(run: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     """Those of the stages and of the exports by their names, each with its `seconds`."""
     records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
     stages = {name: {"seconds": record["seconds"], **record["timing"]} for name, record in records.items()}
-    return stages, {path.name: record.timing for path, record in ExportRecords(run).read().items() if record.timing}
+    exports = ExportRecords(run).read().items()
+    return stages, {os.path.relpath(path, run / "exports"): one.timing for path, one in exports if one.timing}
 
 
 def print_prediction(run: Path, wall_s: float) -> None:

@@ -87,11 +87,14 @@ def plan_mosaic(site: CoarseSite, drape: Drape, tile: Grid, zoom: int) -> Mosaic
     height, *layers = (_cut_out(one, drape.grid, around).ravel() for one in (drape.height, drape.side, *drape.levels))
     total, weights = np.zeros(chosen.size, np.float32), {}
     for number, own in group_cells(chosen):
-        cells, weight = _feather(own, around, zoom)
-        # A seam must not reach beyond the border of a photo, nor behind a roof.
+        cells, weight = _feather(own, around)
         seam, view = np.flatnonzero((weight > 0.0) & (chosen.ravel()[cells] != number)), site.views[number]
         places = _find_places(around, cells[seam], height[cells[seam]])
-        weight[seam[~view.contains(places) | drape.covers(places, view.photo.centre)]] *= LAST_RESORT
+        # A seam must not reach beyond the border of a photo, nor behind a roof. But it closes a line of single cells
+        # at the foot of a wall, in which flat views would show as dots.
+        is_hidden = drape.covers(places, view.photo.centre) & (weight[seam] < 0.5)
+        weight **= np.float32(np.clip((2 * _SEAM_CELLS + 1) * zoom / _SEAM_PX, 1.0, 4.0))
+        weight[seam[is_hidden | ~view.contains(places)]] *= LAST_RESORT
         total[cells] += weight
         weights[number] = cells, weight
     total[total == 0.0] = 1.0
@@ -109,7 +112,7 @@ def _cut_out(values: AnyArray, grid: Grid, window: Grid) -> AnyArray:
     return np.pad(values[grid.slices(part)], widths, "edge")
 
 
-def _feather(own: Ints, grid: Grid, zoom: int) -> tuple[Ints, Singles]:
+def _feather(own: Ints, grid: Grid) -> tuple[Ints, Singles]:
     """The cells of a `Patch` around those for which its photo was chosen, and its weights there."""
     size, mask = 2 * _SEAM_CELLS + 1, np.zeros(grid.shape, np.uint8)
     mask.ravel()[own] = 1
@@ -117,7 +120,7 @@ def _feather(own: Ints, grid: Grid, zoom: int) -> tuple[Ints, Singles]:
     rows, columns = np.nonzero(cv2.dilate(mask[at], np.ones((size + 2, size + 2), np.uint8)).view(np.bool_))
     weight = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
     cells = (rows + at[0].start) * grid.columns + columns + at[1].start
-    return cells.astype(np.int32), weight ** np.float32(np.clip(size * zoom / _SEAM_PX, 1.0, 4.0))
+    return cells.astype(np.int32), weight
 
 
 def _find_places(grid: Grid, cells: Ints, height: Singles) -> Floats:

@@ -120,7 +120,7 @@ def write_orthophoto(
     surface = surface or Surface.open(points, work)
     site = site or outline_site(flight, transform, points, surface.relief, work)
     cell = cell or float(f"{site.resolution:.2g}")
-    wanted = max(site.spacing, surface.spacing) / cell
+    wanted = site.spacing / cell
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom / wanted)))
     sigma_cells = 2 ** max(math.ceil(math.log2(_SIGMA_PX / zoom)), 0)
     sigma_grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, cell * zoom * sigma_cells)

@@ -116,7 +116,8 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
         cell /= 2.5
     grid = Grid.covering(points.box, round_up(max(cell, finest, 1.01 * np.sqrt(extent.prod() / MOST_HEIGHTS))))
     layers, (measured, mapped) = _on_disk((3, *grid.shape), np.float32), _on_disk((2, *grid.shape), np.bool_)
-    tiles = covered_tiles(points, grid, _GROUND_TILE_CELLS)
+    # Tiles of one size, so that none holds up the others.
+    tiles = covered_tiles(points, grid, math.ceil(max(grid.shape) / math.ceil(max(grid.shape) / _GROUND_TILE_CELLS)))
     for tile in work.map_each(partial(find_ground, points), tiles, "tiles of the ground"):
         place = grid.slices(tile.window)
         layers[:, *place], measured[place], mapped[place] = tile.layers, np.isfinite(tile.layers[0]), tile.has_points

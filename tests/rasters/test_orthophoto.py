@@ -18,6 +18,7 @@ from pipeline.geometry.arrays import AnyArray
 from pipeline.geometry.poses import CameraPose
 from pipeline.images.fixed_pattern import FixedPattern
 from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.ortho import bands as ortho_bands
 from pipeline.rasters.ortho import orthophoto
 from tests.support.files.point_files import synthetic_columns, write_points
 from tests.support.scenes.town_photos import (
@@ -223,3 +224,11 @@ def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="has changed"):
         town.write()
     assert not list(tmp_path.glob("ortho*"))
+
+
+def test_a_photo_in_many_tiles_is_decoded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    decoded, read_reduced = [], ortho_bands.read_reduced
+    monkeypatch.setattr(ortho_bands, "read_reduced", lambda image, size: decoded.append(image) or read_reduced(image, size))
+    monkeypatch.setattr(orthophoto, "_TILE_PX", {2: 160})
+    town_of(tmp_path).write(0.1)
+    assert len(decoded) == len(set(decoded)) == 6

@@ -57,7 +57,7 @@ _TILE_VALUES = 3 * 3072**2
 _SIGMA_PX = 24
 # Above this share of the site, the holes get a note.
 _MISSING_SHARE = 0.01
-# Pixels that are this many times as wide as the cells of the default surface get a coarser one.
+# If the cells that suit the pixels are so many times as wide as the default ones, they get a surface of their own.
 _SAME_CELLS = 1.5
 _JPEG_QUALITY, _PAINTED = 92, ".painted"
 _SIGMA_BANDS = (

@@ -98,3 +98,21 @@ def test_a_workflow_replaces_only_its_own_files(small_run: Path, tmp_path: Path)
     surface.write_text("mine")
     assert "E-EXPORT-04" in export(4).stderr
     assert surface.read_text() == "mine"
+
+
+@pytest.mark.slow
+def test_files_written_side_by_side_are_the_same_and_one_may_fail(small_run: Path, tmp_path: Path) -> None:
+    files = (
+        'export.files=[{to="p.laz"}, {to="o.tif", product="orthophoto", cell=0.3}, {to="c.dxf"}, {to="s.tif"},'
+        '{to="large.tif", product="terrain", cell=0.0001}, {to="t.tif", product="terrain"}]'
+    )
+    found = []
+    for jobs in (1, 2):
+        run = copied(small_run, tmp_path / str(jobs))
+        done = epitransfer("run", "--out", run, "--set", files, "--jobs", jobs)
+        assert "E-EXPORT-08" in done.stderr
+        found.append({path.name: path.read_bytes() for path in (run / "exports").iterdir()})
+    assert found[0].keys() >= {"p.laz", "o.tif", "c.dxf", "s.tif", "t.tif"}
+    assert found[0] == found[1]
+    timing = json.loads((run / ".epitransfer" / "exports.json").read_text())["exports/o.tif"]["timing"]
+    assert 0.0 < timing["serial_seconds"] < timing["seconds"]

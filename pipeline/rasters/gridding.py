@@ -6,17 +6,18 @@ Gaps in smooth things, such as the terrain, are spanned by `fill_gaps`. Those am
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from functools import partial
+from importlib import import_module
+from typing import Any
 
 import cv2
 import numpy as np
 
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
-from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles, plain
+from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid
 
@@ -32,7 +33,6 @@ _SMOOTHING_ROUNDS, _BLUR_ROUNDS = 24, 8
 _CHANCE_CELLS = 2
 # Up to this radius, bays among the undecided cells of a gap are undecided too.
 _LANE_CELLS = 8
-_CELLS_AT_ONCE = 50_000
 # Two sides of a gap are one surface up to this slope between them.
 _JOINING_SLOPE = 0.4
 # One sigma of the slope between a filled place and the nearest point.
@@ -58,32 +58,38 @@ def average_cells(
 
     Each part has the cell numbers (n,) of some points, their sigmas (n,), and their values (values, n), height first.
     """
-    size = grid.rows * grid.columns
-    count, sums, limit = np.zeros(size, np.int64), np.zeros((1 + values, size)), np.full(size, -np.inf)
-    for cell, sigma, columns in parts:
-        np.add.at(count, cell, 1)
-        weight = sigma**-2.0
-        if layer is not Layer.ALL:
-            # The very highest or lowest point is so by chance.
-            level = layer.value * columns[0]
-            np.maximum.at(limit, cell, level - np.maximum(thickness, _LAYER_SIGMAS * sigma))
-            # A cell may have points in several parts.
-            sums[:, cell[layer.value * sums[1, cell] < np.nan_to_num(limit[cell]) * sums[0, cell]]] = 0.0
-            weight = weight * (level >= limit[cell])
-        for total, value in zip(sums, (1.0, *columns), strict=True):
-            np.add.at(total, cell, weight * value)
-    sums[1:] /= np.where(sums[0] > 0.0, sums[0], np.nan)
-    return count.reshape(grid.shape), sums[0].reshape(grid.shape), sums[1:].reshape(values, *grid.shape)
+    sums = _CellSums(grid, values, layer, thickness)
+    for part in parts:
+        sums.add(*part)
+    return sums.average()
+
+
+class _CellSums:
+    """Collects the parts of `average_cells`."""
+
+    def __init__(self, grid: Grid, values: int, layer: Layer, thickness: float) -> None:
+        size, self._shape, self._sign, self._thickness = grid.rows * grid.columns, grid.shape, layer.value, thickness
+        self._totals = np.full(size, -np.inf), np.zeros(size, np.int64), np.zeros((1 + values, size))
+
+    def add(self, cell: Ints, sigma: AnyArray, columns: AnyArray) -> None:
+        # The very highest or lowest point is so by chance.
+        reach = np.maximum(self._thickness, _LAYER_SIGMAS * plain(sigma))
+        _kernels().add_points(plain(cell, np.int64), plain(sigma), plain(columns), self._sign, reach, *self._totals)
+
+    def average(self) -> tuple[Ints, Floats, Floats]:
+        _, count, sums = self._totals
+        sums[1:] /= np.where(sums[0] > 0.0, sums[0], np.nan)
+        return count.reshape(self._shape), sums[0].reshape(self._shape), sums[1:].reshape(-1, *self._shape)
 
 
 def good_points(points: PointDataset, grid: Grid) -> Iterator[tuple[Ints, Floats, Floats, Floats]]:
     """Yields the points on a grid in parts, without the worst: cell numbers, xyz, local and whole sigma of z (m)."""
     for table in points.within(grid.padded(1).box, ("sigma_local_m", "sigma_z_m")):
         good = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)
-        xyz = coordinates(table)[good]
-        cell, inside = grid.cell_numbers(xyz)
+        xyz = np.array([table.column(axis).to_numpy().take(good) for axis in "xyz"])
+        cell, inside = grid.cell_numbers(xyz.T)
         own, whole = (table.column(name).to_numpy()[good[inside]] for name in ("sigma_local_m", "sigma_z_m"))
-        yield cell, xyz[inside], own.astype(np.float64), whole.astype(np.float64)
+        yield cell, xyz.compress(inside, axis=1).T, own.astype(np.float64), whole.astype(np.float64)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,23 +109,32 @@ class PointCells:
         cls, points: PointDataset, grid: Grid, layer: Layer = Layer.ALL, thickness_m: float = 0.0
     ) -> PointCells:
         """Reads only the points on the grid."""
+        return cls.of_layers(points, grid, {layer: thickness_m})[0]
+
+    @classmethod
+    def of_layers(cls, points: PointDataset, grid: Grid, thicknesses_m: Mapping[Layer, float]) -> list[PointCells]:
+        """As `from_points` for each of some layers; reads the points once."""
         # From this corner on, squares keep their digits.
-        units, corner = metres_per_unit(points.crs), (grid.west, grid.north, points.bounds[2])
+        units, corner = metres_per_unit(points.crs), np.array([grid.west, grid.north, points.bounds[2]])
+        layers = [_CellSums(grid, 7, *one) for one in thicknesses_m.items()]
+        for cell, xyz, own, whole in good_points(points, grid):
+            x, y, z = (xyz.T - corner[:, None]) * units[:, None]
+            columns = np.array([z, z * z, x, y, own, own**2, np.maximum(whole**2 - own**2, 0.0)])
+            for sums in layers:
+                sums.add(cell, own, columns)
+        return [cls._from_sums(sums, points, grid.cell * units[0], corner[2] * units[2]) for sums in layers]
 
-        def parts() -> Iterator[tuple[Ints, Floats, Floats]]:
-            for cell, xyz, own, whole in good_points(points, grid):
-                x, y, z = ((xyz - corner) * units).T
-                yield cell, own, np.array([z, z * z, x, y, own, own**2, np.maximum(whole**2 - own**2, 0.0)])
-
-        count, weight, (z, square, x, y, own, variance, common) = average_cells(grid, parts(), 7, layer, thickness_m)
+    @classmethod
+    def _from_sums(cls, sums: _CellSums, points: PointDataset, cell_m: float, lowest_m: float) -> PointCells:
+        count, weight, (z, square, x, y, own, variance, common) = sums.average()
         used = weight * variance
         # How much the points of a cell differ, relative to their sigmas: relief, edges and errors.
         spread = weight * (square - z**2) / np.maximum(used - 1.0, 1.0)
         local = np.maximum(spread, 1.0) / weight
         if points.is_dense:
-            independent = max(1.0, grid.cell * units[0] / points.correlation_m) ** 2
+            independent = max(1.0, cell_m / points.correlation_m) ** 2
             local *= np.maximum(used / independent, 1.0)
-        return cls(count, x, y, z + corner[2] * units[2], own, np.sqrt(local), np.sqrt(common))
+        return cls(count, x, y, z + lowest_m, own, np.sqrt(local), np.sqrt(common))
 
 
 def find_outline(has_points: Bools, bay_cells: int) -> Bools:
@@ -131,10 +146,10 @@ def find_outline(has_points: Bools, bay_cells: int) -> Bools:
 
 
 def gap_distance(gap: Bools) -> Singles:
-    """How many cells each cell lies from the nearest one that is no gap."""
+    """How many cells each cell lies from the nearest one that is no gap, within 2 %."""
     if gap.all():
         return np.full(gap.shape, np.inf, np.float32)
-    return np.asarray(cv2.distanceTransform(gap.view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE), np.float32)
+    return np.asarray(cv2.distanceTransform(gap.view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_5), np.float32)
 
 
 def fill_gaps(height: Floats) -> tuple[Floats, Floats]:
@@ -178,19 +193,14 @@ def fill_surface(
     Beyond REACH_CELLS the `coarse` heights count, so that tiles agree. Without them, the reach has no limit.
     If cells are smaller than the distance between the points, `cell` is that distance, and `width` their edge.
     """
-    height, known = height.astype(np.float32), np.isfinite(height)
+    height, known = height.astype(np.float32, order="C"), np.isfinite(height)
     distance, sigma = gap_distance(~known), np.zeros(height.shape, np.float32)
     near = ~find_wide_gaps(known)
     far = distance > (np.inf if coarse is None else REACH_CELLS)
     for region, is_hidden in ((near, False), (~far, True), (~far, False)):
         if not (gap := region & np.isnan(height)).any():
             continue
-        sides, cells = _look_around(height, gap)
-        if coarse is not None:
-            sides = np.where(cells > REACH_CELLS, coarse[gap].astype(np.float32), sides)
-            cells = np.minimum(cells, REACH_CELLS)
-        parts = (np.array_split(one, 1 + cells.shape[1] // _CELLS_AT_ONCE, axis=1) for one in (sides, cells))
-        found = np.hstack(list(map(partial(_interpolate_sides, cell=cell, is_hidden=is_hidden), *parts)))
+        found = _interpolate_gap(height, gap, cell, coarse, is_hidden=is_hidden)
         height[gap], sigma[gap] = found[0], np.maximum(sigma[gap], found[1])
         if is_hidden:
             # From the middle of a lane, no ray may find its ends.
@@ -203,57 +213,35 @@ def fill_surface(
     # Single rays leave streaks.
     if not near.all():
         height = np.where(near, height, blur_between_walls(height, cell))
-    return height, np.hypot(sigma, np.float32(_GAP_SLOPE * (width or cell)) * distance)
+    return height, np.sqrt(sigma**2 + (np.float32(_GAP_SLOPE * (width or cell)) * distance) ** 2)
 
 
 def blur_between_walls(height: Singles, cell: float, width: float = 1.0) -> Singles:
     """Smooths heights over about four cells times `width`. Walls stay upright, and planes stay as they are."""
-    height, step = np.asarray(cv2.medianBlur(cv2.medianBlur(height, 5), 5), np.float32), STEP_CELLS * cell
+    height, step = np.asarray(cv2.medianBlur(cv2.medianBlur(height, 5), 5), np.float32), STEP_CELLS * float(cell)
     for _ in range(math.ceil(_BLUR_ROUNDS * width**2)):
         median, mean = cv2.medianBlur(height, 5), cv2.blur(height, (5, 5), borderType=cv2.BORDER_REPLICATE)
         rise = cv2.morphologyEx(height, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8))
         # More medians would bite the corners off.
-        at_wall = np.where(np.abs(median - height) < 2.0 * step, median, height)
-        height = np.where(rise > 1.5 * step, at_wall, mean).astype(np.float32)
+        cv2.copyTo(median, (cv2.absdiff(median, height) < 2.0 * step).view(np.uint8), height)
+        cv2.copyTo(mean, (rise <= 1.5 * step).view(np.uint8), height)
     return height
 
 
-def _look_around(height: Singles, gap: Bools) -> tuple[Singles, Singles]:
-    """The first height (8, n) in eight directions from some cells, and its distance in cells; infinite without one."""
-    columns = height.shape[1]
-    numbers = np.where(np.isfinite(height), np.arange(height.size, dtype=np.int32).reshape(height.shape), -1)
-    row, column = np.nonzero(gap)
-    sides, cells = np.empty((2, 8, len(row)), np.float32)
-    for ray in range(8):
-        turns, slant = divmod(ray, 2)
-        source = np.rot90(numbers, turns).copy()
-        for before, line in zip(source[:-1, : source.shape[1] - slant], source[1:, slant:], strict=True):
-            np.copyto(line, before, where=line < 0)
-        found = np.rot90(source, -turns)[row, column]
-        sides[ray] = np.where(found < 0, np.inf, height.ravel()[found])
-        cells[ray] = np.where(found < 0, np.inf, np.hypot(found // columns - row, found % columns - column))
-    return sides, cells
+def _interpolate_gap(height: Singles, gap: Bools, cell: float, coarse: AnyArray | None, *, is_hidden: bool) -> Singles:
+    """(2, n) the heights in a gap from the first ones in eight directions, or NaN; and how much these scatter."""
+    sides, cells = np.empty((2, np.count_nonzero(gap), 8), np.float32)
+    _kernels().look_around(height, gap, np.full((8, sum(gap.shape)), -1), sides, cells)
+    if coarse is not None:
+        np.copyto(sides, coarse[gap, None], where=cells > REACH_CELLS, casting="same_kind")
+        np.minimum(cells, REACH_CELLS, out=cells)
+    found, cell = np.empty((2, len(sides)), np.float32), float(cell)
+    _kernels().interpolate_sides(sides, cells, STEP_CELLS * cell, _JOINING_SLOPE * cell, is_hidden, found)
+    return found
 
 
-def _interpolate_sides(sides: Singles, cells: Singles, cell: float, *, is_hidden: bool) -> tuple[Singles, Singles]:
-    """The mean (n,) of those sides (8, n) that belong to one surface, and the scatter of all sides about it.
-
-    A hidden place with only one low side stays NaN: it lies in a lane or on a roof, as its neighbours will show.
-    """
-    order = np.argsort(sides, axis=0, kind="stable")
-    # The very lowest side may be a wrong match, or lie beyond a notch in the edge of a roof.
-    count = np.isfinite(sides).sum(axis=0)
-    rank = np.minimum(count // 2, 1) if is_hidden else count // 2
-    chosen = np.take_along_axis(order, rank[None], axis=0)
-    level, way = (np.take_along_axis(one, chosen, axis=0) for one in (sides, cells))
-    with np.errstate(invalid="ignore"):
-        off = np.nan_to_num(sides - level, posinf=0.0, neginf=0.0)
-        # Weights of one over the distance keep a plane plane.
-        weight = (np.abs(off) < cell * (STEP_CELLS + _JOINING_SLOPE * (cells + way))) / cells
-        mean = np.sum(weight * off, axis=0) / np.sum(weight, axis=0)
-        scatter = np.sqrt(np.sum((off - mean) ** 2 / cells, axis=0) / np.sum(1.0 / cells, axis=0))
-        is_undecided = is_hidden & ((off < 0.0) & (weight == 0.0)).any(axis=0)
-        return np.where(is_undecided, np.nan, level[0] + mean), np.nan_to_num(scatter)
+def _kernels() -> Any:
+    return import_module("pipeline.rasters.kernels")
 
 
 def resample(values: AnyArray, source: Grid, target: Grid, *, nearest: bool = False) -> Singles:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
@@ -74,16 +75,35 @@ class TerrainModel:
         """The share of the map in which the ground was seen."""
         return float(self.measured.sum() / self.mapped.sum())
 
+    def sample_heights(self) -> AnyArray:
+        """(n,) some of the heights; measured ones, if there are any."""
+        step = 1 + math.isqrt(self.height.size // _OVERVIEW_CELLS)
+        heights, measured = self.height[::step, ::step], self.measured[::step, ::step]
+        return heights[measured] if measured.any() else heights.ravel()
+
     def sample(self, layer: AnyArray, xy: Floats) -> AnyArray:
         """A layer at places (..., 2); numbers are interpolated."""
-        at = np.array(self.grid.locate(xy)) - 0.5
-        return ndimage.map_coordinates(layer, at, order=0 if layer.dtype == bool else 1, mode="nearest")
+        return _sample(self.grid, layer, xy)
 
     def is_ground(self, table: pa.Table) -> Bools:
         """Which points of a table lie on the ground; those of the worst quality never do."""
-        xyz = coordinates(table)
-        off_m = np.abs(xyz[:, 2] - self.sample(self.height, xyz)) * metres_per_unit(self.crs)[2]
-        return (off_m < GROUND_M) & (table.column("quality").to_numpy() < WORST_QUALITY)
+        return self.ground_test(table)
+
+    @property
+    def ground_test(self) -> Callable[[pa.Table], Bools]:
+        """`is_ground` for workers: without the layers that it does not need."""
+        return partial(_is_ground, self.grid, self.height, GROUND_M / metres_per_unit(self.crs)[2])
+
+
+def _sample(grid: Grid, layer: AnyArray, xy: Floats) -> AnyArray:
+    at = np.array(grid.locate(xy)) - 0.5
+    return ndimage.map_coordinates(layer, at, order=0 if layer.dtype == bool else 1, mode="nearest")
+
+
+def _is_ground(grid: Grid, height: Floats, thickness: float, table: pa.Table) -> Bools:
+    xyz = coordinates(table)
+    is_near = np.abs(xyz[:, 2] - _sample(grid, height, xyz)) < thickness
+    return np.asarray(is_near & (table.column("quality").to_numpy() < WORST_QUALITY))
 
 
 def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
@@ -91,12 +111,13 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
     check_good_points(points)
     units, extent = metres_per_unit(points.crs), np.subtract(points.box[2:], points.box[:2])
     finest = min(_FINEST_M / units[0], extent.max() / _FEWEST_ACROSS)
-    cell = cell_size(points)
+    cell = cell_size(points, work=work)
     if cell * units[0] > _COARSE_M:
         cell /= 2.5
     grid = Grid.covering(points.box, round_up(max(cell, finest, 1.01 * np.sqrt(extent.prod() / MOST_HEIGHTS))))
     layers, (measured, mapped) = _on_disk((3, *grid.shape), np.float32), _on_disk((2, *grid.shape), np.bool_)
-    tiles = covered_tiles(points, grid, _GROUND_TILE_CELLS)
+    # Tiles of one size, so that none holds up the others.
+    tiles = covered_tiles(points, grid, math.ceil(max(grid.shape) / math.ceil(max(grid.shape) / _GROUND_TILE_CELLS)))
     for tile in work.map_each(partial(find_ground, points), tiles, "tiles of the ground"):
         place = grid.slices(tile.window)
         layers[:, *place], measured[place], mapped[place] = tile.layers, np.isfinite(tile.layers[0]), tile.has_points

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
-from functools import cache
-from operator import attrgetter
+from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from threading import Lock
+from typing import Any, ParamSpec, TypeVar
 
 import pyarrow as pa
 import shapely
@@ -16,13 +17,14 @@ from pyproj import CRS
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError, MissingInformationError, UsageError, quote
-from pipeline.engine.executors import DaskExecutor, Executor, local_executor
+from pipeline.engine.executors import DaskExecutor, Executor, import_quickly, local_executor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import ProgressReporter, pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import count_rows, read_table
+from pipeline.engine.timing import ShardClock
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
@@ -51,7 +53,7 @@ from pipeline.points.reprojection import points_transform
 from pipeline.points.selection import SelectedPoints, empty_area_error, select_area, select_quality
 from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import Contours, trace_contours
-from pipeline.rasters.coverage import Coverage, count_coverage
+from pipeline.rasters.coverage import count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import MOST_HEIGHTS, Surface
@@ -72,13 +74,15 @@ from stages.runs.results import (
 from stages.runs.surfaces import load_posed_photos, open_surface
 from stages.runs.workflow import stored_configuration, temperature_settings
 
-_LITTLE_GROUND = 0.15
+_LITTLE_GROUND, _STYLE_POINTS = 0.15, 100_000
 # Their writers take the arguments of `write_orthophoto`.
 _MOSAICS = (Product.ORTHOPHOTO, Product.BANDS, Product.INDEX, Product.TEMPERATURE)
 # Metres of the map around an area that a product needs: for what hides it, and for the gaps at its edge.
 _MARGINS_M = {Product.SURFACE: 15.0, Product.MESH: 15.0} | dict.fromkeys((*_MOSAICS, Product.WEBMAP), 50.0)
 # The ground filter looks 50 m far to tell a roof from a hill.
 _GROUND_MARGIN_M = 50.0
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result")
 
 
 @contextmanager
@@ -108,16 +112,34 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
     return Provenance(folder, key, renews, same_crs)
 
 
+def _once(function: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
+    """Keeps the results of a function. A second thread waits for the first."""
+    kept, lock = cache(function), Lock()
+
+    def call(*arguments: _Arguments.args, **named: _Arguments.kwargs) -> _Result:
+        with lock:
+            return kept(*arguments, **named)  # type: ignore[arg-type]
+
+    return call
+
+
 class Exporter:
-    """Writes products of one run. Those that use the same points share their terrain model."""
+    """Writes products of one run, also in two threads. Those that use the same points share their terrain model."""
 
     def __init__(self, run: Path, executor: Executor) -> None:
         self._run, self._folder, self._executor = run, RunFolder(run), executor
-        self._open_points = cache(open_points)
-        self._read_area = cache(read_area)
+        self._open_points = _once(open_points)
+        self._read_area = _once(read_area)
         self.measure = cache(measure_run)
+        self._terrain_lock, self._surface_lock = Lock(), Lock()
         self._terrains: dict[tuple[object, ...], TerrainModel] = {}
         self._verdict, self._has_unit = self._folder.judgement, self._folder.facts.ingest.has_unit
+
+    def start_workers(self) -> None:
+        """Call it before a second thread starts: only a process with one thread can start its workers as copies."""
+        for module in ("rasterio.features", "pipeline.rasters.kernels"):
+            import_quickly(module)
+        self._executor.prepare("pipeline.rasters.ortho.orthophoto")
 
     def write(
         self, request: ExportRequest, *, overwrite: bool, renews: bool = False, same_crs: Collection[Path] = ()
@@ -130,12 +152,15 @@ class Exporter:
             summary = ": ".join(filter(None, ("up to date", destination.summary)))
         else:
             others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.REPORT: export_report}
-            write = self._model if request.is_model else others.get(request.product, self._map)
+            clock, began = ShardClock(), time.perf_counter()
+            write = self._model if request.is_model else others.get(request.product, partial(self._map, clock))
             summary = label_lengths(write(request, provenance, overwrite=overwrite), has_unit=self._has_unit)
-            Destination(request.to, request.format, overwrite, provenance).describe(summary)
+            seconds = time.perf_counter() - began
+            timing = {"seconds": round(seconds, 3), "is_beside": request.is_beside} | clock.to_json(seconds)
+            Destination(request.to, request.format, overwrite, provenance).describe(summary, timing)
         return Export(request.to, request.product, summary, self._verdict)
 
-    def _map(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+    def _map(self, clock: ShardClock, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
         whole = self._open_points(self._run, request.crs, dense=dense)
@@ -161,6 +186,7 @@ class Exporter:
             request.to.parent.mkdir(parents=True, exist_ok=True)
         with self._scratch(request.to) as scratch:
             work = Work(self._executor, ProgressReporter(), scratch)
+            work.clock = clock
             return write(_Job(request, overwrite, points, work, provenance, self._verdict, whole))
 
     def _area(self, request: ExportRequest, whole: PointDataset) -> shapely.Geometry | None:
@@ -188,14 +214,14 @@ class Exporter:
             say("note: the points have no classes, because the search for the ground needs a map with a unit")
         elif job.format.has_classes:
             try:
-                is_ground = self._terrain_model(job).is_ground
+                is_ground = self._terrain_model(job).ground_test
             except EmptyResultError:
                 say("note: the points have no classes, because no ground was found")
         job.write_points(job.points, is_ground)
         return job.source
 
     def _ground_points(self, job: _Job) -> str:
-        is_ground = self._terrain_model(job).is_ground
+        is_ground = self._terrain_model(job).ground_test
         ground = SelectedPoints(job.points, is_ground)
         if not ground.rows:
             raise empty_area_error("none of its points is on the ground")
@@ -203,28 +229,33 @@ class Exporter:
         return f"{ground.rows} ground points of {job.source}"
 
     def _surface(self, job: _Job) -> str:
+        from pipeline.rasters.ortho.views import sample_points  # noqa: PLC0415 - slow
+
         with job.new_file() as path:
             surface = self._surface_model(job).with_cell(job.cell)
             grid = job.write(surface, path, job.cell, job.work, area=job.points.area)
-            write_surface_style(job.points, path)
-            coverage = self._coverage(job, grid, lambda tile: attrgetter("is_measured", "is_known")(surface.read(tile)))
+            sample = sample_points(job.points, (), _STYLE_POINTS, job.work)
+            write_surface_style(job.points, path, sample.column("z").to_numpy())
+            coverage = count_coverage(grid, surface.read_coverage, self._find_site(job), job.points.area, job.work)
         return f"surface from {job.source}, {job.describe(grid)}; {coverage}"
 
     def _surface_model(self, job: _Job) -> Surface:
         """The surface of the whole map in its default cells, with the CRS and the quality of the job."""
-        return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
+        with self._surface_lock:
+            return open_surface(self._folder, job.whole, job.work, job.request.max_quality)
 
-    def _coverage(self, job: _Job, grid: Grid, read: Callable[[Grid], tuple[Bools, Bools]]) -> Coverage:
+    def _find_site(self, job: _Job) -> Callable[[Grid], Bools] | None:
+        """The test of which cells belong to the site."""
         # It imports numba, which is slow.
         from pipeline.rasters.ortho.views import outline_site  # noqa: PLC0415
 
-        covers = None
         # The surface of a wall or a room has no site around it.
         with suppress(EmptyResultError):
             if flight := load_posed_photos(self._folder):
                 relief = self._surface_model(job).relief
-                covers = outline_site(flight, self._transform(job.whole), job.points, relief).covers
-        return count_coverage(grid, read, covers, job.points.area)
+                site = outline_site(flight, self._transform(job.whole), job.points, relief, job.work)
+                return replace(site, views=()).covers
+        return None
 
     def _terrain(self, job: _Job) -> str:
         grid = None if job.cell is None else crop_grid(Grid.covering(job.points.box, job.cell), job.points.area)
@@ -234,12 +265,13 @@ class Exporter:
             terrain = self._terrain_model(job)
             grid = grid or crop_grid(terrain.grid, job.points.area)
             job.write(terrain, path, grid, job.work, area=job.points.area)
-            write_surface_style(SelectedPoints(job.points, terrain.is_ground), path)
+            write_surface_style(job.points, path, terrain.sample_heights())
             own = crop_grid(terrain.grid, job.points.area)
             layers = terrain.measured, terrain.mapped
-            coverage = self._coverage(
-                job, own, lambda tile: (layers[0][at := terrain.grid.slices(tile)], layers[1][at])
-            )
+            coverage = count_coverage(
+                own, lambda tile: (layers[0][at := terrain.grid.slices(tile)], layers[1][at]), self._find_site(job),
+                job.points.area,
+            )  # fmt: skip
         return f"terrain from {job.source}, {job.describe(grid)}; {coverage}"
 
     def _trace_contours(self, job: _Job) -> Contours:
@@ -390,10 +422,11 @@ class Exporter:
 
     def _terrain_model(self, job: _Job) -> TerrainModel:
         key = job.points.is_dense, job.request.crs, job.request.max_quality, job.request.area
-        if key not in self._terrains:
-            self._check_ground()
-            points = self._select(job.whole, job.request, _GROUND_MARGIN_M) if job.request.area else job.points
-            self._terrains[key] = build_terrain(points, job.work)
+        with self._terrain_lock:
+            if key not in self._terrains:
+                self._check_ground()
+                points = self._select(job.whole, job.request, _GROUND_MARGIN_M) if job.request.area else job.points
+                self._terrains[key] = build_terrain(points, job.work)
         terrain = clip_terrain(self._terrains[key], job.points.area)
         share = terrain.measured_share
         if share < _LITTLE_GROUND and job.request.product in (Product.TERRAIN, Product.CONTOURS):
@@ -486,4 +519,5 @@ class _Job:
 
     def write_points(self, points: PointDataset, is_ground: GroundTest | None) -> None:
         with self.new_file() as path:
-            self.write(points, path, **({"is_ground": is_ground} if is_ground else {}))
+            named = {"is_ground": is_ground, "work": self.work if self.format.takes_work else None}
+            self.write(points, path, **{name: value for name, value in named.items() if value})

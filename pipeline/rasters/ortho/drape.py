@@ -7,7 +7,7 @@ Every filter has a limited reach, so that neighbouring tiles agree.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import InitVar, dataclass, replace
+from dataclasses import InitVar, dataclass, field, replace
 from functools import partial
 
 import cv2
@@ -21,7 +21,7 @@ from pipeline.rasters.gridding import (
     disc,
     gap_distance,
 )
-from pipeline.rasters.ortho.sight import find_hidden
+from pipeline.rasters.ortho.sight import Obstacles
 from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.
@@ -50,6 +50,11 @@ class Drape:
     obstacles: Singles  # the heights that block a view; `lift` leaves them
     highest: InitVar[Singles | None]  # released programs pass it; its default is the property below
     beyond: Relief | None = None  # what blocks a view beyond the grid
+    _sight: Obstacles = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self, _: object) -> None:
+        reliefs = Relief(self.grid, self.obstacles), self.beyond
+        object.__setattr__(self, "_sight", Obstacles([one for one in reliefs if one]))
 
     @classmethod
     def from_surface(cls, cells: SurfaceCells, unit_m: float, grid: Grid, coarse: Relief) -> Drape:
@@ -84,7 +89,7 @@ class Drape:
         new_height, new_levels, new_side = _erect_walls(raised, self.grid.cell)
         pairs = zip((new_height, *new_levels, new_side), (self.height, *self.levels, self.side), strict=True)
         height, foot, top, side = (np.where(near, new, old) for new, old in pairs)
-        sigma = np.hypot(self.sigma, raised - self.height)
+        sigma = np.sqrt(self.sigma**2 + (raised - self.height) ** 2)
         return replace(self, height=height, sigma=sigma, levels=(foot, top), side=side, highest=None)
 
     def places(self, rows: Ints, columns: Ints, level: Singles | None = None) -> Floats:
@@ -94,14 +99,11 @@ class Drape:
 
     def hides(self, rows: Ints, columns: Ints, eye: Floats) -> Bools:
         """Whether the surface lies between each of some cells and a higher point (3,)."""
-        places = self.places(rows, columns)
-        places[:, 2] += 0.5 * STEP_CELLS * self.grid.cell
-        return self.covers(places, eye)
+        return self.covers(self.places(rows, columns), eye)
 
     def covers(self, places: Floats, eye: Floats) -> Bools:
-        """As `hides`, for any places (n, 3)."""
-        near = Relief(self.grid, self.obstacles)
-        return find_hidden([near, self.beyond] if self.beyond else [near], places, eye)
+        """As `hides`, for any places (n, 3). Noise of the surface hides nothing."""
+        return self._sight.hide(places, eye, 0.5 * STEP_CELLS * self.grid.cell)
 
     def widen(self, window: Grid, mask: Bools, reach: int) -> Bools:
         """Some cells of a window, and those within `reach` cells that do not lie above them on a roof."""
@@ -146,7 +148,7 @@ def crop(grid: Grid, box: tuple[float, ...]) -> Grid | None:
     return grid.window(top, left, bottom - top, right - left)
 
 
-def enclose(grid: Grid, mask: Bools) -> Grid:
+def enclose(grid: Grid, mask: AnyArray) -> Grid:
     """The smallest window of a grid with all cells of a mask."""
-    left, top, columns, rows = cv2.boundingRect(mask.astype(np.uint8))
+    left, top, columns, rows = cv2.boundingRect(mask.astype(np.uint8, copy=False))
     return grid.window(top, left, rows, columns)

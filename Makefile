@@ -4,6 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 JOBS ?= $(shell $(BIN)/python -c 'from pipeline.engine.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
 CORE := $(VENV)/.core
+WEBMAP := $(VENV)/.webmap
 READY := $(VENV)/.ready
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
 SLOW := slow or real
@@ -21,7 +22,7 @@ claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
-	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables, and list the verdicts"
+	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
 	@echo "make test-slow               run the other tests: the slow ones, and those on real data"
@@ -56,6 +57,10 @@ $(CORE): pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 	$(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
 	touch $@
 
+$(WEBMAP): $(CORE)
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[webmap]'
+	touch $@
+
 $(READY): $(CORE)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[dev]'
 	touch $@
@@ -72,7 +77,7 @@ run: $(CORE)
 	@name=$$(basename -- "$$WORKFLOW" .toml) && \
 	$(BIN)/epitransfer run --strict --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
 
-season: $(CORE)
+season: $(if $(filter no,$(SITES)),$(CORE),$(WEBMAP))
 	@test -n "$$SEASON" || { echo "usage: make season SEASON=folder" >&2; exit 2; }
 	@PATH="$$PWD/$(BIN):$$PATH" $(MAKE) --no-print-directory -C "$$SEASON" -f "$$PWD/workflows/season.mk"
 

@@ -45,7 +45,8 @@ def run(config: ReportConfig, context: Context) -> str:
         partial(_describe, run_data, config.title),
     )
     results: list[Any] = list(context.map_each(operator.call, halves, "halves"))
-    opening, (found, sections) = results
+    opening, (found, flight, sections) = results
+    sections = [flight, *sections] if opening.tools else sections
     if opening.gaps:
         issues = sorted([*opening.gaps.list_issues(), *found["distrust"]], key=lambda issue: issue.rank != "serious")
         found |= {"gaps": opening.gaps, "distrust": issues}
@@ -82,11 +83,11 @@ def _write_map(run_data: RunData, title: str | None, folder: Path) -> Section:
     return build_map_section(run_data, layers)
 
 
-def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], list[Section]]:
-    from pipeline.report.page import build_other_sections  # noqa: PLC0415
+def _describe(run_data: RunData, title: str | None) -> tuple[dict[str, Any], Section, list[Section]]:
+    from pipeline.report.page import build_flight_section, build_other_sections  # noqa: PLC0415
     from pipeline.report.summary import report_numbers  # noqa: PLC0415
 
-    return report_numbers(run_data, title), build_other_sections(run_data)
+    return report_numbers(run_data, title), build_flight_section(run_data), build_other_sections(run_data)
 
 
 def _keep_page_with_photos(context: Context) -> None:

@@ -5,11 +5,13 @@
 #   cards/NAME.toml   optional: a whole workflow for this flight instead, with its own photos, logs or control points
 #
 # `make` writes runs/NAME, deliveries/NAME, and the verdicts of all flights in flights.csv.
-# If you wrote or changed that file, it stays, and the verdicts go to flights-2.csv.
+# Each delivery gets a web map with the PDF, in site/; deliveries/index.html lists them. SITES=no leaves these out.
+# If you wrote or changed flights.csv or that page, it stays, and the new one gets a number: flights-2.csv.
 # FLIGHT=NAME takes only one flight. OPTIONS='--jobs 2' go to `epitransfer run`.
 
 override FLIGHT := $(value FLIGHT)
 export FLIGHT
+SITE_OPTIONS = $(filter --jobs=%,$(subst --jobs ,--jobs=,$(strip $(OPTIONS))))
 
 define FIRST_WORKFLOW
 # The workflow of every flight. The Makefile sets `ingest.photos` and `export.folder`.
@@ -35,9 +37,12 @@ export FIRST_WORKFLOW
 
 # Every flight is asked each time: `epitransfer` knows by checksums what changed, where Make would only see dates.
 # The loop is the shell's, because Make cannot have spaces in the names of targets.
+# A flight that has no unit or shows no ground gives no site, with exit code 4 or 5.
 .PHONY: all
 all: | season.toml
 	@cell() { printf '"%s"' "$$(printf %s "$$1" | sed -e 's/"/""/g' -e "s/^[=+@-]/'&/")"; }; \
+	site() { epitransfer sites "runs/$$name" --to deliveries $(SITE_OPTIONS); code=$$?; \
+	    case $$code in 4|5) state='up to date without a site';; *) return $$code;; esac; }; \
 	count=0; failed=0; mkdir -p runs; \
 	echo 'flight,deliverables,verdict,report,summary' > runs/.flights.part; \
 	for card in cards/*; do \
@@ -48,7 +53,8 @@ all: | season.toml
 	    state='not checked'; \
 	    if test "$${FLIGHT:-$$name}" = "$$name"; then \
 	        printf '\n== %s\n' "$$name"; count=$$((count + 1)); state='up to date'; \
-	        epitransfer run "$$@" --out "runs/$$name" --set "export.folder=./deliveries/$$name" --strict $(OPTIONS) || { \
+	        epitransfer run "$$@" --out "runs/$$name" --set "export.folder=./deliveries/$$name" --strict $(OPTIONS) && \
+	        { test "$(SITES)" = no || site; } || { \
 	            code=$$?; test $$code -lt 128 || exit $$code; state="failed with exit code $$code"; failed=$$((failed + 1)); }; \
 	    fi; \
 	    summary=$$(epitransfer status "runs/$$name" 2>/dev/null | grep '^Verdict: '); \

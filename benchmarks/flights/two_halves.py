@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from stages.commands.compare import compare_runs
+from stages.commands.compare import write_comparison
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -42,7 +42,9 @@ def main(out: Path, flights: list[str]) -> None:
     )
     for flight in flights:
         with tempfile.TemporaryDirectory() as folder:
-            found = compare_runs(map_half(out, flight, 0), map_half(out, flight, 1), Path(folder))
+            found = write_comparison(map_half(out, flight, 0), map_half(out, flight, 1), Path(folder), with_site=False)[
+                0
+            ]
         volumes = (f"{found[f'{kind}_m3']:,.0f} ± {found[f'{kind}_sigma_m3']:,.0f}" for kind in ("added", "removed"))
         confirmed = f"{sum(area['confirmed'] for area in found['areas'])} of {len(found['areas'])}"
         is_doubted = any(reason.startswith("flights disagree") for reason in found["verdict_reasons"])

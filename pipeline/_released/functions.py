@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
+import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
@@ -14,7 +15,8 @@ from pipeline.exports.colmap_model import write_colmap_model
 from pipeline.flight import Flight
 from pipeline.fusion.observations import FusionInputs
 from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
-from pipeline.geodesy.enu import EnuFrame
+from pipeline.geodesy.enu import EnuFrame, has_unit
+from pipeline.geodesy.units import horizontal_part, unit_symbols
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, is_orthometric
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import Camera, _slopes
@@ -29,7 +31,8 @@ from pipeline.images.reading import read_bands
 from pipeline.inspection import PhotoReader, advise
 from pipeline.matching.features import Features, SiftExtractor, cached_features
 from pipeline.measuring.areas import Area, place_outlines
-from pipeline.measuring.volume import ScaleErrors, Volume, measure_each, no_volume_error
+from pipeline.measuring.scale_errors import ScaleErrors
+from pipeline.measuring.volume import Volume, measure_each, no_volume_error
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.tiling import hilbert_order, parse_tile_name, rows_by_tile
 from pipeline.readers.flight_log import FlightLog, LocalPoseStream
@@ -40,7 +43,9 @@ from pipeline.readers.text.outlines import read_outlines
 from pipeline.readers.text.text_table import read_text
 from pipeline.refinement.control.datum_shift import measure_shift
 from pipeline.refinement.control.gcp_solver import warn_of_shift
-from pipeline.report.map_layers import MapLayer
+from pipeline.report.figures import Figure, plotly_float32
+from pipeline.report.map_figures import flight_figure
+from pipeline.report.map_layers import MapLayer, find_surface
 from pipeline.report.page import Section, build_map_section, build_other_sections
 from pipeline.report.run_data import RunData
 
@@ -161,6 +166,26 @@ def read_values(image: ImageFile) -> AnyArray:
     """The values (height, width[, bands]) of a photo in their stored type, with colours in OpenCV's order."""
     values = read_bands(image).values
     return values[..., 0] if values.shape[2] == 1 else values[..., :3][..., ::-1].copy()
+
+
+def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[str, Any]:
+    """The heights of a map as JSON. A cell far from all points has no height."""
+    surface = find_surface(layers)
+    grid, (level, up), scale = surface.grid, unit_symbols(points.crs), points.ground_scale()
+    code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
+    return {
+        "west": grid.west, "north": grid.north, "cell": grid.cell, "rows": grid.rows, "columns": grid.columns,
+        "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
+        "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
+        "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
+        "length_unit": "m" if has_unit(points.crs) else level,
+        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
+    }  # fmt: skip
+
+
+def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:  # noqa: ARG001 - the web map draws them
+    """The points, under the frames, pairs and control points."""
+    return flight_figure(run)
 
 
 def build_sections(run: RunData, layers: Sequence[MapLayer] = ()) -> list[Section]:

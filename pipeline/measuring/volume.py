@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
@@ -18,9 +18,9 @@ from pipeline.engine.progress import count_item
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import GroundScale, metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.poses import RelativePose
 from pipeline.measuring.areas import Area
 from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, doubt_rim, jackknife_variance, rim_places
+from pipeline.measuring.scale_errors import ScaleErrors
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.points.tiling import hilbert_index
@@ -57,27 +57,6 @@ _STEEPEST_PILE = 1.2
 _LOWEST_WALL_M = 0.3
 # A triangle 4 times as long as the usual one spans a place that no photo saw.
 _GAP_EDGES = 4.0
-
-
-@dataclass(frozen=True, slots=True)
-class ScaleErrors:
-    """What all points share and no mean removes, as shares of the lengths."""
-
-    map: float  # one sigma of all lengths, from the distances between the cameras
-    heights: float  # one sigma of height differences, from the focal length
-    tilt: float = 0.0  # one sigma of the slope of the map
-
-    @classmethod
-    def from_flight(cls, relative: Iterable[RelativePose], lens_covariances: Iterable[Floats]) -> ScaleErrors:
-        """From the relative poses of the pairs and the covariances (10, 10) of the refined lens parameters."""
-        shares = []
-        for pose in relative:
-            length = float(np.linalg.norm(pose.centre))
-            along = pose.centre / length
-            shares.append(float(np.sqrt(along @ pose.covariance[3:, 3:] @ along)) / length)
-        # The first lens parameter is the focal length, as a share.
-        focal = max((float(np.sqrt(covariance[0, 0])) for covariance in lens_covariances), default=0.0)
-        return cls(float(np.median(shares)), focal)
 
 
 @dataclass(frozen=True, slots=True)

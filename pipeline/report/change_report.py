@@ -18,7 +18,7 @@ from pipeline.report.quality_checks import QualityIssue, list_serious_issues
 from pipeline.report.summary import Card
 
 # Longest table, and largest picture in cells.
-_MOST_AREAS, _MOST_CELLS = 50, 1_000_000
+MOST_AREAS, _MOST_CELLS = 50, 1_000_000
 
 
 def render_change_report(
@@ -29,7 +29,7 @@ def render_change_report(
     east, north, up = (format_signed(value) for value in changes.shift_m)
     return render(
         kind="Changes between two flights",
-        title=_title(Path(found["before"]), Path(found["after"])),
+        title=" and ".join(name_runs(Path(found["before"]), Path(found["after"]))),
         judgement=judgement,
         answer=found["summary"],
         headline=(
@@ -54,11 +54,11 @@ def render_change_report(
     )
 
 
-def _title(before: Path, after: Path) -> str:
+def name_runs(before: Path, after: Path) -> tuple[str, str]:
     """The names of both run folders, with the folders above them if they are equal."""
     if before.name == after.name:
-        return f"{before.parent.name}/{before.name} and {after.parent.name}/{after.name}"
-    return f"{before.name} and {after.name}"
+        return f"{before.parent.name}/{before.name}", f"{after.parent.name}/{after.name}"
+    return before.name, after.name
 
 
 def _volume_card(found: Mapping[str, Any], kind: str) -> Card:
@@ -77,10 +77,10 @@ def _area_table(changes: SurfaceChanges, unit: str) -> ReportTable:
             format_signed(area.change_m),
             f"{area.volume_m3:+.1f} ± {area.sigma_m3:.1f}" + ("" if area.confirmed else " (unconfirmed)"),
         )
-        for number, area in enumerate(areas[:_MOST_AREAS], 1)
+        for number, area in enumerate(areas[:MOST_AREAS], 1)
     )
     head = ("Area", f"x ({unit})", f"y ({unit})", "Size (m²)", "Mean change (m)", "Volume (m³)")
-    note = f"The {_MOST_AREAS} largest of {len(areas)} areas." if len(areas) > _MOST_AREAS else ""
+    note = f"The {MOST_AREAS} largest of {len(areas)} areas." if len(areas) > MOST_AREAS else ""
     return ReportTable("Changed areas", head, rows, note)
 
 
@@ -92,7 +92,7 @@ def _map(changes: SurfaceChanges, crs: CRS) -> Figure:
     hover = "%{x:,.1f}, %{y:,.1f}: %{z:+.3f} m<extra></extra>"
     corner, limits = (changes.west, changes.north), (-limit, limit)
     cells = heatmap(shown, corner, (edge, -edge), limits, DIVERGING_COLORMAP, "change (m)", hover)
-    areas = changes.areas[:_MOST_AREAS]
+    areas = changes.areas[:MOST_AREAS]
     marks = {
         "type": "scatter", "mode": "text", "x": [area.x for area in areas], "y": [area.y for area in areas],
         "text": [str(number) for number in range(1, len(areas) + 1)], "hoverinfo": "skip",

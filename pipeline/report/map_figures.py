@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,7 +23,6 @@ from pipeline.report.figures import (
     axis,
     button_menu,
     colour_limits,
-    heatmap,
     map_layout,
     plotly_array,
     plotly_colorscale,
@@ -33,8 +30,6 @@ from pipeline.report.figures import (
     trace,
     vertical_colour_bar,
 )
-from pipeline.report.map_layers import MapLayer, SurfaceLayer
-from pipeline.report.photo_figures import data_uri
 from pipeline.report.run_data import (
     MapFrame,
     RunData,
@@ -88,78 +83,23 @@ _FRAMES, _PAIRS, _REJECTED, _MARKS = "#e0822b", "#2f7fd1", "#8f9aa3", "#b562b8"
 _POSE_SIGMAS = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 # Length of the view direction lines, and of the usual error ellipse, as shares of the map size.
 _SIGHT_SHARE, _ELLIPSE_SHARE = 0.05, 0.015
-# Largest number of values of a layer.
-_MOST_VALUES = 60_000
 _CIRCLE = np.linspace(0.0, 2.0 * np.pi, 25)
 
 
-def map_figure(run: RunData, layers: Sequence[MapLayer] = ()) -> Figure:
-    """The map: raster layers to choose from, or else the points, under the frames, pairs and control points."""
+def flight_figure(run: RunData) -> Figure:
+    """The points from above, under the frames, pairs and control points."""
     ground, shown = run.map_frame, subsample_points(run, MOST_MAP_POINTS)
     traces = [*_pair_traces(run), *_frame_traces(run, shown)]
     marks = [*_left_out_traces(run), *_control_point_traces(run)]
     layout = map_layout(ground.axes) | {"legend": LEGEND_BELOW, "hovermode": "closest", "margin": {"t": 40, "b": 96}}
     caption = "Drag to zoom, double-click to go back. Click on the legend to show or hide a layer."
-    if layers:
-        # The flight would cover the picture.
-        marks = [*(line | {"visible": "legendonly"} for line in traces), *marks]
-        rasters = [_layer_trace(layer) | {"visible": layer is layers[0]} for layer in layers]
-        caption = "A preview; scroll to zoom. Grey heights are filled, pink ones missing."
-        caption = f"{layers[0].caption} {caption}".lstrip()
-        return Figure("map", "The site from above", caption, (*rasters, *marks), _with_layers(run, layout, layers), 570)
     if run.points is not None:
         heights = plotly_array(np.round(shown.xyz[:, 2:], 2))
         hover = "%{x:.2f}, %{y:.2f}, height %{customdata[0]:.2f}<extra></extra>"
         marker = {"size": 3, **_colours_by_value(shown.xyz[:, 2], ground.axes[2])}
         traces.insert(0, _markers("points", shown.xyz, hover, marker, customdata=heights))
         caption = f"{len(shown.xyz):,} of {run.points.rows:,} points. {caption}"
-    return Figure("map", "Frames, pairs and points", caption, (*traces, *marks), layout, 620)
-
-
-def _layer_trace(layer: MapLayer) -> dict[str, Any]:
-    """The values of a layer. Under a picture they are transparent, and give only the colour bar and the hover text."""
-    grid = layer.grid
-    if layer.values is None:
-        # Pictures do not count for the range of the axes.
-        hidden: dict[str, Any] = {"mode": "markers", "opacity": 0.0, "hoverinfo": "skip", "showlegend": False}
-        return trace("scatter", layer.name, grid.box[::2], grid.box[1::2], **hidden)
-    step, (limits, colours) = math.ceil(math.sqrt(layer.values.size / _MOST_VALUES)), layer.colour_scale
-    edge, shift = step * grid.cell, 0.5 * (step - 1) * grid.cell
-    return heatmap(
-        layer.values[::step, ::step].astype(np.float64), (grid.west - shift, grid.north + shift), (edge, -edge),
-        limits, colours, layer.quantity,
-        f"%{{x:,.1f}}, %{{y:,.1f}}<br>{layer.quantity}: %{{z:.3~f}}<extra></extra>",
-        name=layer.name, opacity=float(layer.picture is None),
-        # The tools read finer heights.
-        **({"hovertemplate": "", "hoverinfo": "skip"} if isinstance(layer, SurfaceLayer) else {}),
-    )  # fmt: skip
-
-
-def _with_layers(run: RunData, layout: dict[str, Any], layers: Sequence[MapLayer]) -> dict[str, Any]:
-    """A layout with the pictures of the layers, and a button for each layer."""
-    images = [
-        {
-            "name": layer.name, "source": data_uri(layer.picture), "visible": layer is layers[0], "layer": "below",
-            "xref": "x", "yref": "y", "x": layer.grid.west, "y": layer.grid.north, "sizing": "stretch",
-            "sizex": layer.grid.columns * layer.grid.cell, "sizey": layer.grid.rows * layer.grid.cell,
-        }
-        for layer in layers
-        if layer.picture is not None
-    ]  # fmt: skip
-    buttons = []
-    for layer in layers:
-        pictures = {f"images[{k}].visible": image["name"] == layer.name for k, image in enumerate(images)}
-        changes = [{"visible": [other is layer for other in layers]}, pictures, list(range(len(layers)))]
-        buttons.append({"label": layer.name, "method": "update", "args": changes})
-    # All layers have the same view: the site and the photos near it.
-    corners, logged = np.reshape(layers[0].grid.box, (2, 2)), numpy_columns(run.frames, ("east_m", "north_m", "up_m"))
-    photos, size = run.map_frame.from_enu(logged[np.isfinite(logged).all(axis=1)])[:, :2], np.ptp(corners, axis=0).max()
-    shown = np.vstack([corners, photos[np.abs(photos - corners.mean(axis=0)).max(axis=1) < 1.5 * size]])
-    ranges = np.column_stack([shown.min(axis=0) - 0.02 * size, shown.max(axis=0) + 0.02 * size]).tolist()
-    axes = {name: layout[name] | {"range": ranges[k], "showgrid": False} for k, name in enumerate(("xaxis", "yaxis"))}
-    menus, margin = [button_menu(buttons, listed=False)], layout["margin"] | {"r": 90, "b": 76}
-    look = {"legend": LEGEND_BELOW | {"xref": "container", "font": {"size": 10}}, "modebar": {"orientation": "v"}}
-    return layout | axes | look | {"images": images, "updatemenus": menus, "margin": margin, "dragmode": "pan"}
+    return Figure("flight", "Frames, pairs and points", caption, (*traces, *marks), layout, 620)
 
 
 def _left_out_traces(run: RunData) -> list[dict[str, Any]]:

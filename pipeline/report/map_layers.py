@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 
 import cv2
 import numpy as np
@@ -21,8 +20,7 @@ from pipeline.engine.verdict import is_unusable
 from pipeline.engine.work import Work
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geodesy.crs import local_output_transform
-from pipeline.geodesy.enu import has_unit
-from pipeline.geodesy.units import horizontal_part, unit_symbols
+from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.images.cache import read_preview
 from pipeline.images.image_files import ImageFile
@@ -51,7 +49,7 @@ from pipeline.rasters.ortho.views import (
 from pipeline.rasters.surface import Surface, SurfaceCells, SurfaceSource
 from pipeline.rasters.unseen import list_depth_maps
 from pipeline.readers.photos.image_decoding import halve_to
-from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits, plotly_float32
+from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
 from pipeline.report.quality_checks import MapGaps
 from pipeline.report.run_data import RunData
 
@@ -81,12 +79,13 @@ class MapLayer:
     quantity: str = ""  # what the values are, with their unit
     colours: _Colours = ()  # values with their colours; none for the usual ones
     caption: str = ""  # what a reader must know of these values
+    limits: tuple[float, float] | None = None  # of the usual colours; by default those of the values
 
     @property
     def colour_scale(self) -> tuple[tuple[float, float], Bytes]:
         """The values at the ends of its legend, and the colours (256, 3) between them."""
         if not self.colours:
-            return colour_limits(require(self.values)), SEQUENTIAL_COLORMAP
+            return self.limits or colour_limits(require(self.values)), SEQUENTIAL_COLORMAP
         stops, colours = zip(*((at, list(bytes.fromhex(colour[1:]))) for at, colour in self.colours), strict=True)
         channels = [np.interp(np.linspace(stops[0], stops[-1], 256), stops, one) for one in np.transpose(colours)]
         return (stops[0], stops[-1]), np.column_stack(channels).round().astype(np.uint8)
@@ -100,30 +99,13 @@ class SurfaceLayer(MapLayer):
     is_measured: Bools  # whether the cell or one of its eight neighbours has a point
     sigmas_m: Singles | None  # None for an unusable map
     area_m2: float
-    shared_m: float = 0.0  # the part of all sigmas that the whole map shares
+    cells: SurfaceCells | None = None
     gaps: MapGaps | None = None
 
 
 def find_surface(layers: Sequence[MapLayer]) -> SurfaceLayer:
     """The layer with the heights; a map with layers has one."""
     return next(layer for layer in layers if isinstance(layer, SurfaceLayer))
-
-
-def build_tool_data(points: PointDataset, layers: Sequence[MapLayer]) -> dict[str, Any]:
-    """The JSON object that map_tools.js reads. A cell far from all points has no height."""
-    surface = find_surface(layers)
-    grid, (level, up), scale = surface.grid, unit_symbols(points.crs), points.ground_scale()
-    # Outlines keep the CRS of the map: through longitude and latitude, they would move with PROJ's grids.
-    code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
-    return {
-        "west": grid.west, "north": grid.north, "cell": grid.cell, "rows": grid.rows, "columns": grid.columns,
-        "heights": plotly_float32(np.where(surface.is_measured, surface.values, np.nan))["bdata"],
-        "sigmas_m": None if surface.sigmas_m is None else plotly_float32(surface.sigmas_m)["bdata"],
-        "shared_m": 0.0 if surface.sigmas_m is None else surface.shared_m,
-        "metres_per_unit": scale.tolist(), "level_unit": level, "height_unit": up,
-        "length_unit": "m" if has_unit(points.crs) else level,
-        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(),
-    }  # fmt: skip
 
 
 def build_map_layers(
@@ -277,12 +259,9 @@ def _shaded_surface(
     is_filled = (cells.sigma_gap_m > 0.0) & ~is_near
     colours = np.where(is_filled[..., None], _FILLED_GREY, colours) * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None]
     picture = _with_alpha(np.where(known[..., None], colours, _MISSING_PINK), known | wanted)
-    # Where a map tilts, its common error is least in the middle. The rest is not shared by all of it.
-    common_m2 = (cells.sigma_m**2 - cells.sigma_local_m**2)[is_near]
-    shared_m = math.sqrt(max(float(np.quantile(common_m2, 0.05)), 0.0)) if common_m2.size else 0.0
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
-        is_measured=is_near, sigmas_m=cells.sigma_m, shared_m=shared_m,
+        is_measured=is_near, sigmas_m=cells.sigma_m, cells=cells,
         area_m2=float(np.count_nonzero(known | wanted) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
 

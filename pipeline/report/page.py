@@ -31,10 +31,12 @@ from pipeline.report.figures import (
     sort_methods,
 )
 from pipeline.report.letterhead import Letterhead
-from pipeline.report.map_layers import MapLayer, build_tool_data, find_surface
+from pipeline.report.map_layers import MapLayer, find_surface
 from pipeline.report.quality_checks import MapGaps
 from pipeline.report.run_data import RunData, delivered_checkpoints
 from pipeline.report.summary import Overview, build_overview, find_interval, untrained_methods
+from pipeline.report.web_pages import join_scripts
+from pipeline.report.web_preview import build_preview
 
 # Key in metrics.json, label, and whether a smaller value is better; in the order of the paper.
 METRICS = (
@@ -321,18 +323,23 @@ class Section:
     rows: tuple[OverlayRow, ...] = ()  # photos with depths, one row per frame
     folded: tuple[ReportTable, ...] = ()  # tables that the reader has to open
     opens_page: bool = False  # whether its figures stand at the top, before the summary
-    tools: Mapping[str, Any] | None = None  # the data of the tools on its map
+    tools: Mapping[str, Any] | None = None  # the data of its web map
     area_m2: float | None = None  # of its map
     gaps: MapGaps | None = None  # likewise
 
 
 def build_map_section(run: RunData, layers: Sequence[MapLayer]) -> Section:
-    """The section that opens the page."""
-    section = Section("where", "Map", "", figures=(map_figures.map_figure(run, layers),), opens_page=True)
+    """The section that opens the page: the web map, or the flight if there are no layers."""
+    section = Section("where", "Map", "", opens_page=True)
     if not layers or run.points is None:
-        return section
+        return replace(section, figures=(map_figures.flight_figure(run),))
     surface = find_surface(layers)
-    return replace(section, tools=build_tool_data(run.points, layers), area_m2=surface.area_m2, gaps=surface.gaps)
+    return replace(section, tools=build_preview(run, layers), area_m2=surface.area_m2, gaps=surface.gaps)
+
+
+def build_flight_section(run: RunData) -> Section:
+    """The flight, for a page that opens with the web map."""
+    return Section("photos", "Flight", "Where the photos were taken.", figures=(map_figures.flight_figure(run),))
 
 
 def build_other_sections(run: RunData) -> list[Section]:
@@ -428,8 +435,13 @@ def render(
     """The HTML of a page, from what its template needs. The verdict gets a box of its own, above the answer."""
     if judgement and content.get("answer"):
         content["answer"] = content["answer"].removeprefix(judgement.describe()).strip()
+    has_map = any(section.tools for section in content["sections"])
+    # Safe: the files of Leaflet, and ours.
+    map_style, map_script = map(Markup, join_scripts() if has_map else ("", ""))
     return load_template("report.html.jinja").render(
         **content,
+        map_style=map_style,
+        map_script=map_script,
         judgement=judgement,
         overview=overview,
         letterhead=letterhead or Letterhead(),

@@ -59,8 +59,12 @@ class Overview:
 
 def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
     """The overview from `report_numbers`. `area_m2` is that of the map; default: the area with points."""
-    judgement: Judgement | None = numbers.get("judgement")
     lines = tuple(_overview_lines(numbers, area_m2 or numbers["came_out"]["points"]["area_m2"]))
+    return summarize_verdict(numbers.get("judgement"), lines)
+
+
+def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> Overview:
+    """A verdict in the words for the customer, above some lines."""
     if judgement is None:
         return Overview(None, "", (), lines)
     doubts = dict.fromkeys(FINDINGS[Doubt(reason.doubt)].meaning for reason in judgement.reasons)
@@ -304,10 +308,11 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
 
 def default_title(run: RunData) -> str:
     """The name of a report without a title."""
-    return f"Flight of {date}" if (date := _date(run)) else "Flight without a date"
+    return f"Flight of {date}" if (date := flight_date(run)) else "Flight without a date"
 
 
-def _date(run: RunData) -> str | None:
+def flight_date(run: RunData) -> str | None:
+    """The day of the first photo."""
     first = (run.frames.column("time").drop_null().to_pylist() or [None])[0]
     return first.date().isoformat() if first else None
 
@@ -320,7 +325,7 @@ def _flight_numbers(run: RunData) -> dict[str, Any]:
         "frames": run.frames.num_rows,
         "usable": usable.num_rows,
         "mapped": run.recorded.depth.mapped,
-        "date": _date(run),
+        "date": flight_date(run),
         **track_statistics(run),
         "cameras": [
             {name: row[name] for name in ("camera_id", "model", "width", "height", "fx", "fy", "source")}

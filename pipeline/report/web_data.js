@@ -3,11 +3,15 @@
 
 const waiting = new Map();
 
-// Every script with data calls this.
-function received(name, text) {
+function unpack(text) {
   const bytes = atob(text), packed = new Uint8Array(bytes.length);
   for (let i = 0; i < bytes.length; i++) packed[i] = bytes.charCodeAt(i);
-  waiting.get(name)(new Response(new Blob([packed]).stream().pipeThrough(new DecompressionStream("deflate"))).arrayBuffer());
+  return new Response(new Blob([packed]).stream().pipeThrough(new DecompressionStream("deflate"))).arrayBuffer();
+}
+
+// Every script with data calls this.
+function received(name, text) {
+  waiting.get(name)(unpack(text));
   waiting.delete(name);
 }
 
@@ -23,7 +27,7 @@ const Data = (() => {
 
   const load = (name) => {
     if (!kept.has(name)) {
-      kept.set(name, new Promise((resolve, reject) => {
+      kept.set(name, site.embedded ? unpack(site.embedded[name]) : new Promise((resolve, reject) => {
         waiting.set(name, resolve);
         run(name).catch((error) => { kept.delete(name); reject(error); });
       }));
@@ -34,22 +38,30 @@ const Data = (() => {
 
   const overlaps = (a, b) => a[0] <= b[2] && b[0] <= a[2] && a[1] <= b[3] && b[1] <= a[3];
 
-  // Calls `visit` for each cell of the surface that overlaps a box. Heights and sigmas are metres.
-  async function eachCell(heights, box, visit) {
-    const { cell } = heights;
-    for (const tile of heights.tiles.filter((one) => overlaps(one.box, box))) {
+  // Calls `visit` for each cell of a raster that overlaps a box, with its place and a function that reads its bands.
+  async function eachPlace({ cell, tiles }, box, visit) {
+    for (const tile of tiles.filter((one) => overlaps(one.box, box))) {
       const values = new Float32Array(await load(tile.name)), size = tile.rows * tile.columns, [west, , , north] = tile.box;
       const span = (from, to, count) => [Math.max(Math.floor(from / cell), 0), Math.min(Math.floor(to / cell), count - 1)];
       const [left, right] = span(box[0] - west, box[2] - west, tile.columns);
       const [top, bottom] = span(north - box[3], north - box[1], tile.rows);
       for (let row = top; row <= bottom; row++) for (let column = left; column <= right; column++) {
-        const i = row * tile.columns + column, state = values[4 * size + i];
-        if (state) visit({
-          x: west + (column + 0.5) * cell, y: north - (row + 0.5) * cell, height: values[i], own: values[size + i],
-          shared: values[2 * size + i], gap: values[3 * size + i], isKnown: state % 2 === 1, isMeasured: state >= 2,
-        });
+        visit(west + (column + 0.5) * cell, north - (row + 0.5) * cell, (band) => values[band * size + row * tile.columns + column]);
       }
     }
+  }
+
+  // The same for the cells of the surface. Heights and sigmas are metres.
+  const eachCell = (heights, box, visit) => eachPlace(heights, box, (x, y, read) => {
+    const state = read(4);
+    if (state) visit({ x, y, height: read(0), own: read(1), shared: read(2), gap: read(3), isKnown: state % 2 === 1, isMeasured: state >= 2 });
+  });
+
+  // The first `count` bands of a raster at a place; NaN outside.
+  async function valuesAt(raster, place, count) {
+    let found = Array(count).fill(NaN);
+    await eachPlace(raster, [...place, ...place], (x, y, read) => { found = found.map((_, band) => read(band)); });
+    return found;
   }
 
   // The cell at a place; null outside the surface.
@@ -71,5 +83,5 @@ const Data = (() => {
     return found;
   }
 
-  return { run, load, eachCell, cellAt, pointsIn };
+  return { run, load, eachCell, cellAt, valuesAt, pointsIn };
 })();

@@ -6,28 +6,31 @@ import base64
 import json
 import math
 import zlib
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import shapely
 from PIL import Image
 from rasterio.windows import Window
 
+from pipeline.engine.facts import require
 from pipeline.exports.pictures import PictureSource, open_raster
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
-from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.geoparquet import coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.clipping import cells_inside, crop_grid
 from pipeline.rasters.contours import Contours
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.surface import Surface, SurfaceCells
 from pipeline.report.figures import apply_colormap
-from pipeline.report.map_layers import MapLayer
+from pipeline.report.map_layers import MapLayer, SurfaceLayer
+from pipeline.report.photo_figures import data_uri
 
 _TILE_PX, _TILE_CELLS, _SAMPLE_PX = 512, 256, 512
 _POINTS_PER_SCRIPT = 20_000
@@ -37,6 +40,8 @@ _QUALITY = 90
 # Sigmas are rounded to a millimetre, so that they can be compressed.
 _STEPS_PER_M = 1024
 _FILLED_GREY = 170
+# Of a layer inside a page, for clicks.
+_MOST_VALUES = 60_000
 # East, north, up: from the north-west, as in printed maps.
 _SUN = (-0.5, 0.5, math.sqrt(0.5))
 
@@ -48,15 +53,19 @@ Entry = dict[str, Any]
 class WebLayers:
     """Writes data into a folder. All pictures share the corner of `grid`; their pixels are its cell times 2^level."""
 
-    folder: Path
+    folder: Path | None  # None for a page that is one file; its numbers go into `embedded`
     grid: Grid  # of the orthophoto, so that its pixels are not resampled
     area: shapely.Geometry | None = None  # nothing outside it is written
+    prefix: str = ""  # of the names of all files
+    embedded: dict[str, str] = field(default_factory=dict)
 
     @classmethod
-    def like(cls, orthophoto: Path, folder: Path, area: shapely.Geometry | None) -> WebLayers:
-        """With the grid of a GeoTIFF."""
-        with open_raster(orthophoto) as file:
-            return cls(folder, Grid(file.bounds.left, file.bounds.top, file.res[0], *file.shape), area)
+    def like(cls, raster: Path | Grid, folder: Path, area: shapely.Geometry | None, prefix: str = "") -> WebLayers:
+        """With a grid, or that of a GeoTIFF."""
+        if isinstance(raster, Grid):
+            return cls(folder, raster, area, prefix)
+        with open_raster(raster) as file:
+            return cls(folder, Grid(file.bounds.left, file.bounds.top, file.res[0], *file.shape), area, prefix)
 
     @property
     def top(self) -> int:
@@ -98,8 +107,10 @@ class WebLayers:
 
             return self._write_pyramid(key, file.res[0], draw) | _legend(layer)
 
-    def write_surface(self, surface: Surface, *, with_sigmas: bool) -> tuple[list[Entry], Entry]:
-        """The pictures of the heights and of their sigmas, and the cells for measuring."""
+    def write_surface(
+        self, surface: Surface, limits: tuple[float, float] | None, *, with_sigmas: bool
+    ) -> tuple[list[Entry], Entry]:
+        """The pictures of the heights, between `limits` if given, and of their sigmas; and the cells for measuring."""
         surface, units = replace(surface, recent={}), metres_per_unit(surface.points.crs)
         grid, tiles, samples = crop_grid(surface.grid, self.area), list[Entry](), []
         step = max(grid.rows * grid.columns // _SAMPLE_PX**2, 1)
@@ -109,16 +120,12 @@ class WebLayers:
             known, measured = cells.is_known & inside, cells.is_measured & inside
             if not (known | measured).any():
                 continue
-            shared_m = np.sqrt(np.maximum(cells.sigma_m**2 - cells.sigma_local_m**2, 0.0))
-            layers = np.array([cells.height_m, cells.sigma_local_m, shared_m, cells.sigma_gap_m, known + 2 * measured])
-            layers[1:] = np.round(layers[1:] * _STEPS_PER_M) / _STEPS_PER_M
-            layers *= known | measured
-            name = self._write_script(f"heights_{len(tiles)}", layers.astype("<f4").tobytes())
-            tiles.append({"name": name, "box": tile.box, "rows": tile.rows, "columns": tile.columns})
+            layers = _pack_cells(cells, known, measured)
+            tiles.append(self._write_tile(f"heights_{len(tiles)}", tile, layers))
             samples.append(layers[:2, known | measured][:, ::step].astype(np.float32))
         heights_m, sigmas_m = np.concatenate(samples, axis=1)
         symbol = unit_symbols(surface.points.crs)[1]
-        heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})")
+        heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})", limits=limits)
         # Gaps have a hundred times the sigma of open ground, so the colours follow its logarithm.
         quantity = "sigma of a height (m), without what the whole map shares"
         sigmas = MapLayer("Sigma", grid, None, _logarithm(sigmas_m), quantity)
@@ -142,15 +149,49 @@ class WebLayers:
             pictures.append(self._write_pyramid("sigma", grid.cell, of_sigma) | _legend(sigmas, math.exp))
         return pictures, {"cell": grid.cell, "tiles": tiles}
 
-    def write_points(self, points: PointDataset) -> list[Entry]:
+    def write_picture(self, key: str, layer: MapLayer, alpha: AnyArray) -> Entry:
+        """The values of a layer as one file, with this opacity."""
+        name, colours = f"{self.prefix}{key}.png", _painter(layer)(require(layer.values))
+        picture = np.dstack([colours * (alpha > 0)[..., None], alpha]).astype(np.uint8)
+        Image.fromarray(picture).save(require(self.folder) / name)
+        return _legend(layer) | {"picture": name, "box": layer.grid.box, "has_cells": True}
+
+    def embed_layer(self, layer: MapLayer) -> Entry:
+        """A small layer as one picture, with its values for clicks."""
+        entry, values, grid = {"name": layer.name, "box": layer.grid.box}, layer.values, layer.grid
+        if values is None:
+            return entry | {"picture": data_uri(require(layer.picture))}
+        picture = _with_alpha(_painter(layer)(values), np.isfinite(values)) if layer.picture is None else layer.picture
+        entry |= _legend(layer) | {"picture": data_uri(picture), "has_cells": layer.picture is None}
+        if isinstance(layer, SurfaceLayer):
+            return entry | {"caption": "Grey heights are filled, pink ones missing."}
+        step = math.ceil(math.sqrt(values.size / _MOST_VALUES))
+        some, shift = values[::step, ::step], 0.5 * (step - 1) * grid.cell
+        coarse = Grid(grid.west - shift, grid.north + shift, step * grid.cell, *some.shape)
+        return entry | {"values": self.write_raster(layer.name, coarse, some[None])}
+
+    def embed_heights(self, surface: SurfaceLayer) -> Entry:
+        """The cells of a small surface, for measuring."""
+        cells, known = require(surface.cells), np.isfinite(surface.values)
+        # A cell beside a point is no gap.
+        cells = replace(cells, sigma_gap_m=cells.sigma_gap_m * ~surface.is_measured)
+        return self.write_raster("heights", surface.grid, _pack_cells(cells, known, cells.is_measured & known))
+
+    def write_raster(self, key: str, grid: Grid, bands: AnyArray) -> Entry:
+        """Numbers (bands, rows, columns) in tiles."""
+        tiles = enumerate(grid.tiles(_TILE_CELLS))
+        written = [self._write_tile(f"{key}_{number}", tile, bands[:, *grid.slices(tile)]) for number, tile in tiles]
+        return {"cell": grid.cell, "tiles": written}
+
+    def write_points(self, tables: Iterable[pa.Table]) -> list[Entry]:
         """The good points in their stored order, for the volumes of a map without dense points."""
         parts: list[Entry] = []
-        for table in points.within(None, ()):
+        for table in tables:
             xyz = coordinates(table)[table.column("quality").to_numpy() < WORST_QUALITY]
             xyz = xyz if self.area is None else xyz[shapely.contains_xy(self.area, xyz[:, :2])]
             for first in range(0, len(xyz), _POINTS_PER_SCRIPT):
                 some = xyz[first : first + _POINTS_PER_SCRIPT]
-                name = self._write_script(f"points_{len(parts)}", some.astype("<f8").tobytes())
+                name = self._write_script(f"points_{len(parts)}", self._round(some).astype("<f8").tobytes())
                 parts.append({"name": name, "box": [*some[:, :2].min(axis=0), *some[:, :2].max(axis=0)]})
         return parts
 
@@ -172,15 +213,27 @@ class WebLayers:
     def _inside(self, tile: Grid) -> Bools:
         return np.ones(tile.shape, bool) if self.area is None else cells_inside(tile, self.area)
 
+    def _round(self, values: AnyArray) -> AnyArray:
+        """A page that is one file should be small."""
+        return values if self.folder else np.round(values * _STEPS_PER_M) / _STEPS_PER_M
+
+    def _write_tile(self, name: str, tile: Grid, bands: AnyArray) -> Entry:
+        name = self._write_script(name, self._round(bands).astype("<f4").tobytes())
+        return {"name": name, "box": tile.box, "rows": tile.rows, "columns": tile.columns}
+
     def _write_script(self, name: str, data: bytes) -> str:
         """A page on a disk may read no file, but it may run a script."""
-        text = base64.b64encode(zlib.compress(data)).decode()
-        (self.folder / f"{name}.js").write_bytes(f'received("{name}", "{text}");\n'.encode())
+        name, level = self.prefix + name, zlib.Z_DEFAULT_COMPRESSION if self.folder else zlib.Z_BEST_SPEED
+        text = base64.b64encode(zlib.compress(data, level)).decode()
+        if self.folder:
+            (self.folder / f"{name}.js").write_bytes(f'received("{name}", "{text}");\n'.encode())
+        else:
+            self.embedded[name] = text
         return name
 
     def _write_pyramid(self, key: str, cell: float, draw: Callable[[Grid], AnyArray]) -> Entry:
         """`draw` gives RGBA for the tiles with pixels of at most `cell`. Each level keeps only one tile in memory."""
-        grid, names = self.grid, []
+        grid, key, names = self.grid, self.prefix + key, []
         finest = min(max(math.floor(math.log2(cell / grid.cell) + 1e-6), 0), self.top)
 
         def write(level: int, column: int, row: int) -> Image.Image | None:
@@ -198,11 +251,20 @@ class WebLayers:
             if not picture.getbbox():
                 return None
             names.append(f"{level}_{column}_{row}")
-            picture.save(self.folder / f"{key}_{names[-1]}.webp", quality=_QUALITY, method=2)
+            picture.save(require(self.folder) / f"{key}_{names[-1]}.webp", quality=_QUALITY, method=2)
             return picture
 
         write(self.top, 0, 0)
         return {"key": key, "finest": finest, "tiles": names}
+
+
+def _pack_cells(cells: SurfaceCells, known: Bools, measured: Bools) -> AnyArray:
+    """The bands that web_data.js reads."""
+    shared_m = np.sqrt(np.maximum(cells.sigma_m**2 - cells.sigma_local_m**2, 0.0))
+    state = (known + 2 * measured).astype(np.float32)
+    layers = np.array([cells.height_m, cells.sigma_local_m, shared_m, cells.sigma_gap_m, state])
+    layers[1:] = np.round(layers[1:] * _STEPS_PER_M) / _STEPS_PER_M
+    return layers * (known | measured)
 
 
 def _painter(layer: MapLayer) -> Callable[[AnyArray], Bytes]:
@@ -221,4 +283,5 @@ def _with_alpha(colours: AnyArray, shown: Bools) -> AnyArray:
 def _legend(layer: MapLayer, shown: Callable[[float], float] = float) -> Entry:
     limits, scale = layer.colour_scale
     stops = scale[np.linspace(0, 255, 16).astype(int)].tolist()
-    return {"name": layer.name, "legend": {"quantity": layer.quantity, "limits": [*map(shown, limits)], "stops": stops}}
+    legend = {"quantity": layer.quantity, "limits": [*map(shown, limits)], "stops": stops}
+    return {"name": layer.name, "legend": legend, "caption": layer.caption}

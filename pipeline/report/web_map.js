@@ -17,17 +17,9 @@
   const format = (value, digits = 2) => value.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
   addEventListener("unhandledrejection", (event) => say(event.reason.message));
 
-  // At zoom 0, a pixel of the screen is one of the orthophoto. Each level of the pyramid is one zoom less.
-  const { box: [west, south, east, north], cell, top, tile_px: tileSize } = site.pyramid, { metres, units } = site;
-  const crs = L.extend({}, L.CRS.Simple, {
-    transformation: new L.Transformation(1 / cell, -west / cell, -1 / cell, north / cell),
-    distance: (a, b) => Math.hypot((a.lng - b.lng) * metres[0], (a.lat - b.lat) * metres[1]),
-  });
-  const swap = ([x, y]) => [y, x], whole = L.latLngBounds([south, west], [north, east]), zooms = { minZoom: -top - 2, maxZoom: 3 };
-  const map = L.map("map", { crs, ...zooms, zoomSnap: 0.25, doubleClickZoom: false, attributionControl: false, maxBounds: whole.pad(1) });
-  window.webMap = map.fitBounds(whole);
-  L.control.scale({ imperial: units[0] !== "m", position: "topright" }).addTo(map);
-  const label = (shape, text, direction) => shape.bindTooltip(create("span", text), { permanent: true, direction });
+  const { metres, units, changes } = site, swap = ([x, y]) => [y, x], boundsOf = (box) => L.latLngBounds(swap(box), swap(box.slice(2)));
+  const label = (shape, text, direction, permanent = true) => shape.bindTooltip(create("span", text), { permanent, direction });
+  const groundDistance = (a, b) => Math.hypot((a[0] - b[0]) * metres[0], (a[1] - b[1]) * metres[1]);
 
   const Pyramid = L.TileLayer.extend({
     getTileUrl({ x, y, z }) {
@@ -35,19 +27,100 @@
       return this.options.names.has(name) ? `files/${this.options.key}_${name}.webp` : L.Util.emptyImageUrl;
     },
   });
-  const pictures = site.layers.map(({ key, tiles, finest }) =>
-    new Pyramid("", { key, names: new Set(tiles), tileSize, ...zooms, minNativeZoom: -top, maxNativeZoom: -finest, bounds: whole }));
+  const overlay = ({ picture, box, has_cells: hasCells }) =>
+    L.imageOverlay(site.embedded ? picture : `files/${picture}`, boundsOf(box), { pane: "tilePane", zIndex: 2, className: hasCells ? "cells" : "" });
+
+  // A pixel of the finest picture grows to eight on the screen.
+  const closest = 3 + Math.log2(site.pyramid.cell / Math.min(site.pyramid.cell, site.later?.pyramid.cell ?? Infinity));
+
+  // A view shows one flight. Places are those of the first one; `own` gives them in the data of a later one.
+  // At zoom 0, a pixel of the screen is one of the orthophoto. Each level of the pyramid is one zoom less.
+  function openView(id, flight) {
+    const { box, cell, top, tile_px: tileSize } = flight.pyramid, shift = flight.shift ?? [0, 0, 0];
+    const [west, south, east, north] = box.map((edge, k) => edge - shift[k % 2]), whole = boundsOf([west, south, east, north]);
+    const crs = L.extend({}, L.CRS.Simple, {
+      transformation: new L.Transformation(1 / cell, -west / cell, -1 / cell, north / cell),
+      distance: (a, b) => groundDistance([a.lng, a.lat], [b.lng, b.lat]),
+    });
+    const level = Math.log2(cell / site.pyramid.cell), zooms = { minZoom: level - site.pyramid.top - 2, maxZoom: level + closest }, isFirst = flight === site;
+    const map = L.map(id, { crs, ...zooms, zoomSnap: site.later ? 0 : 0.25, doubleClickZoom: false, attributionControl: false, zoomControl: isFirst });
+    const pictures = flight.layers.map((one) => (one.picture ? overlay(one) : new Pyramid("", {
+      key: one.key, names: new Set(one.tiles), tileSize, ...zooms, minNativeZoom: -top, maxNativeZoom: -one.finest, bounds: whole,
+    })));
+    if (flight.name) {
+      const onAdd = () => Object.assign(create("div", flight.name), { className: "date" });
+      Object.assign(L.control({ position: "topright" }), { onAdd }).addTo(map);
+    }
+    if (isFirst && units[2] === "m") L.control.scale({ imperial: units[0] !== "m", position: "topright" }).addTo(map);
+    const own = ([x, y]) => [x + shift[0], y + shift[1]];
+    const cellAt = async (place) => {
+      const found = await Data.cellAt(flight.heights, own(place));
+      return found && { ...found, height: found.height - shift[2] * metres[2] };
+    };
+    return { flight, map: map.fitBounds(whole), whole, pictures, shapes: L.layerGroup().addTo(map), shift, own, cellAt, level };
+  }
+  const views = [openView("map", site), ...(site.later ? [openView("later", site.later)] : [])], [{ map, whole }] = views;
+  window.webMap = map;
+  window.laterMap = views[1]?.map;
+
+  // Both views show the same ground at the same scale, whichever one is moved.
+  let isFollowing = false;
+  for (const view of views) {
+    const other = views.find((one) => one !== view);
+    view.map.setMaxBounds(views.reduce((all, one) => all.extend(one.whole), whole.pad(0)).pad(1));
+    if (!other) continue;
+    view.map.on("move", () => {
+      if (isFollowing) return;
+      isFollowing = true;
+      other.map.setView(view.map.getCenter(), view.map.getZoom() - view.level + other.level, { animate: false });
+      isFollowing = false;
+    });
+  }
+  map.on("fit", () => map.invalidateSize().fitBounds(whole, { animate: false }).fire("move"));
+
+  const layers = [...(site.later?.layers ?? []).filter(({ name }) => !site.layers.some((one) => one.name === name)), ...site.layers];
+  const shownLayer = () => layers[byId("layer").selectedIndex];
+  byId("layer").append(...layers.map(({ name }) => new Option(name[0].toUpperCase() + name.slice(1))));
 
   function showLayer() {
-    const number = byId("layer").selectedIndex, { legend, caption = "" } = site.layers[number];
-    pictures.forEach((one, i) => (i === number ? one.addTo(map) : one.remove()));
-    byId("legend").replaceChildren();
-    if (!legend) return;
-    const bar = create("div", ...legend.limits.map((value) => create("span", format(value))));
-    bar.style.borderImageSource = `linear-gradient(to right, ${legend.stops.map((rgb) => `rgb(${rgb})`)})`;
-    byId("legend").append(legend.quantity, bar, caption);
+    for (const view of views) {
+      // A flight without its photos shows its surface.
+      const number = Math.max(view.flight.layers.findIndex((one) => one.name === shownLayer().name), 0);
+      view.pictures.forEach((one, i) => (i === number ? one.addTo(view.map) : one.remove()));
+    }
+    const shown = [shownLayer(), changes && isPressed("changes") && changes];
+    byId("legend").replaceChildren(...shown.filter((one) => one?.legend).flatMap(({ legend, caption }) => {
+      const bar = create("div", ...legend.limits.map((value) => create("span", format(value))));
+      bar.style.borderImageSource = `linear-gradient(to right, ${legend.stops.map((rgb) => `rgb(${rgb})`)})`;
+      return [create("p", legend.quantity), bar, create("small", caption)];
+    }));
   }
-  byId("layer").onchange = () => { showModel(false); showLayer(); };
+  byId("layer").onchange = () => { showModel(false); showLayer(); if (tool === "point") update(); };
+
+  const withSigma = (value, sigma) => {
+    // Two digits of the error, and the value as precisely.
+    const digits = Math.max(0, 1 - Math.floor(Math.log10(Math.max(sigma, 0.01))));
+    return `${format(value, digits)}${site.has_sigmas ? ` ± ${format(sigma, digits)}` : ""}`;
+  };
+
+  if (changes) {
+    const { areas } = changes, later = views[1].map;
+    const numbers = areas.flatMap(({ at, confirmed }, i) => (confirmed ? L.tooltip(swap(at), { content: `${i + 1}`, permanent: true, direction: "top" }) : []));
+    const shown = L.layerGroup([overlay(changes), ...numbers]).addTo(later);
+    byId("changes").onclick = () => {
+      press("changes", !isPressed("changes"));
+      if (isPressed("changes")) shown.addTo(later); else shown.remove();
+      showLayer();
+    };
+    byId("areas").hidden = false;
+    byId("areas").append(new Option(areas.length ? "Go to a changed area…" : "Nothing changed significantly"), ...areas.map((one, i) =>
+      new Option(`${i + 1}: ${one.volume > 0 ? "+" : ""}${withSigma(one.volume, one.sigma)} m³${one.confirmed ? "" : " (unconfirmed)"}`)));
+    byId("areas").onchange = () => {
+      const one = areas[byId("areas").selectedIndex - 1], reach = (1.5 * Math.sqrt(one?.area)) / metres[0];
+      if (one) map.fitBounds(boundsOf([-reach, reach].flatMap((off) => one.at.map((middle) => middle + off))), { animate: false });
+      else map.fire("fit");
+    };
+  }
 
   let contours, model;
   if (site.contours) byId("contours").onclick = async () => {
@@ -87,25 +160,28 @@
   }
   if (site.model) byId("turn").onclick = () => showModel(!isPressed("turn"));
 
-  for (const { name, at } of site.control) {
-    label(L.circleMarker(swap(at), { radius: 5, color: "#fff", fillColor: "#d22", fillOpacity: 1, interactive: false }), name, "right").addTo(map);
+  const MARKS = { "control point": "#d22", checkpoint: "#1a8fe3", "photo left out": "#222" };
+  for (const { kind, name, at } of site.marks) {
+    const mark = L.circleMarker(swap(at), { radius: 5, color: "#fff", weight: 2, fillColor: MARKS[kind], fillOpacity: 1 });
+    label(mark, kind === "control point" ? name : `${name} (${kind})`, "right", kind !== "photo left out").addTo(map);
   }
 
   // Stored rings may repeat a corner, such as the first one.
   const distinct = (ring) => ring.filter((corner, i) => distance(corner, ring[(i + 1) % ring.length]) > 0);
   const outlines = site.outlines.map(({ name, rings }) => ({ name, rings: rings.map(distinct) }));
-  const shapes = L.layerGroup().addTo(map);
   let tool, corners = [], chosen = null, drawn = 0, turn = 0;
 
   function draw() {
     const style = { color: "#ffe600", weight: 2, interactive: false };
-    shapes.clearLayers();
-    for (const one of outlines) {
-      const colour = one === chosen ? style.color : "#3df";
-      label(L.polygon(one.rings.map((ring) => ring.map(swap)), { ...style, color: colour, fillOpacity: 0.1 }), one.name, "center").addTo(shapes);
+    for (const { shapes } of views) {
+      shapes.clearLayers();
+      for (const one of outlines) {
+        const colour = one === chosen ? style.color : "#3df";
+        label(L.polygon(one.rings.map((ring) => ring.map(swap)), { ...style, color: colour, fillOpacity: 0.1 }), one.name, "center").addTo(shapes);
+      }
+      L.polyline(corners.map(swap), style).addTo(shapes);
+      for (const corner of corners) L.circleMarker(swap(corner), { ...style, radius: 4 }).addTo(shapes);
     }
-    L.polyline(corners.map(swap), style).addTo(shapes);
-    for (const corner of corners) L.circleMarker(swap(corner), { ...style, radius: 4 }).addTo(shapes);
     byId("drawing").hidden = tool === "point" || !corners.length;
     byId("chosen").hidden = !chosen || !(tool === "outline" || tool === "hole") || corners.length > 0;
     byId("outlines").replaceChildren(...outlines.map((one) => new Option(one.name, one.name, false, one === chosen)));
@@ -125,51 +201,71 @@
 
   const describeHeight = (heightM) => `${format(heightM / metres[2])} ${units[1]}`;
 
+  // The rows of each flight, below its name if there are two.
+  const ofEach = async (measure) => (await Promise.all(views.map(async (view) =>
+    [...(site.later ? [create("h4", view.flight.name)] : []), ...await measure(view)]))).flat();
+
   async function measurePoint(place) {
-    const found = await Data.cellAt(site.heights, place), rows = [["x, y", `${place.map((one) => one.toFixed(2)).join(", ")} ${units[0]}`]];
-    if (!found) return [...rows, ["Height", "unknown here"]];
-    rows.push(["Height", describeHeight(found.height) + (found.gap > 0 ? " (filled, not measured)" : "")]);
-    if (!site.has_sigmas) return rows;
-    return [...rows, ["Its own sigma", describeHeight(found.own)], ["Shared by the whole map", describeHeight(found.shared)]];
+    const rows = [["x, y", `${place.map((one) => one.toFixed(2)).join(", ")} ${units[0]}`]], { values, legend } = shownLayer();
+    const [value] = values ? await Data.valuesAt(values, place, 1) : [];
+    if (Number.isFinite(value)) rows.push([legend.quantity[0].toUpperCase() + legend.quantity.slice(1), `${Number(value.toFixed(2))}`]);
+    if (changes) {
+      const [change, sigma, state] = await Data.valuesAt(changes.values, place, 3), kind = ["not significant", "significant", "unconfirmed"][state];
+      rows.push(["Change", Number.isFinite(change) ? `${change > 0 ? "+" : ""}${withSigma(change, sigma)} m, ${kind}` : "not compared here"]);
+    }
+    return [...rows, ...await ofEach(async ({ cellAt }) => {
+      const found = await cellAt(place);
+      if (!found) return [["Height", "unknown here"]];
+      const height = ["Height", describeHeight(found.height) + (found.gap > 0 ? " (filled, not measured)" : "")];
+      // What a whole map shares is taken out of a comparison.
+      const sigmas = [["Its own sigma", describeHeight(found.own)], ["Shared by the whole map", describeHeight(found.shared)]];
+      return [height, ...sigmas.slice(0, site.has_sigmas * (changes ? 1 : 2))];
+    })];
   }
 
   async function measureLine(line) {
     if (line.length < 2) return [];
-    const lengths = line.slice(1).map((corner, i) => crs.distance(L.latLng(swap(line[i])), L.latLng(swap(corner))));
-    const total = sum(lengths), profile = [];
-    for (const [i, length] of lengths.entries()) {
+    const lengths = line.slice(1).map((corner, i) => groundDistance(line[i], corner)), total = sum(lengths);
+    const profiles = new Map(views.map((view) => [view, []]));
+    for (const [view, profile] of profiles) for (const [i, length] of lengths.entries()) {
       const steps = Math.ceil((PROFILE_PLACES * length) / total), start = sum(lengths.slice(0, i));
       for (const step of range(steps + 1)) {
-        const found = await Data.cellAt(site.heights, between(line[i], line[i + 1], step / steps));
+        const found = await view.cellAt(between(line[i], line[i + 1], step / steps));
         profile.push([start + (length * step) / steps, found?.height ?? NaN]);
       }
     }
-    const heights = profile.map((one) => one[1]).filter(Number.isFinite), low = least(heights), high = most(heights);
-    const rows = [["Level length", `${format(total)} m`]], rise = profile.at(-1)[1] - profile[0][1];
+    const heights = [...profiles.values()].flat().map((one) => one[1]).filter(Number.isFinite), low = least(heights), high = most(heights);
+    const rows = [["Level length", `${format(total)} ${units[2]}`]], draft = (tag) => document.createElementNS("http://www.w3.org/2000/svg", tag);
     if (!heights.length) return rows;
-    if (Number.isFinite(rise)) rows.push(["Rise", describeHeight(rise)]);
-    const [picture, path] = ["svg", "path"].map((tag) => document.createElementNS("http://www.w3.org/2000/svg", tag));
-    // The line breaks where the surface is missing.
-    path.setAttribute("d", profile.map(([along, height], i) => (Number.isNaN(height) ? "" :
-      `${Number.isFinite(profile[i - 1]?.[1]) ? "L" : "M"}${(300 * along) / total} ${75 - (70 * (height - low)) / (high - low || 1)}`)).join(""));
+    const picture = draft("svg");
     picture.setAttribute("viewBox", "0 0 300 80");
-    picture.append(path);
-    return [...rows, ["Profile", `from ${describeHeight(low)} to ${describeHeight(high)}`], picture];
+    for (const [{ flight }, profile] of profiles) {
+      const rise = profile.at(-1)[1] - profile[0][1], when = site.later ? `, ${flight.name}` : "";
+      if (Number.isFinite(rise)) rows.push([`Rise${when}`, describeHeight(rise)]);
+      if (Number.isFinite(rise) && line.length === 2 && !site.later) rows.push(["Slope length", `${format(Math.hypot(total, rise))} ${units[2]}`]);
+      // The line breaks where the surface is missing.
+      picture.appendChild(draft("path")).setAttribute("d", profile.map(([along, height], i) => (Number.isNaN(height) ? "" :
+        `${Number.isFinite(profile[i - 1]?.[1]) ? "L" : "M"}${(300 * along) / total} ${75 - (70 * (height - low)) / (high - low || 1)}`)).join(""));
+    }
+    const colours = site.later ? [create("small", `Blue: ${site.name}. Orange: ${site.later.name}.`)] : [];
+    return [...rows, ["Profile", `from ${describeHeight(low)} to ${describeHeight(high)}`], picture, ...colours];
   }
 
   async function measureOutline({ rings }) {
-    const rows = [["Area", `${format(area(rings) * metres[0] * metres[1], 1)} m²`]];
+    const rows = [["Area", `${format(area(rings) * metres[0] * metres[1], 1)} ${units[2]}²`]];
     const base = byId("base").value === "height" ? byId("level").valueAsNumber : byId("base").value;
     if (Number.isNaN(base)) return [...rows, create("p", "Type the height of the base.")];
-    const { values, sigmas, warnings, problem } = await measureVolume(site, rings, base, outlines.map((one) => one.rings));
-    if (problem) return [...rows, create("p", problem)];
-    for (const [k, name] of ["Net", "Cut", "Fill"].entries()) {
-      // Two digits of the error, and the volume as precisely.
-      const digits = Math.max(0, 1 - Math.floor(Math.log10(Math.max(sigmas[k], 0.01))));
-      rows.push([name, `${format(values[k], digits)}${site.has_sigmas ? ` ± ${format(sigmas[k], digits)}` : ""} m³`]);
-    }
+    let isMeasured = false;
+    rows.push(...await ofEach(async ({ flight, own, shift }) => {
+      if (flight.no_volumes) return [create("p", flight.no_volumes)];
+      const [moved, ...others] = [rings, ...outlines.map((one) => one.rings).filter((one) => one !== rings)].map((one) => one.map((ring) => ring.map(own)));
+      const { values, sigmas, warnings, problem } = await measureVolume(flight, moved, Number.isFinite(base) ? base + shift[2] : base, others);
+      if (problem) return [create("p", problem)];
+      isMeasured = true;
+      return [...["Net", "Cut", "Fill"].map((name, k) => [name, `${withSigma(values[k], sigmas[k])} m³`]), ...warnings.map((text) => ["Warning", text])];
+    }));
     const note = `Cut lies above the base, and fill below it. ${site.has_sigmas ? "± is one sigma." : "Do not rely on these volumes."}`;
-    return [...rows, ...warnings.map((text) => ["Warning", text]), create("small", note)];
+    return isMeasured ? [...rows, create("small", note)] : rows;
   }
 
   function update() {
@@ -205,8 +301,8 @@
     choose("outline");
   }
 
-  map.on("click", ({ latlng, containerPoint }) => {
-    const isNear = (corner) => corner && map.latLngToContainerPoint(swap(corner)).distanceTo(containerPoint) < 6;
+  for (const view of views) view.map.on("click", ({ latlng, containerPoint }) => {
+    const isNear = (corner) => corner && view.map.latLngToContainerPoint(swap(corner)).distanceTo(containerPoint) < 6;
     // A double click ends a shape, and so does a click on the first corner of an outline.
     if (tool !== "point" && (isNear(corners.at(-1)) || (tool !== "line" && corners.length > 2 && isNear(corners[0])))) return finish();
     corners = [...(tool === "point" ? [] : corners), [latlng.lng, latlng.lat]];
@@ -230,7 +326,8 @@
     Object.assign(create("a"), { href, download: "outlines.geojson" }).click();
     say("Look for outlines.geojson among your downloads.");
   };
-  new ResizeObserver(() => map.invalidateSize({ pan: false })).observe(byId("map"));
+  for (const view of views) new ResizeObserver(() => view.map.invalidateSize({ pan: views.length > 1 })).observe(view.map.getContainer());
   showLayer();
   choose("point");
+  map.fire("fit");
 })();

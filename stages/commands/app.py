@@ -34,6 +34,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "export": ("stages.commands.export", "command", "Export points, orthophoto, surface, terrain or contours."),
     "volume": ("stages.commands.volume", "command", "Measure volumes of piles and pits, with errors."),
     "compare": ("stages.commands.compare", "command", "Show what changed between two flights."),
+    "sites": ("stages.commands.sites", "command", "Write the web maps of several flights, and a list of them."),
     "marks": ("stages.commands.marks", "command", "Find surveyed targets in the photos, and mark control points."),
     "example": ("stages.commands.example", "command", "Write a small synthetic flight with ground truth."),
     "inspect": ("stages.commands.inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),

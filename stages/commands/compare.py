@@ -12,6 +12,7 @@ import typer
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
 from pipeline.engine.lengths import check_unit
+from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder, write_json
 from pipeline.engine.verdict import Judgement, join_judgements, verdict_fields, warn_of_verdict
@@ -25,14 +26,20 @@ if TYPE_CHECKING:
 def command(
     before: Annotated[Path, typer.Argument(metavar="RUN_A", help="Run folder of the first flight.")],
     after: Annotated[Path, typer.Argument(metavar="RUN_B", help="Run folder of the second flight.")],
-    out: Annotated[Path, typer.Option(metavar="FOLDER", help="New folder for the report and the files.")],
+    out: Annotated[Path, typer.Option(metavar="FOLDER", help="New folder for the map, the report and the files.")],
     as_json: Annotated[bool, typer.Option("--json", help="Print the results as one JSON object.")] = False,
+    no_site: Annotated[
+        bool, typer.Option("--no-site", help="Leave out index.html, whose orthophotos take most of the time.")
+    ] = False,
+    jobs: Annotated[
+        int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+    ] = None,
 ) -> None:
     """Shows where the surface changed, by how much, and whether the change is larger than its error.
 
     Most of the ground must be unchanged: it shows the shift between both maps.
     """
-    found, judgement = write_comparison(before, after, out)
+    found, judgement = write_comparison(before, after, out, with_site=not no_site, jobs=choose_jobs(jobs))
     remark = warn_of_verdict(judgement)
     typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}{remark}")
 
@@ -47,7 +54,9 @@ def compare_runs(before: Path, after: Path, out: Path) -> dict[str, Any]:
     return write_comparison(before, after, out)[0]
 
 
-def write_comparison(before: Path, after: Path, out: Path) -> tuple[dict[str, Any], Judgement | None]:
+def write_comparison(
+    before: Path, after: Path, out: Path, *, with_site: bool = True, jobs: int = 1
+) -> tuple[dict[str, Any], Judgement | None]:
     """The same, with the verdict on both maps and on how they agree."""
     # Slow to import, and `--help` does not need them.
     from pipeline.exports.files import Provenance, new_folder  # noqa: PLC0415
@@ -56,11 +65,12 @@ def write_comparison(before: Path, after: Path, out: Path) -> tuple[dict[str, An
     from pipeline.measuring.flight_agreement import describe_limits, judge_agreement, stated_errors  # noqa: PLC0415
     from pipeline.points.geoparquet import PointDataset  # noqa: PLC0415
     from pipeline.report.change_report import render_change_report  # noqa: PLC0415
+    from stages.commands.compare_site import write_site  # noqa: PLC0415
 
     runs = RunFolder(before), RunFolder(after)
     for run in runs:
         check_unit(run.facts.ingest, "a comparison", run.root)
-    provenance = Provenance(runs[1], digest_json([*map(digest_results, runs), source_digest()]))
+    provenance = Provenance(runs[1], digest_json([*map(digest_results, runs), source_digest(), with_site]))
     _check_out(out, provenance)
     _check_heights(before, after)
     # Dense points also cover trees and plain roofs. Against sparse ones, these would count as changes.
@@ -109,12 +119,16 @@ def write_comparison(before: Path, after: Path, out: Path) -> tuple[dict[str, An
         page = render_change_report(changes, first.crs, found, judgement)
         (folder / "report.html").write_text(page, encoding="utf-8")
         write_json(folder / "changes.json", found)
+        if with_site:
+            write_site(((runs[0], first), (runs[1], second)), changes, found, folder, judgement, jobs)
         # A comparison may take long.
         _check_out(out, provenance)
         for run in runs:
             check_same_results(run)
     for text in notes:
         say(f"note: {text}")
+    if with_site:
+        say(f"note: to see both flights side by side, open {out / 'index.html'}")
     return found, judgement
 
 

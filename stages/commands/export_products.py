@@ -315,7 +315,7 @@ class Exporter:
         from pipeline.report.web_map import WebProducts  # noqa: PLC0415 - slow
         from stages.commands.export_webmap import list_value_layers  # noqa: PLC0415
 
-        request, (run, options) = job.request, load_report(self._folder, job.request.area)
+        request, (run, options) = job.request, load_report(self._folder, job.whole, job.request.area)
         with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
             orthophoto, summary = job.draft(self._orthophoto, Product.ORTHOPHOTO, request.cell_m)
             surface, values, contours, model = self._surface_model(job), [], None, None

@@ -42,7 +42,7 @@ def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: 
     """Writes the PDF, and returns a line on it."""
     request.format.check_installed()
     folder = provenance.run
-    run, options = load_report(folder, request.area)
+    run, options = load_report(folder, open_points(folder.root, dense=None), request.area)
     with new_file(request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance) as path:
         pages = request.format.write(run, options, path, verdict=folder.judgement)
         check_same_results(folder)
@@ -50,12 +50,12 @@ def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: 
     return f"report of {pluralize(pages, 'page')}" + (f", with {pluralize(measured, 'volume')}" if measured else "")
 
 
-def load_report(folder: RunFolder, area: Path | None) -> tuple[RunData, PdfOptions]:
+def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> tuple[RunData, PdfOptions]:
     """The run, and what the user adds to it: for the PDF and for the web map."""
     from pipeline.report.pdf import PdfOptions  # noqa: PLC0415 - slow, and no other product needs it
 
     config: ReportConfig = stored_configuration(folder).sections.get("report") or ReportConfig.model_validate({})
-    letterhead, points = load_letterhead(config.team, config.logo), open_points(folder.root, dense=None)
+    letterhead = load_letterhead(config.team, config.logo)
     boundary = _place(area, points) if area else []
     outlines = _place(Path(config.outlines), points) if config.outlines else boundary
     volumes: list[Volume | SkippedOutline] = []
@@ -64,7 +64,7 @@ def load_report(folder: RunFolder, area: Path | None) -> tuple[RunData, PdfOptio
     elif config.volumes and not config.outlines and _is_site_boundary(boundary, points):
         say("note: no volumes, because the area looks like the boundary of the site; name piles in report.outlines")
     elif config.volumes and (named := config.outlines or area):
-        volumes = _measure(folder.root, Path(named))
+        volumes = _measure(folder.root, Path(named), points)
     return _open_run(folder, points), PdfOptions(config.title, letterhead, boundary, outlines, volumes)
 
 
@@ -98,9 +98,9 @@ def _is_site_boundary(areas: list[Area], points: PointDataset) -> bool:
     return any(one.polygon.area > _BOUNDARY_SHARE * (east - west) * (north - south) for one in areas)
 
 
-def _measure(run: Path, file: Path) -> list[Volume | SkippedOutline]:
+def _measure(run: Path, file: Path, points: PointDataset) -> list[Volume | SkippedOutline]:
     try:
-        found = measure_run(run, file)
+        found = measure_run(run, file, points=points)
     except EmptyResultError as error:
         say(f"warning: the PDF has no volumes: {error.found}")
         return []

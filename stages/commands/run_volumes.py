@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,7 +16,8 @@ from pipeline.engine.run_folder import RunFolder
 from stages.runs.results import check_same_results, check_unchanged, open_points
 
 if TYPE_CHECKING:
-    from pipeline.measuring.volume import ScaleErrors, Volume
+    from pipeline.measuring.scale_errors import ScaleErrors
+    from pipeline.measuring.volume import Volume
     from pipeline.points.geoparquet import PointDataset
     from pipeline.readers.text.outlines import SkippedOutline
 
@@ -33,9 +34,14 @@ class RunVolumes:
 
 
 def measure_run(
-    run: Path, area: Path, base: VolumeBase = GroundBase.PLANE, crs: str | None = None, max_quality: int | None = None
+    run: Path,
+    area: Path,
+    base: VolumeBase = GroundBase.PLANE,
+    crs: str | None = None,
+    max_quality: int | None = None,
+    points: PointDataset | None = None,
 ) -> RunVolumes:
-    """Measures at least one volume, with the dense points if the run has them."""
+    """Measures at least one volume, with the dense points if the run has them. `points` are these, if they are open."""
     # Slow to import, and `--help` does not need them.
     from pipeline.engine.work import Work  # noqa: PLC0415
     from pipeline.measuring.areas import place_outlines  # noqa: PLC0415
@@ -47,7 +53,8 @@ def measure_run(
     folder = RunFolder(run)
     check_unit(folder.facts.ingest, "a volume", run)
     outlines, unread = read_outlines(area)
-    points = _open_points_like(run, base) if isinstance(base, Path) else open_points(run, crs, dense=None)
+    if points is None:
+        points = _open_points_like(run, base) if isinstance(base, Path) else open_points(run, crs, dense=None)
     whole, points = points, select_quality(points, max_quality)
     scale = load_scale_errors(folder, points)
     areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
@@ -66,22 +73,13 @@ def measure_run(
 
 def load_scale_errors(folder: RunFolder, points: PointDataset) -> ScaleErrors:
     """The errors of scale and tilt that all volumes of a map share."""
-    import numpy as np  # noqa: PLC0415 - as above
+    from pipeline.engine.tables import read_table  # noqa: PLC0415 - as above
+    from pipeline.measuring.scale_errors import ScaleErrors  # noqa: PLC0415
 
-    from pipeline.engine.tables import read_table  # noqa: PLC0415
-    from pipeline.flight import relative_poses_from_table  # noqa: PLC0415
-    from pipeline.measuring.volume import ScaleErrors  # noqa: PLC0415
-
-    run = folder.root
-    check_unchanged(folder, "relative_poses", "refined_cameras")
-    relative = relative_poses_from_table(read_table(run / "relative_poses.parquet", "relative_poses"))
-    cameras = read_table(run / "refined_cameras.parquet", "refined_cameras").column("lens_covariance").to_pylist()
-    scale = ScaleErrors.from_flight(relative.values(), (np.reshape(one, (10, 10)) for one in cameras))
-    if (accuracy := folder.facts.fuse.accuracy) and accuracy.within_m:
-        # As if all errors within the map came from its tilt: a quarter of its diagonal is the usual lever.
-        diagonal_m = np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])
-        scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
-    return scale
+    names = ("relative_poses", "refined_cameras")
+    check_unchanged(folder, *names)
+    relative, cameras = (read_table(folder.output_path(name), name) for name in names)
+    return ScaleErrors.from_run(relative, cameras, folder.facts, points)
 
 
 def _open_points_like(run: Path, raster: Path) -> PointDataset:

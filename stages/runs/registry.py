@@ -144,7 +144,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        17,
+        18,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", "scores", "sensitivity"),

@@ -1,0 +1,49 @@
+"""The errors of scale and tilt that all volumes of a map share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.facts import RunFacts
+from pipeline.flight import relative_poses_from_table
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import RelativePose
+from pipeline.points.geoparquet import PointDataset
+
+
+@dataclass(frozen=True, slots=True)
+class ScaleErrors:
+    """What all points share and no mean removes, as shares of the lengths."""
+
+    map: float  # one sigma of all lengths, from the distances between the cameras
+    heights: float  # one sigma of height differences, from the focal length
+    tilt: float = 0.0  # one sigma of the slope of the map
+
+    @classmethod
+    def from_flight(cls, relative: Iterable[RelativePose], lens_covariances: Iterable[Floats]) -> ScaleErrors:
+        """From the relative poses of the pairs and the covariances (10, 10) of the refined lens parameters."""
+        shares = []
+        for pose in relative:
+            length = float(np.linalg.norm(pose.centre))
+            along = pose.centre / length
+            shares.append(float(np.sqrt(along @ pose.covariance[3:, 3:] @ along)) / length)
+        # The first lens parameter is the focal length, as a share.
+        focal = max((float(np.sqrt(covariance[0, 0])) for covariance in lens_covariances), default=0.0)
+        return cls(float(np.median(shares)), focal)
+
+    @classmethod
+    def from_run(
+        cls, relative_poses: pa.Table, refined_cameras: pa.Table, facts: RunFacts, points: PointDataset
+    ) -> ScaleErrors:
+        """From the tables and the facts of a run."""
+        lenses = (np.reshape(one, (10, 10)) for one in refined_cameras.column("lens_covariance").to_pylist())
+        scale = cls.from_flight(relative_poses_from_table(relative_poses).values(), lenses)
+        if (accuracy := facts.fuse.accuracy) and accuracy.within_m:
+            # As if all errors within the map came from its tilt: a quarter of its diagonal is the usual lever.
+            diagonal_m = np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])
+            scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
+        return scale

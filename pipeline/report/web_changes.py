@@ -1,0 +1,76 @@
+"""The site of a comparison: both flights side by side, and the significant changes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from pipeline.engine.verdict import Judgement
+from pipeline.engine.work import Work
+from pipeline.measuring.changes import SurfaceChanges
+from pipeline.rasters.grid import Grid
+from pipeline.report.change_report import MOST_AREAS
+from pipeline.report.letterhead import Letterhead
+from pipeline.report.map_layers import MapLayer
+from pipeline.report.summary import summarize_verdict
+from pipeline.report.web_layers import Entry, WebLayers
+from pipeline.report.web_map import WebProducts, write_flight, write_index
+from pipeline.report.web_pages import FILES
+
+# Even the least change has a colour that shows on a photo.
+_COLOURS = ((-1.0, "#08306b"), (-1e-6, "#7cc4ff"), (1e-6, "#ffb070"), (1.0, "#b30000"))
+_ALPHA, _UNCONFIRMED_ALPHA = 215, 110
+
+
+def write_change_site(
+    changes: SurfaceChanges,
+    found: Mapping[str, Any],
+    flights: Mapping[str, WebProducts],
+    letterhead: Letterhead,
+    folder: Path,
+    work: Work,
+    verdict: Judgement | None,
+) -> None:
+    """Adds index.html and its files to a folder. `found` is changes.json; `flights` are both flights by their names."""
+    (first, before), (second, after) = flights.items()
+    site = write_flight(before, folder, work, verdict)
+    shift = np.divide(changes.shift_m, site["metres"]).tolist()
+    low, high = next(one["legend"]["limits"] for one in site["layers"] if one["name"] == "Surface")
+    later = write_flight(after, folder, work, verdict, "later_", (low + shift[2], high + shift[2]))
+    later |= {"name": second, "shift": shift}
+    added, removed = (
+        f"{found[f'{kind}_m3']:,.1f}" + f" ± {found[f'{kind}_sigma_m3']:,.1f}" * site["has_sigmas"]
+        for kind in ("added", "removed")
+    )
+    summary = f"Added {added} m³, removed {removed} m³."
+    site |= {"name": first, "later": later, "changes": _write_changes(changes, folder), "summary": summary}
+    moved = "{:+.2f} m east, {:+.2f} m north and {:+.2f} m up".format(*(-one for one in changes.shift_m))
+    lines = (
+        ("Changed", f"{found['changed_m2']:,.0f} of {found['compared_m2']:,.0f} m²"),
+        ("Coordinate system", before.points.crs.name),
+        ("Second map", f"It is shown moved by {moved}, so that it lies on the first one."),
+        *(("Note", text) for text in found["notes"] if site["has_sigmas"]),
+    )
+    write_index(folder, site, f"Changes from {first} to {second}", letterhead, summarize_verdict(verdict, lines))
+
+
+def _write_changes(changes: SurfaceChanges, folder: Path) -> Entry:
+    grid, is_changed = Grid(changes.west, changes.north, changes.cell_m, *changes.change_m.shape), changes.labels > 0
+    limit_m = float(np.quantile(np.abs(changes.change_m[is_changed]), 0.95)) if is_changed.any() else 1.0
+    layer = MapLayer(
+        "Changes", grid, None, changes.change_m.astype(np.float32), "significant change of the height (m)",
+        [(share * limit_m, colour) for share, colour in _COLOURS], "Pale areas are unconfirmed.",
+    )  # fmt: skip
+    web, alpha = WebLayers(folder / FILES, grid), np.where(changes.unconfirmed, _UNCONFIRMED_ALPHA, _ALPHA) * is_changed
+    bands = np.array([changes.change_m, changes.sigma_m, is_changed * (1 + changes.unconfirmed)], np.float32)
+    return web.write_picture("changes", layer, alpha) | {
+        "values": web.write_raster("changes", grid, bands),
+        "areas": [
+            {"at": [one.x, one.y], "area": one.area_m2, "volume": one.volume_m3, "sigma": one.sigma_m3,
+             "confirmed": one.confirmed}
+            for one in changes.areas[:MOST_AREAS]
+        ],
+    }  # fmt: skip

@@ -1,0 +1,68 @@
+"""The page that lists the web maps of a season."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from urllib.parse import quote
+
+from pipeline.engine.progress import say
+from pipeline.exports.files import new_file
+from pipeline.report.page import load_template
+from pipeline.report.web_layers import Entry
+from pipeline.report.web_pages import FILES, read_site
+
+SITE = "site"
+"""The web map in the folder of a flight."""
+
+
+def write_list(folder: Path) -> Path | None:
+    """Lists the maps in the folders below this one, the latest first; None if there are none.
+
+    The page is index.html, unless that is a file of the user.
+    """
+    flights = []
+    for site in sorted(folder.glob(f"*/{SITE}")):
+        # The user may have other folders there.
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            flights.append(_describe(site))
+    if not flights:
+        return None
+    flights.sort(key=lambda one: one["date"], reverse=True)
+    page = _seal(load_template("web_list.html.jinja").render(flights=flights).encode(errors="replace") + b"\n")
+    numbers, path = count(2), folder / "index.html"
+    while os.path.lexists(path) and not _is_own(path):
+        say(f"warning: {path} stays as it is, because the last command did not write it so")
+        path = folder / f"index-{next(numbers)}.html"
+    with new_file(path, None, overwrite=True) as draft:
+        draft.write_bytes(page)
+    return path
+
+
+def _describe(folder: Path) -> Entry:
+    site, link = read_site(folder), f"./{quote(os.fsencode(folder.parent.name))}/{SITE}"
+    picture = f"{link}/{FILES}/{quote(site['layers'][0]['key'])}_{site['pyramid']['top']}_0_0.webp"
+    west, south, east, north = site["pyramid"]["box"]
+    # The map fills only a part of its top tile.
+    edge = site["pyramid"]["cell"] * site["pyramid"]["tile_px"] * 2 ** site["pyramid"]["top"]
+    told = {"name": folder.parent.name, "date": site["date"] or "", "link": link, "picture": picture}
+    return (
+        told
+        | {key: site[key] for key in ("title", "verdict", "summary")}
+        | {"zoom": edge / max(east - west, north - south)}
+    )
+
+
+def _seal(page: bytes) -> bytes:
+    """A last line with the checksum tells an unchanged page from any other file."""
+    return page + f"<!-- sha256 {hashlib.sha256(page).hexdigest()} -->\n".encode()
+
+
+def _is_own(path: Path) -> bool:
+    if path.is_symlink() or not path.is_file():
+        return False
+    page = path.read_bytes()
+    return page == _seal(page.rpartition(b"<!-- sha256 ")[0])

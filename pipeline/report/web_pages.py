@@ -1,0 +1,88 @@
+"""What all pages with the web map share: its scripts, and what they know of a run."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from dataclasses import asdict
+from importlib import metadata, resources
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import shapely
+
+from pipeline.engine.lengths import NO_UNIT
+from pipeline.geodesy.enu import has_unit
+from pipeline.geodesy.units import horizontal_part, unit_symbols
+from pipeline.measuring.scale_errors import ScaleErrors
+from pipeline.points.geoparquet import PointDataset
+from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
+from pipeline.report.web_layers import Entry
+
+FILES = "files"
+"""The folder beside index.html with all that it loads."""
+STYLES = ("leaflet.css", "web_map.css")
+SCRIPTS = ("leaflet.js", "web_data.js", "web_geometry.js", "web_volumes.js", "web_map.js")
+MODEL_VIEWER = ("model-viewer-umd.min.js", "model-viewer-LICENSE")
+PLACE_SIGMAS = ("sigma_x_m", "sigma_y_m")
+_LICENCES = "web_licences.txt"
+# The distribution, and the folder in it, of each file that is not ours.
+_PACKAGES = {
+    **dict.fromkeys(("leaflet.js", "leaflet.css"), ("XStatic-Leaflet", "xstatic/pkg/leaflet/data")),
+    **dict.fromkeys(MODEL_VIEWER, ("dash-model-viewer", "dash_model_viewer/vendor")),
+}
+
+
+def _read(name: str) -> bytes:
+    if name not in _PACKAGES:
+        return (resources.files(__package__) / name).read_bytes()
+    package, inside = _PACKAGES[name]
+    return Path(str(metadata.distribution(package).locate_file(f"{inside}/{name}"))).read_bytes()
+
+
+def write_scripts(files: Path, site: Entry) -> None:
+    """The scripts and styles of a site, with their licences, and the list of its data."""
+    for name in (*STYLES, *SCRIPTS, _LICENCES, *(MODEL_VIEWER if site["model"] else ())):
+        (files / name).write_bytes(_read(name))
+    (files / "site.js").write_bytes(f"const site = {json.dumps(site)};\n".encode())
+
+
+def read_site(folder: Path) -> Entry:
+    """What `write_scripts` stored for the page in a folder."""
+    return dict(json.loads((folder / FILES / "site.js").read_bytes().removeprefix(b"const site = ").rstrip(b";\r\n")))
+
+
+def join_scripts() -> tuple[str, str]:
+    """The style and the script for a page that is one file. They name no other file."""
+    style, script = ("\n".join(_read(name).decode() for name in names) for names in (STYLES, SCRIPTS))
+    script = re.sub(r"//# sourceMappingURL=\S+", "", script)
+    return re.sub(r"(?s)/\*.*?\*/|url\(.*?\)", "", style), f"/*\n{_read(_LICENCES).decode()}*/\n{script}"
+
+
+def describe_map(points: PointDataset, *, has_sigmas: bool) -> Entry:
+    """The CRS and the units, and all that a page may lack."""
+    # Outlines keep the CRS of the map: through longitude and latitude, they would move with PROJ's grids.
+    code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
+    return {
+        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(), "metres": points.ground_scale().tolist(),
+        "units": (*unit_symbols(points.crs), "m" if has_unit(points.crs) else NO_UNIT), "has_sigmas": has_sigmas,
+        "marks": [], "outlines": [], **dict.fromkeys(("points", "contours", "model", "changes", "later")),
+    }  # fmt: skip
+
+
+def describe_errors(points: PointDataset, scale: ScaleErrors, tables: Iterable[pa.Table]) -> Entry:
+    """What the sigma of a volume needs; `tables` have the `PLACE_SIGMAS` of the points, or of a sample."""
+    usual = [[np.median(table.column(name).to_numpy()) for name in PLACE_SIGMAS] for table in tables]
+    return asdict(scale) | {"correlation_m": points.correlation_m, "place_m": np.nanmedian(usual, axis=0).tolist()}
+
+
+def list_surveyed(run: RunData, area: shapely.Geometry | None = None) -> list[Entry]:
+    """The marks of control points and checkpoints."""
+    return [
+        {"kind": kind, "name": name, "at": at[:2].tolist()}
+        for kind, places in (("control point", control_point_places(run)), ("checkpoint", checkpoint_places(run)))
+        for name, at in places.items()
+        if area is None or shapely.contains_xy(area, *at[:2])
+    ]

@@ -1,0 +1,36 @@
+"""The web map on the first screen of the report: small pictures and coarse heights, all inside the page."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pipeline.engine.facts import require
+from pipeline.engine.verdict import is_unusable
+from pipeline.geodesy.enu import has_unit
+from pipeline.measuring.scale_errors import ScaleErrors
+from pipeline.report.map_layers import MapLayer, find_surface
+from pipeline.report.run_data import RunData, left_out_photos
+from pipeline.report.web_layers import Entry, WebLayers
+from pipeline.report.web_pages import describe_errors, describe_map, list_surveyed
+
+
+def build_preview(run: RunData, layers: Sequence[MapLayer]) -> Entry:
+    """What web_map.js needs for these layers."""
+    points, web = run.dense_points or require(run.points), WebLayers(None, layers[0].grid)
+    site = describe_map(points, has_sigmas=not is_unusable(run.judgement)) | {
+        "pyramid": web.describe(),
+        "layers": [web.embed_layer(layer) for layer in layers],
+        "heights": web.embed_heights(find_surface(layers)),
+        "marks": list_surveyed(run) + [
+            {"kind": "photo left out", "name": f"{row['frame_id']}: {row['problem']}", "at": [row["x"], row["y"]]}
+            for row in left_out_photos(run).to_pylist()
+        ],
+        "embedded": web.embedded,
+    }  # fmt: skip
+    if not has_unit(points.crs):
+        return site | {"no_volumes": "A volume needs a map with a unit."}
+    if not points.is_dense and run.point_sample.num_rows < points.rows:
+        return site | {"no_volumes": "This preview lacks the points for a volume. Save the outline to measure it."}
+    scale = ScaleErrors.from_run(run.relative_poses, run.cameras, run.recorded, points)
+    site["errors"] = describe_errors(points, scale, [run.point_sample])
+    return site if points.is_dense else site | {"points": web.write_points([run.point_sample])}

@@ -1,0 +1,59 @@
+"""`epitransfer sites`: the web maps of several flights in one folder, and a page that lists them."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from pipeline.engine.errors import run_checks
+from pipeline.engine.export_settings import Product
+from pipeline.engine.machine import choose_jobs
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import warn_of_verdict
+from stages.commands.export_requests import check_request
+from stages.runs.workflow import stored_configuration
+
+
+def command(
+    runs: Annotated[list[Path], typer.Argument(metavar="RUN...", help="Run folders, each with another name.")],
+    to: Annotated[Path, typer.Option(metavar="FOLDER", help="Gets NAME/site for each run, and index.html.")],
+    jobs: Annotated[
+        int | None, typer.Option(min=1, help="Number of processes; default: one per core, if the memory allows.")
+    ] = None,
+) -> None:
+    """Writes the web map of each run, with its PDF, and a page that lists all such maps in the folder.
+
+    Maps that are up to date are skipped. No file that you wrote or changed is replaced.
+    """
+    from pipeline.report.web_list import SITE, write_list  # noqa: PLC0415 - slow, and `--help` does not need it
+
+    places = {to / run.resolve().name / SITE: run for run in runs}
+    if len(places) < len({run.resolve() for run in runs}):
+        raise typer.BadParameter("two runs have the same name; give each its own --to", param_hint="RUN")
+    try:
+        run_checks(*(partial(_write_site, run, place, choose_jobs(jobs)) for place, run in places.items()))
+    finally:
+        # Also if one flight failed.
+        if page := write_list(to):
+            typer.echo(f"{page}: the list of the flights")
+
+
+def _write_site(run: Path, place: Path, jobs: int) -> None:
+    from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
+
+    folder = RunFolder(run)
+    config = stored_configuration(folder).sections.get("export") if folder.manifest else None
+    if config and any(
+        (Path(config.folder or run / "exports") / one.to).resolve() == place.resolve() for one in config.files
+    ):
+        # The workflow writes it, with its own options.
+        return
+    area = Path(config.area) if config and config.area else None
+    request = check_request(run, place, Product.WEBMAP, None, None, None, None, area=area)
+    request.check_unit(folder.facts.ingest)
+    with open_exporter(run, jobs, None) as exporter:
+        done = exporter.write(request, overwrite=False, renews=True)
+    typer.echo(f"{done.path}: {done.summary}{warn_of_verdict(done.verdict)}")

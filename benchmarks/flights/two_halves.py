@@ -42,9 +42,8 @@ def main(out: Path, flights: list[str]) -> None:
     )
     for flight in flights:
         with tempfile.TemporaryDirectory() as folder:
-            found = write_comparison(map_half(out, flight, 0), map_half(out, flight, 1), Path(folder), with_site=False)[
-                0
-            ]
+            halves = map_half(out, flight, 0), map_half(out, flight, 1)
+            found, _ = write_comparison(*halves, Path(folder), with_site=False)
         volumes = (f"{found[f'{kind}_m3']:,.0f} ± {found[f'{kind}_sigma_m3']:,.0f}" for kind in ("added", "removed"))
         confirmed = f"{sum(area['confirmed'] for area in found['areas'])} of {len(found['areas'])}"
         is_doubted = any(reason.startswith("flights disagree") for reason in found["verdict_reasons"])

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.support.browser import HEIGHT_PX, Tab, chromium, errors, opened, requests
+from tests.support.browser import Tab, chromium, errors, opened, requests
 
 _EYE = "(() => { const c = window.__view._fullLayout.scene._scene.getCamera().eye; return [c.x, c.y, c.z]; })()"
 
@@ -60,17 +60,14 @@ def _read(tab: Tab) -> None:
 
 
 def _layers(tab: Tab, pictures: Path | None) -> dict[str, bool]:
-    """Clicks each button of the map; tells whether it is on the first screen and shows only its own layer."""
-    plot, found = "document.querySelector('#map .plot')", {}
-    buttons = f"{plot}.querySelectorAll('.updatemenu-button')"
-    names = tab.value(f"[...{buttons}].map(one => one.textContent)")
-    for number, name in reversed(list(enumerate(names))):
-        box = tab.value(f"{buttons}[{number}].getBoundingClientRect().toJSON()")
-        for kind in ("mousePressed", "mouseReleased"):
-            _mouse(tab, kind, box["x"] + 8, box["y"] + 8)
+    """Chooses each layer of the map; tells whether it shows one picture, and another one than those before."""
+    found, seen, choice = {}, set(), "document.getElementById('layer')"
+    for number, name in reversed(list(enumerate(tab.value(f"[...{choice}?.options ?? []].map(one => one.text)")))):
+        tab.value(f"{choice}.selectedIndex = {number}; {choice}.onchange()")
         time.sleep(1.0)
-        shown = tab.value(f"[...{plot}.data, ...{plot}.layout.images].filter(a => a.visible === true).map(a => a.name)")
-        found[name] = set(shown) == {name} and box["y"] < HEIGHT_PX / 2
+        shown = tab.value("[...document.querySelectorAll('#map img')].filter(a => a.naturalWidth).map(a => a.src)")
+        found[name] = len(shown) == 1 and shown[0] not in seen
+        seen.update(shown)
         if pictures:
             tab.picture(pictures / f"map_{number}.png", whole=False)
     return found

@@ -11,6 +11,7 @@ import numpy as np
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.measuring.changes import SurfaceChanges
+from pipeline.measuring.flight_agreement import describe_limits
 from pipeline.rasters.grid import Grid
 from pipeline.report.change_report import MOST_AREAS
 from pipeline.report.letterhead import Letterhead
@@ -38,8 +39,10 @@ def write_change_site(
     (first, before), (second, after) = flights.items()
     site = write_flight(before, folder, work, verdict)
     shift = np.divide(changes.shift_m, site["metres"]).tolist()
-    low, high = next(one["legend"]["limits"] for one in site["layers"] if one["name"] == "Surface")
-    later = write_flight(after, folder, work, verdict, "later_", (low + shift[2], high + shift[2]))
+    # One legend serves both flights.
+    limits = {one["name"]: one["legend"]["limits"] for one in site["layers"] if "legend" in one}
+    limits["Surface"] = [end + shift[2] for end in limits["Surface"]]
+    later = write_flight(after, folder, work, verdict, "later_", limits)
     later |= {"name": second, "shift": shift}
     added, removed = (
         f"{found[f'{kind}_m3']:,.1f}" + f" ± {found[f'{kind}_sigma_m3']:,.1f}" * site["has_sigmas"]
@@ -52,7 +55,8 @@ def write_change_site(
         ("Changed", f"{found['changed_m2']:,.0f} of {found['compared_m2']:,.0f} m²"),
         ("Coordinate system", before.points.crs.name),
         ("Second map", f"It is shown moved by {moved}, so that it lies on the first one."),
-        *(("Note", text) for text in found["notes"] if site["has_sigmas"]),
+        # As for dense points, so that it names no command.
+        ("Limits", " ".join(describe_limits(changes, is_dense=True))),
     )
     write_index(folder, site, f"Changes from {first} to {second}", letterhead, summarize_verdict(verdict, lines))
 

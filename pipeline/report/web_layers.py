@@ -6,7 +6,7 @@ import base64
 import json
 import math
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -108,9 +108,9 @@ class WebLayers:
             return self._write_pyramid(key, file.res[0], draw) | _legend(layer)
 
     def write_surface(
-        self, surface: Surface, limits: tuple[float, float] | None, *, with_sigmas: bool
+        self, surface: Surface, limits: Mapping[str, Sequence[float]], *, with_sigmas: bool
     ) -> tuple[list[Entry], Entry]:
-        """The pictures of the heights, between `limits` if given, and of their sigmas; and the cells for measuring."""
+        """The pictures of the heights and of their sigmas, and the cells for measuring. `limits` are of the legends."""
         surface, units = replace(surface, recent={}), metres_per_unit(surface.points.crs)
         grid, tiles, samples = crop_grid(surface.grid, self.area), list[Entry](), []
         step = max(grid.rows * grid.columns // _SAMPLE_PX**2, 1)
@@ -125,10 +125,14 @@ class WebLayers:
             samples.append(layers[:2, known | measured][:, ::step].astype(np.float32))
         heights_m, sigmas_m = np.concatenate(samples, axis=1)
         symbol = unit_symbols(surface.points.crs)[1]
-        heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})", limits=limits)
+        heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})")
         # Gaps have a hundred times the sigma of open ground, so the colours follow its logarithm.
         quantity = "sigma of a height (m), without what the whole map shares"
         sigmas = MapLayer("Sigma", grid, None, _logarithm(sigmas_m), quantity)
+        if ends := limits.get(heights.name):
+            heights = replace(heights, limits=(ends[0], ends[1]))
+        if ends := limits.get(sigmas.name):
+            sigmas = replace(sigmas, limits=(math.log(ends[0]), math.log(ends[1])))
         paint_height, paint_sigma = _painter(heights), _painter(sigmas)
 
         def shade(cells: SurfaceCells, tile: Grid) -> AnyArray:
@@ -173,8 +177,6 @@ class WebLayers:
     def embed_heights(self, surface: SurfaceLayer) -> Entry:
         """The cells of a small surface, for measuring."""
         cells, known = require(surface.cells), np.isfinite(surface.values)
-        # A cell beside a point is no gap.
-        cells = replace(cells, sigma_gap_m=cells.sigma_gap_m * ~surface.is_measured)
         return self.write_raster("heights", surface.grid, _pack_cells(cells, known, cells.is_measured & known))
 
     def write_raster(self, key: str, grid: Grid, bands: AnyArray) -> Entry:

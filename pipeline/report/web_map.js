@@ -6,7 +6,7 @@
   const PROFILE_PLACES = 300, HINTS = {
     point: "Click the map for coordinates and height.",
     line: "Click along a line for its length and profile.",
-    outline: "Click the corners around a pile, on the ground. Then press Finish.",
+    outline: `Click the corners${site.no_volumes ? "" : " around a pile, on the ground"}. Then press Finish.`,
     hole: "Click the corners of a hole in this outline. Then press Finish.",
   };
   const byId = (id) => document.getElementById(id);
@@ -30,8 +30,9 @@
   const overlay = ({ picture, box, has_cells: hasCells }) =>
     L.imageOverlay(site.embedded ? picture : `files/${picture}`, boundsOf(box), { pane: "tilePane", zIndex: 2, className: hasCells ? "cells" : "" });
 
-  // A pixel of the finest picture grows to eight on the screen.
-  const closest = 3 + Math.log2(site.pyramid.cell / Math.min(site.pyramid.cell, site.later?.pyramid.cell ?? Infinity));
+  // A pixel of the finest picture grows to eight on the screen, and more if the map would stay small.
+  const finest = Math.min(site.pyramid.cell / 8, (site.later?.pyramid.cell ?? Infinity) / 8, (site.pyramid.box[2] - site.pyramid.box[0]) / 4096);
+  const closest = Math.ceil(Math.log2(site.pyramid.cell / finest));
 
   // A view shows one flight. Places are those of the first one; `own` gives them in the data of a later one.
   // At zoom 0, a pixel of the screen is one of the orthophoto. Each level of the pyramid is one zoom less.

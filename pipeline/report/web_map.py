@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -69,14 +69,14 @@ def write_flight(
     work: Work,
     verdict: Judgement | None,
     prefix: str = "",
-    limits: tuple[float, float] | None = None,
+    limits: Mapping[str, Sequence[float]] | None = None,
 ) -> Entry:
-    """Writes the data of a site. The names of its files start with `prefix`; heights are coloured between `limits`."""
+    """Writes the data of a site. The names of its files start with `prefix`; `limits` are those of its legends."""
     points, photo, has_sigmas = products.points, products.orthophoto, not is_unusable(verdict)
     (files := folder / FILES).mkdir(exist_ok=True)
     products.surface.prepare(work, points.area)
     web = WebLayers.like(photo or products.surface.grid, files, points.area, prefix)
-    pictures, heights = web.write_surface(products.surface, limits, with_sigmas=has_sigmas)
+    pictures, heights = web.write_surface(products.surface, limits or {}, with_sigmas=has_sigmas)
     values = [web.write_values(layer.name.lower(), layer, path) for layer, path in products.values]
     site = describe_map(points, has_sigmas=has_sigmas) | verdict_fields(verdict) | {
         "pyramid": web.describe(), "heights": heights,

@@ -68,7 +68,8 @@ def describe_map(points: PointDataset, *, has_sigmas: bool) -> Entry:
     return {
         "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(), "metres": points.ground_scale().tolist(),
         "units": (*unit_symbols(points.crs), "m" if has_unit(points.crs) else NO_UNIT), "has_sigmas": has_sigmas,
-        "marks": [], "outlines": [], **dict.fromkeys(("points", "contours", "model", "changes", "later")),
+        "marks": [], "outlines": [],
+        **dict.fromkeys(("points", "contours", "model", "changes", "later", "no_volumes")),
     }  # fmt: skip
 
 

@@ -29,8 +29,9 @@ def build_preview(run: RunData, layers: Sequence[MapLayer]) -> Entry:
     }  # fmt: skip
     if not has_unit(points.crs):
         return site | {"no_volumes": "A volume needs a map with a unit."}
-    if not points.is_dense and run.point_sample.num_rows < points.rows:
-        return site | {"no_volumes": "This preview lacks the points for a volume. Save the outline to measure it."}
+    # In cells as coarse as these, volumes can be off by two sigmas.
+    if points.is_dense or run.point_sample.num_rows < points.rows:
+        return site | {"no_volumes": "This preview is too coarse for a volume. The full web map measures it."}
     scale = ScaleErrors.from_run(run.relative_poses, run.cameras, run.recorded, points)
-    site["errors"] = describe_errors(points, scale, [run.point_sample])
-    return site if points.is_dense else site | {"points": web.write_points([run.point_sample])}
+    errors = describe_errors(points, scale, [run.point_sample])
+    return site | {"errors": errors, "points": web.write_points([run.point_sample])}

@@ -194,5 +194,6 @@ def test_the_same_command_works_after_ctrl_c(tmp_path: Path, monkeypatch: pytest
         assert epitransfer(*words).returncode == 130
     assert sorted(tmp_path.rglob("*")) == before
     assert epitransfer(*words).returncode == 0
-    assert {path.name for path in out.glob("[!.]*")} == {"changes.json", "changes.tif", "points.parquet", "report.html"}
+    names = {"changes.json", "changes.tif", "points.parquet", "report.html", "index.html", "files"}
+    assert {path.name for path in out.glob("[!.]*")} == names
     assert out.stat().st_mode == (tmp_path / "a").stat().st_mode

@@ -21,7 +21,7 @@ def test_the_reports_of_a_multispectral_card_open_with_its_ndvi(tmp_path):
     with rasterio.open(run / "report" / "map" / "NDVI_values.tif") as file:
         found = np.nanquantile(file.read(), (0.05, 0.95))
     np.testing.assert_allclose(found, np.quantile((nir - red) / (nir + red), (0.05, 0.95)), atol=0.02)
-    assert '"colorbar":{"title":{"text":"NDVI"' in (run / "report" / "index.html").read_text(encoding="utf-8")
+    assert '"legend": {"quantity": "NDVI"' in (run / "report" / "index.html").read_text(encoding="utf-8")
     epitransfer("export", run, "--to", pdf).check_returncode()
     text = pypdfium2.PdfDocument(pdf)[0].get_textpage().get_text_range()
     assert "NDVI -1.0 1.0" in " ".join(text.split())

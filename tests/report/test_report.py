@@ -210,6 +210,8 @@ def test_the_page_is_well_formed_and_asks_for_nothing(reported: Path) -> None:
     text = (reported / "report" / "index.html").read_text(encoding="utf-8")
     page_of = _Elements(text)
     assert page_of.open == []
+    assert "Agafonkin" in text
+    assert "Redistributions of source code must retain" in text
     for tag, attributes in page_of.found:
         assert tag not in {"link", "iframe", "object", "embed", "base"}
         for name in ("src", "href", "srcset", "poster", "data", "action"):

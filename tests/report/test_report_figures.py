@@ -43,6 +43,8 @@ from pipeline.report.map_figures import subsample_points
 from pipeline.report.map_layers import build_map_layers
 from pipeline.report.photo_figures import WIDEST_PX, darkened_photo, data_uri, draw_dots, image_panel, shrink_photo
 from pipeline.report.run_data import RunData, map_frame
+from pipeline.report.web_pages import list_surveyed
+from pipeline.report.web_preview import build_preview
 from stages.runs.registry import STAGES
 from tests.support.report_figures import axis_titles
 
@@ -239,7 +241,7 @@ def test_points_are_thinned_evenly(tmp_path: Path) -> None:
 
 
 def test_frames_are_on_the_map_where_their_photos_say(run: RunData) -> None:
-    figure = map_figures.map_figure(run)
+    figure = map_figures.flight_figure(run)
     frames = next(trace for trace in figure.traces if trace["name"] == "frames")
     assert frames["text"] == run.poses.column("frame_id").to_pylist()
     assert "UTM zone 17N" in axis_titles(figure)["xaxis"]
@@ -281,20 +283,6 @@ def test_the_orthophoto_and_the_surface_have_the_colours_and_heights_of_the_poin
     assert 3 <= np.nanmax(overlap.values) <= run.poses.num_rows
 
 
-def test_each_button_of_the_map_shows_one_layer(run: RunData) -> None:
-    figure = map_figures.map_figure(run, build_map_layers(run))
-    buttons = figure.layout["updatemenus"][0]["buttons"]
-    assert len(buttons) == 5
-    south, north = figure.layout["yaxis"]["range"]
-    frames = decoded(next(trace["y"] for trace in figure.traces if trace["name"] == "frames"))
-    assert south < frames.min() < frames.max() < north
-    assert [image["name"] for image in figure.layout["images"] if image["visible"]] == ["orthophoto"]
-    for button in buttons:
-        traces, images, numbers = button["args"]
-        assert figure.traces[numbers[traces["visible"].index(True)]]["name"] == button["label"]
-        assert list(images.values()) == [image["name"] == button["label"] for image in figure.layout["images"]]
-
-
 def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Path) -> None:
     ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": str(tmp_path)}}
     lost = RunData({**run.paths, "images": tmp_path / "images"}, {**run.records, "ingest": ingest})
@@ -302,15 +290,25 @@ def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Pat
 
 
 def test_a_photo_without_depths_is_marked_as_left_out(run: RunData, tmp_path: Path) -> None:
-    assert "photos left out" not in [trace["name"] for trace in map_figures.map_figure(run).traces]
+    assert "photos left out" not in [trace["name"] for trace in map_figures.flight_figure(run).traces]
     name, depths = run.poses.column("frame_id")[0].as_py(), pq.read_table(run.paths["depths"])
     pq.write_table(depths.filter(~pc.match_substring(pc.field("pair_id"), name)), tmp_path / "part.parquet")
-    figure = map_figures.map_figure(RunData({**run.paths, "depths": tmp_path}, run.records))
+    figure = map_figures.flight_figure(RunData({**run.paths, "depths": tmp_path}, run.records))
     assert next(trace["text"] for trace in figure.traces if trace["name"] == "photos left out") == [name]
+    marks = build_preview(RunData({**run.paths, "depths": tmp_path}, run.records), build_map_layers(run))["marks"]
+    assert [one["name"].partition(":")[0] for one in marks if one["kind"] == "photo left out"] == [name]
+
+
+def test_checkpoints_are_marked_as_such(run: RunData) -> None:
+    refine = run.records["refine"]
+    facts = {**refine["facts"], "checkpoint_places_m": {"K1": [0.0, 0.0, 0.0]}}
+    marks = list_surveyed(RunData(run.paths, {**run.records, "refine": {**refine, "facts": facts}}))
+    (mark,) = (one for one in marks if one["kind"] == "checkpoint")
+    assert (mark["name"], mark["at"]) == ("K1", pytest.approx(map_frame(run).from_enu(np.zeros(3))[:2]))
 
 
 def test_pairs_are_drawn_selected_and_rejected(run: RunData) -> None:
-    figure = map_figures.map_figure(run)
+    figure = map_figures.flight_figure(run)
     selected = int(pc.sum(run.pairs.column("selected")).as_py())
     for name, count in (("selected pairs", selected), ("rejected pairs", run.pairs.num_rows - selected)):
         trace = next(trace for trace in figure.traces if trace["name"] == name)
@@ -321,7 +319,7 @@ def test_surveyed_points_are_on_the_map_where_the_scores_tell_their_place(run: R
     assert run.metrics is not None
     told = {**run.metrics, "control_points": {"by_point": {"C1": {"position_m": [0.0, 0.0, 0.0]}}}}
     (tmp_path / "metrics.json").write_text(json.dumps(told))
-    figure = map_figures.map_figure(RunData({**run.paths, "scores": tmp_path}, run.records))
+    figure = map_figures.flight_figure(RunData({**run.paths, "scores": tmp_path}, run.records))
     trace = next(trace for trace in figure.traces if trace["name"] == "control points")
     assert trace["text"] == ["C1"]
     origin = map_frame(run).from_enu(np.zeros(3))
@@ -464,7 +462,7 @@ def test_without_scores_there_are_no_errors_and_without_photos_the_ground_is_gre
     bare = without(run, "scores", "points")
     assert error_figures.error_map_figures(bare) == []
     assert map_figures.cloud_figures(bare) == []
-    figure = map_figures.map_figure(bare)
+    figure = map_figures.flight_figure(bare)
     assert axis_titles(figure) == {"xaxis": "east of the origin (m)", "yaxis": "north of the origin (m)"}
     assert "points" not in [trace["name"] for trace in figure.traces]
     ingest = {**run.records["ingest"], "facts": {**run.records["ingest"]["facts"], "photo_root": "/nowhere"}}

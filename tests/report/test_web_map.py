@@ -1,6 +1,7 @@
 """The web map: its files, and its tools in a real browser."""
 
 import json
+import re
 import shutil
 import time
 from contextlib import ExitStack
@@ -15,14 +16,15 @@ from PIL import Image
 from pyproj import Geod, Transformer
 
 from pipeline.exports import files
+from pipeline.report.web_pages import read_site
 from tests.support.browser import chromium, errors, opened, requests
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
-from tests.support.flights import copied, epitransfer, tree
+from tests.support.flights import change_manifest, copied, epitransfer, tree
 from tests.support.servers.weight_server import running
-from tests.support.web_page import DESKTOP, PHONE, WebPage, layer_values, read_site
+from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values
 
+FOOT_M = 1200 / 3937
 MARKUP = "</script><img src=x onerror=\"document.title='1'\"> Łódź 測量"
-in_browser = pytest.mark.skipif(chromium() is None, reason="needs Chromium")
 
 
 def succeed(*arguments):
@@ -63,13 +65,16 @@ def build(small_run, folder, *steps):
     for step in steps:
         succeed(*(run if word == "RUN" else word for word in step), "--jobs", 1)
     succeed("export", run, "--to", folder / "surface.tif", "--jobs", 1)
-    if not steps:
+    if steps:
+        succeed("report", run, "--jobs", 1)
+    else:
         outline = write_outline(folder / "far.geojson", shapely.Polygon(pentagon(middle(folder) + 30.0, 3.0)), MARKUP)
         Image.new("RGB", (60, 20), "red").save(folder / "logo.png")
         settings = {"title": MARKUP, "team": MARKUP, "logo": folder / "logo.png", "outlines": outline}
         succeed("report", run, "--jobs", 1, *(f"--set=report.{key}={value}" for key, value in settings.items()))
     done = export(run, folder / "site")
     assert done.returncode == 0, done.stderr
+    assert done.stderr.count("using the dense points") == bool(steps)
     return folder
 
 
@@ -200,14 +205,81 @@ def test_every_tool(sparse, tmp_path, size, is_served):
         assert all(url.startswith((f"{root}/", "data:", "blob:")) for url in asked)
 
 
-def check_point_and_line(page, surface, centre):
+@pytest.mark.slow
+@in_browser
+@pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
+def test_the_report_is_one_file_with_the_same_tools(sparse, tmp_path, size):
+    alone, centre = shutil.copy(sparse / "run" / "report" / "index.html", tmp_path / "alone.html"), middle(sparse)
+    with opened(chromium()) as tab:
+        tab.ask("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+        page = WebPage(tab, alone.as_uri(), size)
+        assert tab.value("document.documentElement.scrollWidth") == size[0]
+        assert page.text("h1") == tab.value("document.title") == MARKUP
+        assert "gcp01" in page.text(".leaflet-tooltip-pane").splitlines()
+        if size == DESKTOP:
+            for part in ("#verdict", "#map", "#overview", ".readout"):
+                assert tab.value(f"document.querySelector('{part}').getBoundingClientRect().bottom") < size[1]
+        tab.value("document.querySelector('.web-map').scrollIntoView({behavior: 'instant'})")
+        page.look_at((*(centre - 15.0), *(centre + 15.0)))
+        check_point_and_line(page, sparse / "surface.tif", centre, is_exact=False)
+        check_outline(page, sparse / "run", centre, tmp_path / "outlines.geojson", has_other=False)
+        page.press("point")
+        page.choose("layer", "Overlap")
+        page.click(centre)
+        with rasterio.open(sparse / "run" / "report" / "map" / "overlap_values.tif") as file:
+            assert page.numbers("Overlap") == list(next(file.sample([page.numbers("x, y")])))
+        assert not errors(tab.events)
+        assert page.loaded_bytes() == alone.stat().st_size
+
+
+@pytest.mark.slow
+@in_browser
+def test_the_report_of_dense_points_in_feet_gives_areas_but_no_volumes(dense_in_feet):
+    centre = middle(dense_in_feet)
+    with opened(chromium()) as tab, rasterio.open(dense_in_feet / "surface.tif") as file:
+        page = WebPage(tab, (dense_in_feet / "run" / "report" / "index.html").as_uri())
+        page.look_at((*(centre - 20.0), *(centre + 20.0)))
+        page.click(centre)
+        assert page.numbers("Height")[0] == pytest.approx(next(file.sample([centre]))[0], abs=0.3 / FOOT_M)
+        page.press("outline")
+        page.click(*(centre + np.array([[-5, -5], [-5, 5], [5, 5], [5, -5]]) / FOOT_M))
+        page.press("finish")
+        assert page.numbers("Area")[0] == pytest.approx(100.0, rel=0.03)
+        assert "too coarse for a volume" in page.text("#results")
+
+
+@pytest.mark.slow
+@in_browser
+def test_an_unusable_map_shows_no_sigma(sparse, tmp_path):
+    run, centre = copied(sparse / "run", tmp_path / "run"), middle(sparse)
+    change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
+    succeed("report", run, "--jobs", 1)
+    assert export(run, tmp_path / "site", "--cell", 0.2).returncode == 0
+    with opened(chromium()) as tab:
+        for folder, parts in ((tmp_path / "site", ["body"]), (run / "report", ["#verdict", "#where"])):
+            page = WebPage(tab, (folder / "index.html").as_uri())
+            page.look_at((*(centre - 15.0), *(centre + 15.0)))
+            page.click(centre)
+            texts = [page.text("#results")]
+            page.press("outline")
+            page.click(*pentagon(centre, 14.0))
+            page.press("finish")
+            tab.value("document.querySelector('details').open = true")
+            text = " ".join([*texts, *map(page.text, parts)])
+            assert all(one in text for one in ("Do not rely on this map", "Height", "Net", "not rely on these volumes"))
+            assert not re.search(r"(?i)±|sigma|right to|ingest\.", text)
+        assert not errors(tab.events)
+
+
+def check_point_and_line(page, surface, centre, *, is_exact=True):
     page.press("point")
     page.click(centre)
     assert page.numbers("x, y") == pytest.approx(centre, abs=0.2)
     with rasterio.open(surface) as file:
         height, sigma, *_ = next(file.sample([page.numbers("x, y")]))
-    assert page.numbers("Height")[0] == pytest.approx(height, abs=0.006)
-    assert np.hypot(*page.numbers("Its own"), *page.numbers("Shared")) == pytest.approx(sigma, abs=0.01)
+    assert page.numbers("Height")[0] == pytest.approx(height, abs=0.006 if is_exact else 0.3)
+    whole = np.hypot(*page.numbers("Its own"), *page.numbers("Shared"))
+    assert whole == pytest.approx(sigma, abs=0.01 if is_exact else 0.1)
 
     line = centre + np.array([(-12.0, 0.0), (0.0, 9.0), (11.0, -3.0)])
     page.press("line")
@@ -219,7 +291,7 @@ def check_point_and_line(page, surface, centre):
     assert page.tab.value("document.querySelector('#results path').getTotalLength()") > 300
 
 
-def check_outline(page, run, centre, saved):
+def check_outline(page, run, centre, saved, *, has_other=True):
     corners = pentagon(centre, 14.0)
     page.press("outline")
     page.click(*corners[[0, 2, 1, 3]])
@@ -235,8 +307,9 @@ def check_outline(page, run, centre, saved):
     page.tab.value("document.getElementById('name').select()")
     page.tab.ask("Input.insertText", text=f"2 {MARKUP}")
     assert f"2 {MARKUP}" in page.text(".leaflet-tooltip-pane").splitlines()
-    page.choose("outlines", MARKUP)
-    page.press("delete")
+    if has_other:
+        page.choose("outlines", MARKUP)
+        page.press("delete")
     page.press("save")
     for _ in range(600):
         if saved.exists() and saved.stat().st_size:
@@ -268,13 +341,16 @@ def check_model(page, size):
 
 @pytest.mark.slow
 @in_browser
-@pytest.mark.parametrize(("name", "unit_m"), [("sparse", 1.0), ("dense_in_feet", 1200 / 3937)])
-def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m):
+@pytest.mark.parametrize(
+    ("name", "unit_m", "place"),
+    [("sparse", 1.0, "site"), ("sparse", 1.0, "run/report"), ("dense_in_feet", FOOT_M, "site")],
+)
+def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m, place):
     folder = request.getfixturevalue(name)
     with rasterio.open(folder / "surface.tif") as file:
         level = round(float(np.ma.median(file.read(1, masked=True))), 1)
     with opened(chromium()) as tab:
-        page = WebPage(tab, (folder / "site" / "index.html").as_uri())
+        page = WebPage(tab, (folder / place / "index.html").as_uri())
         for shift_m, radius_m in ((0.0, 14.0), (-6.0, 8.0)):
             polygon = shapely.Polygon(pentagon(middle(folder) + shift_m / unit_m, radius_m / unit_m))
             file = write_outline(tmp_path / "a.geojson", polygon, crs=tab.value("site.crs"))

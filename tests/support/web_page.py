@@ -10,19 +10,17 @@ from typing import Any
 from urllib.request import url2pathname
 
 import numpy as np
+import pytest
 import shapely
 from PIL import Image
 from scipy.spatial import KDTree
 
-from tests.support.browser import Tab
+from pipeline.report.web_pages import read_site
+from tests.support.browser import Tab, chromium
 
 DESKTOP, PHONE = (1366, 768), (390, 844)
+in_browser = pytest.mark.skipif(chromium() is None, reason="needs Chromium")
 _REQUEST = "Network.requestWillBeSent"
-
-
-def read_site(folder: Path) -> dict[str, Any]:
-    """What the page knows of its data."""
-    return dict(json.loads((folder / "files" / "site.js").read_text().removeprefix("const site = ").rstrip(";\n")))
 
 
 def layer_values(folder: Path, name: str) -> Any:
@@ -60,8 +58,15 @@ class WebPage:
 
     def numbers(self, name: str) -> list[float]:
         """Those of one result."""
-        line = next(one for one in self.text("#results").splitlines() if one.startswith(name))
-        return [float(one.replace(",", "")) for one in re.findall(r"-?\d[\d,]*\.?\d*", line)]
+        return self._read(name)[0]
+
+    def all_numbers(self, name: str, which: int = 0) -> list[float]:
+        """One number of each result with this name."""
+        return [numbers[which] for numbers in self._read(name)]
+
+    def _read(self, name: str) -> list[list[float]]:
+        lines = [one for one in self.text("#results").splitlines() if one.startswith(name)]
+        return [[float(one.replace(",", "")) for one in re.findall(r"-?\d[\d,]*\.?\d*", line)] for line in lines]
 
     def press(self, name: str) -> None:
         """Clicks the element with this id, where it is on the screen."""
@@ -88,7 +93,8 @@ class WebPage:
         """Clicks places of the CRS."""
         for x, y, *_ in places:
             at = self.tab.value(f"({{...webMap.latLngToContainerPoint([{y}, {x}])}})")
-            self._tap(at["x"], at["y"] + self.tab.value("webMap.getContainer().getBoundingClientRect().top"))
+            box = self.tab.value("webMap.getContainer().getBoundingClientRect().toJSON()")
+            self._tap(at["x"] + box["x"], at["y"] + box["y"])
 
     def measure(self, polygon: shapely.Polygon, base: str | float) -> dict[str, Any]:
         """What the page computes for an exact polygon, before it rounds."""

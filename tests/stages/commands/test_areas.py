@@ -210,3 +210,5 @@ def test_a_season(small_flight: Path, tmp_path: Path) -> None:
         done.stderr
     )
     assert pq.read_table(tmp_path / "deliveries" / "May 12, pit" / "points.parquet").num_rows
+    assert (tmp_path / "deliveries" / "May 12, pit" / "site" / "report.pdf").is_file()
+    assert '"./May%2012%2C%20pit/site/index.html"' in (tmp_path / "deliveries" / "index.html").read_text("utf-8")

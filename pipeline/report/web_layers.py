@@ -10,27 +10,27 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import pyarrow as pa
 import shapely
 from PIL import Image
-from rasterio.windows import Window
 
 from pipeline.engine.facts import require
-from pipeline.exports.pictures import PictureSource, open_raster
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
 from pipeline.points.geoparquet import coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.clipping import cells_inside, crop_grid
-from pipeline.rasters.contours import Contours
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.surface import Surface, SurfaceCells
 from pipeline.report.figures import apply_colormap
 from pipeline.report.map_layers import MapLayer, SurfaceLayer
 from pipeline.report.photo_figures import data_uri
+
+if TYPE_CHECKING:
+    from pipeline.rasters.contours import Contours
 
 _TILE_PX, _TILE_CELLS, _SAMPLE_PX = 512, 256, 512
 _POINTS_PER_SCRIPT = 20_000
@@ -62,6 +62,8 @@ class WebLayers:
     @classmethod
     def like(cls, raster: Path | Grid, folder: Path, area: shapely.Geometry | None, prefix: str = "") -> WebLayers:
         """With a grid, or that of a GeoTIFF."""
+        from pipeline.exports.pictures import open_raster  # noqa: PLC0415 - slow, and the report does not need it
+
         if isinstance(raster, Grid):
             return cls(folder, raster, area, prefix)
         with open_raster(raster) as file:
@@ -78,6 +80,8 @@ class WebLayers:
 
     def write_photo(self, key: str, name: str, path: Path) -> Entry:
         """An orthophoto."""
+        from pipeline.exports.pictures import PictureSource, open_raster  # noqa: PLC0415 - as above
+
         source = PictureSource.of(path)
         with open_raster(path) as file:
 
@@ -90,6 +94,10 @@ class WebLayers:
 
     def write_values(self, key: str, layer: MapLayer, path: Path) -> Entry:
         """The first band of a GeoTIFF, with the name and the colours of `layer`."""
+        from rasterio.windows import Window  # noqa: PLC0415 - as above
+
+        from pipeline.exports.pictures import open_raster  # noqa: PLC0415
+
         with open_raster(path) as file:
 
             def read(box: tuple[float, ...], size: int) -> AnyArray:
@@ -193,7 +201,7 @@ class WebLayers:
             xyz = xyz if self.area is None else xyz[shapely.contains_xy(self.area, xyz[:, :2])]
             for first in range(0, len(xyz), _POINTS_PER_SCRIPT):
                 some = xyz[first : first + _POINTS_PER_SCRIPT]
-                name = self._write_script(f"points_{len(parts)}", self._round(some).astype("<f8").tobytes())
+                name = self._write_script(f"points_{len(parts)}", some.astype("<f8").tobytes())
                 parts.append({"name": name, "box": [*some[:, :2].min(axis=0), *some[:, :2].max(axis=0)]})
         return parts
 
@@ -215,12 +223,10 @@ class WebLayers:
     def _inside(self, tile: Grid) -> Bools:
         return np.ones(tile.shape, bool) if self.area is None else cells_inside(tile, self.area)
 
-    def _round(self, values: AnyArray) -> AnyArray:
-        """A page that is one file should be small."""
-        return values if self.folder else np.round(values * _STEPS_PER_M) / _STEPS_PER_M
-
     def _write_tile(self, name: str, tile: Grid, bands: AnyArray) -> Entry:
-        name = self._write_script(name, self._round(bands).astype("<f4").tobytes())
+        # A page that is one file should be small, and measures no volume with these numbers.
+        bands = bands if self.folder else np.round(bands * _STEPS_PER_M) / _STEPS_PER_M
+        name = self._write_script(name, bands.astype("<f4").tobytes())
         return {"name": name, "box": tile.box, "rows": tile.rows, "columns": tile.columns}
 
     def _write_script(self, name: str, data: bytes) -> str:

@@ -13,6 +13,9 @@ from pipeline.report.run_data import RunData, left_out_photos
 from pipeline.report.web_layers import Entry, WebLayers
 from pipeline.report.web_pages import describe_errors, describe_map, list_surveyed
 
+# More would make the page large and slow.
+_MOST_POINTS = 50_000
+
 
 def build_preview(run: RunData, layers: Sequence[MapLayer]) -> Entry:
     """What web_map.js needs for these layers."""
@@ -30,7 +33,7 @@ def build_preview(run: RunData, layers: Sequence[MapLayer]) -> Entry:
     if not has_unit(points.crs):
         return site | {"no_volumes": "A volume needs a map with a unit."}
     # In cells as coarse as these, volumes can be off by two sigmas.
-    if points.is_dense or run.point_sample.num_rows < points.rows:
+    if points.is_dense or points.rows > min(_MOST_POINTS, run.point_sample.num_rows):
         return site | {"no_volumes": "This preview is too coarse for a volume. The full web map measures it."}
     scale = ScaleErrors.from_run(run.relative_poses, run.cameras, run.recorded, points)
     errors = describe_errors(points, scale, [run.point_sample])

@@ -64,7 +64,8 @@ def test_both_flights_are_linked_and_measured(site, size):
         pile = MIDDLE + PILE
         assert np.reshape(view("laterMap"), (2, 2)).mean(axis=0) == pytest.approx(pile, abs=2.0)
         page.click(pile)
-        assert page.numbers("Change")[0] == pytest.approx(3.3, abs=0.6)
+        # The mean of the cone in a cell of 2 m, with its tip at a corner.
+        assert page.numbers("Change")[0] == pytest.approx(2.65, abs=0.2)
         assert "m, significant" in page.text("#results")
         # The later map lies 25 cm higher, which is no change.
         page.click(beside := pile + np.array([11.0, 0.0]))

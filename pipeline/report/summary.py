@@ -67,7 +67,11 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
     """A verdict in the words for the customer, above some lines."""
     if judgement is None:
         return Overview(None, "", (), lines)
-    doubts = dict.fromkeys(FINDINGS[Doubt(reason.doubt)].meaning for reason in judgement.reasons)
+    # A comparison has a reason of its own.
+    doubts = dict.fromkeys(
+        FINDINGS[Doubt(reason.doubt)].meaning if reason.doubt in FINDINGS else reason.sentence
+        for reason in judgement.reasons
+    )
     return Overview(judgement.verdict, _MEANINGS[judgement.verdict], tuple(doubts), lines)
 
 

@@ -24,6 +24,7 @@ from pipeline.report.web_pages import FILES
 # Even the least change has a colour that shows on a photo.
 _COLOURS = ((-1.0, "#08306b"), (-1e-6, "#7cc4ff"), (1e-6, "#ffb070"), (1.0, "#b30000"))
 _ALPHA, _UNCONFIRMED_ALPHA = 215, 110
+_MOST_FITTED = 100_000
 
 
 def write_change_site(
@@ -43,7 +44,7 @@ def write_change_site(
     limits = {one["name"]: one["legend"]["limits"] for one in site["layers"] if "legend" in one}
     limits["Surface"] = [end + shift[2] for end in limits["Surface"]]
     later = write_flight(after, folder, work, verdict, "later_", limits)
-    later |= {"name": second, "shift": shift}
+    later |= {"name": second, "shift": shift, "bend": _fit_bend(changes)}
     added, removed = (
         f"{found[f'{kind}_m3']:,.1f}" + f" ± {found[f'{kind}_sigma_m3']:,.1f}" * site["has_sigmas"]
         for kind in ("added", "removed")
@@ -54,11 +55,23 @@ def write_change_site(
     lines = (
         ("Changed", f"{found['changed_m2']:,.0f} of {found['compared_m2']:,.0f} m²"),
         ("Coordinate system", before.points.crs.name),
-        ("Second map", f"It is shown moved by {moved}, so that it lies on the first one."),
+        ("Second map", f"It is shown moved by {moved}, onto the first one. Heights lose its tilt and bend too."),
         # As for dense points, so that it names no command.
         ("Limits", " ".join(describe_limits(changes, is_dense=True))),
     )
     write_index(folder, site, f"Changes from {first} to {second}", letterhead, summarize_verdict(verdict, lines))
+
+
+def _fit_bend(changes: SurfaceChanges) -> list[float]:
+    """How much higher the second map lies, m: the factors of 1, u, v, uu, uv and vv.
+
+    u runs east and v south, from 0 to 1 across the changes.
+    """
+    step, shape = 1 + changes.change_m.size // _MOST_FITTED, changes.change_m.shape
+    rows, columns = (index[::step] for index in np.nonzero(np.isfinite(changes.change_m)))
+    u, v = (columns + 0.5) / shape[1], (rows + 0.5) / shape[0]
+    terms = np.column_stack([np.ones_like(u), u, v, u * u, u * v, v * v])
+    return list(np.linalg.lstsq(terms, np.broadcast_to(changes.removed_m, shape)[rows, columns])[0].tolist())
 
 
 def _write_changes(changes: SurfaceChanges, folder: Path) -> Entry:

@@ -2,7 +2,7 @@
 "use strict";
 
 (() => {
-  const { range, sum, least, most, distance, between, area, signedArea, contains, crosses } = Geometry;
+  const { range, sum, least, most, clip, distance, between, middle, area, signedArea, contains, crosses } = Geometry;
   const PROFILE_PLACES = 300, HINTS = {
     point: "Click the map for coordinates and height.",
     line: "Click along a line for its length and profile.",
@@ -37,7 +37,7 @@
   // A view shows one flight. Places are those of the first one; `own` gives them in the data of a later one.
   // At zoom 0, a pixel of the screen is one of the orthophoto. Each level of the pyramid is one zoom less.
   function openView(id, flight) {
-    const { box, cell, top, tile_px: tileSize } = flight.pyramid, shift = flight.shift ?? [0, 0, 0];
+    const { box, cell, top, tile_px: tileSize } = flight.pyramid, shift = flight.shift ?? [0, 0];
     const [west, south, east, north] = box.map((edge, k) => edge - shift[k % 2]), whole = boundsOf([west, south, east, north]);
     const crs = L.extend({}, L.CRS.Simple, {
       transformation: new L.Transformation(1 / cell, -west / cell, -1 / cell, north / cell),
@@ -54,11 +54,17 @@
     }
     if (isFirst && units[2] === "m") L.control.scale({ imperial: units[0] !== "m", position: "topright" }).addTo(map);
     const own = ([x, y]) => [x + shift[0], y + shift[1]];
+    // How much higher this map lies than the first one, m.
+    const lift = ([x, y]) => {
+      if (!flight.bend) return 0;
+      const [left, bottom, right, upper] = changes.box, u = clip((x - left) / (right - left), 0, 1), v = clip((upper - y) / (upper - bottom), 0, 1);
+      return sum([1, u, v, u * u, u * v, v * v].map((term, k) => term * flight.bend[k]));
+    };
     const cellAt = async (place) => {
       const found = await Data.cellAt(flight.heights, own(place));
-      return found && { ...found, height: found.height - shift[2] * metres[2] };
+      return found && { ...found, height: found.height - lift(place) };
     };
-    return { flight, map: map.fitBounds(whole), whole, pictures, shapes: L.layerGroup().addTo(map), shift, own, cellAt, level };
+    return { flight, map: map.fitBounds(whole), whole, pictures, shapes: L.layerGroup().addTo(map), own, lift, cellAt, level };
   }
   const views = [openView("map", site), ...(site.later ? [openView("later", site.later)] : [])], [{ map, whole }] = views;
   window.webMap = map;
@@ -257,10 +263,11 @@
     const base = byId("base").value === "height" ? byId("level").valueAsNumber : byId("base").value;
     if (Number.isNaN(base)) return [...rows, create("p", "Type the height of the base.")];
     let isMeasured = false;
-    rows.push(...await ofEach(async ({ flight, own, shift }) => {
+    rows.push(...await ofEach(async ({ flight, own, lift }) => {
       if (flight.no_volumes) return [create("p", flight.no_volumes)];
       const [moved, ...others] = [rings, ...outlines.map((one) => one.rings).filter((one) => one !== rings)].map((one) => one.map((ring) => ring.map(own)));
-      const { values, sigmas, warnings, problem } = await measureVolume(flight, moved, Number.isFinite(base) ? base + shift[2] : base, others);
+      const level = Number.isFinite(base) ? base + lift(middle(rings[0])) / metres[2] : base;
+      const { values, sigmas, warnings, problem } = await measureVolume(flight, moved, level, others);
       if (problem) return [create("p", problem)];
       isMeasured = true;
       return [...["Net", "Cut", "Fill"].map((name, k) => [name, `${withSigma(values[k], sigmas[k])} m³`]), ...warnings.map((text) => ["Warning", text])];

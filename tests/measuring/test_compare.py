@@ -145,6 +145,8 @@ def test_the_command_says_that_the_flights_disagree(tmp_path: Path) -> None:
     for text in (done.stderr, (tmp_path / "out" / "report.html").read_text("utf-8")):
         assert "Flights disagree: after the shift" in text
         assert "The points are sparse" in text
+    page = (tmp_path / "out" / "index.html").read_text("utf-8")
+    assert ("Flights disagree: after the shift" in page, "±" in page) == (True, False)
 
 
 def test_maps_of_other_places_are_refused(tmp_path: Path) -> None:

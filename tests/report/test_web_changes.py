@@ -25,7 +25,7 @@ def compare(before, after, out, *more):
 def site(tmp_path_factory):
     folder = tmp_path_factory.mktemp("hills")
     flown(folder / "may", 1)
-    flown(folder / MARKUP, 2, later=True)
+    flown(folder / MARKUP, 2, later=True, tilt=0.03)
     compare(folder / "may", folder / MARKUP, folder / "out")
     return folder / "out"
 
@@ -67,8 +67,8 @@ def test_both_flights_are_linked_and_measured(site, size):
         # The mean of the cone in a cell of 2 m, with its tip at a corner.
         assert page.numbers("Change")[0] == pytest.approx(2.65, abs=0.2)
         assert "m, significant" in page.text("#results")
-        # The later map lies 25 cm higher, which is no change.
-        page.click(beside := pile + np.array([11.0, 0.0]))
+        # The later map is shifted and tilted, which is no change.
+        page.click(beside := pile + np.array([-11.0, 0.0]))
         assert "not significant" in page.text("#results")
         assert page.all_numbers("Height") == pytest.approx([hills(beside)] * 2, abs=0.12)
 

@@ -19,7 +19,7 @@ def hills(xy: Floats) -> Floats:
     return out
 
 
-def flown(folder: Path, seed: int, *, later: bool = False, east_m: float = 0.0) -> PointDataset:
+def flown(folder: Path, seed: int, *, later: bool = False, east_m: float = 0.0, tilt: float = 0.0) -> PointDataset:
     """Points of one flight; the second one has a cone of 100 m3, a pit of 67 m3, and a shift."""
     rng = np.random.default_rng(seed)
     xy = MIDDLE + rng.uniform((east_m - 50.0, -40.0), (east_m + 50.0, 40.0), (COUNT, 2))
@@ -28,7 +28,7 @@ def flown(folder: Path, seed: int, *, later: bool = False, east_m: float = 0.0) 
     if later:
         for place, height in ((PILE, 3.82), (PIT, -2.55)):
             z += height * np.clip(1.0 - np.linalg.norm(xy - MIDDLE - place, axis=1) / 5.0, 0.0, None)
-        xy, z = xy + np.array([0.4, -0.3]), z + 0.25
+        xy, z = xy + np.array([0.4, -0.3]), z + 0.25 + tilt * (xy[:, 0] - MIDDLE[0])
     columns |= {"x": xy[:, 0], "y": xy[:, 1], "z": z, "quality": np.ones(COUNT, np.uint8)}
     columns["sigma_local_m"] = np.full(COUNT, NOISE_M, np.float32)
     write_points(folder / "points", columns)

@@ -39,7 +39,7 @@ def write_change_site(
     """Adds index.html and its files to a folder. `found` is changes.json; `flights` are both flights by their names."""
     (first, before), (second, after) = flights.items()
     site = write_flight(before, folder, work, verdict)
-    shift = np.divide(changes.shift_m, site["metres"]).tolist()
+    shift = np.divide(changes.shift_m, site["metres_per_unit"]).tolist()
     # One legend serves both flights.
     limits = {one["name"]: one["legend"]["limits"] for one in site["layers"] if "legend" in one}
     limits["Surface"] = [end + shift[2] for end in limits["Surface"]]

@@ -17,7 +17,7 @@
   const format = (value, digits = 2) => value.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
   addEventListener("unhandledrejection", (event) => say(event.reason.message));
 
-  const { metres, units, changes } = site, swap = ([x, y]) => [y, x], boundsOf = (box) => L.latLngBounds(swap(box), swap(box.slice(2)));
+  const { metres_per_unit: metres, units, changes } = site, swap = ([x, y]) => [y, x], boundsOf = (box) => L.latLngBounds(swap(box), swap(box.slice(2)));
   const label = (shape, text, direction, permanent = true) => shape.bindTooltip(create("span", text), { permanent, direction });
   const groundDistance = (a, b) => Math.hypot((a[0] - b[0]) * metres[0], (a[1] - b[1]) * metres[1]);
 

@@ -66,9 +66,9 @@ def describe_map(points: PointDataset, *, has_sigmas: bool) -> Entry:
     # Outlines keep the CRS of the map: through longitude and latitude, they would move with PROJ's grids.
     code = (crs := horizontal_part(points.crs)).to_authority("EPSG", min_confidence=100)
     return {
-        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(), "metres": points.ground_scale().tolist(),
-        "units": (*unit_symbols(points.crs), "m" if has_unit(points.crs) else NO_UNIT), "has_sigmas": has_sigmas,
-        "marks": [], "outlines": [],
+        "crs": f"urn:ogc:def:crs:EPSG::{code[1]}" if code else crs.to_wkt(), "has_sigmas": has_sigmas,
+        "units": (*unit_symbols(points.crs), "m" if has_unit(points.crs) else NO_UNIT),
+        "metres_per_unit": points.ground_scale().tolist(), "marks": [], "outlines": [],
         **dict.fromkeys(("points", "contours", "model", "changes", "later", "no_volumes")),
     }  # fmt: skip
 

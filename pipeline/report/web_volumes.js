@@ -117,7 +117,7 @@ const measureVolume = (() => {
   // The surface as one mean point [x, y, z, own sigma, sigma of gaps] per larger cell.
   async function averageCells(site, rings, box) {
     const boxArea = (box[2] - box[0]) * (box[3] - box[1]), sums = new Map();
-    const edge = clip((0.5 * site.errors.correlation_m) / site.metres[0], Math.sqrt(boxArea / 20000), Math.sqrt(boxArea / 2000));
+    const edge = clip((0.5 * site.errors.correlation_m) / site.metres_per_unit[0], Math.sqrt(boxArea / 20000), Math.sqrt(boxArea / 2000));
     const left = Math.floor(box[0] / edge), top = Math.ceil(box[3] / edge);
     const number = ([x, y]) => Math.floor(top - y / edge) * 65536 + Math.floor(x / edge - left);
     let seen = 0;
@@ -127,7 +127,7 @@ const measureVolume = (() => {
       if (!(isMeasured || (isKnown && isInside)) || y > top * edge || x < left * edge) return;
       if (!sums.has(at)) sums.set(at, [0, 0, 0, 0, 0, 0]);
       const all = sums.get(at);
-      [x, y, height / site.metres[2], own, gap, 1].forEach((value, k) => { all[k] += value; });
+      [x, y, height / site.metres_per_unit[2], own, gap, 1].forEach((value, k) => { all[k] += value; });
     });
     const points = sortedBy([...sums], ([at]) => hilbertIndex(Math.floor(at / 65536), at % 65536))
       .map(([, all]) => all.slice(0, 5).map((value) => value / all[5]));
@@ -166,7 +166,7 @@ const measureVolume = (() => {
   // `base` is a key of BASES, or a height in the CRS. `others` are all polygons of the map.
   // Gives m3 for net, cut and fill, their sigmas, and warnings; or the problem.
   return async (site, rings, base, others) => {
-    const { metres, errors } = site, [west, south, east, north] = bounds(rings[0]), needsGround = base in BASES;
+    const { metres_per_unit: metres, errors } = site, [west, south, east, north] = bounds(rings[0]), needsGround = base in BASES;
     const width = Math.max(0.2 * Math.sqrt((east - west) * (north - south)), 1 / metres[0]);
     const box = [west - width, south - width, east + width, north + width];
     const dense = site.points ? null : await averageCells(site, rings, box);

@@ -228,7 +228,8 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     assert first == "Verdict: check."
     sentences = [re.split(r"  +", line)[-1] for line in lines]
     assert " ".join([first, *sentences]) == json.loads(epitransfer("status", run, "--json").stdout)["accuracy"]
-    report, command = following.splitlines()
+    report, command, site = following.splitlines()
+    assert shlex.split(site.partition("epitransfer")[2]) == ["export", str(run), "--product", "webmap", "--to", "site"]
     assert Path(report.removeprefix("Open ")).is_file()
     assert epitransfer(*shlex.split(command.partition("epitransfer")[2]), cwd=tmp_path).returncode == 0
 

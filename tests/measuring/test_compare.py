@@ -145,6 +145,8 @@ def test_the_command_says_that_the_flights_disagree(tmp_path: Path) -> None:
     for text in (done.stderr, (tmp_path / "out" / "report.html").read_text("utf-8")):
         assert "Flights disagree: after the shift" in text
         assert "The points are sparse" in text
+    page = (tmp_path / "out" / "index.html").read_text("utf-8")
+    assert ("Flights disagree: after the shift" in page, "±" in page) == (True, False)
 
 
 def test_maps_of_other_places_are_refused(tmp_path: Path) -> None:
@@ -194,5 +196,6 @@ def test_the_same_command_works_after_ctrl_c(tmp_path: Path, monkeypatch: pytest
         assert epitransfer(*words).returncode == 130
     assert sorted(tmp_path.rglob("*")) == before
     assert epitransfer(*words).returncode == 0
-    assert {path.name for path in out.glob("[!.]*")} == {"changes.json", "changes.tif", "points.parquet", "report.html"}
+    names = {"changes.json", "changes.tif", "points.parquet", "report.html", "index.html", "files"}
+    assert {path.name for path in out.glob("[!.]*")} == names
     assert out.stat().st_mode == (tmp_path / "a").stat().st_mode

@@ -18,7 +18,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-bare bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -38,6 +38,7 @@ help:
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
 	@echo "make bench-limits            try large inputs, below and beyond each limit"
 	@echo "make bench-flights           map the public flights, with COLMAP beside them (FLIGHTS='weedon kitti' for some)"
+	@echo "make bench-chain             time the way from photos to all deliverables, beside the last release"
 	@echo "make bench-bare              map the public flights without their positions and attitudes"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
@@ -153,6 +154,12 @@ bench-accuracy: $(READY)
 	! test -d "$${OUT:-runs/flights}/swindale" || $(BIN)/python -m benchmarks.flights.uncontrolled_targets "$${OUT:-runs/flights}/swindale" flights/swindale/colmap/models/0
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
 	$(BIN)/python -m benchmarks.simulated.gnss_draws "$${OUT:-runs/flights}/draws"
+
+# Takes about an hour, most of it for the last release.
+bench-chain: $(READY)
+	$(call claim,runs/chain)
+	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),chia brighton seneca)'
+	$(BIN)/python -m benchmarks.speed.chain $(FLIGHTS) --out "$${OUT:-runs/chain}" $(OPTIONS)
 
 # Takes the runs with a log from bench-flights, and makes those that are missing.
 bench-bare: $(READY)

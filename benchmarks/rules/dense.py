@@ -23,6 +23,8 @@ from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated import dense_town
 from benchmarks.simulated.dense_truth import measured_rows
 from pipeline.depth.pair_depth import orient_pair
+from pipeline.engine.facts import require
+from pipeline.engine.run_folder import RunFolder
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Bytes
 from pipeline.points.geoparquet import PointDataset
@@ -115,6 +117,7 @@ def _measure_kitti(name: str, options: DenseOptions, folder: Path) -> Figures:
         ratios.append(laser_m[v.round().astype(int).clip(0, len(laser_m) - 1), u.round().astype(int)] / depth_m)
     ratio = np.concatenate(ratios)
     return {
+        "seconds": require(RunFolder(run).stage_record("dense"))["seconds"],
         "filled %": 100.0 * np.isfinite(depth).mean(),
         "AbsRel": np.nanmean(np.abs(depth / truth - 1.0)),
         "thousand points": table.num_rows / 1000.0,
@@ -171,6 +174,7 @@ SUITE = Suite(
         "main_plane": Evidence(f"{_HALF}, `kitti`", {_HORIZON: ["empty or over 1 % off %"]}),
         "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
         "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),
+        "near_surfaces": Evidence("the town, `kitti`, `chia`", {_KITTI: ["seconds", "filled %", *_OFF]}),
         "plain_variance": Evidence(_HALF, {_PLAIN: _BAD, _ETH3D: _BAD, _MIDDLEBURY: _BAD}),
         "smooth_px": Evidence("not recorded", {_ETH3D: _BAD}),
         "inherited_support": Evidence("not recorded", {_KITTI: ["thousand points"]}),

@@ -20,7 +20,15 @@ _STAGE_SECONDS = {
     "score": (0.1, 0.0),
     "sensitivity": (0.2, 0.0),
     "report": (0.01, 0.0),
+    "export orthophoto": (0.1, 0.03),
+    "export surface": (0.1, 0.0),
+    "export terrain": (0.06, 0.0),
+    "export dense": (0.04, 0.0),
+    "export mesh": (1.0, 0.0),
+    "export webmap": (1.5, 0.06),
 }
+# Products that take about as long as another one. The rest takes little time.
+_LIKE = dict.fromkeys(("bands", "index", "temperature"), "orthophoto") | {"contours": "terrain"}
 _STAGE_START_S = 0.3
 _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
@@ -28,6 +36,14 @@ _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
 _SPARSE_MB, _DENSE_MB = (1.7, 0.15), (4.5, 0.6)
 # The estimate of the remaining time trusts the table as much as 3 seconds of the run.
 _PRIOR_S = 3.0
+
+
+def list_export_steps(products: Iterable[str], *, dense: bool) -> list[str]:
+    """The names for `Workload.seconds`. From sparse points, only an orthophoto takes long."""
+    slow = {_LIKE.get(one, one) if dense or one != "webmap" else "orthophoto" for one in products}
+    return [
+        step for one in sorted(slow) if (step := f"export {one}") in _STAGE_SECONDS and (dense or one == "orthophoto")
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +55,7 @@ class Workload:
     jobs: int = 1
 
     def seconds(self, stage: str) -> float:
-        """The wall time of a stage, on the cores of the table."""
+        """The wall time of a stage or an export, on the cores of the table."""
         per_photo, per_megapixel = _STAGE_SECONDS[stage]
         share = _SERIAL_SHARE + (1.0 - _SERIAL_SHARE) / self.jobs
         return _STAGE_START_S + share * self.photos * (per_photo + per_megapixel * self.megapixels)

@@ -9,10 +9,12 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.estimates import Workload, measure_slowness
+from pipeline.engine.estimates import Workload, list_export_steps, measure_slowness
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.progress import format_duration
 from stages.runs.registry import OPTIONAL_STAGES, STAGES
+
+_USUAL_PRODUCTS = ("orthophoto", "surface", "terrain", "contours", "dense")
 
 
 def command(
@@ -48,12 +50,14 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
     megapixels = sum(one["photos"] * one["megapixels"] for one in folders) / photos
     load, slowness = Workload(photos, megapixels, default_jobs()), measure_slowness()
     sparse_s = sum(load.seconds(name) for name in STAGES if name not in OPTIONAL_STAGES)
+    exports_s = sum(map(load.seconds, list_export_steps(_USUAL_PRODUCTS, dense=True)))
     return {
         "jobs": load.jobs,
         "seconds": round(slowness * sparse_s),
         "megabytes": round(load.megabytes(dense=False)),
         "dense_seconds": round(slowness * (sparse_s + load.seconds("dense"))),
         "dense_megabytes": round(load.megabytes(dense=True)),
+        "export_seconds": round(slowness * exports_s),
     }
 
 
@@ -62,7 +66,10 @@ def _format_estimate(estimate: Mapping[str, Any]) -> str:
         f"{format_duration(estimate[f'{kind}seconds'])} and {float(f'{estimate[size]:.2g}'):.0f} MB"
         for kind, size in (("", "megabytes"), ("dense_", "dense_megabytes"))
     )
-    return f"estimate for --jobs {estimate['jobs']}: {sparse} of the disk; with --dense, {dense}"
+    return (
+        f"estimate for --jobs {estimate['jobs']}: {sparse} of the disk; with --dense, {dense}, "
+        f"and {format_duration(estimate['export_seconds'])} more for orthophoto, surface, terrain, contours and LAZ"
+    )
 
 
 def format_source(item: Mapping[str, Any]) -> Iterator[str]:

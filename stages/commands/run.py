@@ -166,10 +166,12 @@ def run_workflow(
         _note_dropped_settings(folder, configuration.overrides)
     names = select_stages(configuration, first, last)
     has_exports = last is None and "export" in configuration.sections
-    preflight = partial(check_export_crs, check_exports(folder, configuration), configuration) if has_exports else None
+    requests = check_exports(folder, configuration) if has_exports else []
+    preflight = partial(check_export_crs, requests, configuration) if has_exports else None
     records = run_stages(
-        folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight
-    )
+        folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
+        products=[one.product for one in requests],
+    )  # fmt: skip
     if strict and is_unusable(judge_finished_run(folder, records)):
         return records, []
     return records, run_exports(folder, configuration, jobs=jobs, scheduler=scheduler) if has_exports else []

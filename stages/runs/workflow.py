@@ -11,7 +11,7 @@ from typing import Any
 from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, InputError, TooManyFailuresError, UsageError, quote, run_checks
-from pipeline.engine.estimates import RunForecast, Workload
+from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
 from pipeline.engine.executors import DaskExecutor, import_quickly, local_executor
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.progress import ProgressReporter, say
@@ -180,14 +180,17 @@ def run_stages(
     scheduler: str | None = None,
     forced: str | None = None,
     preflight: Callable[[Mapping[str, Any]], None] | None = None,
+    products: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Runs stages that are not up to date, and `forced`; returns the record of each stage.
 
     `preflight` gets the facts of ingest, to check what follows the stages before the long ones start.
+    The remaining time includes the export of `products`.
     """
     reporter, forecast = ProgressReporter(), RunForecast(Workload(0))
     records: dict[str, Any] = {}
     names = _with_placing_stages(folder, configuration, names)
+    exports = list_export_steps(products, dense="dense" in configuration.sections)
     _check_before_changes(folder, configuration, names)
     with folder.lock(), DaskExecutor(scheduler, folder.root) if scheduler else local_executor(jobs) as executor:
         store_configuration(folder, configuration)
@@ -205,7 +208,8 @@ def run_stages(
                 if name != "report":
                     import_quickly("stages.commands.workers").load_kernels(names[names.index(name) :], jobs)
                 executor.prepare("pipeline.report.page" if name == "report" else "stages.commands.workers")
-                with reporter.follow(name, partial(forecast.remaining_s, name, names[names.index(name) + 1 :])):
+                later = [*names[names.index(name) + 1 :], *exports]
+                with reporter.follow(name, partial(forecast.remaining_s, name, later)):
                     record = run_stage(stage, folder, configuration, executor, reporter, check)
                 forecast.finish(name, record["seconds"])
                 reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")

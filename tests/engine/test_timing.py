@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from pipeline.engine import progress, timing
-from pipeline.engine.estimates import RunForecast, Workload
+from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
 from pipeline.engine.work import Work
 
 
@@ -29,6 +29,15 @@ def test_only_shards_are_shared_among_cores(monkeypatch):
     assert (found["serial_seconds"], found["longest_shard_seconds"]) == (1.0 + 2.0 + 4.0, 5.0)
     # The second core starts the longest shard after 2 s.
     assert [found["seconds_by_cores"][cores] for cores in ("1", "2", "16")] == [19.0, 7.0 + 7.0 + 1.0, 7.0 + 5.0 + 1.0]
+
+
+def test_the_forecast_counts_each_slow_export_once():
+    products = ["terrain", "contours", "camera", "webmap"]
+    assert list_export_steps(products, dense=True) == ["export terrain", "export webmap"]
+    assert list_export_steps(products, dense=False) == ["export orthophoto"]
+    load = Workload(100)
+    alone_s, more_s = (RunForecast(load).remaining_s("dense", one, 0.0, 0.0) for one in ([], ["export webmap"]))
+    assert more_s - alone_s == pytest.approx(load.seconds("export webmap"))
 
 
 @pytest.mark.parametrize("pace", [0.2, 1.0, 5.0])

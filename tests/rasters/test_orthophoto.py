@@ -228,7 +228,9 @@ def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
 
 def test_a_photo_in_many_tiles_is_decoded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     decoded, read_reduced = [], ortho_bands.read_reduced
-    monkeypatch.setattr(ortho_bands, "read_reduced", lambda image, size: decoded.append(image) or read_reduced(image, size))
+    monkeypatch.setattr(
+        ortho_bands, "read_reduced", lambda image, size: decoded.append(image) or read_reduced(image, size)
+    )
     monkeypatch.setattr(orthophoto, "_TILE_PX", {2: 160})
     town_of(tmp_path).write(0.1)
     assert len(decoded) == len(set(decoded)) == 6

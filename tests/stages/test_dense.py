@@ -13,13 +13,14 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import InputError
 from pipeline.flight import numpy_columns
+from pipeline.images import cache
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.readers.files import find_images
 from pipeline.stereo import dense_photos, dense_tiles
 from pipeline.stereo.options import DenseOptions
 from stages import dense as dense_stage
 from stages.commands.api import open_run
-from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs
+from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs, run_flight
 
 pytestmark = pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
 SIZE = ("--set", "dense.max_image_px=320")
@@ -51,6 +52,24 @@ def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
         ratio = (depth / truth)[known]
         assert np.median(np.abs(ratio / np.median(ratio) - 1.0) / np.maximum(truth[known] / 80.0, 1.0)) < 0.005
         assert np.mean((np.abs(depth - truth) < 3.0 * sigma)[known]) > 0.9
+
+
+def test_few_photos_all_need_their_maps(dense_run, small_run, tmp_path):
+    run = run_dense(copied(small_run, tmp_path / "run"), "--set", "dense.maps=needed")
+    rows = [PointDataset(one / "dense" / "points").rows for one in (run, dense_run)]
+    assert rows[0] == pytest.approx(rows[1], rel=0.1)
+
+
+@pytest.mark.slow
+def test_a_whole_run_decodes_no_photo_for_its_maps_and_removes_the_copies(small_flight, tmp_path, monkeypatch):
+    decoded, read = [], cache.read_reduced
+    for module in (cache, dense_photos):
+        monkeypatch.setattr(module, "read_reduced", lambda *given: decoded.append(given) or read(*given))
+    monkeypatch.setattr(cache, "_SPARE_BYTES", 0)
+    run_flight(small_flight, tmp_path, "--dense", *SIZE, "--to", "dense")
+    assert not decoded
+    assert [path.parent.name for path in tmp_path.rglob("*.jpg")][:1] == ["previews"]
+    assert not list(tmp_path.rglob("*.npy"))
 
 
 def test_a_run_gives_the_map_of_a_photo(dense_run):

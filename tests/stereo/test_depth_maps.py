@@ -106,8 +106,9 @@ def test_water_gives_no_points_and_only_guesses_with_large_sigmas(pond, count):
     assert np.mean(in_pond(dense, 1.0)) < 0.02 * water.mean()
     assert np.isfinite(depth[land]).mean() > 0.7
     assert np.mean((np.abs(depth - truth) > 2.0 * sigma)[water]) < 0.03
-    # The filter that the manual suggests.
-    assert np.mean((sigma < 0.02 * depth)[water]) < 0.1
+    # The filter that the manual suggests. It lets some guesses through that are near the bank, and right.
+    assert np.mean((sigma < 0.02 * depth)[in_pond(points, 1.5)]) < 0.02
+    assert np.mean((np.abs(depth - truth) > 2.0 * sigma)[water] & (sigma < 0.02 * depth)[water]) < 0.005
     assert np.mean((sigma < 0.02 * depth)[land]) > 0.7
 
 

@@ -120,7 +120,7 @@ def _feather(own: Ints, grid: Grid) -> tuple[Ints, Singles]:
     rows, columns = np.nonzero(cv2.dilate(mask[at], np.ones((size + 2, size + 2), np.uint8)).view(np.bool_))
     weight = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
     cells = (rows + at[0].start) * grid.columns + columns + at[1].start
-    return cells.astype(np.int32), weight
+    return cells.astype(np.int32), np.asarray(weight, np.float32)
 
 
 def _find_places(grid: Grid, cells: Ints, height: Singles) -> Floats:

@@ -21,7 +21,7 @@ class DenseOptions:
     infinity_range: float = rule(0.4, off=0.0)
     # With several sources, a first search at half the size or more tries only this number of surfaces around each depth
     # that a still coarser one finds in a tile. That saves time.
-    near_surfaces: float = rule(9.0, off=inf)
+    near_surfaces: float = rule(11.0, off=inf)
     # With one source, a window with this variance of grey takes half of its score from half the size, with less noise.
     plain_variance: float = rule(3.0, off=0.0)
     # A depth with this sigma, in pixels of parallax per source, takes half of its value from its surroundings.

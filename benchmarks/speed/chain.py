@@ -41,11 +41,15 @@ class Trial:
     shares: dict[str, float]  # of the time, by step
 
 
+def list_files(files: dict[str, str]) -> str:
+    """The setting `export.files` for some files by product."""
+    return "[" + ", ".join(f'{{to = "{to}", product = "{product}"}}' for product, to in files.items()) + "]"
+
+
 def write_workflow(flight: str, files: dict[str, str], path: Path) -> Path:
     """The workflow of a flight, with dense points and some files by product."""
     text = (PROJECT / "workflows" / f"{flight}.toml").read_text(encoding="utf-8")
-    listed = ", ".join(f'{{to = "{to}", product = "{product}"}}' for product, to in files.items())
-    text = text.replace("../flights", CACHE.as_posix()) + f"\n[dense]\n\n[export]\nfiles = [{listed}]\n"
+    text = text.replace("../flights", CACHE.as_posix()) + f"\n[dense]\n\n[export]\nfiles = {list_files(files)}\n"
     path.write_text(text, encoding="utf-8")
     return path
 

@@ -1,10 +1,11 @@
 """One connected survey of a growing size: time per photo, memory of the largest process, and the error of the map.
 
-usage: python -m benchmarks.speed.many_photos [--bare] FOLDER PHOTOS [PHOTOS ...]      for example: runs/many 200 2000
+usage: python -m benchmarks.speed.many_photos [--bare | --chain] FOLDER PHOTOS [PHOTOS ...]
 
 The photos of 800 x 600 are rendered once, and kept in FOLDER. They look down on a square of hills, with 75 % overlap
 along the strips and 65 % across. The compass is wrong, so all photos are oriented. Two processes map them.
 With --bare, they have no positions and attitudes, and the cameras are compared with the truth after a similarity.
+With --chain, the run adds dense points and the files of `benchmarks.speed.chain`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
+from benchmarks.speed.chain import CHAIN, list_files
 from benchmarks.support.measured import measured
 from pipeline.flight import camera_poses_from_table, numpy_columns
 from pipeline.simulation.example import SyntheticFlight, new_folder
@@ -82,7 +84,7 @@ def measure_shape_error(run: Path, poses: Trajectory) -> float:
     return fit_similarity({name: pose.centre for name, pose in found.items()}, truth)[1]
 
 
-def main(folder: Path, numbers: list[int], *, is_bare: bool = False) -> None:
+def main(folder: Path, numbers: list[int], *, is_bare: bool = False, is_chain: bool = False) -> None:
     """Prints a table per number of photos."""
     for photos in numbers:
         (site, poses), place = make_survey(photos), folder / str(photos)
@@ -91,6 +93,8 @@ def main(folder: Path, numbers: list[int], *, is_bare: bool = False) -> None:
         shutil.rmtree(run := place / "run", ignore_errors=True)
         given = (write_bare_copy(place, place / "bare") if is_bare else place) / "photos"
         command = [sys.executable, "-m", "epitransfer", "run", "--photos", given, "--out", run, "--jobs=2"]
+        if is_chain:
+            command += ["--dense", f"--set=export.files={list_files(CHAIN)}"]
         cost = measured([*command, *(f"--set={setting}" for setting in SETTINGS if not is_bare)], place / "run.log")
         records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
         print(f"\n{photos} photos, in parts of {records['depth']['facts']['parts']}")
@@ -102,11 +106,13 @@ def main(folder: Path, numbers: list[int], *, is_bare: bool = False) -> None:
         for name, record in records.items():
             whole, serial = (1e3 * one / photos for one in (record["seconds"], record["timing"]["serial_seconds"]))
             print(f"| {name} | {whole:.0f} | {serial:.0f} | {record['peak_memory_mib']:.0f} |")
-        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | |")
+        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | {cost.memory_mib:.0f} |")
         print(f"| its CPU time | {1e3 * cost.cpu_s / photos:.0f} | | |", flush=True)
 
 
 if __name__ == "__main__":
-    if len(words := [word for word in sys.argv[1:] if word != "--bare"]) < 2:
+    if len(words := [word for word in sys.argv[1:] if word not in ("--bare", "--chain")]) < 2:
         sys.exit(__doc__)
-    main(Path(words[0]), [int(text) for text in words[1:]], is_bare="--bare" in sys.argv)
+    main(
+        Path(words[0]), [int(text) for text in words[1:]], is_bare="--bare" in sys.argv, is_chain="--chain" in sys.argv
+    )

@@ -93,13 +93,12 @@ def _try(source: Path, flight: str, record: Path, *, keep: bool) -> Trial:
     return Trial(**json.loads(record.read_text(encoding="utf-8")))
 
 
-def _print_row(name: str, trials: list[Trial]) -> float:
-    """Prints the medians; returns that of the decodings."""
-    steps = (statistics.median(one.shares[step] * one.cpu_s / one.decoding_s for one in trials) for step in _STEPS)
-    whole = statistics.median(one.cpu_s / one.decoding_s for one in trials)
+def _print_row(name: str, trials: list[Trial], decoding_s: float) -> float:
+    """Prints the medians; returns that of the CPU seconds."""
+    steps = [statistics.median(one.shares[step] * one.cpu_s for one in trials) for step in _STEPS]
     cpu_s, mib = statistics.median(one.cpu_s for one in trials), max(one.memory_mib for one in trials)
-    print(f"| {name} | {' | '.join(f'{one:.1f}' for one in steps)} | {whole:.1f} | {cpu_s:.0f} | {mib:.0f} |")
-    return whole
+    print(f"| {name} | {' | '.join(f'{one / decoding_s:.1f}' for one in (*steps, cpu_s))} | {cpu_s:.0f} | {mib:.0f} |")
+    return cpu_s
 
 
 def main() -> None:
@@ -120,10 +119,12 @@ def main() -> None:
         for number in range(options.trials):
             for name, source in sources.items():
                 trials[name].append(_try(source, flight, out / f"{flight}-{name}-{number}.json", keep=options.keep))
-        before, now = (_print_row(f"`{flight}`, {name}", some) for name, some in trials.items())
+        # One unit for both: a single decoding is too short to be timed well.
+        decoding_s = statistics.median(one.decoding_s for some in trials.values() for one in some)
+        before, now = (_print_row(f"`{flight}`, {name}", some, decoding_s) for name, some in trials.items())
         more = run_chain(PROJECT, flight, out / f"{flight}-now", CHAIN | _MORE)
         ratios.append(now / before)
-        remarks.append(f"{flight}: {ratios[-1]:.2f}; the mesh and the web map add {more.cpu_s / more.decoding_s:.1f}")
+        remarks.append(f"{flight}: {ratios[-1]:.2f}; the mesh and the web map add {more.cpu_s / decoding_s:.1f}")
     print("", *remarks, f"geometric mean: {statistics.geometric_mean(ratios):.2f}", sep="\n")
 
 

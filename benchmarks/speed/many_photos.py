@@ -11,6 +11,7 @@ With --chain, the run adds dense points and the files of `benchmarks.speed.chain
 from __future__ import annotations
 
 import json
+import resource
 import shutil
 import sys
 from dataclasses import replace
@@ -106,7 +107,8 @@ def main(folder: Path, numbers: list[int], *, is_bare: bool = False, is_chain: b
         for name, record in records.items():
             whole, serial = (1e3 * one / photos for one in (record["seconds"], record["timing"]["serial_seconds"]))
             print(f"| {name} | {whole:.0f} | {serial:.0f} | {record['peak_memory_mib']:.0f} |")
-        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | {cost.memory_mib:.0f} |")
+        largest_mib = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss / 1024
+        print(f"| whole command | {1e3 * cost.wall_s / photos:.0f} | | {largest_mib:.0f} |")
         print(f"| its CPU time | {1e3 * cost.cpu_s / photos:.0f} | | |", flush=True)
 
 

@@ -16,16 +16,16 @@ _STAGE_SECONDS = {
     "refine": (0.04, 0.0),
     "depth": (0.014, 0.0),
     "fuse": (0.03, 0.0),
-    "dense": (0.5, 0.04),
+    "dense": (0.4, 0.035),
     "score": (0.1, 0.0),
     "sensitivity": (0.2, 0.0),
     "report": (0.01, 0.0),
-    "export orthophoto": (0.1, 0.03),
-    "export surface": (0.1, 0.0),
-    "export terrain": (0.06, 0.0),
+    "export orthophoto": (0.06, 0.02),
+    "export surface": (0.026, 0.0),
+    "export terrain": (0.045, 0.0),
     "export dense": (0.04, 0.0),
-    "export mesh": (1.0, 0.0),
-    "export webmap": (1.5, 0.06),
+    "export mesh": (0.43, 0.0),
+    "export webmap": (0.6, 0.04),
 }
 # Products that take about as long as another one. The rest takes little time.
 _LIKE = dict.fromkeys(("bands", "index", "temperature"), "orthophoto") | {"contours": "terrain"}

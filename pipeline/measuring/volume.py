@@ -43,6 +43,8 @@ _MOST_FILLED = 0.25
 _TILES_IN_MEMORY = 16
 # Dense points are averaged in cells: the fewest and the most in an area and its ring.
 _DENSE_CELLS = (2_000, 20_000)
+# On a regular grid, rounding would choose among equally near neighbours. So the means move by this share of a cell.
+_TIE_SHARE = 0.001
 # Groups of points that are left out in turn; the changes show how far the volume depends on single points.
 _GROUPS = 10
 # Uneven ground matters if it is off by this share of the mean thickness of the volume.
@@ -139,7 +141,9 @@ class _DenseCells:
 
         count, _, means = average_cells(grid, parts(), 5)
         cells = np.argwhere(count)
-        found = means[:, *cells[np.argsort(hilbert_index(cells))].T].T
+        rows, columns = cells[np.argsort(hilbert_index(cells))].T
+        found, angle = means[:, rows, columns].T, (rows + 1) ** 2 * (columns + 2)
+        found[:, :2] += _TIE_SHARE * grid.cell * np.column_stack([np.cos(angle), np.sin(angle)])
         sigmas_m = found[area.contains(found[:, :2]) & (found[:, 4] == 0.0), 3]
         sigma_m, share = float(np.median(sigmas_m)) if len(sigmas_m) else 0.0, totals[1] / max(totals[0], 1.0)
         return cls(found[:, :3], int(totals[2]), sigma_m, points.correlation_m, grid, np.nan_to_num(means[4]), share)

@@ -5,7 +5,7 @@
 const measureVolume = (() => {
   const { range, sum, least, most, clip, mean, squares, quantile, median, sortedBy, distance, between, middle } = Geometry;
   const { bounds, edges, area, contains, distanceToEdge, neighbours, fitPlane, triangulate, hilbertIndex } = Geometry;
-  const SECTORS = 8, GROUPS = 10, NEIGHBOURS = 10, UNEVEN_M = 0.1, STEEPEST_PILE = 1.2, MOST_MISSING = 0.05;
+  const SECTORS = 8, GROUPS = 10, NEIGHBOURS = 10, UNEVEN_M = 0.1, STEEPEST_PILE = 1.2, MOST_MISSING = 0.05, TIE_SHARE = 0.001;
   const PARTS = [0, 1, 1]; // cut and fill among net, cut and fill
   const TOO_FEW = "The map has too few points in this outline, or on the ground around it that is in no other outline.";
 
@@ -130,7 +130,11 @@ const measureVolume = (() => {
       [x, y, height / site.metres_per_unit[2], own, gap, 1].forEach((value, k) => { all[k] += value; });
     });
     const points = sortedBy([...sums], ([at]) => hilbertIndex(Math.floor(at / 65536), at % 65536))
-      .map(([, all]) => all.slice(0, 5).map((value) => value / all[5]));
+      .map(([at, all]) => {
+        const [x, y, ...rest] = all.slice(0, 5).map((value) => value / all[5]);
+        const angle = (Math.floor(at / 65536) + 1) ** 2 * ((at % 65536) + 2);
+        return [x + TIE_SHARE * edge * Math.cos(angle), y + TIE_SHARE * edge * Math.sin(angle), ...rest];
+      });
     const gapAt = (place) => { const all = sums.get(number(place)); return all ? all[4] / all[5] : 0; };
     return { points, gapAt, gapShare: 1 - (seen * site.heights.cell ** 2) / area(rings) };
   }

@@ -360,7 +360,5 @@ def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m, place
                 off = np.subtract(found["values"], [wanted[key] for key in ("volume_m3", "cut_m3", "fill_m3")])
                 assert np.all(np.abs(off) <= 0.25 * sigmas + 1e-6), base
                 np.testing.assert_allclose(found["sigmas"], sigmas, rtol=0.25, atol=1e-3)
-                # Dense cells have several nearest neighbours, so a step at its limit may go either way.
-                if name == "sparse" or base != "outline":
-                    assert bool(found["warnings"]) == bool(wanted["warning"])
+                assert bool(found["warnings"]) == bool(wanted["warning"])
         assert "too few points" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]

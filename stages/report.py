@@ -5,14 +5,18 @@ from __future__ import annotations
 import operator
 import shutil
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pipeline.engine.facts import ReportFacts
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize
+from pipeline.engine.run_folder import ORTHOPHOTO_FILE
 from pipeline.engine.stage import Context
 from pipeline.readers.files import is_url
+from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.letterhead import load_letterhead
 from pipeline.report.run_data import RunData
 from stages.runs.archived_runs import describe_earlier_points
@@ -27,8 +31,8 @@ if TYPE_CHECKING:
 def run(config: ReportConfig, context: Context) -> str:
     """Writes `report/index.html` and the QGIS project `report/map.qgs`."""
     # Slow to import, and no other stage needs them.
-    from pipeline.report.map_layers import open_map_surface  # noqa: PLC0415
     from pipeline.report.page import render_page  # noqa: PLC0415
+    from stages.runs.surfaces import open_surface  # noqa: PLC0415
 
     letterhead = load_letterhead(config.team, config.logo)
     paths = {name: context.input_path(name) for name in context.stage.inputs}
@@ -40,9 +44,9 @@ def run(config: ReportConfig, context: Context) -> str:
     _show_crs_of_points(context, records)
     paths = {name: path for name, path in paths.items() if path.exists()}
     run_data = RunData(paths, records, temperature_settings(context.configuration))
-    if run_data.dense_points:
-        # Here all workers can share it.
-        open_map_surface(run_data, run_data.dense_points, context)
+    if points := run_data.dense_points or run_data.points:
+        orthophoto = paths[PRODUCTS["orthophoto"]] / ORTHOPHOTO_FILE if "orthophoto" in records else None
+        run_data = replace(run_data, surface=open_surface(context.folder, points, context), orthophoto=orthophoto)
     folder = context.output_path("report")
     halves: tuple[Callable[[], Any], ...] = (
         partial(_write_map, run_data, config.title, folder),
@@ -53,7 +57,10 @@ def run(config: ReportConfig, context: Context) -> str:
     sections = [flight, *sections] if opening.tools else sections
     if opening.gaps:
         issues = sorted([*opening.gaps.list_issues(), *found["distrust"]], key=lambda issue: issue.rank != "serious")
-        found |= {"gaps": opening.gaps, "distrust": issues}
+        context.record_facts(ReportFacts(missing_share=opening.gaps.orthophoto_share))
+        answer = describe_accuracy(records | {"report": {"facts": context.recorded_facts}})
+        judgement = opening.gaps.add_to(found["judgement"])
+        found |= {"gaps": opening.gaps, "distrust": issues, "answer": answer, "judgement": judgement}
     (folder / "index.html").write_text(render_page(found, [opening, *sections], letterhead), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):
         _keep_page_with_photos(context)

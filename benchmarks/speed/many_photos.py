@@ -1,11 +1,12 @@
 """One connected survey of a growing size: time per photo, memory of the largest process, and the error of the map.
 
-usage: python -m benchmarks.speed.many_photos [--bare | --chain] FOLDER PHOTOS [PHOTOS ...]
+usage: python -m benchmarks.speed.many_photos [--bare | --chain] [--megapixels=N] FOLDER PHOTOS [PHOTOS ...]
 
 The photos of 800 x 600 are rendered once, and kept in FOLDER. They look down on a square of hills, with 75 % overlap
 along the strips and 65 % across. The compass is wrong, so all photos are oriented. Two processes map them.
 With --bare, they have no positions and attitudes, and the cameras are compared with the truth after a similarity.
-With --chain, the run adds dense points and the files of `benchmarks.speed.chain`.
+With --chain, the run adds dense points and the files of `benchmarks.speed.chain`, and the disk is watched.
+With --megapixels, the photos are rendered at 2000 x 1500, then enlarged to that size, with new sensor noise.
 """
 
 from __future__ import annotations
@@ -15,23 +16,28 @@ import resource
 import shutil
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+import cv2
 import numpy as np
 import pyarrow.parquet as pq
 
 from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
 from benchmarks.speed.chain import CHAIN, list_files
 from benchmarks.support.measured import measured
+from pipeline.engine.executors import local_executor
 from pipeline.flight import camera_poses_from_table, numpy_columns
-from pipeline.simulation.example import SyntheticFlight, new_folder
+from pipeline.simulation.example import SyntheticFlight, logged_pose, new_folder
 from pipeline.simulation.flight import ALL_ERRORS, FORWARD, Trajectory, frame_id
-from pipeline.simulation.renderer import CAMERA
+from pipeline.simulation.photos import save_photo
+from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
 from pipeline.simulation.site import COMPOUND_CRS, UNDULATION_M, Hill, Site, Terrain, grid_from_enu
 
 ABOVE_M, STEP_M, BESIDE_M, INTERVAL_S = 60.0, 16.0, 30.0, 2.0
 HILLS, COMPASS_SIGMA_DEG, SEED = 20, 20.0, 7
 SETTINGS = ("ingest.height_datum=navd88", f"ingest.geoid={UNDULATION_M}", f"ingest.crs={COMPOUND_CRS}")
+_LARGEST_RENDERED_PX = (2000, 1500)
 
 
 def make_survey(photos: int) -> tuple[Site, Trajectory]:
@@ -55,12 +61,27 @@ def make_survey(photos: int) -> tuple[Site, Trajectory]:
     return replace(site, terrain=Terrain(tuple(hills)), solids=(), control_in_enu_m=np.empty((0, 3))), poses
 
 
-def write_photos(folder: Path, site: Site, poses: Trajectory) -> None:
+def write_photos(folder: Path, site: Site, poses: Trajectory, megapixels: float | None = None) -> None:
     """Renders the survey into `folder`/photos."""
+    unit_px = round(np.sqrt(1e6 * megapixels / 12.0)) if megapixels else 200
     with new_folder(folder) as beside:
-        flight = SyntheticFlight.simulate(beside, site, CAMERA.resize(800, 600), poses, ALL_ERRORS)
-        replace(flight, noise=replace(flight.noise, common_yaw_deg=COMPASS_SIGMA_DEG)).write_photos(2)
-        shutil.rmtree(beside / "truth")
+        flight = SyntheticFlight.simulate(beside, site, CAMERA.resize(4 * unit_px, 3 * unit_px), poses, ALL_ERRORS)
+        flight = replace(flight, noise=replace(flight.noise, common_yaw_deg=COMPASS_SIGMA_DEG))
+        (beside / "photos").mkdir()
+        with local_executor(2) as executor:
+            list(executor.map(partial(_render, flight), (range(first, len(poses), 2) for first in range(2))))
+
+
+def _render(flight: SyntheticFlight, frames: range) -> None:
+    size, poses = (flight.camera.width, flight.camera.height), flight.true_poses
+    small = flight.camera.resize(*min(size, _LARGEST_RENDERED_PX))
+    renderer = Renderer(small, camera_rays(small), Shader.from_site(flight.site))
+    for index in frames:
+        motion_m = flight.row_motion_m[index] * size[1] / small.height
+        picture, _ = renderer.render(poses.rotation_enu_from_cam[index], poses.centre_in_enu_m[index], motion_m)
+        photo = add_sensor_noise(cv2.resize(picture, size), np.random.default_rng([flight.site.seed, 6, index]))
+        pose = logged_pose(flight.site, flight.logged, index)
+        save_photo(flight.folder / "photos" / f"{frame_id(index)}.JPG", photo, flight.calibration, pose)
 
 
 def measure_height_errors(run: Path, site: Site) -> tuple[float, float]:

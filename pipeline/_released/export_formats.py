@@ -7,6 +7,7 @@ import pkgutil
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from pipeline.engine.export_settings import Product
 from pipeline.engine.verdict import Judgement
@@ -62,3 +63,13 @@ def add_style(path: Path, target: Path, style: str) -> None:
     """Adds a QGIS style to a `new_file`, unless its target has one."""
     if not os.path.lexists(STYLE_FILE.beside(target)):
         STYLE_FILE.beside(path).write_text(style, encoding="utf-8")
+
+
+def _is_beside(request: Any) -> bool:
+    """Whether a798512 wrote a file in a second thread. Today, the engine runs all that is independent side by side."""
+    return (
+        request.product in (Product.POINTS, Product.DENSE, Product.TERRAIN, Product.CONTOURS) and not request.is_model
+    )
+
+
+is_beside = property(_is_beside)

@@ -18,12 +18,13 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.engine.work import Work
 from pipeline.exports.gltf import Y_UP, Gltf, ModelFrame
-from pipeline.exports.pictures import PictureSource, encode_picture, open_raster
+from pipeline.exports.pictures import PictureSource, encode_picture
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats, Ints, Singles
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.raster_copies import open_raster
 
 # The mesh takes the first of these tolerances that keeps it small. It takes none above the edge of a cell.
 _TOLERANCES_M = np.array([0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0])

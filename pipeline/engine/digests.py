@@ -104,7 +104,8 @@ class FileDigests:
     def rename_folder(self, folder: Path, target: Path) -> None:
         """Keeps the cached digests of the files in a renamed folder."""
         prefix = f"{folder}{os.sep}"
-        for path in [path for path in self._entries if path.startswith(prefix)]:
+        # Of a copy, because another stage may add digests meanwhile.
+        for path in [path for path in self._entries.copy() if path.startswith(prefix)]:
             self._entries[f"{target}{os.sep}{path.removeprefix(prefix)}"] = self._entries.pop(path)
             self._changed = True
 
@@ -116,7 +117,7 @@ class FileDigests:
         temporary = self._store.with_name(f".{self._store.name}.{os.getpid()}.tmp")
         try:
             self._store.parent.mkdir(parents=True, exist_ok=True)
-            temporary.write_text(json.dumps(self._entries, sort_keys=True), encoding="utf-8")
+            temporary.write_text(json.dumps(self._entries.copy(), sort_keys=True), encoding="utf-8")
             temporary.replace(self._store)
             self._changed = False
         except OSError:

@@ -27,8 +27,13 @@ _STAGE_SECONDS = {
     "export mesh": (0.43, 0.0),
     "export webmap": (0.6, 0.04),
 }
-# Products that take about as long as another one. The rest takes little time.
-_LIKE = dict.fromkeys(("bands", "index", "temperature"), "orthophoto") | {"contours": "terrain"}
+# The steps of the products that need others, or take about as long. The rest takes little time.
+_STEPS = {
+    **dict.fromkeys(("bands", "index", "temperature", "report"), ("orthophoto",)),
+    "contours": ("terrain",),
+    "dense": ("terrain", "dense"),
+    "webmap": ("terrain", "orthophoto", "mesh", "webmap"),
+}
 _STAGE_START_S = 0.3
 _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
@@ -40,10 +45,9 @@ _PRIOR_S = 3.0
 
 def list_export_steps(products: Iterable[str], *, dense: bool) -> list[str]:
     """The names for `Workload.seconds`. From sparse points, only an orthophoto takes long."""
-    slow = {_LIKE.get(one, one) if dense or one != "webmap" else "orthophoto" for one in products}
-    return [
-        step for one in sorted(slow) if (step := f"export {one}") in _STAGE_SECONDS and (dense or one == "orthophoto")
-    ]
+    needed = {step for one in products for step in _STEPS.get(one, (one,))}
+    slow = needed if dense else needed & {"orthophoto"}
+    return [step for one in sorted(slow) if (step := f"export {one}") in _STAGE_SECONDS]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +60,7 @@ class Workload:
 
     def seconds(self, stage: str) -> float:
         """The wall time of a stage or an export, on the cores of the table."""
-        per_photo, per_megapixel = _STAGE_SECONDS[stage]
+        per_photo, per_megapixel = _STAGE_SECONDS.get(stage) or _STAGE_SECONDS[f"export {stage}"]
         share = _SERIAL_SHARE + (1.0 - _SERIAL_SHARE) / self.jobs
         return _STAGE_START_S + share * self.photos * (per_photo + per_megapixel * self.megapixels)
 
@@ -96,8 +100,10 @@ class RunForecast:
         """During a stage, whose present step needs at least `step_left_s`; None until the photos are counted."""
         if not self.workload.photos:
             return None
-        spent_s = _PRIOR_S + sum(self._finished.values())
-        planned_s, own_s = _PRIOR_S + sum(map(self.workload.seconds, self._finished)), self.workload.seconds(stage)
+        # Another stage may finish meanwhile.
+        finished = self._finished.copy()
+        spent_s = _PRIOR_S + sum(finished.values())
+        planned_s, own_s = _PRIOR_S + sum(map(self.workload.seconds, finished)), self.workload.seconds(stage)
         left_s = max(own_s * spent_s / planned_s - elapsed_s, step_left_s)
         pace = (spent_s + elapsed_s + left_s) / (planned_s + own_s)
         return left_s + pace * sum(map(self.workload.seconds, later))

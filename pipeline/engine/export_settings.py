@@ -12,6 +12,9 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from pipeline.engine.errors import UsageError
 
+SMALLEST_CELL_M = 1e-6
+LARGEST_CELL_M = 1e3
+
 
 class Product(StrEnum):
     """What can be exported."""
@@ -38,6 +41,28 @@ class Index(StrEnum):
     NDVI = "ndvi"
     NDRE = "ndre"
     GNDVI = "gndvi"
+
+
+@dataclass(frozen=True, slots=True)
+class ProductOptions:
+    """How a product differs from the run's own. With any option, its stage runs in a temporary folder."""
+
+    crs: str | None = None
+    max_quality: int | None = None
+    area: Path | None = None  # a file of outlines; nothing beyond them is needed
+    cell_m: float | None = None
+    lossless: bool = False
+    values: Product = Product.ORTHOPHOTO  # what a mosaic shows: also bands, an index or temperatures
+    index: Index | None = None
+    has_levels: bool = False  # a mesh for levels of detail, so that the size of the site does not limit its own
+
+    @property
+    def of_surface(self) -> ProductOptions:
+        """Those of the surface that the product is made on."""
+        return ProductOptions(self.crs, self.max_quality, self.area) if self.crs or self.max_quality else OWN_PRODUCT
+
+
+OWN_PRODUCT = ProductOptions()
 
 
 @dataclass(frozen=True, slots=True)

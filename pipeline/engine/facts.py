@@ -11,6 +11,8 @@ from typing import Any, ClassVar, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
+from pipeline.engine.manifests import PRODUCTS, replaced_inputs
+
 Json = Mapping[str, Any]
 _Value = TypeVar("_Value")
 
@@ -470,6 +472,51 @@ class DenseFacts(PointFacts):
     correlation_m: float = 0.0  # points within this distance share their errors
 
 
+class SurfaceFacts(StageFacts):
+    """The surface. The counts are those of a `Coverage`."""
+
+    stage = "surface"
+
+    points: str = ""  # see `identify_points`
+    cell_m: float = 0.0
+    measured: int = 0
+    filled: int = 0
+    missing: int = 0
+    missing_share: float | None = None  # of the site; None if the photos look down on no ground
+
+
+class TerrainFacts(StageFacts):
+    """The terrain."""
+
+    stage = "terrain"
+
+    cell_m: float = 0.0
+    ground_share: float = 0.0  # of the map, in which the ground was seen
+
+
+class OrthophotoFacts(StageFacts):
+    """The orthophoto."""
+
+    stage = "orthophoto"
+
+    photos: int = 0
+    cell_m: float = 0.0
+    sigma_m: float = 0.0  # horizontal; the median
+    missing_share: float | None = None  # of the site
+    messages: Sequence[str] = ()  # notes and warnings on its values, which each export repeats
+
+
+class MeshFacts(StageFacts):
+    """The mesh."""
+
+    stage = "mesh"
+
+    cell_m: float = 0.0
+    triangles: int = 0
+    unseen_share: float = 0.0  # of its area, which is in no photo
+    is_reduced: bool = False  # has less detail than the flight gives, so that it fits into one file
+
+
 class HeightErrors(Facts):
     """The errors of the heights against the reference; see `height_accuracy`. Empty if none was compared."""
 
@@ -523,6 +570,7 @@ class ReportFacts(StageFacts):
     stage = "report"
 
     photos_missing: bool | None = None
+    missing_share: float | None = None  # of the site in its preview, which stands in for a missing orthophoto
 
 
 class RunFacts(Facts):
@@ -535,14 +583,24 @@ class RunFacts(Facts):
     depth: DepthFacts = Field(default_factory=DepthFacts)
     fuse: FuseFacts = Field(default_factory=FuseFacts)
     dense: DenseFacts = Field(default_factory=DenseFacts)
+    surface: SurfaceFacts = Field(default_factory=SurfaceFacts)
+    terrain: TerrainFacts = Field(default_factory=TerrainFacts)
+    orthophoto: OrthophotoFacts = Field(default_factory=OrthophotoFacts)
+    mesh: MeshFacts = Field(default_factory=MeshFacts)
     score: ScoreFacts = Field(default_factory=ScoreFacts)
     sensitivity: SensitivityFacts = Field(default_factory=SensitivityFacts)
     report: ReportFacts = Field(default_factory=ReportFacts)
 
     @classmethod
     def from_records(cls, records: Mapping[str, Json | None]) -> Self:
-        """The facts in the records of the stages, without the errors that `score` found in earlier depths."""
-        facts = {stage: record.get("facts", {}) for stage, record in records.items() if record}
+        """The facts in the records of the stages, without those of earlier products, and errors of earlier depths."""
+        finished = {stage: record for stage, record in records.items() if record}
+        facts = {stage: record.get("facts", {}) for stage, record in finished.items()}
+        for stage in PRODUCTS:
+            if replaced_inputs(finished, stage):
+                del facts[stage]
+        if replaced_inputs(finished, "report"):
+            facts["report"] = {key: one for key, one in facts["report"].items() if key != "missing_share"}
         scored = (records.get("score") or {}).get("parts", {}).get("depths")
         present = (records.get("depth") or {}).get("outputs", {}).get("depths", {}).get("sha256")
         if scored and present and scored != present:

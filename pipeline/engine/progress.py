@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
@@ -109,7 +110,7 @@ class ProgressReporter:
         if self._listener:
             self._listener(text)
         elif self._console:
-            self._console.print(text, soft_wrap=True, markup=False)
+            _BARS.find_console(self._console).print(text, soft_wrap=True, markup=False)
         else:
             self._stream.write(f"{text}\n")
             self._stream.flush()
@@ -150,13 +151,46 @@ class ProgressReporter:
             with _repeat(INTERVAL_S, lambda: self.print_message(json.dumps(describe()))):
                 yield
             return
+        with (
+            _BARS.add(self._console, _as_bar(describe())) as update,
+            _repeat(_BAR_INTERVAL_S, lambda: update(**_as_bar(describe()))),
+        ):
+            yield
+
+
+class _Bars:
+    """The bars of all tasks that run side by side. A terminal can show only one live display."""
+
+    def __init__(self) -> None:
+        self._changing = threading.Lock()
+        self._display: Any = None
+
+    def find_console(self, own: Any) -> Any:
+        """The console that prints above the bars."""
+        return display.console if (display := self._display) else own
+
+    @contextmanager
+    def add(self, console: Any, fields: dict[str, Any]) -> Iterator[Callable[..., None]]:
+        """Shows one more bar during a `with` block, which gets the function that changes its fields."""
         from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415 - slow to import
 
-        columns = TextColumn("{task.fields[time]:<12}"), BarColumn(), TextColumn("{task.description}")
-        with Progress(*columns, console=self._console, transient=True) as bars:
-            task = bars.add_task(**_as_bar(describe()))
-            with _repeat(_BAR_INTERVAL_S, lambda: bars.update(task, **_as_bar(describe()))):
-                yield
+        with self._changing:
+            if self._display is None:
+                columns = TextColumn("{task.fields[time]:<12}"), BarColumn(), TextColumn("{task.description}")
+                self._display = Progress(*columns, console=console, transient=True)
+                self._display.start()
+            bar = self._display.add_task(**fields)
+        try:
+            yield partial(self._display.update, bar)
+        finally:
+            with self._changing:
+                self._display.remove_task(bar)
+                if not self._display.tasks:
+                    self._display.stop()
+                    self._display = None
+
+
+_BARS = _Bars()
 
 
 @dataclass(slots=True)

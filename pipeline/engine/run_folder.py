@@ -6,9 +6,10 @@ import json
 import os
 import shutil
 import sys
+import threading
 import uuid
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,7 @@ from filelock import FileLock, Timeout
 from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.facts import RunFacts
-from pipeline.engine.manifests import MANIFEST_VERSION, PROGRAM, read_manifest, replaced_inputs, with_checksum
+from pipeline.engine.manifests import MANIFEST_VERSION, PRODUCTS, PROGRAM, read_manifest, replaced_inputs, with_checksum
 from pipeline.engine.storage import move
 from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.engine.versions import installed_versions
@@ -32,11 +33,15 @@ FAILURE_FILE = "failure.txt"
 USER_PROJECT = ".qgs"
 DATASETS = frozenset({
     "matches", "features", "depths", "points", "observations", "dense", "scores", "images", "sweeps", "report",
-    "sensitivity",
+    "sensitivity", *PRODUCTS.values(),
 })  # fmt: skip
 # The folders in `dense`.
 DENSE_DEPTH, DENSE_POINTS = "depth", "points"
+# The raster in `products/orthophoto`.
+ORTHOPHOTO_FILE = "orthophoto.tif"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})
+# Stages run side by side, and each commit writes the whole manifest.
+_COMMITTING = threading.Lock()
 
 
 class RunFolder:
@@ -117,12 +122,20 @@ class RunFolder:
         return entry
 
     @contextmanager
-    def lock(self) -> Iterator[None]:
-        """Locks the folder for this process, and completes the commits of a killed run."""
+    def lock(self, *, is_brief: bool = False) -> Iterator[None]:
+        """Locks the folder for this process, and completes the commits of a killed run.
+
+        Other processes wait for a brief lock, as `make -j` needs it for exports. Any other lock refuses them.
+        """
+        locks = ExitStack()
         try:
             self._initialize()
             (self.root / STATE_FOLDER).mkdir(exist_ok=True)
-            lock = FileLock(self.root / STATE_FOLDER / "lock", fallback_to_soft=False).acquire(blocking=False)
+            with ExitStack() as queue:
+                queue.enter_context(FileLock(self.root / STATE_FOLDER / "queue", fallback_to_soft=False))
+                lock = FileLock(self.root / STATE_FOLDER / "lock", fallback_to_soft=False).acquire(blocking=False)
+                if is_brief:
+                    locks.enter_context(queue.pop_all())
         except Timeout as error:
             raise UsageError(
                 "E-RUN-01",
@@ -139,7 +152,7 @@ class RunFolder:
                 expected="a folder that can be created or written",
                 hint="free some space, fix the permissions of the folder, or choose another --out",
             ) from error
-        with lock:
+        with locks, lock:
             # Another process may have written it since.
             self.__dict__.pop("manifest", None)
             if not self.manifest:
@@ -174,8 +187,9 @@ class RunFolder:
         pending.parent.mkdir(exist_ok=True)
         move(work, pending)
         sync(pending.parent)
-        moved = self._publish(pending)
-        self.digests.save()
+        with _COMMITTING:
+            moved = self._publish(pending)
+            self.digests.save()
         return moved
 
     def _work_folder(self, stage: str, key: str) -> Path:
@@ -219,9 +233,11 @@ class RunFolder:
                     replaced.mkdir()
                     if place.exists() or place.is_symlink():
                         move(place, replaced / place.name)
+                place.parent.mkdir(exist_ok=True)
                 move(made, place)
                 self.digests.rename_folder(made, place)
-            sync(self.root)
+            for parent in {self.root, *(self.output_path(name).parent for name in record["outputs"])}:
+                sync(parent)
             self._write_manifest(self.workflow, {**self.manifest["stages"], stage: record})
         shutil.rmtree(pending)
         shutil.rmtree(replaced, ignore_errors=True)

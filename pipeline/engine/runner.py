@@ -232,7 +232,7 @@ def run_stage(
         context.warn(f"the results of {name} are out of date and not used; update them: {update_command(folder, name)}")
     for name in stage.outputs:
         if output_name(name) in DATASETS:
-            (work / output_name(name)).mkdir(exist_ok=True)
+            (work / output_name(name)).mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
     failure = folder.failure_file(stage.name, state.key)
     failure.unlink(missing_ok=True)

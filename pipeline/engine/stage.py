@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -62,7 +63,7 @@ class Stage:
     config: type[StageConfig]
     inputs: tuple[str, ...]  # tables and datasets that it reads
     outputs: tuple[str, ...]
-    run: Callable[[Any, Context], str]
+    run: Callable[..., str]  # of its configuration and a `Context`; that of a product also takes `options`
     reads_settings: tuple[str, ...] = ()  # configuration keys of other stages, such as "ingest.geoid"
     reads_facts: tuple[str, ...] = ()  # stages whose facts it reads
     reads_records: tuple[str, ...] = ()  # stages whose records it reads
@@ -127,6 +128,13 @@ class Context(Work):
         """The path for an output: a file for a table, an existing folder for a dataset."""
         _check_declared(name, self.stage.outputs)
         return self.work / output_name(name)
+
+    def empty_output(self, name: str) -> Path:
+        """The folder for a dataset, without what an interrupted run has left in it."""
+        folder = self.output_path(name)
+        shutil.rmtree(folder)
+        folder.mkdir()
+        return folder
 
     def earlier_files(self, name: str) -> list[Path]:
         """The files of an output dataset from the last run of this stage, to reuse parts of them.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
@@ -12,6 +12,11 @@ from pipeline.engine.errors import UnusableMapError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import say
+
+# Ordinary flights lose a few photos to take-off and turns, and the surface lacks a narrow rim of every site.
+_LARGE_LEFT_OUT = 0.1
+_LARGE_WITHOUT_HEIGHT = 0.1
+_LARGE_WITHOUT_PIXEL = 0.01
 
 
 class Verdict(StrEnum):
@@ -46,10 +51,43 @@ class VerdictReason:
 
 
 @dataclass(frozen=True, slots=True)
+class Gaps:
+    """What a map lacks. As a text, it is the one line that the terminal, the pages and the PDF show."""
+
+    photos: int
+    left_out: int
+    without_height: float | None = None  # share of the site; None until a stage has counted it
+    without_pixel: float | None = None
+
+    @property
+    def is_large(self) -> bool:
+        """Whether a customer would miss a part of the site."""
+        return (
+            self.left_out > _LARGE_LEFT_OUT * self.photos
+            or (self.without_height or 0.0) > _LARGE_WITHOUT_HEIGHT
+            or (self.without_pixel or 0.0) > _LARGE_WITHOUT_PIXEL
+        )
+
+    def __str__(self) -> str:
+        text = f"{self.left_out} of {self.photos} photos {'is' if self.left_out == 1 else 'are'} left out"
+        if self.without_height is not None:
+            text += f"; {_format_share(self.without_height)} of the site has no height"
+            if self.without_pixel is not None:
+                text += f", and {_format_share(self.without_pixel)} has no pixel"
+        return f"{text}."
+
+
+def _format_share(share: float) -> str:
+    return f"{100.0 * share:.{0 if share >= 0.0995 else 1}f} %"
+
+
+@dataclass(frozen=True, slots=True)
 class Judgement:
     """A verdict with its reasons, the worst first."""
 
     reasons: tuple[VerdictReason, ...] = ()
+    # The verdict is on what the map shows. So a file has the same one, whichever products exist beside it.
+    gaps: Gaps | None = field(default=None, compare=False)
 
     @property
     def verdict(self) -> Verdict:
@@ -77,7 +115,14 @@ def judge_run(facts: RunFacts) -> Judgement | None:
             if condition and (found := condition(facts)):
                 reasons.append(VerdictReason(doubt, f"{found}. {finding.remedy}", verdict))
                 break
-    return _worst_first(reasons)
+    return replace(_worst_first(reasons), gaps=_find_gaps(facts))
+
+
+def _find_gaps(facts: RunFacts) -> Gaps | None:
+    if facts.depth.mapped is None:
+        return None
+    without_pixel = (facts.orthophoto or facts.report).missing_share
+    return Gaps(facts.depth.photos, facts.depth.photos - facts.depth.mapped, facts.surface.missing_share, without_pixel)
 
 
 def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None:
@@ -92,6 +137,11 @@ def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
     if judgement is None:
         return {"verdict": None, "verdict_reasons": []}
     return {"verdict": judgement.verdict.value, "verdict_reasons": [str(reason) for reason in judgement.reasons]}
+
+
+def gap_fields(judgement: Judgement | None) -> dict[str, Any] | None:
+    """The gaps as a JSON object, with their line as `text`."""
+    return asdict(judgement.gaps) | {"text": str(judgement.gaps)} if judgement and judgement.gaps else None
 
 
 def verdict_tags(judgement: Judgement | None) -> dict[str, str]:

@@ -6,7 +6,7 @@ import pickle
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,6 +20,7 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 # All that a solver needs of `Work`: its `map_each`, or Python's `map`.
 Map = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+_JOBS: dict[Path, Callable[[Any], Any]] = {}
 
 
 class Work:
@@ -121,13 +122,15 @@ def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> R
     return function(item)
 
 
-# Two exports may run side by side.
-@lru_cache(maxsize=2)
 def _load_job(file: Path) -> Callable[[Any], Any]:
-    # For workers of a cluster: loading the function imports the numeric libraries.
-    limit_threads()
-    with file.open("rb") as stream:
-        function: Callable[[Any], Any] = pickle.load(stream)  # noqa: S301 - our own file, just written
+    """The function in a file. A worker keeps those of all maps that are not finished."""
+    if (function := _JOBS.get(file)) is None:
+        for finished in [one for one in _JOBS.copy() if not one.exists()]:
+            _JOBS.pop(finished, None)
+        # For workers of a cluster: loading the function imports the numeric libraries.
+        limit_threads()
+        with file.open("rb") as stream:
+            function = _JOBS[file] = pickle.load(stream)  # noqa: S301 - our own file, just written
     return function
 
 

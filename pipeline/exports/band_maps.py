@@ -17,7 +17,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.indices import INDEX_COLOURS
 from pipeline.rasters.ortho.orthophoto import write_orthophoto
 from pipeline.rasters.ortho.spectral import survey_bands
-from pipeline.rasters.ortho.views import outline_site
+from pipeline.rasters.ortho.views import outline_surface
 from pipeline.rasters.surface import Surface
 
 
@@ -39,9 +39,7 @@ def write_bands(
     index: Index | None = None,
 ) -> str:
     """As `write_orthophoto`, with all bands or with an index; `reflectance` is that of the panel."""
-    survey = survey_bands(
-        outline_site(flight, transform, points, surface.relief, work), panels, reflectance, work, index
-    )
+    survey = survey_bands(outline_surface(flight, transform, points, surface, work), panels, reflectance, work, index)
     for warning in survey.warnings:
         say(f"warning: {warning}")
     summary = write_orthophoto(

@@ -30,6 +30,7 @@ from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import MANIFEST, RunFolder, sync
 from pipeline.engine.storage import move
+from pipeline.engine.temporary_folders import PREFIX, remove_abandoned, safely_named, temporary_folder
 from pipeline.engine.verdict import verdict_fields
 from pipeline.exports.formats import (
     CRS_FILE,
@@ -42,7 +43,6 @@ from pipeline.exports.formats import (
     list_suffixes,
 )
 from pipeline.exports.records import ExportRecord, ExportRecords, FileRecord, plain_path
-from pipeline.exports.temporary_folders import PREFIX, remove_abandoned, safely_named, temporary_folder
 from pipeline.geodesy.crs_texts import prj_text
 from pipeline.rasters.geotiff import own_band_names
 
@@ -185,6 +185,10 @@ class Destination:
     def is_incomplete(self) -> bool:
         """Whether this very export was interrupted, or has lost something since."""
         return self._has_same_key and not self._is_whole
+
+    def list_whole_files(self) -> list[Path]:
+        """The files of the last export to this place, with any key; none if one is missing or was changed."""
+        return list(self._record.files) if self._is_whole else []
 
     def describe(self, summary: str, timing: Mapping[str, object] | None = None) -> None:
         """Stores one line on the finished export, and where its time went."""

@@ -21,9 +21,10 @@ from pipeline.engine.errors import EmptyResultError, MissingInformationError, Us
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.engine.work import Work
-from pipeline.exports.pictures import PictureSource, encode_picture, open_raster
+from pipeline.exports.pictures import PictureSource, encode_picture
 from pipeline.geodesy.crs import CrsTransform, FrameTransform
 from pipeline.geometry.arrays import Floats
+from pipeline.rasters.raster_copies import open_raster
 
 # Web Mercator ends at 85.05 degrees.
 _MOST_LATITUDE_DEG = 85.0

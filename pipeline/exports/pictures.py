@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
@@ -12,29 +10,21 @@ from typing import Any
 
 import cv2
 import numpy as np
-import rasterio
 from PIL import Image
 from rasterio.enums import Resampling
 from rasterio.windows import Window
 
 from pipeline.engine.progress import say
 from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.rasters.grid import Grid
+from pipeline.rasters.raster_copies import open_raster
 
 _RGB = ("red", "green", "blue")
 _JPEG_QUALITY = 90
-# GDAL's default is a share of all memory.
-_CACHE_BYTES = 64 << 20
 # Measured values: the percentiles that become black and white, in a preview with this edge.
 _BLACK_AND_WHITE, _PREVIEW_PX = (1.0, 99.0), 1024
 # Cubic interpolation looks two pixels to each side.
 _MARGIN_PX = 3
-
-
-@contextmanager
-def open_raster(path: Path) -> Iterator[Any]:
-    """A GeoTIFF, with a limit on the memory for its blocks."""
-    with rasterio.Env(GDAL_CACHEMAX=_CACHE_BYTES), rasterio.open(path) as file:
-        yield file
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +55,13 @@ class PictureSource:
                     "Only an orthophoto in a .tif file keeps the values"
                 )
             return cls(path, tuple(file.bounds), file.res[0], bands, limits)
+
+    def read(self, grid: Grid) -> AnyArray:
+        """As `cut`, on a grid of its CRS."""
+        west, south, east, north = grid.box
+        corners = np.array([(west, north), (east, north), (east, south), (west, south)])
+        with open_raster(self.path) as file:
+            return self.cut(file, corners, (grid.columns, grid.rows))
 
     def cut(self, file: Any, corners: Floats, size: tuple[int, int]) -> AnyArray:
         """RGBA (height, width, 4) of the open file. Pixels without a value are transparent and black.

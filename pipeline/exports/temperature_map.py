@@ -14,7 +14,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.orthophoto import write_orthophoto
 from pipeline.rasters.ortho.temperatures import survey_temperatures
-from pipeline.rasters.ortho.views import outline_site
+from pipeline.rasters.ortho.views import outline_surface
 from pipeline.rasters.surface import Surface
 
 
@@ -34,7 +34,7 @@ def write_temperature(
     settings: TemperatureConfig,
 ) -> str:
     """As `write_orthophoto`, in degrees Celsius. Nothing evens out the photos; the summary says how they differ."""
-    survey = survey_temperatures(outline_site(flight, transform, points, surface.relief, work), settings, work)
+    survey = survey_temperatures(outline_surface(flight, transform, points, surface, work), settings, work)
     for warning in survey.warnings:
         say(f"warning: {warning}")
     summary = write_orthophoto(

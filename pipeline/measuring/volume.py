@@ -215,7 +215,7 @@ def measure_each(
     Dense points count through their `surface`. Sparse ones are too far apart for cells, and are joined by triangles.
     """
     index, ground, work = _PointIndex(points), GroundScale(points.crs), Work()
-    surface = replace(surface or Surface.open(points, work), recent={}) if points.is_dense else None
+    surface = replace(surface or Surface.build(points, work), recent={}) if points.is_dense else None
     others = shapely.STRtree([area.polygon for area in areas])
     narrowest = _NARROWEST_M / ground.at(points.middle)[0]
     found: dict[int, Volume | SkippedOutline] = {}

@@ -49,7 +49,7 @@ class MeshInputs:
 
 @dataclass(frozen=True, slots=True)
 class MeshModel:
-    """A textured mesh, in temporary files."""
+    """A textured mesh, in the files of its tiles."""
 
     tiles: Sequence[MeshTile]
     site: MeshSite
@@ -57,6 +57,7 @@ class MeshModel:
     texel_m: float
     unseen_share: float  # of the area
     depth_maps: int
+    is_reduced: bool = False  # has less detail than the flight gives, so that it fits into one file
 
     @property
     def box(self) -> Floats:
@@ -73,8 +74,13 @@ class MeshModel:
         )
 
 
-def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Path, *, is_one_file: bool) -> MeshModel:
-    """The mesh in the scratch folder. In one file, a large site gets less detail. `cache` is that of the run."""
+def build_mesh(
+    inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Path, *, is_one_file: bool, folder: Path | None = None
+) -> MeshModel:
+    """The mesh in a folder, by default the scratch folder. In one file, a large site gets less detail.
+
+    `cache` is that of the run.
+    """
     site = survey_site(inputs.flight, inputs.points, inputs.transform, inputs.spacing_m, voxel_m)
     photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
     measuring = [photo for photo in photos if photo.depth_map]
@@ -85,7 +91,7 @@ def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Pat
     surface.prepare(work, inputs.points.area)
     volume = DistanceVolume(site, measuring, surface, inputs.transform, inputs.points.area)
     share = min(_KEPT_SHARE, _USUAL_TRIANGLES / (_TRIANGLES_PER_COLUMN * site.columns) if is_one_file else 1.0)
-    shaped = work.map_each(partial(_shape_tile, volume, share, work.scratch), site.list_tiles(), "shapes")
+    shaped = work.map_each(partial(_shape_tile, volume, share, folder or work.scratch), site.list_tiles(), "shapes")
     if not (tiles := [tile for column in shaped for tile in column]):
         if inputs.points.area is not None and not voxel_m:
             raise empty_area_error("no triangle lies there")
@@ -106,7 +112,8 @@ def build_mesh(inputs: MeshInputs, voxel_m: float | None, work: Work, cache: Pat
     texel_m = max(site.pixel_m, math.sqrt(area_m2 / _USUAL_TEXELS) if is_one_file else 0.0)
     jobs = ((tile, [photos[k] for k in np.flatnonzero(row)]) for tile, row in zip(tiles, shows.T, strict=True))
     unseen_m2 = sum(work.map_each(partial(_texture_tile, site.voxel_m, texel_m), jobs, "textures", total=len(tiles)))
-    return MeshModel(tiles, site, inputs.transform, texel_m, unseen_m2 / area_m2, len(measuring))
+    is_reduced = bool(share < _KEPT_SHARE or texel_m > site.pixel_m)
+    return MeshModel(tiles, site, inputs.transform, texel_m, unseen_m2 / area_m2, len(measuring), is_reduced)
 
 
 def _shape_tile(volume: DistanceVolume, share: float, folder: Path, tile: tuple[int, int]) -> list[MeshTile]:

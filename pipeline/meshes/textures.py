@@ -64,7 +64,7 @@ def texture_mesh(
     if (is_seen := chosen != _NO_PHOTO).any():
         yield from _paint(_cut_patches(mesh.select(is_seen), chosen[is_seen], sources, texel_m), sources)
     if not is_seen.all():
-        rest, grey = mesh.select(~is_seen), _encode(np.full((16, 16, 3), UNSEEN, np.uint8))
+        rest, grey = mesh.select(~is_seen), encode_texture(np.full((16, 16, 3), UNSEEN, np.uint8))
         yield MeshPart(rest, np.full((len(rest.vertices), 2), 0.5, np.float32), grey, is_seen=False)
 
 
@@ -159,7 +159,9 @@ def _paint(patches: _Patches, sources: Sequence[TextureSource]) -> Iterator[Mesh
     for page, picture in enumerate(pages):
         rows = of_vertex[:, 2] == page
         shares = (patches.pixels[rows] + of_vertex[rows, :2]) / picture.shape[1::-1]
-        yield MeshPart(patches.mesh.select(rows[patches.mesh.triangles[:, 0]]), shares.astype("f4"), _encode(picture))
+        yield MeshPart(
+            patches.mesh.select(rows[patches.mesh.triangles[:, 0]]), shares.astype("f4"), encode_texture(picture)
+        )
 
 
 def _cut(image: AnyArray, patches: _Patches, patch: int, size: tuple[int, int]) -> AnyArray:
@@ -171,6 +173,7 @@ def _cut(image: AnyArray, patches: _Patches, patch: int, size: tuple[int, int]) 
     )
 
 
-def _encode(picture: Bytes) -> bytes:
+def encode_texture(picture: Bytes) -> bytes:
+    """(height, width, 3) as a JPEG."""
     in_order = cv2.cvtColor(picture, cv2.COLOR_RGB2BGR)
     return cv2.imencode(".jpg", in_order, (cv2.IMWRITE_JPEG_QUALITY, _JPEG_QUALITY))[1].tobytes()

@@ -1,8 +1,7 @@
-"""The mesh in cubes, which wait in temporary files; and their coarser levels of detail."""
+"""The mesh in cubes, each in its own files; and their coarser levels of detail."""
 
 from __future__ import annotations
 
-import pickle
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -63,12 +62,22 @@ class MeshTile:
     def store_parts(self, parts: Iterable[MeshPart]) -> float:
         """Stores its textured parts; returns the area that no photo shows."""
         parts = list(parts)
-        (self.folder / f"{self.name}.parts").write_bytes(pickle.dumps(parts))
+        with (self.folder / f"{self.name}.parts").open("wb") as stream:
+            np.save(stream, [part.is_seen for part in parts])
+            for part in parts:
+                texture = np.frombuffer(part.texture, np.uint8)
+                for values in (part.mesh.vertices, part.mesh.triangles.astype(np.int32), part.places, texture):
+                    np.save(stream, values)
         return float(sum(part.mesh.areas.sum() for part in parts if not part.is_seen))
 
     def parts(self) -> list[MeshPart]:
         """What `store_parts` wrote."""
-        return pickle.loads((self.folder / f"{self.name}.parts").read_bytes())  # noqa: S301 - our own file
+        parts = []
+        with (self.folder / f"{self.name}.parts").open("rb") as stream:
+            for is_seen in np.load(stream).tolist():
+                vertices, triangles, places, texture = (np.load(stream) for _ in range(4))
+                parts.append(MeshPart(Mesh(vertices, triangles.astype(np.int64)), places, texture.tobytes(), is_seen))
+        return parts
 
 
 def build_levels(tiles: Sequence[MeshTile], voxel_m: float, tile_m: float, texel_m: float, work: Work) -> MeshTile:
@@ -81,18 +90,20 @@ def build_levels(tiles: Sequence[MeshTile], voxel_m: float, tile_m: float, texel
         for key, tile in zip(keys, tiles, strict=True):
             families[level, *(int(number) // 2 for number in key)].append(tile)
         coarse_m = max(tile_m * 2**level / _COARSE_PX, 2.0 * texel_m)
-        merge = partial(_merge, voxel_m * 2**level, coarse_m, 2 ** round(np.log2(coarse_m / texel_m)))
+        merge = partial(_merge, work.scratch, voxel_m * 2**level, coarse_m, 2 ** round(np.log2(coarse_m / texel_m)))
         tiles = list(work.map_each(merge, families.items(), f"tiles of level {level}"))
         keys, texel_m = [tile.key[1:] for tile in tiles], coarse_m
     return tiles[0]
 
 
-def _merge(voxel_m: float, texel_m: float, reduction: int, family: tuple[tuple[int, ...], list[MeshTile]]) -> MeshTile:
+def _merge(
+    folder: Path, voxel_m: float, texel_m: float, reduction: int, family: tuple[tuple[int, ...], list[MeshTile]]
+) -> MeshTile:
     key, children = family
     whole = join_meshes(child.mesh() for child in children)
     mesh, error_m = simplify(whole, _COARSE_SHARE, voxel_m, _COARSE_PX * texel_m / 8.0)
     mesh = mesh if len(mesh.triangles) else whole
-    tile = MeshTile.store(key, children[0].folder, mesh, error_m + max(one.error_m for one in children), children)
+    tile = MeshTile.store(key, folder, mesh, error_m + max(one.error_m for one in children), children)
     parts = [(part, decode_texture(part, min(reduction, 16))) for child in children for part in child.parts()]
     sources = [_Rendering(look_at(tile.box, np.array(look), texel_m), mesh, parts) for look in _LOOKS]
     tile.store_parts(texture_mesh(mesh, sources, voxel_m, texel_m, least_share=0.0))

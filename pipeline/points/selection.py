@@ -146,3 +146,8 @@ def _has_quality(max_quality: int, table: pa.Table) -> Bools:
 
 # The worst points would show as spikes.
 WORST_QUALITY = 4
+
+
+def describe_points(points: PointDataset) -> str:
+    """Their number and their kind."""
+    return f"{points.rows} {'dense ' if points.is_dense else ''}points"

@@ -1,15 +1,14 @@
-"""Keeps arrays that take long to compute in a folder of the run's cache.
+"""Keeps arrays that take long to compute in a folder.
 
-Any file may be damaged, or vanish at any time; it is then computed again. So processes share a folder without a lock.
+A file that is damaged counts as missing. Each is written whole or not at all, so processes share a folder.
 """
 
 from __future__ import annotations
 
 import math
 import os
-import shutil
 import zlib
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,33 +18,24 @@ import pyarrow as pa
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import write_cache_file
 
-# Folders beside a new one that stay: those of other CRSs and qualities, or of earlier results.
-_MOST_FOLDERS = 4
 # It packs little but the empty parts, and takes hardly any time.
 _CODEC, _CHECK_BYTES = pa.Codec("lz4_raw"), 4
 
 
 @dataclass(frozen=True, slots=True)
 class ArrayStore:
-    """Arrays by name. They go into the first folder that can be written: a run may be read only, or its disk full."""
+    """Arrays by name."""
 
-    folders: tuple[Path, ...]
-
-    def make_room(self) -> None:
-        """Deletes the folders beside the first one that were not used for the longest time."""
-        with suppress(OSError):
-            self.folders[0].mkdir(parents=True, exist_ok=True)
-            os.utime(self.folders[0])
-            for old in sorted(self.folders[0].parent.iterdir(), key=os.path.getmtime)[:-_MOST_FOLDERS]:
-                shutil.rmtree(old, ignore_errors=True)
+    folders: tuple[Path, ...]  # new arrays go into the first that can be written
+    finished: tuple[Path, ...] = ()  # the output of a stage, which is only read
 
     def has(self, name: str) -> bool:
         """Whether there is a file; it may be damaged."""
-        return any(os.path.isfile(folder / name) for folder in self.folders)  # noqa: PTH113 - never raises
+        return any(os.path.isfile(folder / name) for folder in self.finished + self.folders)  # noqa: PTH113
 
     def load(self, name: str) -> Singles | None:
         """None if it is missing or damaged. The array is read only."""
-        for folder in self.folders:
+        for folder in self.finished + self.folders:
             with suppress(OSError):
                 data = memoryview((folder / name).read_bytes())
                 if len(data) > _CHECK_BYTES and data[-_CHECK_BYTES:] == _check(data[:-_CHECK_BYTES]):
@@ -59,7 +49,7 @@ class ArrayStore:
         packed = _CODEC.compress(np.ascontiguousarray(values, np.float32).ravel().data, asbytes=True)
         data = bytes([values.ndim]) + np.array(values.shape, np.int64).tobytes() + packed
         for folder in self.folders:
-            with suppress(OSError):
+            with nullcontext() if folder == self.folders[-1] else suppress(OSError):
                 write_cache_file(folder / name, data + _check(data))
                 break
         return values

@@ -37,10 +37,10 @@ def touches(window: Grid, area: shapely.Geometry | None) -> bool:
 
 def cells_inside(grid: Grid, area: shapely.Geometry | None, *, touching: bool = False) -> Bools:
     """(rows, columns) the cells whose middle is in an area; with `touching`, any part."""
-    import rasterio.features  # noqa: PLC0415 - slow to import
-
     if area is None:
         return np.ones(grid.shape, bool)
+    import rasterio.features  # noqa: PLC0415 - slow to import
+
     place = rasterio.Affine(grid.cell, 0.0, grid.west, 0.0, -grid.cell, grid.north)
     return np.asarray(rasterio.features.geometry_mask([area], grid.shape, place, all_touched=touching, invert=True))
 

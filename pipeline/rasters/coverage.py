@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import astuple, dataclass
 from functools import partial
+from pathlib import Path
 
+import cv2
 import numpy as np
 import shapely
 
@@ -13,8 +15,31 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools
 from pipeline.rasters.clipping import cells_inside, touches
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import resample
 
 _TILE_CELLS = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class SiteOutline:
+    """The ground that the photos look down on, in coarse cells."""
+
+    grid: Grid
+    inside: Bools
+
+    @classmethod
+    def load(cls, path: Path) -> SiteOutline:
+        """What `save` wrote."""
+        with np.load(path) as file:
+            return cls(Grid(*file["place"].tolist(), *file["inside"].shape), file["inside"])
+
+    def save(self, path: Path) -> None:
+        """Writes an .npz file."""
+        np.savez_compressed(path, place=[self.grid.west, self.grid.north, self.grid.cell], inside=self.inside)
+
+    def covers(self, grid: Grid) -> Bools:
+        """Which cells of a finer grid belong to the site."""
+        return resample(cv2.GaussianBlur(self.inside.astype(np.float32), (3, 3), 0.0), self.grid, grid) > 0.4
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,8 @@ from pipeline.rasters.tiff_file import write_tiff
 
 __all__ = ["BLOCK_CELLS", "Band", "RasterTile", "own_band_names", "write_blocks", "write_cog"]
 
+JPEG_QUALITY = 92
+
 
 @dataclass(frozen=True, slots=True)
 class Band:
@@ -76,7 +78,7 @@ def write_blocks(
     tags: Mapping[str, str] | None = None,
 ) -> None:
     """Writes what `layout.encode` made of some tiles, with overviews; raises an OSError if the disk is full."""
-    model = _write_model(crs, layout, bands, {**(tags or {}), **verdict_tags(verdict)})
+    model = write_model(crs, layout, bands, {**(tags or {}), **verdict_tags(verdict)})
     # The smallest overview comes first in the file, and is known last.
     with TemporaryFile(dir=path.parent) as file:
         spool = _Spool(file)
@@ -127,7 +129,7 @@ def own_band_names(path: Path) -> tuple[str, ...]:
         return ()
 
 
-def _write_model(crs: CRS, layout: BlockLayout, bands: Sequence[Band], tags: Mapping[str, str]) -> bytes:
+def write_model(crs: CRS, layout: BlockLayout, bands: Sequence[Band], tags: Mapping[str, str]) -> bytes:
     """A file with all tags of a raster, but only one cell."""
     import rasterio  # noqa: PLC0415 - slow to import
 

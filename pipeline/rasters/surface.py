@@ -1,6 +1,6 @@
 """The one surface of a site: heights with their errors, computed tile by tile and kept.
 
-    surface = Surface.open(points, work, source)   # in an export: `Exporter._surface_model(job)`
+    surface = Surface.build(points, work, store)   # of a run: `stages.runs.surfaces.open_surface`
     surface.prepare(work, area)                    # optional: computes the missing tiles in parallel
     cells = surface.read(window)                   # any Grid, also in a worker; a Surface can be pickled
 
@@ -9,7 +9,8 @@ The raster, the orthophoto, the mesh, volumes and the report read it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import uuid
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
 from pathlib import Path
@@ -22,10 +23,8 @@ from pyproj import CRS
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.manifests import Records
 from pipeline.engine.progress import say
 from pipeline.engine.verdict import Judgement
-from pipeline.engine.versions import source_digest
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
@@ -33,6 +32,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY, map_tables
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.clipping import clip_tile, crop_grid, require_values, touches
+from pipeline.rasters.coverage import Coverage, SiteOutline, count_coverage
 from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
 from pipeline.rasters.grid import Grid, Relief, check_size
 from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
@@ -52,8 +52,6 @@ _LEAST_INSIDE = 0.24
 # In cells up to 3 distances between the points, noise is filtered and walls are straightened.
 _WALL_SPACINGS = 3.0
 _RECENT_TILES = 4
-# The folder in a cache. Runs from before this version of ingest are archives: reading adds nothing to them.
-_FOLDER, _INGEST_WITH_SURFACES = "surfaces", 18
 
 
 def check_good_points(points: PointDataset) -> None:
@@ -90,23 +88,9 @@ def covered_tiles(points: PointDataset, grid: Grid, size: int = TILE_CELLS) -> l
     return [tile for tile in grid.tiles(size) if points.files_within(tile.padded(1).box)]
 
 
-@dataclass(frozen=True, slots=True)
-class SurfaceSource:
-    """What a run adds to its points."""
-
-    cache: Path | None  # of the run; None if it must stay as it is
-    digest: str  # of the stored points, and of the depth maps
-    maps: Sequence[DepthMap] = ()  # in the CRS of the points
-
-    @classmethod
-    def of_run(
-        cls, cache: Path, records: Records, points: PointDataset, maps: Sequence[DepthMap]
-    ) -> SurfaceSource | None:
-        """None if no record says which points these are."""
-        stage, name = ("dense", "dense") if points.is_dense else ("fuse", "points")
-        digest = records.get(stage, {}).get("outputs", {}).get(name, {}).get("sha256")
-        is_archived = records.get("ingest", {}).get("version", 0) < _INGEST_WITH_SURFACES
-        return cls(None if is_archived and not (cache / _FOLDER).is_dir() else cache, digest, maps) if digest else None
+def identify_points(points: PointDataset) -> str:
+    """Tells apart the sparse and the dense points of a run, their CRSs and their qualities."""
+    return digest_json([points.is_dense, points.rows, points.bounds, points.crs.to_wkt()])[:16]
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,16 +126,18 @@ class Surface:
     store: ArrayStore
     maps: Sequence[DepthMap]
     recent: dict[str, Singles] | None = None  # give it an empty one before many small reads
+    site: SiteOutline | None = None  # None if the photos look down on no ground, or are unknown
 
     @classmethod
-    def open(cls, points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
-        """The surface in its default cells. Without a source, nothing is kept; tiles then last as long as `work`."""
-        maps = source.maps if source else ()
-        what = [source.digest if source else [*map(str, points.files)], len(maps), points.is_dense, points.rows]
-        key = digest_json([what, points.bounds, points.crs.to_wkt(), TILE_CELLS, source_digest()])[:16]
-        store = ArrayStore(tuple(one / _FOLDER / key for one in (source and source.cache, work.scratch) if one))
-        store.make_room()
-        maps = [replace(one, store=store, previews=source.cache if source else None) for one in maps]
+    def build(
+        cls, points: PointDataset, work: Work, store: ArrayStore | None = None, maps: Sequence[DepthMap] = ()
+    ) -> Surface:
+        """The surface in its default cells; computes only what `store` lacks. By default, it lasts as long as `work`.
+
+        `maps` are the depth maps of dense points, in their CRS.
+        """
+        store = store or ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",))
+        maps = [replace(one, store=store) for one in maps]
         if (stored := store.load("spacing")) is None:
             stored = store.save("spacing", np.array([cell_size(points, 1.0, work)], np.float32))
         spacing = float(f"{stored[0]:.1g}")
@@ -194,6 +180,8 @@ class Surface:
         if np.abs(np.subtract(own.box, window.box)).max() < 1e-3 * own.cell:
             return SurfaceCells(*self._read(own))
         around = Grid.covering(window.box, own.cell).padded(1)
+        if max(around.shape) > 2 * TILE_CELLS and max(window.shape) > 1:
+            return self._read_in_parts(window)
         height_m, *others = self._read(around)
         smooth_m, sharp_m = (resample(height_m, around, window, nearest=nearest) for nearest in (False, True))
         # Walls stay upright.
@@ -205,6 +193,30 @@ class Surface:
         """The measured cells of any grid, and the known ones."""
         cells = self.read(window)
         return cells.is_measured, cells.is_known
+
+    @property
+    def site_test(self) -> Callable[[Grid], Bools] | None:
+        """Tells which cells of a grid belong to the site, if that is known."""
+        return self.site.covers if self.site else None
+
+    def count_coverage(self, area: shapely.Geometry | None, work: Work | None = None) -> Coverage:
+        """The measured, filled and missing cells of the site, or of its part in an area."""
+        return count_coverage(crop_grid(self.grid, area), self.read_coverage, self.site_test, area, work)
+
+    def sample_heights(self, window: Grid, wanted: Bools) -> Singles:
+        """(n,) the heights in the CRS of some cells of any grid; the known ones, if there are any."""
+        cells = self.read(window)
+        heights_m = cells.height_m[wanted & cells.is_known if (wanted & cells.is_known).any() else wanted]
+        return heights_m / np.float32(metres_per_unit(self.points.crs)[2])
+
+    def _read_in_parts(self, window: Grid) -> SurfaceCells:
+        """A coarse window may cover more cells than fit into memory."""
+        surface = replace(self, recent={})
+        layers = np.empty((len(fields(SurfaceCells)), *window.shape), np.float32)
+        for part in window.tiles(max(int(TILE_CELLS * self.grid.cell / window.cell), 1)):
+            cells = surface.read(part)
+            layers[:, *window.slices(part)] = [getattr(cells, field.name) for field in fields(cells)]
+        return SurfaceCells(*layers)
 
     def _read(self, window: Grid) -> Singles:
         wide, tiles = self.overview, self.list_tiles(window)
@@ -279,7 +291,7 @@ def write_surface(
 ) -> Grid:
     """Writes the surface model: height, its sigma, and the number of points, which is 0 in filled cells."""
     work = work or Work()
-    surface = (points if isinstance(points, Surface) else Surface.open(points, work)).with_cell(cell)
+    surface = (points if isinstance(points, Surface) else Surface.build(points, work)).with_cell(cell)
     points, area = surface.points, area or surface.points.area
     check_good_points(points)
     grid, units = crop_grid(surface.grid, area), metres_per_unit(points.crs)

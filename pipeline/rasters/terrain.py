@@ -55,6 +55,7 @@ _HIDDEN_CELLS = (8, 32)
 _LEAST_GROWTH, _UNKNOWN_GROWTH = 0.005, 0.1
 # Ground with a local sigma up to this is bare.
 _FIRM_M = 0.1
+_LAYERS = ("height", "sigma_local_m", "sigma_m", "measured", "mapped", "unseen_m")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,20 @@ class TerrainModel:
     measured: Bools  # cells with ground points; all others are filled
     mapped: Bools  # cells with any points, or between them
     unseen_m: Floats | None = None  # sigma of what may stand in the wide gaps of the surface
+
+    @classmethod
+    def load(cls, folder: Path, crs: CRS) -> TerrainModel:
+        """What `save` wrote. Only the parts in use take memory."""
+        layers = {file.stem: np.asarray(np.load(file, mmap_mode="r")) for file in folder.glob("*.npy")}
+        grid = Grid(*layers["place"].tolist(), *layers["height"].shape)
+        return cls(grid, crs, **{name: layers.get(name) for name in _LAYERS})  # type: ignore[arg-type]
+
+    def save(self, folder: Path) -> None:
+        """Writes one file for each layer."""
+        np.save(folder / "place.npy", [self.grid.west, self.grid.north, self.grid.cell])
+        for name in _LAYERS:
+            if (layer := getattr(self, name)) is not None:
+                np.save(folder / f"{name}.npy", layer)
 
     @property
     def measured_share(self) -> float:
@@ -139,7 +154,7 @@ def build_terrain(points: PointDataset, work: Work) -> TerrainModel:
 
 def add_unseen(terrain: TerrainModel, surface: Surface, work: Work) -> TerrainModel:
     """The model with the sigmas of the places where no photo has measured anything, not even a roof or a tree."""
-    surface, unseen_m = surface.with_cell(terrain.grid.cell), _on_disk(terrain.grid.shape, np.float32)
+    unseen_m = _on_disk(terrain.grid.shape, np.float32)
     surface.prepare(work, shapely.box(*terrain.grid.box))
     for window in terrain.grid.tiles(TILE_CELLS):
         unseen_m[terrain.grid.slices(window)] = surface.read(window).sigma_gap_m

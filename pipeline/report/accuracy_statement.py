@@ -25,6 +25,7 @@ class _Topic(Enum):
     """What a sentence is about."""
 
     VERDICT = "Verdict"
+    GAPS = "Gaps"
     PHOTOS = "Photos"
     MAP = "Accuracy"
     PLACE = "Map as a whole"
@@ -58,7 +59,9 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Top
     judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, facts.ingest.overruled
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
-    found = [*((_Topic.VERDICT, text) for text in judgement.sentences), (_Topic.PHOTOS, describe_coverage(records))]
+    found = [(_Topic.VERDICT, text) for text in judgement.sentences]
+    found.append((_Topic.GAPS, str(judgement.gaps or "")))
+    found.append((_Topic.PHOTOS, describe_coverage(records)))
     if overruled:
         found.append((_Topic.PHOTOS, f"The photos overruled {_join(overruled)}; the map uses the corrected values."))
     if expected and not is_unusable(judgement):

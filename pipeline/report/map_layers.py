@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 import cv2
 import numpy as np
@@ -38,15 +39,14 @@ from pipeline.rasters.ortho.mosaic import render_mosaic
 from pipeline.rasters.ortho.spectral import BandSurvey, survey_bands
 from pipeline.rasters.ortho.temperatures import ThermalSurvey, survey_temperatures
 from pipeline.rasters.ortho.views import (
-    SITE_COLUMNS,
     CoarseSite,
     GroundView,
     add_depth_maps,
-    sample_points,
+    sample_surface_points,
     trim_rim,
     view_site,
 )
-from pipeline.rasters.surface import Surface, SurfaceCells, SurfaceSource
+from pipeline.rasters.surface import Surface, SurfaceCells
 from pipeline.rasters.unseen import list_depth_maps
 from pipeline.readers.photos.image_decoding import halve_to
 from pipeline.report.figures import SEQUENTIAL_COLORMAP, apply_colormap, colour_limits
@@ -56,7 +56,6 @@ from pipeline.report.run_data import RunData
 _SPARSE_PIXELS = 500_000  # of the orthophoto
 _DENSE_PIXELS = 2_500_000  # a dense run can afford more
 _LEAST_ZOOM = 3  # pixels along a cell of the surface
-_MOST_DENSE_POINTS = 1_500_000
 _LONGEST_PX = 8_000  # WebP has at most 16,383 pixels per side
 _BETTER = 1.3  # a photo shows a cell better than the photos before it if its merit is 1.3 times theirs
 _BETTER_SHARE = 0.04  # of its cells; a photo that shows fewer of them better is left out
@@ -124,9 +123,9 @@ def build_map_layers(
         return ()
     flight = replace(run.flight, images=run.images).subset(run.mapped)
     points = dense or run.points
-    sample = sample_points(dense, (*SITE_COLUMNS, "sigma_z_m"), _MOST_DENSE_POINTS) if dense else run.point_sample
     transform, work = run.map_frame.transform or local_output_transform("local"), Work()
-    model = open_map_surface(run, points, work)
+    model = run.surface or open_map_surface(run, points, work)
+    sample = sample_surface_points(model, len(flight.images)) if dense else run.point_sample
     try:
         site = add_depth_maps(
             view_site(flight, transform, sample, sample.num_rows, model.relief), model.maps, run.cache
@@ -144,10 +143,13 @@ def build_map_layers(
     pixel = max(pixel, site.resolution)
     zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
     grid = Grid.covering(extent.box, pixel * zoom)
-    heights = model.with_cell(grid.cell).read(grid)
+    heights = model.read(grid)
     drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
-    previews = _choose_previews(run, site, grid.cell / zoom)
-    photo, xy = _orthophoto(site, drape, zoom, previews), numpy_columns(sample, ("x", "y"))
+    photo = _reduce_orthophoto(run.orthophoto, _refine(grid, zoom)) if run.orthophoto else None
+    has_bands = any(view.photo.image.other_lenses for view in site.views)
+    previews = _choose_previews(run, site, grid.cell / zoom) if has_bands or not photo else {}
+    photo = photo or _orthophoto(site, drape, zoom, previews)
+    xy = numpy_columns(sample, ("x", "y"))
     if photo and photo.picture is not None:
         shown = photo.picture.reshape(-1, 4)[photo.grid.cell_numbers(xy)[0], 3]
         if np.count_nonzero(shown) < _LEAST_SHARE * len(xy if box is None else shown):
@@ -167,13 +169,9 @@ def build_map_layers(
         coarse("height sigma", of_points, "sigma of the heights (m)"),
         coarse("position sigma", np.where(count, site.sigma_m[at], np.nan), "horizontal sigma (m)"),
     )[: 2 if run.has_place else 1]
-    in_site, in_area = trim_rim(site).covers(grid), cells_inside(grid, area)
-    surface = _shaded_surface(site, drape, heights, points, xy, in_site)
-    drawn = require(photo.picture)[zoom // 2 :: zoom, zoom // 2 :: zoom, 3] > 0 if photo else in_site
-    of_surface, of_photo = (
-        Coverage.count(heights.is_measured, known, in_site, in_area) for known in (np.isfinite(surface.values), drawn)
-    )
-    surface = replace(surface, gaps=MapGaps(grid.cell * site.units_m[0], of_surface, of_photo.missing_share))
+    model = replace(model, site=model.site or trim_rim(site).outline)
+    surface = _shaded_surface(site, drape, heights, points, xy, require(model.site).covers(grid))
+    surface = replace(surface, gaps=_count_gaps(run, model, photo, area, float(site.units_m[0])))
     return (
         *_measured_layers(run, site, drape, zoom, previews),
         *([photo] if photo else []),
@@ -182,12 +180,42 @@ def build_map_layers(
     )
 
 
+def _count_gaps(
+    run: RunData, model: Surface, photo: MapLayer | None, area: shapely.Geometry | None, unit_m: float
+) -> MapGaps:
+    """What the stages have counted. Only an area and a preview are counted here."""
+    facts = run.recorded
+    if area is None and run.surface and facts.surface.missing_share is not None:
+        heights = Coverage(facts.surface.measured, facts.surface.filled, facts.surface.missing)
+    else:
+        heights = model.count_coverage(area)
+    without_pixel = None
+    if area is None and run.orthophoto:
+        without_pixel = facts.orthophoto.missing_share
+    elif photo:
+        drawn = require(photo.picture)[..., 3] > 0
+        in_site = require(model.site).covers(photo.grid)
+        without_pixel = Coverage.count(drawn, drawn, in_site, cells_inside(photo.grid, area)).missing_share
+    return MapGaps(model.grid.cell * unit_m, heights, without_pixel)
+
+
+def _reduce_orthophoto(path: Path, grid: Grid) -> MapLayer | None:
+    """The run's orthophoto on a coarser grid; None if it holds measured values."""
+    # They import GDAL, which is slow.
+    from pipeline.exports.pictures import PictureSource  # noqa: PLC0415
+    from pipeline.rasters.raster_copies import StoredRaster  # noqa: PLC0415
+
+    if StoredRaster.open(path).layout.jpeg_quality is None:
+        return None
+    return MapLayer("orthophoto", grid, PictureSource.of(path).read(grid))
+
+
 def open_map_surface(run: RunData, points: PointDataset, work: Work) -> Surface:
-    """The surface through the sparse or the dense points of a run, which keeps its overview."""
+    """The surface through the sparse or the dense points of a run, for a report without that of the stage."""
     flight = replace(run.flight, images=run.images).subset(run.mapped)
     transform = run.map_frame.transform or local_output_transform("local")
     maps = list_depth_maps(flight, transform, run.paths["dense"] / DENSE_DEPTH) if points.is_dense else []
-    return Surface.open(points, work, SurfaceSource.of_run(run.cache, run.records, points, maps))
+    return Surface.build(points, work, maps=maps)
 
 
 def _choose_previews(run: RunData, site: CoarseSite, pixel: float) -> _Previews:
@@ -262,17 +290,27 @@ def _shaded_surface(
     is_near = cv2.dilate(has_points, np.ones((3, 3), np.uint8)) > 0
     known = site.covers(drape.grid) & (cells.is_known | is_near)
     values = np.where(known, height, np.nan)
-    east, south = (cv2.Sobel(drape.measured, -1, dx, 1 - dx) / (8.0 * drape.grid.cell) for dx in (1, 0))
-    light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
     colours = apply_colormap(height.astype(np.float64), *colour_limits(values), SEQUENTIAL_COLORMAP)
     is_filled = (cells.sigma_gap_m > 0.0) & ~is_near
-    colours = np.where(is_filled[..., None], _FILLED_GREY, colours) * (0.3 + 0.9 * np.maximum(light, 0.0))[..., None]
+    colours = shade_relief(colours, is_filled, drape.measured, drape.grid.cell)
     picture = _with_alpha(np.where(known[..., None], colours, _MISSING_PINK), known | wanted)
     return SurfaceLayer(
         "shaded surface", drape.grid, picture, values=values, quantity=f"height ({unit_symbols(points.crs)[1]})",
         is_measured=is_near, sigmas_m=cells.sigma_m, cells=cells,
         area_m2=float(np.count_nonzero(known | wanted) * drape.grid.cell**2 * points.ground_scale()[:2].prod()),
     )  # fmt: skip
+
+
+def shade_relief(colours: Bytes, is_filled: Bools, height: Singles, cell: float) -> Bytes:
+    """Hillshade: the colours (rows, columns, 3) of heights, lit by a sun, and grey in filled gaps.
+
+    `cell` has the unit of the heights.
+    """
+    east, south = (cv2.Sobel(height, -1, dx, 1 - dx, scale=1.0 / (8.0 * cell)) for dx in (1, 0))
+    light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
+    brightness = cv2.merge([0.35 + 0.9 * np.maximum(light, 0.0)] * 3)
+    plain = np.where(is_filled[..., None], np.uint8(_FILLED_GREY), colours)
+    return np.asarray(cv2.multiply(plain, brightness, dtype=cv2.CV_8U), np.uint8)
 
 
 def _with_alpha(colours: AnyArray, shown: AnyArray) -> Bytes:

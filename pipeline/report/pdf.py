@@ -27,8 +27,8 @@ from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
 from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
-from pipeline.report.run_data import RunData, delivered_checkpoints
-from pipeline.report.summary import Numbers, build_overview, path_lines, report_numbers
+from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, delivered_checkpoints
+from pipeline.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
 
 _MOST_PAGES = 4
 # Rows of one table: more never fit, and fewer say nothing.
@@ -51,37 +51,60 @@ class PdfOptions:
     volumes: Sequence[Volume | SkippedOutline] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class PrintedReport:
+    """What the PDF of a run with points shows. The web map has the same overview."""
+
+    run: RunData
+    options: PdfOptions
+    numbers: Numbers
+    layers: Sequence[MapLayer]
+    overview: Overview
+
+    @classmethod
+    def compose(cls, run: RunData, options: PdfOptions, verdict: Judgement | None) -> PrintedReport:
+        """Draws the maps, and counts their gaps within the boundary."""
+        layers = _layers(run, options.boundary)
+        surface = next((layer for layer in layers if isinstance(layer, SurfaceLayer)), None)
+        gaps = surface.gaps if surface else None
+        if verdict and run.judgement:
+            verdict = replace(verdict, gaps=run.judgement.gaps)
+        judgement = gaps.add_to(verdict) if gaps else verdict
+        numbers = report_numbers(run, options.title) | {"judgement": judgement, "gaps": gaps}
+        return cls(run, options, numbers, layers, build_overview(numbers, surface.area_m2 if surface else None))
+
+    def write(self, path: Path) -> int:
+        """Writes the file, and returns its number of pages."""
+        run, options, numbers = self.run, self.options, self.numbers
+        unusable = is_unusable(numbers["judgement"])
+        appendices = list(_lens_tables(run, with_sigmas=not unusable))
+        tables = [
+            *([_volume_table(options.volumes, with_sigmas=not unusable)] if options.volumes else []),
+            *(() if unusable else _survey_tables(run)),
+            _flight_table(numbers),
+            *appendices,
+        ]
+        with TemporaryDirectory() as scratch:
+            folder = Path(scratch)
+            (folder / "logo.png").write_bytes(options.letterhead.logo)
+            maps = [
+                write_print_map(run, layer, options.outlines, folder / f"map_{number}.jpg") | _legend(layer)
+                for number, layer in enumerate(self.layers)
+            ]
+            overview, maps, tables = label_lengths((asdict(self.overview), maps, tables), has_unit=numbers["has_unit"])
+            content = {
+                "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
+                "overview": overview, "maps": maps, "appendices": len(appendices),
+                "is_clipped": bool(options.boundary) and any(isinstance(one, SurfaceLayer) for one in self.layers),
+            }  # fmt: skip
+            pdf, pages = _typeset(content, tables, folder)
+        path.write_bytes(pdf)
+        return pages
+
+
 def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgement | None) -> int:
     """Writes the PDF of a run with points, and returns its number of pages."""
-    numbers = report_numbers(run, options.title) | {"judgement": verdict}
-    layers, unusable = _layers(run, options.boundary), is_unusable(verdict)
-    surface = next((layer for layer in layers if isinstance(layer, SurfaceLayer)), None)
-    appendices = list(_lens_tables(run, with_sigmas=not unusable))
-    tables = [
-        *([_volume_table(options.volumes, with_sigmas=not unusable)] if options.volumes else []),
-        *(() if unusable else _survey_tables(run)),
-        _flight_table(numbers),
-        *appendices,
-    ]
-    with TemporaryDirectory() as scratch:
-        folder = Path(scratch)
-        (folder / "logo.png").write_bytes(options.letterhead.logo)
-        maps = [
-            write_print_map(run, layer, options.outlines, folder / f"map_{number}.jpg") | _legend(layer)
-            for number, layer in enumerate(layers)
-        ]
-        overview = asdict(
-            build_overview(numbers | {"gaps": surface and surface.gaps}, surface.area_m2 if surface else None)
-        )
-        overview, maps, tables = label_lengths((overview, maps, tables), has_unit=numbers["has_unit"])
-        content = {
-            "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
-            "overview": overview, "maps": maps, "appendices": len(appendices),
-            "is_clipped": bool(options.boundary and surface),
-        }  # fmt: skip
-        pdf, pages = _typeset(content, tables, folder)
-    path.write_bytes(pdf)
-    return pages
+    return PrintedReport.compose(run, options, verdict).write(path)
 
 
 def _layers(run: RunData, boundary: Sequence[Area]) -> list[MapLayer]:
@@ -132,9 +155,19 @@ def _volume_table(volumes: Sequence[Volume | SkippedOutline], *, with_sigmas: bo
 
 
 def _survey_tables(run: RunData) -> Iterator[ReportTable]:
-    if checked := checkpoint_table(delivered_checkpoints(run)):
-        yield checked
-    yield from control_tables(run.recorded)
+    """With an area, they list only the points that are known to lie in it."""
+    checked, facts = delivered_checkpoints(run), run.recorded
+    if run.area is not None and checked:
+        inside = [point for point in checked["points"] if point["name"] in checkpoint_places(run)]
+        mean_m = np.mean([point["error_m"] for point in inside], axis=0).tolist() if inside else None
+        checked = {"n": len(inside), "points": inside, "mean_m": mean_m}
+    if run.area is not None and (control := facts.refine.control_points):
+        by_point = {name: one for name, one in control.by_point.items() if name in control_point_places(run)}
+        control = control.model_copy(update={"by_point": by_point}) if by_point else None
+        facts = facts.model_copy(update={"refine": facts.refine.model_copy(update={"control_points": control})})
+    if table := checkpoint_table(checked):
+        yield table
+    yield from control_tables(facts)
 
 
 def _flight_table(numbers: Numbers) -> ReportTable:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pipeline.engine.facts import OWN_SWEEPS
 from pipeline.engine.progress import pluralize
-from pipeline.engine.verdict import Judgement
+from pipeline.engine.verdict import Gaps, Judgement
 from pipeline.rasters.coverage import Coverage
 from pipeline.report.figures import format_number, method_label
 from pipeline.report.figures import format_percent as percent
@@ -23,8 +23,6 @@ MASKED_SHARE = 0.3  # of the depths; more rejected ones are reported
 UNCOMMON_SHARE = 0.5  # of the pixels; more that another method lacks are reported
 _SHIFT_M = 0.05  # a shift of the points below 5 cm is not reported
 _SHIFT_SIGMAS = 3.0  # nor is one that chance explains
-_HOLE_SHARE = 0.01  # of the orthophoto; larger holes are reported
-_MISSING_SHARE = 0.1  # of the surface, which lacks a narrow rim of every site
 
 Numbers = Mapping[str, Any]
 
@@ -44,19 +42,21 @@ class MapGaps:
 
     cell_m: float
     surface: Coverage
-    orthophoto_share: float  # that is missing
+    orthophoto_share: float | None  # that is missing; None without the photos
 
     def __str__(self) -> str:
-        holes = (
-            f" In the orthophoto, {self.orthophoto_share:.1%} is missing."
-            if self.orthophoto_share > _HOLE_SHARE
-            else ""
-        )
-        return f"Heights in cells of {self.cell_m:.2g} m: {self.surface}.{holes}"
+        return f"Heights in cells of {self.cell_m:.2g} m: {self.surface}."
+
+    def add_to(self, judgement: Judgement | None) -> Judgement | None:
+        """The verdict with the gaps of this map, which may show only an area."""
+        if judgement is None or judgement.gaps is None:
+            return judgement
+        gaps = replace(judgement.gaps, without_height=self.surface.missing_share, without_pixel=self.orthophoto_share)
+        return replace(judgement, gaps=gaps)
 
     def list_issues(self) -> list[QualityIssue]:
         """A caution if much is missing."""
-        if self.orthophoto_share <= _HOLE_SHARE and self.surface.missing_share <= _MISSING_SHARE:
+        if not Gaps(0, 0, self.surface.missing_share, self.orthophoto_share).is_large:
             return []
         text = f"The map has holes. {self} The shaded surface is grey where it is filled, and pink where it is missing."
         return [QualityIssue("holes", CAUTION, text)]

@@ -115,6 +115,7 @@
     let colour = verdict-colours.at(overview.verdict)
     block(width: 100%, inset: (x: 4mm, y: 3mm), fill: colour.lighten(90%), stroke: (left: 3pt + colour))[
       #text(11pt, colour, weight: "bold")[Verdict: #overview.verdict.] #overview.meaning #overview.doubts.join(" ")
+      #if overview.gaps != "" [#linebreak() #overview.gaps]
     ]
   },
   layout(space => {

@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import shapely
 
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.facts import PlacedBy, RunFacts
@@ -28,6 +29,7 @@ from pipeline.geometry.arrays import Floats, Ints
 from pipeline.images.image_files import ImageFile, image_files
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.views import mapped_frames, sample_points
+from pipeline.rasters.surface import Surface
 from schemas import POINTS
 
 
@@ -38,6 +40,9 @@ class RunData:
     paths: Mapping[str, Path]  # file of each table and folder of each dataset that exists, by name
     records: Mapping[str, Mapping[str, Any]]  # manifest's record of each finished stage
     temperature: TemperatureConfig = field(default_factory=TemperatureConfig)
+    surface: Surface | None = None  # that of the stage; without it, the map computes its own
+    orthophoto: Path | None = None  # likewise; without it, the map draws a preview
+    area: shapely.Geometry | None = None  # in the CRS of the points; nothing beyond it may be shown
 
     @cached_property
     def recorded(self) -> RunFacts:
@@ -316,7 +321,8 @@ def checkpoint_places(run: RunData) -> dict[str, Floats]:
 
 
 def _place_on_maps(run: RunData, in_enu: Mapping[str, Sequence[float]]) -> dict[str, Floats]:
-    return dict(zip(in_enu, run.map_frame.from_enu(np.array([*in_enu.values()])), strict=True)) if in_enu else {}
+    places = zip(in_enu, run.map_frame.from_enu(np.array([*in_enu.values()])), strict=True) if in_enu else ()
+    return {name: at for name, at in places if run.area is None or shapely.contains_xy(run.area, *at[:2])}
 
 
 def count_values(table: pa.Table, name: str) -> list[dict[str, Any]]:

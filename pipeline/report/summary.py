@@ -45,6 +45,7 @@ _MEANINGS = {
     Verdict.CHECK: "Have this map checked before you rely on it.",
     Verdict.UNUSABLE: "Do not rely on this map.",
 }
+_GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,7 @@ class Overview:
     meaning: str
     doubts: tuple[str, ...]
     lines: tuple[Line, ...]
+    gaps: str = ""  # what the map lacks; it stands beside the verdict
 
 
 def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
@@ -72,7 +74,10 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
         FINDINGS[Doubt(reason.doubt)].meaning if reason.doubt in FINDINGS else reason.sentence
         for reason in judgement.reasons
     )
-    return Overview(judgement.verdict, _MEANINGS[judgement.verdict], tuple(doubts), lines)
+    meaning = _MEANINGS[judgement.verdict]
+    if judgement.verdict is Verdict.GOOD and judgement.gaps and judgement.gaps.is_large:
+        meaning = _GOOD_WITH_GAPS
+    return Overview(judgement.verdict, meaning, tuple(doubts), lines, str(judgement.gaps or ""))
 
 
 def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:

@@ -12,12 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import cv2
 import numpy as np
 import pyarrow as pa
 import shapely
 from PIL import Image
 
 from pipeline.engine.facts import require
+from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
 from pipeline.points.geoparquet import coordinates
@@ -26,24 +28,22 @@ from pipeline.rasters.clipping import cells_inside, crop_grid
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.surface import Surface, SurfaceCells
 from pipeline.report.figures import apply_colormap
-from pipeline.report.map_layers import MapLayer, SurfaceLayer
+from pipeline.report.map_layers import MapLayer, SurfaceLayer, shade_relief
 from pipeline.report.photo_figures import data_uri
+from pipeline.report.web_pyramids import TILE_PX, Draw, Pyramid
 
 if TYPE_CHECKING:
     from pipeline.rasters.contours import Contours
 
-_TILE_PX, _TILE_CELLS, _SAMPLE_PX = 512, 256, 512
+_TILE_CELLS, _SAMPLE_PX = 256, 512
 _POINTS_PER_SCRIPT = 20_000
 # Web spaces limit the size of a file, some to 25 MB.
 _BYTES_PER_SCRIPT = 6 << 20
-_QUALITY = 90
 # Sigmas are rounded to a millimetre, so that they can be compressed.
 _STEPS_PER_M = 1024
-_FILLED_GREY = 170
 # Of a layer inside a page, for clicks.
 _MOST_VALUES = 60_000
-# East, north, up: from the north-west, as in printed maps.
-_SUN = (-0.5, 0.5, math.sqrt(0.5))
+_Painter = Callable[[AnyArray], Bytes]
 
 Entry = dict[str, Any]
 """What the page knows of some data, as JSON."""
@@ -58,11 +58,12 @@ class WebLayers:
     area: shapely.Geometry | None = None  # nothing outside it is written
     prefix: str = ""  # of the names of all files
     embedded: dict[str, str] = field(default_factory=dict)
+    work: Work = field(default_factory=Work)
 
     @classmethod
     def like(cls, raster: Path | Grid, folder: Path, area: shapely.Geometry | None, prefix: str = "") -> WebLayers:
         """With a grid, or that of a GeoTIFF."""
-        from pipeline.exports.pictures import open_raster  # noqa: PLC0415 - slow, and the report does not need it
+        from pipeline.rasters.raster_copies import open_raster  # noqa: PLC0415 - slow, and the report does not need it
 
         if isinstance(raster, Grid):
             return cls(folder, raster, area, prefix)
@@ -72,68 +73,51 @@ class WebLayers:
     @property
     def top(self) -> int:
         """The level with one tile."""
-        return max(math.ceil(math.log2(max(self.grid.shape) / _TILE_PX)), 0)
+        return Pyramid(self.grid).top
 
     def describe(self) -> Entry:
         """The pyramid."""
-        return {"box": self.grid.box, "cell": self.grid.cell, "top": self.top, "tile_px": _TILE_PX}
+        return {"box": self.grid.box, "cell": self.grid.cell, "top": self.top, "tile_px": TILE_PX}
 
     def write_photo(self, key: str, name: str, path: Path) -> Entry:
         """An orthophoto."""
-        from pipeline.exports.pictures import PictureSource, open_raster  # noqa: PLC0415 - as above
+        from pipeline.exports.pictures import PictureSource  # noqa: PLC0415 - as above
+        from pipeline.rasters.raster_copies import StoredRaster  # noqa: PLC0415
 
+        raster = StoredRaster.open(path)
+        if raster.layout.jpeg_quality and raster.layout.grid == self.grid:
+            return Pyramid(self.grid).copy(require(self.folder), self.prefix + key, raster, self.work) | {"name": name}
         source = PictureSource.of(path)
-        with open_raster(path) as file:
-
-            def draw(tile: Grid) -> AnyArray:
-                west, south, east, north = tile.box
-                corners = np.array([(west, north), (east, north), (east, south), (west, south)])
-                return source.cut(file, corners, (_TILE_PX, _TILE_PX))
-
-            return self._write_pyramid(key, source.cell, draw) | {"name": name}
+        (entry,) = self._write_pyramids([key], source.cell, partial(_draw_photo, source.read))
+        return entry | {"name": name}
 
     def write_values(self, key: str, layer: MapLayer, path: Path) -> Entry:
         """The first band of a GeoTIFF, with the name and the colours of `layer`."""
-        from rasterio.windows import Window  # noqa: PLC0415 - as above
-
-        from pipeline.exports.pictures import open_raster  # noqa: PLC0415
+        from pipeline.rasters.raster_copies import open_raster  # noqa: PLC0415 - as above
 
         with open_raster(path) as file:
-
-            def read(box: tuple[float, ...], size: int) -> AnyArray:
-                west, south, east, north = np.subtract(box, (file.bounds.left, file.bounds.top) * 2) / file.res[0]
-                window = Window(west, -north, east - west, north - south)
-                found = file.read(1, window=window, out_shape=(size, size), masked=True, boundless=True)
-                return np.asarray(found.astype(np.float32).filled(np.nan))
-
-            layer = replace(layer, values=read(file.bounds, _SAMPLE_PX))
-            paint = _painter(layer)
-
-            def draw(tile: Grid) -> AnyArray:
-                values = read(tile.box, _TILE_PX)
-                return _with_alpha(paint(values), np.isfinite(values))
-
-            return self._write_pyramid(key, file.res[0], draw) | _legend(layer)
+            box, cell = tuple(file.bounds), file.res[0]
+        layer = replace(layer, values=_read_values(path, box, _SAMPLE_PX))
+        (entry,) = self._write_pyramids([key], cell, partial(_draw_values, path, _painter(layer)))
+        return entry | _legend(layer)
 
     def write_surface(
         self, surface: Surface, limits: Mapping[str, Sequence[float]], *, with_sigmas: bool
     ) -> tuple[list[Entry], Entry]:
         """The pictures of the heights and of their sigmas, and the cells for measuring. `limits` are of the legends."""
-        surface, units = replace(surface, recent={}), metres_per_unit(surface.points.crs)
-        grid, tiles, samples = crop_grid(surface.grid, self.area), list[Entry](), []
+        surface = replace(surface, recent={})
+        grid = crop_grid(surface.grid, self.area)
         step = max(grid.rows * grid.columns // _SAMPLE_PX**2, 1)
-        for tile in (part for whole in surface.list_tiles(grid) for part in grid.overlap(whole).tiles(_TILE_CELLS)):
-            cells = surface.read(tile)
-            inside = self._inside(tile)
-            known, measured = cells.is_known & inside, cells.is_measured & inside
-            if not (known | measured).any():
-                continue
-            layers = _pack_cells(cells, known, measured)
-            tiles.append(self._write_tile(f"heights_{len(tiles)}", tile, layers))
-            samples.append(layers[:2, known | measured][:, ::step].astype(np.float32))
+        windows = [grid.overlap(whole) for whole in surface.list_tiles(grid)]
+        tiles: list[Entry] = []
+        samples = []
+        for packed in self.work.map_each(partial(_pack_window, surface, self.area, step), windows, "heights"):
+            for tile, data, sample in packed:
+                tiles.append(self._place_tile(f"heights_{len(tiles)}", tile, data))
+                samples.append(sample)
         heights_m, sigmas_m = np.concatenate(samples, axis=1)
-        symbol = unit_symbols(surface.points.crs)[1]
-        heights = MapLayer("Surface", grid, None, heights_m / np.float32(units[2]), f"height ({symbol})")
+        unit_m, symbol = metres_per_unit(surface.points.crs)[2], unit_symbols(surface.points.crs)[1]
+        heights = MapLayer("Surface", grid, None, heights_m / np.float32(unit_m), f"height ({symbol})")
         # Gaps have a hundred times the sigma of open ground, so the colours follow its logarithm.
         quantity = "sigma of a height (m), without what the whole map shares"
         sigmas = MapLayer("Sigma", grid, None, _logarithm(sigmas_m), quantity)
@@ -141,24 +125,13 @@ class WebLayers:
             heights = replace(heights, limits=(ends[0], ends[1]))
         if ends := limits.get(sigmas.name):
             sigmas = replace(sigmas, limits=(math.log(ends[0]), math.log(ends[1])))
-        paint_height, paint_sigma = _painter(heights), _painter(sigmas)
-
-        def shade(cells: SurfaceCells, tile: Grid) -> AnyArray:
-            south, east = np.gradient(cells.height_m, tile.cell * units[0])
-            light = (_SUN[2] - _SUN[0] * east + _SUN[1] * south) / np.sqrt(1.0 + east**2 + south**2)
-            colours = np.where(cells.sigma_gap_m[..., None] > 0, _FILLED_GREY, paint_height(cells.height_m / units[2]))
-            return np.clip(colours * (0.4 + 0.85 * np.maximum(light, 0.0))[..., None], 0, 255)
-
-        def draw(colour: Callable[[SurfaceCells, Grid], AnyArray], tile: Grid) -> AnyArray:
-            wider = tile.padded(1)
-            cells = surface.read(wider)
-            return _with_alpha(colour(cells, wider), cells.is_known & self._inside(wider))[1:-1, 1:-1]
-
-        shaded = self._write_pyramid("surface", grid.cell, partial(draw, shade)) | _legend(heights)
-        pictures = [shaded | {"caption": "Grey is a wide gap that was filled. It may hide a tree or a roof."}]
+        caption = "Grey is a wide gap that was filled. It may hide a tree or a roof."
+        legends = {"surface": _legend(heights) | {"caption": caption}}
         if with_sigmas:
-            of_sigma = partial(draw, lambda cells, _: paint_sigma(_logarithm(cells.sigma_local_m)))
-            pictures.append(self._write_pyramid("sigma", grid.cell, of_sigma) | _legend(sigmas, math.exp))
+            legends["sigma"] = _legend(sigmas, math.exp)
+        draw = partial(_draw_surface, surface, self.area, _painter(heights), _painter(sigmas) if with_sigmas else None)
+        pyramids = self._write_pyramids(list(legends), grid.cell, draw)
+        pictures = [pyramid | legend for pyramid, legend in zip(pyramids, legends.values(), strict=True)]
         return pictures, {"cell": grid.cell, "tiles": tiles}
 
     def write_picture(self, key: str, layer: MapLayer, alpha: AnyArray) -> Entry:
@@ -218,52 +191,89 @@ class WebLayers:
         """Any file, in parts."""
         with path.open("rb") as file:
             parts: Iterator[bytes] = iter(partial(file.read, _BYTES_PER_SCRIPT), b"")
-            return [self._write_script(f"{key}_{number}", part) for number, part in enumerate(parts)]
-
-    def _inside(self, tile: Grid) -> Bools:
-        return np.ones(tile.shape, bool) if self.area is None else cells_inside(tile, self.area)
+            count = math.ceil(path.stat().st_size / _BYTES_PER_SCRIPT)
+            packed = self.work.map_each(_compress, parts, "parts of the model", total=count)
+            return [self._place_script(f"{key}_{number}", part) for number, part in enumerate(packed)]
 
     def _write_tile(self, name: str, tile: Grid, bands: AnyArray) -> Entry:
         # A page that is one file should be small, and measures no volume with these numbers.
         bands = bands if self.folder else np.round(bands * _STEPS_PER_M) / _STEPS_PER_M
-        name = self._write_script(name, bands.astype("<f4").tobytes())
-        return {"name": name, "box": tile.box, "rows": tile.rows, "columns": tile.columns}
+        return self._place_tile(name, tile, _compress(bands.astype("<f4").tobytes()))
+
+    def _place_tile(self, name: str, tile: Grid, packed: bytes) -> Entry:
+        return {"name": self._place_script(name, packed), "box": tile.box, "rows": tile.rows, "columns": tile.columns}
 
     def _write_script(self, name: str, data: bytes) -> str:
+        return self._place_script(name, _compress(data))
+
+    def _place_script(self, name: str, packed: bytes) -> str:
         """A page on a disk may read no file, but it may run a script."""
-        name, level = self.prefix + name, zlib.Z_DEFAULT_COMPRESSION if self.folder else zlib.Z_BEST_SPEED
-        text = base64.b64encode(zlib.compress(data, level)).decode()
+        name, text = self.prefix + name, base64.b64encode(packed)
         if self.folder:
-            (self.folder / f"{name}.js").write_bytes(f'received("{name}", "{text}");\n'.encode())
+            (self.folder / f"{name}.js").write_bytes(b'received("%s", "%s");\n' % (name.encode(), text))
         else:
-            self.embedded[name] = text
+            self.embedded[name] = text.decode()
         return name
 
-    def _write_pyramid(self, key: str, cell: float, draw: Callable[[Grid], AnyArray]) -> Entry:
-        """`draw` gives RGBA for the tiles with pixels of at most `cell`. Each level keeps only one tile in memory."""
-        grid, key, names = self.grid, self.prefix + key, []
-        finest = min(max(math.floor(math.log2(cell / grid.cell) + 1e-6), 0), self.top)
+    def _write_pyramids(self, keys: Sequence[str], cell: float, draw: Draw) -> list[Entry]:
+        names = [self.prefix + key for key in keys]
+        return Pyramid(self.grid).write(require(self.folder), names, cell, draw, self.work)
 
-        def write(level: int, column: int, row: int) -> Image.Image | None:
-            cells = _TILE_PX << level
-            if column * cells >= grid.columns or row * cells >= grid.rows:
-                return None
-            if level == finest:
-                corner = grid.window(row * cells, column * cells, _TILE_PX, _TILE_PX)
-                picture = Image.fromarray(draw(replace(corner, cell=grid.cell * 2**level)))
-            else:
-                picture = Image.new("RGBA", (_TILE_PX, _TILE_PX))
-                for x, y in np.ndindex(2, 2):
-                    if part := write(level - 1, 2 * column + x, 2 * row + y):
-                        picture.paste(part.reduce(2), (x * _TILE_PX // 2, y * _TILE_PX // 2))
-            if not picture.getbbox():
-                return None
-            names.append(f"{level}_{column}_{row}")
-            picture.save(require(self.folder) / f"{key}_{names[-1]}.webp", quality=_QUALITY, method=2)
-            return picture
 
-        write(self.top, 0, 0)
-        return {"key": key, "finest": finest, "tiles": names}
+def _compress(data: bytes) -> bytes:
+    return zlib.compress(data, zlib.Z_BEST_SPEED)
+
+
+def _draw_photo(read: Callable[[Grid], AnyArray], tile: Grid) -> list[AnyArray]:
+    return [read(tile)]
+
+
+def _read_values(path: Path, box: Sequence[float], size: int) -> AnyArray:
+    from rasterio.windows import Window  # noqa: PLC0415 - slow, and the report does not need them
+
+    from pipeline.rasters.raster_copies import open_raster  # noqa: PLC0415
+
+    with open_raster(path) as file:
+        west, south, east, north = np.subtract(box, (file.bounds.left, file.bounds.top) * 2) / file.res[0]
+        window = Window(west, -north, east - west, north - south)
+        found = file.read(1, window=window, out_shape=(size, size), masked=True, boundless=True)
+    return np.asarray(found.astype(np.float32).filled(np.nan))
+
+
+def _draw_values(path: Path, paint: _Painter, tile: Grid) -> list[AnyArray]:
+    values = _read_values(path, tile.box, TILE_PX)
+    return [_with_alpha(paint(values), np.isfinite(values))]
+
+
+def _draw_surface(
+    surface: Surface, area: shapely.Geometry | None, paint_height: _Painter, paint_sigma: _Painter | None, tile: Grid
+) -> list[AnyArray]:
+    """The shaded heights, and their sigmas."""
+    wider, units = tile.padded(1), metres_per_unit(surface.points.crs)
+    if not surface.overview.touches(tile):
+        return []
+    cells = surface.read(wider)
+    colours = paint_height(cells.height_m / np.float32(units[2]))
+    pictures = [shade_relief(colours, cells.sigma_gap_m > 0.0, cells.height_m, float(tile.cell * units[0]))]
+    if paint_sigma:
+        pictures.append(paint_sigma(_logarithm(cells.sigma_local_m)))
+    shown = cells.is_known & cells_inside(wider, area)
+    return [_with_alpha(picture, shown)[1:-1, 1:-1] for picture in pictures]
+
+
+def _pack_window(
+    surface: Surface, area: shapely.Geometry | None, step: int, window: Grid
+) -> list[tuple[Grid, bytes, AnyArray]]:
+    """Each tile of a window with its compressed cells, and some of its heights and sigmas (2, n)."""
+    packed = []
+    for tile in window.tiles(_TILE_CELLS):
+        cells, inside = surface.read(tile), cells_inside(tile, area)
+        known = cells.is_known & inside
+        measured = cells.is_measured & inside
+        if (known | measured).any():
+            layers = _pack_cells(cells, known, measured).astype("<f4")
+            packed.append((tile, _compress(layers.tobytes()), layers[:2, known | measured][:, ::step].copy()))
+    return packed
 
 
 def _pack_cells(cells: SurfaceCells, known: Bools, measured: Bools) -> AnyArray:
@@ -275,9 +285,12 @@ def _pack_cells(cells: SurfaceCells, known: Bools, measured: Bools) -> AnyArray:
     return layers * (known | measured)
 
 
-def _painter(layer: MapLayer) -> Callable[[AnyArray], Bytes]:
-    limits, scale = layer.colour_scale
-    return lambda values: apply_colormap(np.nan_to_num(values), *limits, scale)
+def _painter(layer: MapLayer) -> _Painter:
+    return partial(_paint, *layer.colour_scale)
+
+
+def _paint(limits: tuple[float, float], scale: Bytes, values: AnyArray) -> Bytes:
+    return apply_colormap(np.nan_to_num(values), *limits, scale)
 
 
 def _logarithm(sigmas_m: AnyArray) -> AnyArray:
@@ -285,7 +298,9 @@ def _logarithm(sigmas_m: AnyArray) -> AnyArray:
 
 
 def _with_alpha(colours: AnyArray, shown: Bools) -> AnyArray:
-    return np.dstack([colours, 255 * shown]).astype(np.uint8)
+    """RGBA that is black where it is transparent: a colour there would give away what lies beyond an area."""
+    picture = cv2.cvtColor(np.asarray(colours, np.uint8), cv2.COLOR_RGB2RGBA)
+    return np.asarray(cv2.copyTo(picture, shown.view(np.uint8)))
 
 
 def _legend(layer: MapLayer, shown: Callable[[float], float] = float) -> Entry:

@@ -24,7 +24,8 @@
   const Pyramid = L.TileLayer.extend({
     getTileUrl({ x, y, z }) {
       const name = `${-z}_${x}_${y}`;
-      return this.options.names.has(name) ? `files/${this.options.key}_${name}.webp` : L.Util.emptyImageUrl;
+      const suffix = this.options.jpegs.has(name) ? "jpg" : "webp";
+      return this.options.names.has(name) ? `files/${this.options.key}_${name}.${suffix}` : L.Util.emptyImageUrl;
     },
   });
   const overlay = ({ picture, box, has_cells: hasCells }) =>
@@ -46,7 +47,8 @@
     const level = Math.log2(cell / site.pyramid.cell), zooms = { minZoom: level - site.pyramid.top - 2, maxZoom: level + closest }, isFirst = flight === site;
     const map = L.map(id, { crs, ...zooms, zoomSnap: site.later ? 0 : 0.25, doubleClickZoom: false, attributionControl: false, zoomControl: isFirst });
     const pictures = flight.layers.map((one) => (one.picture ? overlay(one) : new Pyramid("", {
-      key: one.key, names: new Set(one.tiles), tileSize, ...zooms, minNativeZoom: -top, maxNativeZoom: -one.finest, bounds: whole,
+      key: one.key, names: new Set(one.tiles), jpegs: new Set(one.jpegs),
+      tileSize, ...zooms, minNativeZoom: -top, maxNativeZoom: -one.finest, bounds: whole,
     })));
     if (flight.name) {
       const onAdd = () => Object.assign(create("div", flight.name), { className: "date" });

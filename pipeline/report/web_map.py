@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from pipeline.engine.verdict import Judgement, is_unusable, verdict_fields
@@ -15,9 +15,9 @@ from pipeline.rasters.surface import Surface
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
-from pipeline.report.pdf import PdfOptions, write_pdf
+from pipeline.report.pdf import PdfOptions, PrintedReport
 from pipeline.report.run_data import RunData
-from pipeline.report.summary import Overview, build_overview, report_numbers
+from pipeline.report.summary import Overview
 from pipeline.report.web_layers import Entry, WebLayers
 from pipeline.report.web_pages import (
     FILES,
@@ -48,19 +48,31 @@ def write_web_map(
     run: RunData, options: PdfOptions, products: WebProducts, folder: Path, work: Work, *, verdict: Judgement | None
 ) -> list[str]:
     """Fills an empty folder, and returns the names of what the page shows."""
-    write_pdf(run, options, folder / "report.pdf", verdict=verdict)
-    numbers = report_numbers(run, options.title) | {"judgement": verdict}
-    overview = build_overview(numbers)
+    site = write_flight(products, folder, work, verdict)
+    write_pages(replace(run, area=products.points.area), options, site, folder, verdict)
+    return list_contents(site)
+
+
+def list_contents(site: Entry) -> list[str]:
+    """The names of what a page shows."""
+    others = {"Contours": site["contours"], "3D model": site["model"]}
+    return [*(one["name"] for one in site["layers"]), *(name for name, entry in others.items() if entry)]
+
+
+def write_pages(run: RunData, options: PdfOptions, site: Entry, folder: Path, verdict: Judgement | None) -> str:
+    """Adds the page and the PDF to the data of `write_flight`; returns their line on the gaps."""
+    printed = PrintedReport.compose(run, options, verdict)
+    printed.write(folder / "report.pdf")
+    numbers, overview = printed.numbers, printed.overview
     accuracy = overview.lines[-1:] if is_unusable(verdict) else list(numbers["accuracy"])[:1]
-    site = write_flight(products, folder, work, verdict) | {
+    site = site | {
         "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
-        "marks": list_surveyed(run, products.points.area),
-        "summary": "".join(f"{name}: {text}" for name, text in accuracy),
+        "marks": list_surveyed(run),
+        "summary": " ".join(filter(None, (overview.gaps, *(f"{name}: {text}" for name, text in accuracy)))),
         "date": numbers["flown"]["date"],
     }
     write_index(folder, site, numbers["title"], options.letterhead, overview)
-    others = {"Contours": site["contours"], "3D model": site["model"]}
-    return [*(one["name"] for one in site["layers"]), *(name for name, entry in others.items() if entry)]
+    return overview.gaps
 
 
 def write_flight(
@@ -76,6 +88,7 @@ def write_flight(
     (files := folder / FILES).mkdir(exist_ok=True)
     products.surface.prepare(work, points.area)
     web = WebLayers.like(photo or products.surface.grid, files, points.area, prefix)
+    web = replace(web, work=work)
     pictures, heights = web.write_surface(products.surface, limits or {}, with_sigmas=has_sigmas)
     values = [web.write_values(layer.name.lower(), layer, path) for layer, path in products.values]
     site = describe_map(points, has_sigmas=has_sigmas) | verdict_fields(verdict) | {

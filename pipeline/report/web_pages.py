@@ -49,6 +49,11 @@ def write_scripts(files: Path, site: Entry) -> None:
     (files / "site.js").write_bytes(f"const site = {json.dumps(site)};\n".encode())
 
 
+def is_data_file(name: str) -> bool:
+    """Whether a file in `FILES` holds a part of the map, and is none of those that `write_scripts` writes."""
+    return name not in (*STYLES, *SCRIPTS, *MODEL_VIEWER, _LICENCES, "site.js")
+
+
 def read_site(folder: Path) -> Entry:
     """What `write_scripts` stored for the page in a folder."""
     return dict(json.loads((folder / FILES / "site.js").read_bytes().removeprefix(b"const site = ").rstrip(b";\r\n")))

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
-from collections.abc import Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -17,11 +14,12 @@ import typer
 from pipeline.engine.errors import UsageError, run_checks
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
-from pipeline.engine.progress import say, send_messages
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import refuse_unusable, verdict_fields, warn_of_verdict
+from pipeline.engine.verdict import is_unusable, refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
 from stages.commands.export_requests import Export, ExportRequest, check_request
+from stages.runs.plan import RunPlan, lock_run
+from stages.runs.workflow import find_failures
 
 if TYPE_CHECKING:
     from pipeline.engine.config import Configuration
@@ -184,40 +182,30 @@ def run_exports(
     folder: RunFolder, configuration: Configuration, *, jobs: int = 1, scheduler: str | None = None
 ) -> list[Export]:
     """Writes the files of a workflow that are missing, damaged or out of date. Replaces only what it wrote itself."""
-    from stages.commands.export_products import open_exporter  # noqa: PLC0415 - as above
-
-    done: list[Export] = []
-    beside: dict[Path, Future[Export]] = {}
-    messages: dict[Path, list[str]] = defaultdict(list)
-
-    def write(request: ExportRequest) -> Export:
-        request.to.parent.mkdir(parents=True, exist_ok=True)
-        same_crs = [one.to for one in requests if one is not request and one.crs == request.crs]
-        return exporter.write(request, overwrite=False, renews=True, same_crs=same_crs)
-
-    def write_quietly(request: ExportRequest) -> Export:
-        with send_messages(messages[request.to].append):
-            return write(request)
-
-    def finish(request: ExportRequest) -> None:
-        try:
-            done.append(beside[request.to].result() if request.to in beside else write(request))
-        finally:
-            for message in messages[request.to]:
-                say(message)
-
-    with folder.lock(), ExitStack() as stack:
-        # After Ctrl-C, the workers end first; so the thread does not wait for them.
-        stack.callback((thread := ThreadPoolExecutor(1)).shutdown, cancel_futures=True)
-        exporter = stack.enter_context(open_exporter(folder.root, jobs, scheduler))
+    done: dict[Path, Export] = {}
+    with lock_run(folder, configuration, jobs, scheduler) as plan:
         requests = check_exports(folder, configuration)
-        folder.digests.save()
-        if (jobs > 1 or scheduler) and len({one.is_beside for one in requests}) > 1:
-            exporter.start_workers()
-            beside.update((one.to, thread.submit(write_quietly, one)) for one in requests if one.is_beside)
-        # One file that fails does not keep the others from being written.
-        run_checks(*(partial(finish, one) for one in sorted(requests, key=lambda one: one.to in beside)))
-    return sorted(done, key=lambda export: [one.to for one in requests].index(export.path))
+        add_exports(requests, done, plan)
+        plan.run()
+    return [done[request.to] for request in requests]
+
+
+def add_exports(
+    requests: Sequence[ExportRequest], done: dict[Path, Export], plan: RunPlan, *, strict: bool = False
+) -> None:
+    """Adds the files of a workflow to its plan; each goes into `done` when it is finished.
+
+    A run with too many failed items gives no files; with `strict`, neither does an unusable map.
+    """
+    from stages.commands.export_products import Exporter  # noqa: PLC0415 - as above
+
+    def is_allowed() -> bool:
+        return not (find_failures(plan.records, plan.configuration) or (strict and is_unusable(plan.folder.judgement)))
+
+    exporter = Exporter(plan.folder, plan.executor)
+    for request in requests:
+        same_crs = [one.to for one in requests if one is not request and one.crs == request.crs]
+        exporter.add(plan, request, partial(done.__setitem__, request.to), same_crs=same_crs, is_allowed=is_allowed)
 
 
 def _uses_name(request: ExportRequest, path: Path) -> bool:

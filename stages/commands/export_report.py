@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pipeline.engine.errors import EmptyResultError
+import shapely
+
+from pipeline.engine.errors import EmptyResultError, InputError
+from pipeline.engine.export_settings import Product
 from pipeline.engine.lineage import find_outdated
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.run_folder import RunFolder
-from pipeline.exports.files import Provenance, new_file
+from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.exports.files import new_file
 from pipeline.measuring.areas import Area, place_outlines
 from pipeline.measuring.volume import Volume
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.text.outlines import SkippedOutline, outline_files, read_outlines
 from pipeline.report.letterhead import load_letterhead
 from pipeline.report.run_data import RunData
-from stages.commands.export_requests import ExportRequest
+from stages.commands.export_job import ExportJob
 from stages.commands.run_volumes import measure_run, warn_of_outlines
 from stages.runs.registry import STAGES
-from stages.runs.results import check_same_results, check_unchanged, open_points
+from stages.runs.results import check_same_results, check_unchanged
 from stages.runs.settings import ReportConfig
 from stages.runs.workflow import stored_configuration, temperature_settings
 
@@ -28,6 +35,8 @@ if TYPE_CHECKING:
 
 # An outline with a larger share of the box around the map is no pile.
 _BOUNDARY_SHARE = 0.25
+# Of its size; edges of an area and an outline that are this near count as the same.
+_SAME_SHARE = 1e-4
 
 
 def list_report_sources(folder: RunFolder) -> list[object]:
@@ -38,16 +47,34 @@ def list_report_sources(folder: RunFolder) -> list[object]:
     return [settings, [*map(folder.digests.digest, files)], (folder.stage_record("score") or {}).get("key")]
 
 
-def export_report(request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+def export_pdf(job: ExportJob) -> str:
     """Writes the PDF, and returns a line on it."""
-    request.format.check_installed()
-    folder = provenance.run
-    run, options = load_report(folder, open_points(folder.root, dense=None), request.area)
-    with new_file(request.to, None, overwrite=overwrite, export_format=request.format, provenance=provenance) as path:
-        pages = request.format.write(run, options, path, verdict=folder.judgement)
-        check_same_results(folder)
+    from pipeline.report.pdf import PrintedReport  # noqa: PLC0415 - slow, and no other product needs it
+
+    request = job.request
+    run, options = load_shown_run(job)
+    with new_file(
+        request.to, None, overwrite=job.overwrite, export_format=request.format, provenance=job.provenance
+    ) as path:
+        printed = PrintedReport.compose(run, options, job.verdict)
+        pages = printed.write(path)
+        check_same_results(job.provenance.run)
     measured = sum(isinstance(one, Volume) for one in options.volumes)
-    return f"report of {pluralize(pages, 'page')}" + (f", with {pluralize(measured, 'volume')}" if measured else "")
+    volumes = f", with {pluralize(measured, 'volume')}" if measured else ""
+    return f"report of {pluralize(pages, 'page')}{volumes}; {printed.overview.gaps}".rstrip(".; ")
+
+
+def load_shown_run(job: ExportJob) -> tuple[RunData, PdfOptions]:
+    """As `load_report`, with the products of an export. Without an orthophoto, the maps have a preview."""
+    run, options = load_report(job.provenance.run, job.points, job.request.area)
+    records = {name: record for name, record in run.records.items() if name not in PRODUCTS}
+    records["surface"] = job.open_run(Product.SURFACE).manifest["stages"]["surface"]
+    orthophoto = None
+    if job.products[Product.ORTHOPHOTO].outcome is not None:
+        with suppress(EmptyResultError, InputError):
+            records["orthophoto"] = job.open_run(Product.ORTHOPHOTO).manifest["stages"]["orthophoto"]
+            orthophoto = job.find_folder(Product.ORTHOPHOTO) / ORTHOPHOTO_FILE
+    return replace(run, records=records, surface=job.open_surface(), orthophoto=orthophoto), options
 
 
 def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> tuple[RunData, PdfOptions]:
@@ -57,21 +84,37 @@ def load_report(folder: RunFolder, points: PointDataset, area: Path | None) -> t
     config: ReportConfig = stored_configuration(folder).sections.get("report") or ReportConfig.model_validate({})
     letterhead = load_letterhead(config.team, config.logo)
     boundary = _place(area, points) if area else []
-    outlines = _place(Path(config.outlines), points) if config.outlines else boundary
+    inside = shapely.union_all(shapely.make_valid([one.polygon for one in boundary])) if boundary else None
+    outlines = _keep_inside(_place(Path(config.outlines), points), inside) if config.outlines else boundary
     volumes: list[Volume | SkippedOutline] = []
     if config.volumes and outlines and not folder.facts.ingest.has_unit:
         say("warning: the PDF has no volumes, because the map has no unit")
     elif config.volumes and not config.outlines and _is_site_boundary(boundary, points):
         say("note: no volumes, because the area looks like the boundary of the site; name piles in report.outlines")
-    elif config.volumes and (named := config.outlines or area):
-        volumes = _measure(folder.root, Path(named), points)
-    return _open_run(folder, points), PdfOptions(config.title, letterhead, boundary, outlines, volumes)
+    elif config.volumes and outlines and (named := config.outlines or area):
+        volumes = _measure(folder.root, Path(named), points, outlines if config.outlines and boundary else None)
+    run = replace(_open_run(folder, points), area=inside)
+    return run, PdfOptions(config.title, letterhead, boundary, outlines, volumes)
+
+
+def _keep_inside(outlines: list[Area], area: shapely.Geometry | None) -> list[Area]:
+    """An outline that reaches beyond the area would give away its shape and its volume there."""
+    if area is None:
+        return outlines
+    # The area may be one of the outlines, from another CRS.
+    wider = area.buffer(_SAME_SHARE * math.sqrt(area.area))
+    kept = [one for one in outlines if wider.covers(one.polygon)]
+    if left_out := len(outlines) - len(kept):
+        say(f"note: left out {pluralize(left_out, 'outline')} of report.outlines beyond the area")
+    return kept
 
 
 def _open_run(folder: RunFolder, points: PointDataset) -> RunData:
     """The run as the stage `report` sees it: without results that are out of date."""
     stage = STAGES["report"]
     unused = {*find_outdated(stage, folder, stored_configuration(folder))} & {"score", "sensitivity"}
+    # The export brings its own.
+    unused.add("surface")
     unused |= set() if points.is_dense else {"dense"}
     records = {name: one for name in stage.reads_records if name not in unused and (one := folder.stage_record(name))}
     names = [name for name in stage.inputs if not any(name in STAGES[other].outputs for other in unused)]
@@ -98,9 +141,9 @@ def _is_site_boundary(areas: list[Area], points: PointDataset) -> bool:
     return any(one.polygon.area > _BOUNDARY_SHARE * (east - west) * (north - south) for one in areas)
 
 
-def _measure(run: Path, file: Path, points: PointDataset) -> list[Volume | SkippedOutline]:
+def _measure(run: Path, file: Path, points: PointDataset, only: list[Area] | None) -> list[Volume | SkippedOutline]:
     try:
-        found = measure_run(run, file, points=points)
+        found = measure_run(run, file, points=points, only=only)
     except EmptyResultError as error:
         say(f"warning: the PDF has no volumes: {error.found}")
         return []

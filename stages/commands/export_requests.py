@@ -6,7 +6,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pipeline.engine.errors import UsageError
-from pipeline.engine.export_settings import ContourInterval, Index, Product, VolumeBase, parse_base
+from pipeline.engine.export_settings import (
+    LARGEST_CELL_M,
+    SMALLEST_CELL_M,
+    ContourInterval,
+    Index,
+    Product,
+    VolumeBase,
+    parse_base,
+)
 from pipeline.engine.facts import IngestFacts
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.progress import say
@@ -14,7 +22,6 @@ from pipeline.engine.run_folder import output_name
 from pipeline.engine.verdict import Judgement
 from pipeline.exports.formats import ExportFormat, FormatKind, find_format
 
-_SMALLEST_CELL_M, _LARGEST_CELL_M = 1e-6, 1e3
 _WITHOUT_UNIT = (Product.POINTS, Product.DENSE, Product.MESH, Product.CAMERA, Product.REPORT)
 
 
@@ -47,11 +54,6 @@ class ExportRequest:
     def is_model(self) -> bool:
         """Whether it is a folder with a COLMAP model."""
         return self.format.kind is FormatKind.MODEL
-
-    @property
-    def is_beside(self) -> bool:
-        """Whether a workflow writes it beside its other files. These products keep only a few cores busy."""
-        return self.product in (Product.POINTS, Product.DENSE, Product.TERRAIN, Product.CONTOURS) and not self.is_model
 
     def check_unit(self, facts: IngestFacts) -> None:
         """Raises an error if the file needs metres, and the map has no unit. A GIS would measure a raster in metres."""
@@ -112,7 +114,7 @@ def check_request(
             not (is_tiles or request.format.has_levels),
             f"no --crs: a {to.suffix} file always has the same one",
         ),
-        ("--cell", cell_m, _SMALLEST_CELL_M <= (cell_m or 0.0) <= _LARGEST_CELL_M, "metres above 0, at most 1000"),
+        ("--cell", cell_m, SMALLEST_CELL_M <= (cell_m or 0.0) <= LARGEST_CELL_M, "metres above 0, at most 1000"),
         ("--interval", interval, contours or is_site, "this option only with --product contours"),
         ("--max-quality", max_quality, max_quality in range(1, 5), "1 (only the best points) to 4 (all)"),
         ("--max-quality", max_quality, is_map, f"this option only for a map, not for the {request.product}"),
@@ -163,7 +165,8 @@ def _check_destination(run: Path, to: Path) -> None:
     place = to.parent.resolve() / to.name
     for folder in place.parents:
         if folder == run.resolve() or (folder / "manifest.json").exists():
-            name = place.relative_to(folder).parts[0]
+            inside = place.relative_to(folder)
+            name = next((one for one in own if inside.is_relative_to(one)), inside.parts[0])
             if name in own or name.startswith("."):
                 raise UsageError(
                     "E-EXPORT-06",

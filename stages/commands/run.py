@@ -13,10 +13,11 @@ import typer
 from pipeline.engine.config import Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import Judgement, is_unusable, refuse_unusable, verdict_fields
+from pipeline.engine.verdict import Judgement, gap_fields, is_unusable, refuse_unusable, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
-from stages.commands.export import check_export_crs, check_exports, run_exports
+from stages.commands.export import add_exports, check_export_crs, check_exports
 from stages.commands.export_requests import Export
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
@@ -96,6 +97,7 @@ def run(
                     "run": str(folder.root),
                     **verdict_fields(judgement),
                     "accuracy": answer,
+                    "gaps": gap_fields(judgement),
                     "stages": {name: record["summary"] for name, record in records.items()},
                     **({"exports": {str(one.path): one.summary for one in exports}} if exports else {}),
                 }
@@ -168,13 +170,13 @@ def run_workflow(
     has_exports = last is None and "export" in configuration.sections
     requests = check_exports(folder, configuration) if has_exports else []
     preflight = partial(check_export_crs, requests, configuration) if has_exports else None
+    done: dict[Path, Export] = {}
     records = run_stages(
         folder, configuration, names, jobs=jobs, scheduler=scheduler, forced=first, preflight=preflight,
         products=[one.product for one in requests],
+        add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
     )  # fmt: skip
-    if strict and is_unusable(judge_finished_run(folder, records)):
-        return records, []
-    return records, run_exports(folder, configuration, jobs=jobs, scheduler=scheduler) if has_exports else []
+    return records, [done[one.to] for one in requests if one.to in done]
 
 
 def configure(
@@ -358,3 +360,4 @@ def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> di
 pair, refine, depth, fuse, dense, score, sensitivity, report = (
     _stage_command(name) for name in ("pair", "refine", "depth", "fuse", "dense", "score", "sensitivity", "report")
 )
+surface, terrain, orthophoto, mesh = map(_stage_command, PRODUCTS)

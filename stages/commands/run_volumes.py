@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,7 @@ from pipeline.engine.run_folder import RunFolder
 from stages.runs.results import check_same_results, check_unchanged, open_points
 
 if TYPE_CHECKING:
+    from pipeline.measuring.areas import Area
     from pipeline.measuring.scale_errors import ScaleErrors
     from pipeline.measuring.volume import Volume
     from pipeline.points.geoparquet import PointDataset
@@ -40,8 +42,12 @@ def measure_run(
     crs: str | None = None,
     max_quality: int | None = None,
     points: PointDataset | None = None,
+    only: Sequence[Area] | None = None,
 ) -> RunVolumes:
-    """Measures at least one volume, with the dense points if the run has them. `points` are these, if they are open."""
+    """Measures at least one volume, with the dense points if the run has them. `points` are these, if they are open.
+
+    With `only`, some outlines of the file, the others are neither measured nor named.
+    """
     # Slow to import, and `--help` does not need them.
     from pipeline.engine.work import Work  # noqa: PLC0415
     from pipeline.measuring.areas import place_outlines  # noqa: PLC0415
@@ -58,6 +64,8 @@ def measure_run(
     whole, points = points, select_quality(points, max_quality)
     scale = load_scale_errors(folder, points)
     areas, unplaced = place_outlines(outlines, points.crs, points.bounds)
+    if only is not None:
+        areas, unplaced, unread = list(only), [], []
     with TemporaryDirectory() as scratch:
         counter, work = Path(scratch) / "done", Work(None, ProgressReporter(), Path(scratch))
         surface = open_surface(folder, whole, work, max_quality) if points.is_dense and areas else None

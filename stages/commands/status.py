@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.verdict import verdict_fields
+from pipeline.engine.verdict import gap_fields, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.runs.archived_runs import describe_earlier_points
 from stages.runs.registry import STAGES
@@ -35,13 +35,13 @@ def command(
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
     if as_json:
         written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
-        found = {**verdict_fields(folder.judgement), "accuracy": answer, "warnings": warnings, "stages": rows}
-        typer.echo(json.dumps({"run": str(folder.root), **written, **found}))
+        judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
+        typer.echo(json.dumps({"run": str(folder.root), **written, **judged, "warnings": warnings, "stages": rows}))
         return
     if answer:
         typer.echo(f"{answer}\n")
     for name, row in rows.items():
-        typer.echo(f"{name:<7} {row['status']:<9}{row['because'] or row['summary']}")
+        typer.echo(f"{name:<11} {row['status']:<9}{row['because'] or row['summary']}")
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
         typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
     for text in warnings:

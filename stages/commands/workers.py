@@ -39,7 +39,7 @@ _KERNELS: dict[Callable[[], None], set[str]] = {
     partial(_compile_late, "pipeline.stereo.first_use:compile_checks"): {"dense"},
     patch_kernels.compile_kernels: {"match"},
     partial(_compile_late, "pipeline.simulation.renderer:compile_kernels"): {"example"},
-    partial(_compile_late, "pipeline.rasters.first_use:compile_kernels"): {"report"},
+    partial(_compile_late, "pipeline.rasters.first_use:compile_kernels"): {"surface", "report"},
     flight_fusion.compile_kernels: {"depth", "fuse"},
     partial(track_kernels.compile_kernels, _quiet): {"ingest", "refine"},
     point_search.compile_kernels: {"match"},

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import importlib
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from pydantic import BaseModel
 
+from pipeline.engine.config import Configuration, resolve_configuration
 from pipeline.engine.export_settings import ExportConfig, TemperatureConfig
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Stage
 from stages.runs import settings
 
@@ -31,11 +34,14 @@ _DENSE_MATCH_SETTINGS = (
 )
 # Run folders from before the orientation lack them.
 _ORIENTATION = ("first_poses", "first_cameras", "overlaps", "tie_points")
+# What products are made of. A run may have been cut down to its points; each stage says what it cannot do without.
+_BESIDE_POINTS = ("frames", "refined_cameras", "poses", "dense", "images")
+_OF_PHOTOS = (*_BESIDE_POINTS, "pairs", "depths", "pose_covariances")
 
 
-def _call(stage: str, function: str, *arguments: Any) -> Any:
+def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
     # A stage's module is imported when the stage runs: `status` does not need the libraries behind it.
-    return getattr(importlib.import_module(f"stages.{stage}"), function)(*arguments)
+    return getattr(importlib.import_module(f"stages.{stage}"), function)(*arguments, **named)
 
 
 _STAGES = (
@@ -117,6 +123,42 @@ _STAGES = (
         reads_facts=("ingest", "pair", "refine", "fuse"),
     ),
     Stage(
+        "surface",
+        1,
+        settings.SurfaceConfig,
+        ("points", *_BESIDE_POINTS),
+        (PRODUCTS["surface"],),
+        partial(_call, "surface", "run"),
+        optional_inputs=_BESIDE_POINTS,
+    ),
+    Stage(
+        "terrain",
+        1,
+        settings.TerrainConfig,
+        ("points", PRODUCTS["surface"], *_BESIDE_POINTS),
+        (PRODUCTS["terrain"],),
+        partial(_call, "terrain", "run"),
+        optional_inputs=_BESIDE_POINTS,
+    ),
+    Stage(
+        "orthophoto",
+        1,
+        settings.OrthophotoConfig,
+        ("points", PRODUCTS["surface"], *_OF_PHOTOS),
+        (PRODUCTS["orthophoto"],),
+        partial(_call, "orthophoto", "run"),
+        optional_inputs=_OF_PHOTOS,
+    ),
+    Stage(
+        "mesh",
+        1,
+        settings.MeshConfig,
+        ("points", PRODUCTS["surface"], *_OF_PHOTOS),
+        (PRODUCTS["mesh"],),
+        partial(_call, "mesh", "run"),
+        optional_inputs=_OF_PHOTOS,
+    ),
+    Stage(
         "score",
         15,
         settings.ScoreConfig,
@@ -144,14 +186,16 @@ _STAGES = (
     ),
     Stage(
         "report",
-        18,
+        19,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
-         "dense", "scores", "sensitivity"),
+         "dense", PRODUCTS["surface"], "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
         reads_settings=tuple(f"temperature.{name}" for name in TemperatureConfig.model_fields),
-        reads_records=("ingest", "pair", "match", "refine", "depth", "fuse", "dense", "score", "sensitivity"),
+        reads_records=(
+            "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
+        ),
         preflight=partial(_call, "report", "preflight"),
         optional_inputs=("points", "dense", "scores", "sensitivity"),
     ),
@@ -161,4 +205,24 @@ STAGES: dict[str, Stage] = {stage.name: stage for stage in _STAGES}
 CONFIG_MODELS: dict[str, type[BaseModel]] = {name: stage.config for name, stage in STAGES.items()}
 CONFIG_MODELS |= {"temperature": TemperatureConfig, "export": ExportConfig}  # Sections without a stage
 # Not run without a workflow: score needs a reference, and the others are slow.
-OPTIONAL_STAGES = frozenset({"dense", "score", "sensitivity"})
+OPTIONAL_STAGES = frozenset({"dense", *PRODUCTS, "score", "sensitivity"})
+
+
+def list_needs(name: str) -> list[str]:
+    """The stages whose results a stage reads, in the order of the data."""
+    stage = STAGES[name]
+    return [
+        other
+        for other, earlier in STAGES.items()
+        if {*earlier.outputs} & {*stage.inputs} or other in (*stage.reads_facts, *stage.reads_records)
+    ]
+
+
+def with_product_sections(configuration: Configuration) -> Configuration:
+    """The configuration with the defaults of the products that it does not name; the report and exports run these."""
+    defaults = resolve_configuration([("default", {name: {} for name in PRODUCTS})], CONFIG_MODELS)
+    return replace(
+        configuration,
+        sections={**defaults.sections, **configuration.sections},
+        origins={**defaults.origins, **configuration.origins},
+    )

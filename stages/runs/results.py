@@ -12,7 +12,7 @@ from pipeline.engine.errors import InputError, MissingInformationError, UsageErr
 from pipeline.engine.lineage import other_settings, outdated_error, update_command
 from pipeline.engine.manifests import Records, digest_facts, replaced_inputs
 from pipeline.engine.progress import say
-from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.runner import damaged_table_error
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points
@@ -103,16 +103,23 @@ def open_points(
             say(f"note: using the dense points of {run}")
         elif folder.stage_record("dense"):
             say(f"warning: the dense points are out of date and not used. Run: epitransfer dense {quote(run)}")
+    points = load_points(folder, dense=dense)
+    warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
+    return points if crs is None or crs == points.crs else _convert(folder, points, crs)
+
+
+def load_points(folder: RunFolder, crs: str | None = None, *, dense: bool) -> PointDataset:
+    """The points as their stage wrote them, or in another CRS."""
     if not dense:
-        points = PointDataset(run / "points")
-    elif (facts := folder.facts.dense) and (run / "dense" / "points").is_dir():
-        points = PointDataset(run / "dense" / "points", facts.correlation_m)
+        points = PointDataset(folder.output_path("points"))
+    elif (facts := folder.facts.dense) and (folder.output_path("dense") / DENSE_POINTS).is_dir():
+        points = PointDataset(folder.output_path("dense") / DENSE_POINTS, facts.correlation_m)
     else:
         raise InputError(
-            "E-POINTS-01", "the run has no dense points", where=str(run), hint=f"epitransfer dense {quote(run)}"
-        )
+            "E-POINTS-01", "the run has no dense points", where=str(folder.root),
+            hint=f"epitransfer dense {quote(folder.root)}",
+        )  # fmt: skip
     check_unchanged(folder, "dense" if dense else "points")
-    warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
     return points if crs is None or crs == points.crs else _convert(folder, points, crs)
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator
 
 from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.export_settings import LARGEST_CELL_M, SMALLEST_CELL_M
 from pipeline.engine.stage import AutoDistance, StageConfig
 from pipeline.evaluation.baseline_models import model_files
 from pipeline.geodesy.enu import AUTO_DATUM, is_engineering
@@ -443,6 +444,29 @@ class DenseConfig(StageConfig):
     maps: Literal["needed", "all"] | None = Field(
         None, description="needed: no map for a photo whose places three others show as well; default: all"
     )
+
+
+class SurfaceConfig(StageConfig):
+    """The surface has no options: its cells follow the distance between the points."""
+
+
+class TerrainConfig(StageConfig):
+    """The terrain has no options: its cells follow the distance between the points."""
+
+
+_Cell = Annotated[float, Field(ge=SMALLEST_CELL_M, le=LARGEST_CELL_M)] | None
+
+
+class OrthophotoConfig(StageConfig):
+    """Options of the orthophoto."""
+
+    cell_m: _Cell = Field(None, description="Edge of a pixel; default: the ground sampling distance (GSD) (m)")
+
+
+class MeshConfig(StageConfig):
+    """Options of the mesh."""
+
+    cell_m: _Cell = Field(None, description="Edge of a voxel; default: twice the distance between the points (m)")
 
 
 class ScoreConfig(StageConfig):

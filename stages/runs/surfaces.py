@@ -1,38 +1,111 @@
-"""Opens the kept surface of a run."""
+"""Loads from a run what all products are made of: its points, its photos, and its surface."""
 
 from __future__ import annotations
 
+import uuid
+from dataclasses import replace
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.export_settings import ProductOptions
+from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.progress import send_messages
 from pipeline.engine.run_folder import DENSE_DEPTH, RunFolder
-from pipeline.engine.tables import read_table
+from pipeline.engine.tables import count_rows, read_table
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geodesy.units import metres_per_unit
 from pipeline.images.image_files import image_files
+from pipeline.measuring.areas import read_area
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import points_transform
-from pipeline.points.selection import select_quality
-from pipeline.rasters.surface import Surface, SurfaceSource
-from pipeline.rasters.unseen import list_depth_maps
-from stages.runs.results import check_unchanged
+from pipeline.points.selection import select_area, select_quality
+from pipeline.rasters.array_store import ArrayStore
+from pipeline.rasters.coverage import SiteOutline
+from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
+from pipeline.rasters.surface import Surface, identify_points
+from pipeline.rasters.unseen import DepthMap, list_depth_maps
+from stages.runs.registry import STAGES
+from stages.runs.results import check_unchanged, has_dense_points, load_points
 from stages.runs.workflow import stored_configuration
 
+SITE_FILE = "site.npz"
+"""The outline of the site, in the output of the stage `surface`."""
 _POSES = ("frames", "refined_cameras", "poses")
+
+
+def load_product_points(
+    folder: RunFolder, options: ProductOptions, margin_m: float
+) -> tuple[PointDataset, PointDataset]:
+    """All points of the map in the CRS of a product; and those of its quality, in its area and a margin around it."""
+    # The export has said what there is to say about these options.
+    with send_messages(lambda _: None):
+        whole = load_points(folder, options.crs, dense=has_dense_points(folder.root))
+        area = read_area(options.area, whole) if options.area else None
+    near = select_area(whole, area, margin_m / metres_per_unit(whole.crs)[0])
+    return whole, select_quality(near, options.max_quality)
+
+
+def load_transform(folder: RunFolder, points: PointDataset) -> FrameTransform:
+    """From the local frame of a run to the CRS of its points."""
+    return points_transform(points, stored_configuration(folder).value("ingest.geoid"), folder.facts)
 
 
 def load_posed_photos(folder: RunFolder) -> Flight | None:
     """The photos with their refined cameras and poses; None for a run that was cut down to its points."""
     if not all(folder.output_path(name).exists() for name in _POSES):
         return None
-    check_unchanged(folder, *_POSES)
-    tables = {name: read_table(folder.output_path(name), name) for name in _POSES}
+    return _load_flight(folder, *_POSES)
+
+
+def load_mapped_photos(folder: RunFolder, *more: str) -> Flight:
+    """Those of them that gave depths, with `more` tables."""
+    from pipeline.rasters.ortho.views import mapped_frames  # noqa: PLC0415 - it imports numba, which is slow
+
+    check_unchanged(folder, "depths")
+    flight = _load_flight(folder, *_POSES, "pairs", *more)
+    depths = count_rows(folder.output_path("depths"), ("pair_id", "method", "kept"))
+    return flight.subset(mapped_frames(depths, flight.pairs))
+
+
+def _load_flight(folder: RunFolder, *names: str) -> Flight:
+    check_unchanged(folder, *names)
+    tables = {name: read_table(folder.output_path(name), name) for name in names}
     root = folder.facts.ingest.photo_root or ""
     return Flight.from_tables(tables, image_files(tables["frames"], root, folder.output_path("images"), folder.cache))
 
 
+def check_ground(folder: RunFolder) -> None:
+    """Refuses a flight that looks down on no ground."""
+    flight = load_posed_photos(folder)
+    if flight and not shows_ground(flight, PointDataset(folder.output_path("points"))):
+        raise EmptyResultError(
+            "E-EXPORT-10", "the flight shows no ground", where=str(folder.root),
+            found="nearly all points lie on walls, or are seen from the side",
+            expected=f"ground that the photos see at least {LEAST_DEPRESSION_DEG:g} degrees below the horizon",
+            hint=f"the points can be exported: epitransfer export {folder.root} --to points.laz",
+        )  # fmt: skip
+
+
+def load_depth_maps(folder: RunFolder, points: PointDataset) -> list[DepthMap]:
+    """Those that dense points were made of, in the CRS of these points."""
+    if not (points.is_dense and (flight := load_posed_photos(folder))):
+        return []
+    return list_depth_maps(flight, load_transform(folder, points), folder.output_path("dense") / DENSE_DEPTH)
+
+
 def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_quality: int | None = None) -> Surface:
-    """The surface through the points that `open_points` gave, in their CRS."""
-    maps = []
-    if points.is_dense and (flight := load_posed_photos(folder)):
-        transform = points_transform(points, stored_configuration(folder).value("ingest.geoid"), folder.facts)
-        maps = list_depth_maps(flight, transform, folder.output_path("dense") / DENSE_DEPTH)
-    source = SurfaceSource.of_run(folder.cache, folder.manifest.get("stages", {}), points, maps)
-    return Surface.open(select_quality(points, max_quality), work, source)
+    """The surface through the points that `open_points` gave, in their CRS.
+
+    It is that of the stage `surface`. Tiles that the stage has not made are computed when they are read.
+    """
+    selected = select_quality(points, max_quality)
+    made = folder.output_path(PRODUCTS["surface"])
+    is_made = (
+        folder.facts.surface.points == identify_points(selected)
+        and folder.manifest["stages"]["surface"]["version"] == STAGES["surface"].version
+    )
+    store = ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",), (made,) if is_made else ())
+    surface = Surface.build(selected, work, store, load_depth_maps(folder, points))
+    has_site = is_made and (made / SITE_FILE).exists()
+    return replace(surface, site=SiteOutline.load(made / SITE_FILE)) if has_site else surface

@@ -1,4 +1,4 @@
-"""Runs the stages of a workflow in order."""
+"""The settings of a run, the state of its stages, and the run of a workflow."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from typing import Any
 from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, InputError, TooManyFailuresError, UsageError, quote, run_checks
-from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
-from pipeline.engine.executors import DaskExecutor, import_quickly, local_executor
+from pipeline.engine.estimates import Workload
+from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import TemperatureConfig
-from pipeline.engine.progress import ProgressReporter, say
+from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.runner import StageState, read_setting_parts, run_stage, stage_state
-from pipeline.engine.stage import Stage
+from pipeline.engine.runner import StageState, read_setting_parts, stage_state
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import translate_settings
-from stages.runs.registry import CONFIG_MODELS, STAGES
+from stages.runs.plan import RunPlan, fit_report_stage, lock_run
+from stages.runs.registry import CONFIG_MODELS, STAGES, list_needs, with_product_sections
 from stages.runs.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
@@ -65,6 +65,11 @@ def stored_configuration(folder: RunFolder) -> Configuration:
     return resolve_configuration([("run folder", translate_settings(stored_sections(folder))[0])], CONFIG_MODELS)
 
 
+def find_configuration(folder: RunFolder) -> Configuration:
+    """The same; an empty one for a run that was cut down to its points."""
+    return stored_configuration(folder) if folder.workflow else Configuration({}, {}, {})
+
+
 def temperature_settings(configuration: Configuration) -> TemperatureConfig:
     """The section `[temperature]`, or its defaults."""
     return configuration.sections.get("temperature") or TemperatureConfig()
@@ -75,7 +80,7 @@ def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, S
     states = _configured_states(folder, configuration)
     for name in STAGES.keys() - states.keys():
         if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
-            states[name] = _configured_states(folder, _add_stage(configuration, name, record))[name]
+            states[name] = _configured_states(folder, _add_stage(configuration, name, record), name)[name]
     return {name: states[name] for name in STAGES if name in states}
 
 
@@ -86,18 +91,22 @@ def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any
     return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
 
 
-def _configured_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
-    """The state of each configured stage; every stage after a stale one is stale."""
+def _configured_states(folder: RunFolder, configuration: Configuration, last: str = "report") -> dict[str, StageState]:
+    """The state of each configured stage up to `last`; a stage that needs a stale one is stale."""
     states: dict[str, StageState] = {}
-    waits_for = ""
-    for name, stage in STAGES.items():
-        if name not in configuration.sections:
+    waits_for: dict[str, str] = {}  # by stage: the first one that must run, which may be the stage itself
+    order = list(STAGES)
+    complete = with_product_sections(configuration)
+    for name in order[: order.index(last) + 1]:
+        # The report and the other products run the surface, also if the workflow does not name it.
+        if name not in configuration.sections and not (name == "surface" and folder.stage_record(name)):
             continue
-        state = stage_state(stage, folder, configuration)
-        if state.status == "fresh" and waits_for:
-            state = replace(state, status="stale", reason=f"{waits_for} must run first")
-        if state.status != "fresh" and not waits_for:
-            waits_for = name
+        state = stage_state(fit_report_stage(folder) if name == "report" else STAGES[name], folder, complete)
+        first = next((waits_for[one] for one in list_needs(name) if one in waits_for), "")
+        if state.status == "fresh" and first:
+            state = replace(state, status="stale", reason=f"{first} must run first")
+        if state.status != "fresh":
+            waits_for[name] = first or name
         states[name] = state
     return states
 
@@ -126,7 +135,7 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
         # A later workflow left the stage out, but its results are still there.
         configuration = _add_stage(configuration, stage, record)
         update = f"epitransfer {stage} {quote(folder.root)}"
-    state = _configured_states(folder, configuration)[stage]
+    state = _configured_states(folder, configuration, stage)[stage]
     if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
         return ""
     return f"the {table} are out of date ({state.reason}); update them: {update}"
@@ -181,47 +190,43 @@ def run_stages(
     forced: str | None = None,
     preflight: Callable[[Mapping[str, Any]], None] | None = None,
     products: Sequence[str] = (),
+    add_exports: Callable[[RunPlan], None] | None = None,
 ) -> dict[str, Any]:
     """Runs stages that are not up to date, and `forced`; returns the record of each stage.
 
     `preflight` gets the facts of ingest, to check what follows the stages before the long ones start.
-    The remaining time includes the export of `products`.
+    `add_exports` adds tasks that run beside the stages. The remaining time includes the export of `products`.
     """
-    reporter, forecast = ProgressReporter(), RunForecast(Workload(0))
-    records: dict[str, Any] = {}
     names = _with_placing_stages(folder, configuration, names)
-    exports = list_export_steps(products, dense="dense" in configuration.sections)
     _check_before_changes(folder, configuration, names)
-    with folder.lock(), DaskExecutor(scheduler, folder.root) if scheduler else local_executor(jobs) as executor:
+    check = partial(_check_later_stages, folder, configuration, names, preflight)
+
+    def before(name: str) -> None:
+        plan.forecast.workload = Workload(_count_photos(folder, configuration, name), jobs=jobs)
+
+    def after(name: str) -> None:
+        if plan.forecast.workload.photos and name == ("dense" if "dense" in names else "match"):
+            import_quickly("pipeline.images.cache").remove_working_copies(folder.cache)
+        if name == "ingest":
+            check(plan.records[name]["facts"])
+
+    with lock_run(folder, configuration, jobs, scheduler) as plan:
         store_configuration(folder, configuration)
-        check = partial(_check_later_stages, folder, configuration, names, preflight)
         if "ingest" not in names and (ingested := folder.stage_record("ingest")):
             check(ingested["facts"])
         stale = _stale_before(folder, configuration, names)
+        plan.check_later_stages = check
+        plan.exported = products
         for name in names:
-            stage = _report_stage(folder) if name == "report" else STAGES[name]
-            record = folder.stage_record(name)
-            if record and name != forced and stage_state(stage, folder, configuration).status == "fresh":
-                reporter.print_message(f"{name:<12}up to date: {record['summary']}")
-            else:
-                forecast.workload = Workload(_count_photos(folder, configuration, name), jobs=jobs)
-                if name != "report":
-                    import_quickly("stages.commands.workers").load_kernels(names[names.index(name) :], jobs)
-                executor.prepare("pipeline.report.page" if name == "report" else "stages.commands.workers")
-                later = [*names[names.index(name) + 1 :], *exports]
-                with reporter.follow(name, partial(forecast.remaining_s, name, later)):
-                    record = run_stage(stage, folder, configuration, executor, reporter, check)
-                forecast.finish(name, record["seconds"])
-                reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
-            records[name] = record
-            if forecast.workload.photos and name == ("dense" if "dense" in names else "match"):
-                import_quickly("pipeline.images.cache").remove_working_copies(folder.cache)
-            if name == "ingest":
-                check(record["facts"])
+            plan.add_stage(name, is_forced=name == forced, before=partial(before, name), after=partial(after, name))
+        if add_exports:
+            add_exports(plan)
+        plan.run()
         if stale:
-            reporter.print_message(f"warning: {stale}")
-        folder.digests.save()
-    _check_failures(records, configuration)
+            say(f"warning: {stale}")
+    records = {name: plan.records[name] for name in STAGES if name in plan.records}
+    if error := find_failures(records, plan.configuration):
+        raise error
     return records
 
 
@@ -267,17 +272,6 @@ def _check_before_changes(folder: RunFolder, configuration: Configuration, names
     run_checks(*checks)
 
 
-def _report_stage(folder: RunFolder) -> Stage:
-    """The report, which does without the tables that stages of earlier versions did not write."""
-    unwritten = [
-        table
-        for name, stage in STAGES.items()
-        for table in stage.outputs
-        if (record := folder.stage_record(name)) and table not in record["outputs"]
-    ]
-    return replace(STAGES["report"], optional_inputs=(*STAGES["report"].optional_inputs, *unwritten))
-
-
 def _check_later_stages(
     folder: RunFolder,
     configuration: Configuration,
@@ -293,19 +287,21 @@ def _check_later_stages(
         for key, value in facts.items()
     )
     checks = []
-    for stage in (STAGES[name] for name in names if name != "ingest"):
+    for stage in (fit_report_stage(folder) if name == "report" else STAGES[name] for name in names if name != "ingest"):
         may_run = may_run or stage_state(stage, folder, configuration).status != "fresh"
         if may_run and stage.preflight:
             checks.append(partial(stage.preflight, configuration.sections[stage.name], configuration.value, facts))
     run_checks(*checks, *([partial(preflight, facts)] if preflight else []))
 
 
-def _check_failures(records: Mapping[str, Any], configuration: Configuration) -> None:
-    for name, record in records.items():
+def find_failures(records: Mapping[str, Any], configuration: Configuration) -> TooManyFailuresError | None:
+    """The error for the first stage in which more items have failed than its section allows."""
+    # Another stage may finish meanwhile.
+    for name, record in dict(records).items():
         total, failed = record["items"]["total"], record["items"]["failed"]
         allowed = configuration.sections[name].max_failed_share
         if total and failed / total > allowed:
-            raise TooManyFailuresError(
+            return TooManyFailuresError(
                 "E-RUN-06",
                 f"{name}: too many photos or pairs failed; the run is otherwise complete",
                 found=f"{failed} of {total} failed",
@@ -314,3 +310,4 @@ def _check_failures(records: Mapping[str, Any], configuration: Configuration) ->
                 if failed == total
                 else f"see the report: epitransfer report RUN; to accept this: --set {name}.max_failed_share=1",
             )
+    return None

@@ -15,9 +15,9 @@ from pyproj import CRS
 
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.exports.files import Destination, Provenance, is_vacant, new_file, new_folder
 from pipeline.exports.formats import find_format
-from pipeline.exports.temporary_folders import temporary_folder
 from tests.support.flights import tree
 from tests.support.interruptions import Killed, killed_at
 
@@ -178,7 +178,7 @@ def test_records_of_earlier_versions(run: Path, out: Path, *, lists_companions: 
 @pytest.mark.slow
 def test_only_the_temporary_folder_of_a_dead_process_is_removed(run: Path, out: Path) -> None:
     code = (
-        "import sys, pathlib; from pipeline.exports.temporary_folders import temporary_folder\n"
+        "import sys, pathlib; from pipeline.engine.temporary_folders import temporary_folder\n"
         "with temporary_folder(pathlib.Path(sys.argv[1])) as folder: print(folder, flush=True); input()"
     )
     (out / ".epitransfer-notes").mkdir()

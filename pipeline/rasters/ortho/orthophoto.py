@@ -33,7 +33,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.clipping import cells_inside, clip_tile, clip_tiles, crop_grid, require_values, touches
 from pipeline.rasters.coverage import Coverage
-from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
+from pipeline.rasters.geotiff import JPEG_QUALITY, Band, RasterTile, write_blocks, write_cog
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.ortho.bands import OrthoBands, equalise_exposures, select_photos
 from pipeline.rasters.ortho.drape import MARGIN_CELLS, Drape, enclose
@@ -44,7 +44,7 @@ from pipeline.rasters.ortho.views import (
     GroundView,
     add_depth_maps,
     keep_roofs_whole,
-    outline_site,
+    outline_surface,
 )
 from pipeline.rasters.surface import Surface
 from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile
@@ -59,7 +59,7 @@ _SIGMA_PX = 24
 _MISSING_SHARE = 0.01
 # If the cells that suit the pixels are so many times as wide as the default ones, they get a surface of their own.
 _SAME_CELLS = 1.5
-_JPEG_QUALITY, _PAINTED = 92, ".painted"
+_PAINTED = ".painted"
 _SIGMA_BANDS = (
     Band("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
     Band("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
@@ -95,7 +95,29 @@ class _TilePlan:
     coverage: Coverage
 
 
-def write_orthophoto(
+@dataclass(frozen=True, slots=True)
+class OrthophotoSummary:
+    """What an orthophoto holds."""
+
+    photos: int
+    grid: Grid
+    cell_m: float
+    sigma_m: float  # horizontal; the median
+    coverage: Coverage
+
+    def __str__(self) -> str:
+        return (
+            f"orthophoto of {pluralize(self.photos, 'photo')}, {self.grid.columns} by {self.grid.rows} cells of "
+            f"{self.cell_m:.3g} m, horizontal sigma typically {self.sigma_m:.2g} m; {self.coverage}"
+        )
+
+
+def write_orthophoto(*arguments: Any, **named: Any) -> str:
+    """As `draw_orthophoto`, with the summary as a text."""
+    return str(draw_orthophoto(*arguments, **named))
+
+
+def draw_orthophoto(
     flight: Flight,
     points: PointDataset,
     transform: FrameTransform,
@@ -110,15 +132,15 @@ def write_orthophoto(
     surface: Surface | None = None,
     values: PhotoValues | None = None,
     site: CoarseSite | None = None,
-) -> str:
-    """Writes both rasters from the mapped photos, in the CRS of the points; returns a summary.
+) -> OrthophotoSummary:
+    """Writes both rasters from the mapped photos, in the CRS of the points.
 
     `cell` is in the unit of the CRS; by default it is the ground resolution of the photos. `cache` is that of the run,
     and so is `surface`. With `values`, the raster holds these as floats. `site` replaces that of the flight.
     """
     flight, bands = (flight, OrthoBands.from_values(values)) if values else select_photos(flight)
-    surface = surface or Surface.open(points, work)
-    site = site or outline_site(flight, transform, points, surface.relief, work)
+    surface = surface or Surface.build(points, work)
+    site = site or outline_surface(flight, transform, points, surface, work)
     cell = cell or float(f"{site.resolution:.2g}")
     wanted = site.spacing / cell
     zoom = min(_TILE_PX, key=lambda zoom: abs(math.log(zoom / wanted)))
@@ -138,7 +160,7 @@ def write_orthophoto(
         tile_px //= 2
     windows = [tile for tile in surface_grid.tiles(tile_px // zoom) if touches(tile, points.area)]
     parts = [(k, tile, site.subset(tile.padded(MARGIN_CELLS).box)) for k, tile in enumerate(windows)]
-    quality = _JPEG_QUALITY if bands.are_colours and not lossless else None
+    quality = JPEG_QUALITY if bands.are_colours and not lossless else None
     layout = BlockLayout(grid, len(bands.names), bands.dtype, quality, alpha=lossless and bands.are_colours)
     unit, of_bands, tags = values.unit if values else "", values.tags if values else (), {"VALUES": bands.meaning}
     layers = [Band(name, unit, imagery) for name, imagery in zip_longest(bands.names, of_bands)]
@@ -161,10 +183,7 @@ def write_orthophoto(
         say("warning: the orthophoto lacks most of the site: no photo sees it from above")
     elif coverage.missing_share > _MISSING_SHARE:
         say(f"note: {coverage.missing_share:.1%} of the site is missing: it is hidden or masked in all photos")
-    return (
-        f"orthophoto of {pluralize(len(site.views), 'photo')}, {grid.columns} by {grid.rows} cells of "
-        f"{cell * site.units_m[0]:.3g} m, horizontal sigma typically {np.median(known):.2g} m; {coverage}"
-    )
+    return OrthophotoSummary(len(site.views), grid, float(cell * site.units_m[0]), float(np.median(known)), coverage)
 
 
 def _even_out(site: CoarseSite, bands: OrthoBands, work: Work, cache: Path) -> tuple[CoarseSite, OrthoBands]:

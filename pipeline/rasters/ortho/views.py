@@ -23,14 +23,17 @@ from pipeline.geometry.arrays import Bools, Floats, Singles
 from pipeline.images.fixed_pattern import shows_scene
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import map_tables
+from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, disc, fill_gaps, find_outline, resample
 from pipeline.rasters.ortho.drape import crop, enclose
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
+from pipeline.rasters.surface import Surface
 from pipeline.rasters.unseen import DepthMap
 
 SITE_COLUMNS = ("x", "y", "z", "quality", "sigma_x_m", "sigma_y_m", "depth_m")
 """The columns of the points that `view_site` needs."""
+_SAMPLE_COLUMNS = (*SITE_COLUMNS, "sigma_z_m")
 
 # Enough for several in each cell, also with little overlap.
 _POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 1_500_000
@@ -99,9 +102,14 @@ class CoarseSite:
     share: float  # of the points that lie in the site
     relief: Relief  # heights in finer cells, which keep the walls
 
+    @property
+    def outline(self) -> SiteOutline:
+        """The cells that belong to the site."""
+        return SiteOutline(self.grid, self.overlap > 0.0)
+
     def covers(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site."""
-        return resample(cv2.GaussianBlur((self.overlap > 0.0).astype(np.float32), (3, 3), 0.0), self.grid, grid) > 0.4
+        return self.outline.covers(grid)
 
     def subset(self, box: tuple[float, ...]) -> CoarseSite:
         """What the work on a box within the site needs."""
@@ -174,11 +182,33 @@ def outline_site(
     flight: Flight, transform: FrameTransform, points: PointDataset, relief: Relief, work: Work | None = None
 ) -> CoarseSite:
     """The site of a flight as its orthophoto shows it."""
-    most = min(_POINTS_PER_PHOTO * max(len(flight.images), 1), _MOST_POINTS)
-    site = view_site(flight, transform, sample_points(points, SITE_COLUMNS, most, work), points.rows, relief)
-    # Arrow would keep the memory of the sample.
-    pa.default_memory_pool().release_unused()
-    return trim_rim(site)
+    sample = _sample_site(points, len(flight.images), work)
+    return trim_rim(view_site(flight, transform, sample, points.rows, relief))
+
+
+def outline_surface(
+    flight: Flight, transform: FrameTransform, points: PointDataset, surface: Surface, work: Work
+) -> CoarseSite:
+    """As `outline_site`. Unless `points` are only a part of those of the surface, it reads none of them again."""
+    if points.area is not None:
+        return outline_site(flight, transform, points, surface.relief, work)
+    sample = sample_surface_points(surface, len(flight.images), work)
+    return trim_rim(view_site(flight, transform, sample, points.rows, surface.relief))
+
+
+def sample_surface_points(surface: Surface, photos: int, work: Work | None = None) -> pa.Table:
+    """Enough points for the site of so many photos, with `SITE_COLUMNS` and sigma_z_m. The surface keeps them."""
+    # Single precision holds only distances within the site.
+    origin = np.zeros(len(_SAMPLE_COLUMNS))
+    origin[:2] = surface.grid.west, surface.grid.north
+    if (stored := surface.store.load("sample")) is None:
+        values = numpy_columns(_sample_site(surface.points, photos, work), _SAMPLE_COLUMNS) - origin
+        stored = surface.store.save("sample", values.T.astype(np.float32))
+    return pa.table(dict(zip(_SAMPLE_COLUMNS, stored + origin[:, None], strict=True)))
+
+
+def _sample_site(points: PointDataset, photos: int, work: Work | None) -> pa.Table:
+    return sample_points(points, _SAMPLE_COLUMNS, min(_POINTS_PER_PHOTO * max(photos, 1), _MOST_POINTS), work)
 
 
 def trim_rim(site: CoarseSite) -> CoarseSite:

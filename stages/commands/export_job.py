@@ -1,0 +1,86 @@
+"""One export, with all that its writer gets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import shapely
+
+from pipeline.engine.export_settings import Product
+from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.progress import say
+from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.engine.verdict import Judgement
+from pipeline.engine.work import Work
+from pipeline.exports.files import Provenance, new_file
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.surface import Surface
+from pipeline.rasters.terrain import TerrainModel
+from stages.commands.export_needs import find_stage
+from stages.commands.export_requests import ExportRequest
+from stages.runs.plan import PlannedProduct
+from stages.runs.results import check_same_results
+from stages.runs.surfaces import open_surface
+
+
+@dataclass(frozen=True, slots=True)
+class ExportJob:
+    """A request with its points and its products, in the CRS that it asks for."""
+
+    request: ExportRequest
+    overwrite: bool
+    provenance: Provenance
+    verdict: Judgement | None
+    points: PointDataset  # all of the map
+    area: shapely.Geometry | None
+    products: Mapping[Product, PlannedProduct]
+    work: Work
+
+    @property
+    def cell(self) -> float | None:
+        """In the unit of the CRS."""
+        return self.request.cell_m and self.request.cell_m / float(metres_per_unit(self.points.crs)[0])
+
+    def open_run(self, product: Product) -> RunFolder:
+        """The run that has a product; raises the error that kept its stage from making it."""
+        return self.products[product].open()
+
+    def find_folder(self, product: Product) -> Path:
+        """The output of the stage of a product."""
+        return self.open_run(product).output_path(PRODUCTS[find_stage(product)])
+
+    def open_surface(self) -> Surface:
+        """The surface of the whole map."""
+        return open_surface(self.open_run(Product.SURFACE), self.points, self.work, self.request.max_quality)
+
+    def open_terrain(self) -> TerrainModel:
+        """The terrain of at least the area."""
+        return TerrainModel.load(self.find_folder(Product.TERRAIN), self.points.crs)
+
+    def open_mosaic(self, product: Product) -> Path:
+        """The GeoTIFF of the orthophoto, or of other values. Says again what an earlier command has said of it."""
+        path = self.find_folder(product) / ORTHOPHOTO_FILE
+        if not self.products[product].is_new:
+            for message in self.open_run(product).facts.orthophoto.messages:
+                say(message)
+        return path
+
+    @contextmanager
+    def new_file(self) -> Iterator[Path]:
+        """A temporary path, whose file becomes the export."""
+        request = self.request
+        with new_file(
+            request.to, self.points.crs, overwrite=self.overwrite, export_format=request.format,
+            provenance=self.provenance,
+        ) as path:  # fmt: skip
+            yield path
+            check_same_results(self.provenance.run)
+
+    def write(self, *arguments: object, **named: object) -> Any:
+        """Calls the writer of the format."""
+        return self.request.format.write(*arguments, **named, verdict=self.verdict)

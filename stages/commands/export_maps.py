@@ -1,0 +1,208 @@
+"""Cuts, converts and copies points and products into files. Each function returns a line on its file."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from pipeline.engine.errors import EmptyResultError, quote
+from pipeline.engine.export_settings import Product
+from pipeline.engine.progress import pluralize, say
+from pipeline.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
+from pipeline.exports.las import GroundTest
+from pipeline.exports.styles import write_surface_style
+from pipeline.geodesy.units import unit_symbols
+from pipeline.geometry.arrays import Bools
+from pipeline.measuring.areas import clip_contours, clip_terrain
+from pipeline.points.geoparquet import PointDataset
+from pipeline.points.selection import SelectedPoints, describe_points, empty_area_error, select_area, select_quality
+from pipeline.rasters.clipping import cells_inside, crop_grid
+from pipeline.rasters.contours import Contours, trace_contours
+from pipeline.rasters.coverage import count_coverage
+from pipeline.rasters.grid import Grid, check_size
+from pipeline.rasters.surface import MOST_HEIGHTS
+from pipeline.rasters.terrain import TerrainModel
+from stages.commands.export_job import ExportJob
+from stages.commands.export_needs import MOSAICS
+from stages.runs.results import has_dense_points
+from stages.runs.surfaces import load_transform
+
+if TYPE_CHECKING:
+    from pipeline.meshes.model import MeshModel
+
+_LITTLE_GROUND = 0.15
+# The colours of a style follow a raster of about this width.
+_STYLE_CELLS = 300
+
+
+def export_map(job: ExportJob) -> str:
+    """Writes any format that holds a part of the map."""
+    product, kind = job.request.product, job.request.format.kind
+    if kind is FormatKind.POINTS:
+        return _export_ground_points(job) if product is Product.TERRAIN else _export_points(job)
+    writers = {
+        Product.SURFACE: _export_surface,
+        Product.TERRAIN: _export_terrain,
+        Product.CONTOURS: _export_contours,
+        Product.MESH: _export_mesh,
+        **dict.fromkeys(MOSAICS, _export_tiles if kind is FormatKind.TILES else _export_mosaic),
+    }
+    return writers[product](job)
+
+
+def select_points(job: ExportJob) -> PointDataset:
+    """The points in the area, with the quality of the request."""
+    return select_quality(select_area(job.points, job.area), job.request.max_quality)
+
+
+def _export_points(job: ExportJob) -> str:
+    points, run = select_points(job), job.provenance.run
+    if not points.is_dense and has_dense_points(run.root):
+        say("note: writing the sparse points; for the dense ones, add --product dense")
+    is_ground = None
+    if job.request.format.has_classes and not run.facts.ingest.has_unit:
+        say("note: the points have no classes, because the search for the ground needs a map with a unit")
+    elif job.request.format.has_classes:
+        try:
+            is_ground = job.open_terrain().ground_test
+        except EmptyResultError:
+            say("note: the points have no classes, because no ground was found")
+    _write_points(job, points, is_ground)
+    return describe_points(points)
+
+
+def _export_ground_points(job: ExportJob) -> str:
+    points, terrain = select_points(job), job.open_terrain()
+    _check_ground_share(job, terrain)
+    ground = SelectedPoints(points, terrain.ground_test)
+    if not ground.rows:
+        raise empty_area_error("none of its points is on the ground")
+    _write_points(job, ground, terrain.ground_test if job.request.format.has_classes else None)
+    return f"{ground.rows} ground points of {describe_points(points)}"
+
+
+def _write_points(job: ExportJob, points: PointDataset, is_ground: GroundTest | None) -> None:
+    named = {"is_ground": is_ground, "work": job.work if job.request.format.takes_work else None}
+    with job.new_file() as path:
+        job.write(points, path, **{name: value for name, value in named.items() if value})
+
+
+def _export_surface(job: ExportJob) -> str:
+    own = job.open_surface()
+    surface = own.with_cell(job.cell)
+    with job.new_file() as path:
+        grid = job.write(surface, path, job.cell, job.work, area=job.area)
+        coarse = Grid.covering(grid.box, grid.cell * max(max(grid.shape) // _STYLE_CELLS, 1))
+        heights = own.sample_heights(coarse, cells_inside(coarse, job.area, touching=True))
+        write_surface_style(job.points, path, heights)
+        coverage = surface.count_coverage(job.area, job.work)
+    return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
+
+
+def _export_terrain(job: ExportJob) -> str:
+    terrain, surface = job.open_terrain(), job.open_surface()
+    _check_ground_share(job, terrain)
+    terrain = clip_terrain(terrain, job.area)
+    own = crop_grid(terrain.grid, job.area)
+    grid = crop_grid(Grid.covering(surface.points.box, job.cell), job.area) if job.cell else own
+    check_size(grid, job.points.crs, MOST_HEIGHTS)
+
+    def read_coverage(tile: Grid) -> tuple[Bools, Bools]:
+        return terrain.measured[terrain.grid.slices(tile)], terrain.mapped[terrain.grid.slices(tile)]
+
+    with job.new_file() as path:
+        job.write(terrain, path, grid, job.work, area=job.area)
+        write_surface_style(job.points, path, terrain.sample_heights())
+        coverage = count_coverage(own, read_coverage, surface.site_test, job.area)
+    return f"terrain from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
+
+
+def _check_ground_share(job: ExportJob, terrain: TerrainModel) -> None:
+    if (share := clip_terrain(terrain, job.area).measured_share) < _LITTLE_GROUND:
+        say(
+            f"warning: ground was found in only {share:.0%} of the map. Under closed trees, "
+            "the terrain may follow the lowest leaves, and lie higher than its sigma says"
+        )
+
+
+def _describe_grid(job: ExportJob, grid: Grid) -> str:
+    return f"{grid.columns} x {grid.rows} cells of {grid.cell:.3g} {unit_symbols(job.points.crs)[0]}"
+
+
+def cut_contours(job: ExportJob, cell: float | None) -> Contours:
+    """The contours in the area, as smooth as on cells of this size."""
+    terrain = job.open_terrain()
+    _check_ground_share(job, terrain)
+    # Lines that end at the area could pass for noise, so they are cut afterwards.
+    return clip_contours(trace_contours(terrain, job.request.interval, cell, job.work), job.area)
+
+
+def _export_contours(job: ExportJob) -> str:
+    with job.new_file() as path:
+        contours = cut_contours(job, job.cell)
+        job.write(contours, path)
+    filled = sum(contours.lines.column("is_filled").to_pylist())
+    remark = f"; {filled} of them cross filled gaps" if filled else ""
+    source = describe_points(select_quality(job.points, job.request.max_quality))
+    return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {source}{remark}"
+
+
+def cut_mosaic(job: ExportJob, product: Product, path: Path | None = None) -> tuple[Path, str]:
+    """A GeoTIFF with the area of a mosaic, and a line on it. Only with a `path` is it always a new file."""
+    # They import GDAL and numba, which are slow.
+    from pipeline.rasters.ortho.orthophoto import OrthophotoSummary  # noqa: PLC0415
+    from pipeline.rasters.raster_copies import StoredRaster  # noqa: PLC0415
+
+    source, run = job.open_mosaic(product), job.open_run(product)
+    raster = StoredRaster.open(source)
+    has_sigmas = path is not None and SIGMA_FILE in job.request.format.companions
+    if job.area is None or job.products[product].options.area:
+        if path:
+            raster.copy(path, job.verdict)
+        if path and has_sigmas:
+            StoredRaster.open(SIGMA_FILE.beside(source)).copy(SIGMA_FILE.beside(path), job.verdict)
+        return path or source, run.manifest["stages"]["orthophoto"]["summary"]
+    path = path or job.work.scratch / f"{product}.tif"
+    grid = raster.cut(path, job.area, job.work, job.verdict)
+    if has_sigmas:
+        sigmas = StoredRaster.open(SIGMA_FILE.beside(source))
+        sigmas.cut(SIGMA_FILE.beside(path), job.area, job.work, job.verdict, touching=True)
+    facts = run.facts.orthophoto
+    coverage = raster.count_coverage(job.open_surface(), job.area, job.work)
+    return path, str(OrthophotoSummary(facts.photos, grid, facts.cell_m, facts.sigma_m, coverage))
+
+
+def _export_mosaic(job: ExportJob) -> str:
+    product = job.request.product
+    with job.new_file() as path:
+        _, summary = cut_mosaic(job, product, path)
+        for style in job.find_folder(product).glob(f"*{STYLE_FILE.suffix}"):
+            shutil.copyfile(style, STYLE_FILE.beside(path))
+    return summary
+
+
+def _export_tiles(job: ExportJob) -> str:
+    transform = load_transform(job.provenance.run, job.points)
+    with job.new_file() as path:
+        orthophoto, summary = cut_mosaic(job, Product.ORTHOPHOTO)
+        return f"{summary}; {job.write(orthophoto, transform, path, job.work)}"
+
+
+def cut_mesh(job: ExportJob) -> MeshModel:
+    """The mesh above the area."""
+    from pipeline.meshes.clipping import clip_mesh  # noqa: PLC0415 - slow
+    from pipeline.meshes.mesh_files import load_mesh  # noqa: PLC0415
+
+    run = job.provenance.run
+    model = load_mesh(job.find_folder(Product.MESH), load_transform(run, job.points))
+    if not model.depth_maps:
+        say(f"note: the mesh has one height for each place. For more detail: epitransfer dense {quote(run.root)}")
+    return clip_mesh(model, job.area, job.work)
+
+
+def _export_mesh(job: ExportJob) -> str:
+    with job.new_file() as path:
+        model = cut_mesh(job)
+        job.write(model, path, job.request.to.stem, job.work)
+    return model.describe()

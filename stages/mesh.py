@@ -1,0 +1,39 @@
+"""mesh: fuses the depth maps into triangles, and textures these with the photos."""
+
+from __future__ import annotations
+
+from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
+from pipeline.engine.facts import MeshFacts
+from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.stage import Context
+from pipeline.meshes.mesh_files import save_mesh
+from pipeline.meshes.model import build_mesh
+from stages.runs.archived_runs import check_photos
+from stages.runs.mesh_inputs import load_mesh_inputs
+from stages.runs.settings import MeshConfig
+from stages.runs.surfaces import check_ground, load_product_points, load_transform, open_surface
+
+# Of the map around an area: for what hides it.
+_MARGIN_M = 15.0
+
+
+def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
+    """Writes `products/mesh`: textured tiles in the local frame."""
+    folder, output = context.folder, context.empty_output(PRODUCTS["mesh"])
+    check_photos(folder)
+    whole, points = load_product_points(folder, options, _MARGIN_M)
+    if not points.is_dense:
+        check_ground(folder)
+    surface = open_surface(folder, whole, context, options.max_quality)
+    inputs = load_mesh_inputs(folder, points, load_transform(folder, whole), surface)
+    cell_m = options.cell_m or config.cell_m
+    model = build_mesh(inputs, cell_m, context, folder.cache, is_one_file=not options.has_levels, folder=output)
+    save_mesh(model, output)
+    facts = MeshFacts(
+        cell_m=model.site.voxel_m,
+        triangles=sum(tile.triangles for tile in model.tiles),
+        unseen_share=model.unseen_share,
+        is_reduced=model.is_reduced,
+    )
+    context.record_facts(facts)
+    return model.describe()

@@ -1,0 +1,77 @@
+"""orthophoto: projects the photos on the surface, and joins them into a true orthomosaic."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions
+from pipeline.engine.facts import OrthophotoFacts
+from pipeline.engine.lengths import check_unit
+from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.progress import say, send_messages
+from pipeline.engine.run_folder import ORTHOPHOTO_FILE
+from pipeline.engine.stage import Context
+from pipeline.exports.formats import SIGMA_FILE, find_format
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.rasters.ortho.orthophoto import draw_orthophoto
+from stages.runs.archived_runs import check_photos
+from stages.runs.settings import OrthophotoConfig
+from stages.runs.surfaces import check_ground, load_mapped_photos, load_product_points, load_transform, open_surface
+from stages.runs.workflow import temperature_settings
+
+# Of the map around an area: for what hides it.
+_MARGIN_M = 50.0
+
+
+def run(config: OrthophotoConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
+    """Writes `products/orthophoto`: a cloud-optimised GeoTIFF, and the files beside it."""
+    folder = context.folder
+    check_unit(folder.facts.ingest, "an orthophoto", folder.root)
+    check_ground(folder)
+    check_photos(folder)
+    path = context.empty_output(PRODUCTS["orthophoto"]) / ORTHOPHOTO_FILE
+    messages: list[str] = []
+    try:
+        with send_messages(messages.append):
+            summary = _draw(context, options, options.cell_m or config.cell_m, path)
+    finally:
+        for message in messages:
+            say(message)
+    context.record_facts(OrthophotoFacts(messages=messages))
+    return summary
+
+
+def _draw(context: Context, options: ProductOptions, cell_m: float | None, path: Path) -> str:
+    folder = context.folder
+    whole, points = load_product_points(folder, options, _MARGIN_M)
+    flight = load_mapped_photos(folder, "pose_covariances")
+    transform = load_transform(folder, whole)
+    surface = open_surface(folder, whole, context, options.max_quality)
+    cell = cell_m and cell_m / float(metres_per_unit(points.crs)[0])
+    if options.values is not Product.ORTHOPHOTO:
+        write = find_format(path, options.values).write
+        settings = _list_settings(context, options)
+        return str(
+            write(flight, points, transform, path, None, cell, context, folder.cache, surface=surface, **settings)
+        )
+    drawn = draw_orthophoto(
+        flight, points, transform, path, SIGMA_FILE.beside(path), cell, context, folder.cache,
+        lossless=options.lossless, surface=surface,
+    )  # fmt: skip
+    facts = OrthophotoFacts(
+        photos=drawn.photos, cell_m=drawn.cell_m, sigma_m=drawn.sigma_m, missing_share=drawn.coverage.missing_share
+    )
+    context.record_facts(facts)
+    return str(drawn)
+
+
+def _list_settings(context: Context, options: ProductOptions) -> dict[str, Any]:
+    """What the mosaic of measured values needs. It is never the run's own, so these are in no key."""
+    if options.values is Product.TEMPERATURE:
+        return {"settings": temperature_settings(context.configuration)}
+    return {
+        "panels": context.folder.facts.ingest.panels,
+        "reflectance": context.configuration.value("ingest.panel_reflectance"),
+        "index": options.index,
+    }

@@ -1,0 +1,289 @@
+"""What one command runs: its stages, the products that these and its exports need, and the exports."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Any
+
+from pipeline.engine.config import Configuration
+from pipeline.engine.errors import EpiTransferError, ResourceError, UsageError
+from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
+from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor, import_quickly, local_executor
+from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
+from pipeline.engine.manifests import MISSING, PRODUCTS
+from pipeline.engine.progress import ProgressReporter
+from pipeline.engine.run_folder import STATE_FOLDER, RunFolder
+from pipeline.engine.runner import run_stage, stage_state
+from pipeline.engine.stage import Stage
+from pipeline.engine.tasks import Job, Scheduler, Task
+from pipeline.engine.temporary_folders import temporary_folder
+from pipeline.engine.temporary_run import TemporaryRun
+from stages.runs.registry import STAGES, list_needs, with_product_sections
+
+# Runs from before this version of ingest are archives: an export adds nothing to them.
+_INGEST_WITH_PRODUCTS = 18
+_MAP_WORKERS = "stages.commands.workers"
+
+
+def fit_report_stage(folder: RunFolder, *, reads_orthophoto: bool | None = None) -> Stage:
+    """The report, which does without the tables that stages of earlier versions did not write.
+
+    By default, it reads the orthophoto if it did so the last time. An export that adds one leaves it up to date.
+    """
+    stage = STAGES["report"]
+    orthophoto = PRODUCTS["orthophoto"]
+    if reads_orthophoto is None:
+        reads_orthophoto = (folder.stage_record("report") or {}).get("parts", {}).get(orthophoto, MISSING) != MISSING
+    if reads_orthophoto:
+        stage = replace(stage, inputs=(*stage.inputs, orthophoto), reads_records=(*stage.reads_records, "orthophoto"))
+    unwritten = [
+        table
+        for name, earlier in STAGES.items()
+        for table in earlier.outputs
+        if (record := folder.stage_record(name)) and table not in record["outputs"]
+    ]
+    return replace(stage, optional_inputs=(*stage.optional_inputs, orthophoto, *unwritten))
+
+
+@dataclass(eq=False, slots=True)
+class PlannedProduct:
+    """The stage of a product, in the run folder or in a temporary one."""
+
+    name: str
+    options: ProductOptions
+    surface: PlannedProduct | None  # that it is made on
+    task: Task = field(init=False)
+    users: list[Callable[[], bool]] = field(default_factory=list)  # each says whether it still needs the product
+    outcome: RunFolder | EpiTransferError | None = None
+    is_new: bool = False  # made by this command
+
+    def is_wanted(self) -> bool:
+        """Whether anything needs it."""
+        return any(needs_it() for needs_it in self.users)
+
+    def open(self) -> RunFolder:
+        """The run with this product; raises the error that kept it from being made."""
+        if isinstance(self.outcome, RunFolder):
+            return self.outcome
+        raise self.outcome or KeyError(f"nothing has asked for the {self.name}")
+
+
+class RunPlan:
+    """Collects the tasks of a command, and runs them. `scratch` must be a folder that the workers can use."""
+
+    def __init__(
+        self, folder: RunFolder, configuration: Configuration, executor: Executor, scheduler: Scheduler, scratch: Path
+    ) -> None:
+        self.folder = folder
+        self.configuration = with_product_sections(configuration)
+        self.executor = executor
+        self.scratch = scratch
+        self.is_locked = False
+        self.records: dict[str, Any] = {}  # of the finished stages in the run folder
+        self.forecast = RunForecast(Workload(0))
+        self.exported: Sequence[str] = ()  # products, for the forecast
+        self.check_later_stages: Callable[[Mapping[str, Any]], None] | None = None
+        self._scheduler = scheduler
+        self._tasks: list[Task] = []
+        self._stages: dict[str, Task] = {}
+        self._products: dict[tuple[str, ProductOptions], PlannedProduct] = {}
+        self._modules: list[str] = []
+
+    def add_stage(
+        self,
+        name: str,
+        *,
+        is_forced: bool = False,
+        before: Callable[[], None] = lambda: None,
+        after: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Adds a stage that the user has named, after those that it needs. `before` is called only if it has to run."""
+        needs = list_needs(name)
+        if "surface" in needs and "surface" not in self._stages:
+            self.add_stage("surface")
+        reporter = ProgressReporter()
+
+        def run(stage: Stage) -> None:
+            self._run_stage(stage, self.folder, reporter)
+            after()
+
+        def start() -> Job | None:
+            stage = self._choose_report_stage(is_forced=is_forced) if name == "report" else STAGES[name]
+            if is_forced or not self._is_fresh(stage, self.folder):
+                before()
+                if name in PRODUCTS:
+                    self._products[name, OWN_PRODUCT].is_new = True
+                self.start_workers(name)
+                return partial(run, stage)
+            self.records[name] = self.folder.manifest["stages"][name]
+            reporter.print_message(f"{name:<12}up to date: {self.records[name]['summary']}")
+            after()
+            return None
+
+        self._stages[name] = Task(name, start, [self._stages[one] for one in needs if one in self._stages])
+        if name in PRODUCTS:
+            product = PlannedProduct(name, OWN_PRODUCT, None, outcome=self.folder)
+            product.task = self._stages[name]
+            self._products[name, OWN_PRODUCT] = product
+        if name in (*PRODUCTS, "report"):
+            self._modules.append("pipeline.report.page" if name == "report" else f"stages.{name}")
+
+    def add_product(self, name: str, options: ProductOptions, needs_it: Callable[[], bool]) -> PlannedProduct:
+        """Adds a product, unless the plan has it. It is made if it is not up to date, and if `needs_it` says so."""
+        if (name, options) not in self._products:
+            product = PlannedProduct(name, options, None)
+            needs = self._list_map_tasks()
+            if name != "surface":
+                product.surface = self.add_product("surface", options.of_surface, product.is_wanted)
+                needs.append(product.surface.task)
+            if options.has_levels and (own := self._products.get((name, OWN_PRODUCT))):
+                needs.append(own.task)
+            product.task = Task(name, partial(self._start_product, product, ProgressReporter()), needs)
+            self._products[name, options] = product
+            self._modules.append(f"stages.{name}")
+        self._products[name, options].users.append(needs_it)
+        return self._products[name, options]
+
+    def add_export(
+        self, name: str, start: Callable[[], Job | None], products: Collection[PlannedProduct], module: str
+    ) -> None:
+        """Adds a task that follows the map, its verdict and some products. The workers will need `module`."""
+        needs = [*self._list_map_tasks(), *(one.task for one in products)]
+        # Volumes read the run's surface if it is there.
+        needs += [self._stages["surface"]] if "surface" in self._stages else []
+        self._tasks.append(Task(name, start, needs))
+        self._modules.append(module)
+
+    def run(self) -> None:
+        """Runs all tasks. Unless the run folder is locked, it is locked only while products are added to it."""
+        products = list(self._products.values())
+        own = [one.task for one in products if one.options == OWN_PRODUCT]
+        others = [*(one.task for one in products if one.options != OWN_PRODUCT), *self._tasks]
+        if not self.is_locked:
+            with self._lock_briefly():
+                self._scheduler.run(own)
+            self._scheduler.run(others)
+            return
+        stages = [task for name, task in self._stages.items() if name not in (*PRODUCTS, "report")]
+        if report := self._stages.get("report"):
+            others.append(replace(report, needs=[*report.needs, *(one for one in own if one.name == "orthophoto")]))
+        # Orthophoto and mesh take longest.
+        self._scheduler.run([*stages, *sorted(own, key=lambda task: task.name == "terrain"), *others])
+
+    def start_workers(self, first: str = "export") -> None:
+        """Imports what the tasks from `first` on will need, so that the workers start as copies that have it."""
+        modules = self._modules
+        if first in STAGES and first not in (*PRODUCTS, "report"):
+            later = {*self._stages, *(name for name, _ in self._products)} - self.records.keys()
+            import_quickly(_MAP_WORKERS).load_kernels(later, self.forecast.workload.jobs)
+            modules = [*modules, _MAP_WORKERS]
+        if not isinstance(self.executor, SerialExecutor):
+            for module in modules:
+                import_quickly(module)
+        self.executor.prepare(modules[-1])
+
+    def _list_map_tasks(self) -> list[Task]:
+        """The stages that the map and its verdict depend on."""
+        return [task for name, task in self._stages.items() if name not in (*PRODUCTS, "sensitivity", "report")]
+
+    def _is_fresh(self, stage: Stage, folder: RunFolder) -> bool:
+        return stage_state(stage, folder, self.configuration).status == "fresh"
+
+    def _choose_report_stage(self, *, is_forced: bool) -> Stage:
+        """A new report shows the run's orthophoto, if it has one."""
+        as_before = fit_report_stage(self.folder)
+        has_orthophoto = self._is_fresh(STAGES["orthophoto"], self.folder)
+        is_in_workflow = has_orthophoto and ("orthophoto", OWN_PRODUCT) in self._products
+        if not (is_forced or is_in_workflow) and self._is_fresh(as_before, self.folder):
+            return as_before
+        return fit_report_stage(self.folder, reads_orthophoto=has_orthophoto)
+
+    def _start_product(self, product: PlannedProduct, reporter: ProgressReporter) -> Job | None:
+        if not product.is_wanted():
+            return None
+        product.outcome = base = product.surface.outcome if product.surface else self.folder
+        if not isinstance(base, RunFolder):
+            return None
+        stage, options = STAGES[product.name], product.options
+        if options.has_levels and not base.facts.mesh.is_reduced and self._is_fresh(stage, base):
+            # It has all detail, so it serves for levels of detail too.
+            options = replace(options, has_levels=False)
+        if options == OWN_PRODUCT and self._is_fresh(stage, base):
+            return None
+        if options != OWN_PRODUCT or not self.is_locked:
+            product.outcome = base = TemporaryRun(base, Path(mkdtemp(dir=self.scratch)))
+        product.is_new = True
+        self.start_workers(product.name)
+
+        def run() -> None:
+            try:
+                self._run_stage(replace(stage, run=partial(stage.run, options=product.options)), base, reporter)
+            except EpiTransferError as error:
+                # Each export decides whether it can do without the product.
+                product.outcome = error
+
+        return run
+
+    def _run_stage(self, stage: Stage, folder: RunFolder, reporter: ProgressReporter) -> None:
+        name = stage.name
+        with reporter.follow(name, partial(self.forecast.remaining_s, name, self._list_later_steps(name))):
+            record = run_stage(stage, folder, self.configuration, self.executor, reporter, self.check_later_stages)
+        self.forecast.finish(name, record["seconds"])
+        reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
+        if folder is self.folder:
+            self.records[name] = record
+
+    def _list_later_steps(self, present: str) -> list[str]:
+        finished = {present, *self.records}
+        stages = [name for name in self._stages if name not in finished]
+        products = [*self.exported, *(name for name in stages if name in PRODUCTS)]
+        steps = list_export_steps(products, dense="dense" in self.configuration.sections)
+        later = [step for step in steps if step.removeprefix("export ") not in finished & PRODUCTS.keys()]
+        return [*(name for name in stages if name not in PRODUCTS), *later]
+
+    @contextmanager
+    def _lock_briefly(self) -> Iterator[None]:
+        """Locks the run if it lacks a product, and can take it. Products of any other run are temporary."""
+        lacks_one = any(
+            options == OWN_PRODUCT and product.is_wanted() and not self._is_fresh(STAGES[name], self.folder)
+            for (name, options), product in self._products.items()
+        )
+        is_archived = (self.folder.stage_record("ingest") or {}).get("version", 0) < _INGEST_WITH_PRODUCTS
+        with ExitStack() as stack:
+            if lacks_one and not is_archived and os.access(self.folder.root, os.W_OK):
+                # Another command may be running its stages.
+                with suppress(UsageError, ResourceError):
+                    stack.enter_context(self.folder.lock(is_brief=True))
+                    self.is_locked = True
+            yield
+            self.is_locked = False
+
+
+@contextmanager
+def open_executor(run: Path, jobs: int, address: str | None) -> Iterator[tuple[Executor, Scheduler]]:
+    """The workers for `--jobs` or `--scheduler`, and the scheduler of the tasks that share them."""
+    with (
+        Scheduler(is_parallel=jobs > 1 or address is not None) as scheduler,
+        DaskExecutor(address, run) if address else local_executor(jobs) as executor,
+    ):
+        yield executor, scheduler
+
+
+@contextmanager
+def lock_run(folder: RunFolder, configuration: Configuration, jobs: int, address: str | None) -> Iterator[RunPlan]:
+    """An empty plan for a run folder, which stays locked during the `with` block."""
+    with (
+        folder.lock(),
+        temporary_folder(folder.root / STATE_FOLDER) as scratch,
+        open_executor(folder.root, jobs, address) as (executor, scheduler),
+    ):
+        plan = RunPlan(folder, configuration, executor, scheduler, scratch)
+        plan.is_locked = True
+        yield plan
+        folder.digests.save()

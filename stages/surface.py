@@ -1,0 +1,46 @@
+"""surface: grids the points into the one surface model (DSM) that all other products read."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import asdict, replace
+
+from pipeline.engine.errors import EmptyResultError
+from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
+from pipeline.engine.facts import SurfaceFacts
+from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.stage import Context
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.points.selection import describe_points, select_quality
+from pipeline.rasters.array_store import ArrayStore
+from pipeline.rasters.ortho.views import outline_surface
+from pipeline.rasters.surface import Surface, identify_points
+from stages.runs.settings import SurfaceConfig
+from stages.runs.surfaces import SITE_FILE, load_depth_maps, load_posed_photos, load_product_points, load_transform
+
+# Of the map around an area: for what hides it, and for the gaps at its edge.
+_MARGIN_M = 15.0
+
+
+def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
+    """Writes `products/surface`: the tiles, a coarse model of the whole map, and the outline of the site."""
+    del config
+    folder, output = context.folder, context.empty_output(PRODUCTS["surface"])
+    whole, near = load_product_points(folder, replace(options, max_quality=None), _MARGIN_M)
+    points = select_quality(whole, options.max_quality)
+    maps = [replace(one, previews=folder.cache) for one in load_depth_maps(folder, whole)]
+    surface = Surface.build(points, context, ArrayStore((output,)), maps)
+    surface.prepare(context, near.area)
+    # The surface of a wall or a room has no site around it.
+    with suppress(EmptyResultError):
+        if flight := load_posed_photos(folder):
+            site = outline_surface(flight, load_transform(folder, whole), points, surface, context).outline
+            site.save(output / SITE_FILE)
+            surface = replace(surface, site=site)
+    coverage = surface.count_coverage(near.area, context)
+    cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
+    missing_share = coverage.missing_share if surface.site else None
+    context.record_facts(
+        SurfaceFacts(points=identify_points(points), cell_m=cell_m, missing_share=missing_share, **asdict(coverage))
+    )
+    return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}"

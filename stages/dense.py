@@ -27,6 +27,7 @@ from pipeline.geodesy.map_datum import map_geoid
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import remove_working_copies
 from pipeline.points.reprojection import run_transform
+from pipeline.points.tiling import USUAL_TILE_M
 from pipeline.stereo.dense_photos import DenseJob, PhotoYield
 from pipeline.stereo.dense_tiles import TileShare, write_tile
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
@@ -99,9 +100,9 @@ def plan_photos(config: DenseConfig, context: Context) -> tuple[DenseJob, list[V
     }
     range_m = resolve_farthest(context, context.setting("depth.max_range_m"))
     folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
-    job = DenseJob(
-        flight, lenses, views, levels, range_m, transform, context.setting("fuse.tile_m"), *folders, cache=context.cache
-    )
+    # Earlier versions of fuse did not record it.
+    tile_m = context.facts_of(FuseFacts).tile_m or context.setting("fuse.tile_m") or USUAL_TILE_M
+    job = DenseJob(flight, lenses, views, levels, range_m, transform, tile_m, *folders, cache=context.cache)
     if context.setting("depth.max_range_m") != "auto":
         job = replace(job, map_range_m=range_m)
     return job, list(plan_views(views, seeds, _ENOUGH_MAPS if config.maps == "needed" else np.inf))

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 from pipeline.engine.errors import EmptyResultError
-from pipeline.engine.facts import Conversion, FuseFacts, IngestFacts, MapAccuracy
+from pipeline.engine.facts import Conversion, DepthFacts, FuseFacts, IngestFacts, MapAccuracy
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import distinct_texts, parquet_files
@@ -24,6 +24,7 @@ from pipeline.geodesy.map_datum import map_geoid
 from pipeline.georeferencing.control_points import with_expected_datum
 from pipeline.points.reprojection import run_transform
 from pipeline.points.stac import build_stac_item
+from pipeline.points.tiling import USUAL_TILE_M, choose_tile_size
 from stages.runs.loading import load_control_conversion, load_flight, load_map_facts
 from stages.runs.settings import FuseConfig
 
@@ -46,7 +47,7 @@ def run(config: FuseConfig, context: Context) -> str:
         {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
     )
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
-    limits = FusionLimits(config.min_observations, config.voxel_m, config.tile_m)
+    limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))
     written, counts, spread = fuse_depths(scene, parquet_files(context.input_path("depths")), limits, folders, context)
     rows = sum(tile.rows for tile in written)
     if not rows:
@@ -64,6 +65,7 @@ def run(config: FuseConfig, context: Context) -> str:
         crs=transform.crs.name,
         heights=transform.height_note,
         conversion=Conversion.of(record_conversion(transform)) if isinstance(transform, CrsTransform) else None,
+        tile_m=limits.tile_m,
         accuracy=MapAccuracy.of(accuracy),
         **asdict(counts),
     )
@@ -75,6 +77,11 @@ def run(config: FuseConfig, context: Context) -> str:
         f"{pluralize(counts.contradictory, 'contradictory track')} dropped, "
         f"{pluralize(counts.isolated + counts.looked_through, 'outlier')} removed"
     )
+
+
+def _choose_tile(config: FuseConfig, context: Context) -> int:
+    tile_m = config.tile_m or choose_tile_size(context.facts_of(DepthFacts).distance_m)
+    return tile_m if config.fits_voxels(tile_m) else USUAL_TILE_M
 
 
 def _output_transform(context: Context, facts: IngestFacts) -> FrameTransform:

@@ -26,7 +26,7 @@ from hypothesis import settings
 
 from pipeline.simulation.flight import NO_ERRORS, Trajectory
 from tests.support import fuzzing
-from tests.support.flights import BuildOnce, run_flight, write_small_flight
+from tests.support.flights import BuildOnce, add_products, run_flight, write_small_flight
 from tests.support.real_data import shared_folder
 from tests.support.scenes.survey_photos import survey_poses, write_survey
 
@@ -144,8 +144,8 @@ def exact_flight(build_once: BuildOnce) -> Path:
 
 @pytest.fixture(scope="session")
 def small_run(small_flight: Path, build_once: BuildOnce) -> Path:
-    """A finished, undisturbed run of `small_flight`; not to be changed."""
-    return build_once("run", lambda folder: run_flight(small_flight, folder))
+    """A finished, undisturbed run of `small_flight`, with all products; not to be changed."""
+    return build_once("run", lambda folder: add_products(run_flight(small_flight, folder)))
 
 
 @pytest.fixture(scope="session")

@@ -30,6 +30,7 @@ CACHE = PROJECT / "flights"
 SIZE_LIMIT_BYTES = 4 << 20
 _SERVER = "https://github.com"
 _KITTI = "KITTI_SAMPLE/ODOMETRY"
+_NGI = "tests/data/io/ngi"
 _AOS = "AOS for Own Projects/data/open_field"
 # Height of the take-off in the terrain model.
 _AOS_TAKE_OFF_M = 281.99
@@ -146,6 +147,15 @@ def convert_copr(read: Callable[[str], str], out: Path) -> None:
     (out / "gcp_list.txt").write_bytes(read("gcp_list.txt").encode())
 
 
+def convert_ngi(read: Callable[[str], str], out: Path) -> None:
+    """Writes camera.yaml, and poses.csv with omega, phi and kappa in the source's Transverse Mercator grid."""
+    (lens,) = yaml.safe_load(read(f"{_NGI}_int_param.yaml")).values()
+    width, height = lens["im_size"]
+    focal_px = lens["focal_len"] * width / lens["sensor_size"][0]
+    write_camera(out, width, height, [focal_px, 0.0, (width - 1) / 2, 0.0, focal_px, (height - 1) / 2, 0.0, 0.0, 1.0])
+    (out / "poses.csv").write_text(read(f"{_NGI}_xyz_opk.csv"), encoding="utf-8")
+
+
 def write_camera(
     out: Path, width: int, height: int, matrix: list[float], distortion: Sequence[float] = (0.0,) * 5
 ) -> None:
@@ -230,6 +240,14 @@ FLIGHTS = {
     "copr": PublicFlight(
         "OpenDroneMap/odm_data_copr", "97cd18478ca1885f5713a11bf98d4bf96308b399", "images", 41, convert_copr
     ),
+    "ngi": PublicFlight(
+        "leftfield-geospatial/orthority",
+        "7bccda36c62be5d47f92e56e186d63507878dbd3",
+        "tests/data/ngi",
+        4,
+        convert_ngi,
+        pattern="*_RGB.tif",
+    ),
     "garfield": PublicFlight(
         "OpenDroneMap/odm_data_garfield_msp",
         "b526478fbd39adc1d0e14229db39b9b224c8cf68",
@@ -296,7 +314,7 @@ def _small_photos(flight: PublicFlight, clone: Path) -> dict[str, str]:
     small = {blob for blob, kind, size in map(str.split, present) if kind == "blob" and int(size) < SIZE_LIMIT_BYTES}
     photos = {}
     suffixes, within = (
-        (".jpg", ".png", ".tif")[: 3 if flight.subfolders else 2],
+        (".jpg", ".png", ".tif")[: 3 if flight.subfolders or flight.pattern.endswith(".tif") else 2],
         [f"{one}/" for one in flight.subfolders],
     )
     for entry in _git(clone, "ls-tree", "-z", f"{flight.commit}:{flight.folder}", *within).decode().split("\0")[:-1]:

@@ -62,7 +62,7 @@ def main() -> None:
     )
     points, transform = RepeatedPoints(one, shifts), points_transform(one, None, run.facts)
     start = time.process_time()
-    surface = Surface.open(points, work)
+    surface = Surface.build(points, work)
     surface.prepare(work)
     surface_s, inputs = time.process_time() - start, load_mesh_inputs(run, points, transform, surface)
     flight, poses = inputs.flight, {}

@@ -455,6 +455,7 @@ class FuseFacts(PointFacts):
     seen_too_seldom: int = 0
     thinned: int = 0
     drifting: int = 0
+    tile_m: int | None = None
     accuracy: MapAccuracy | None = None
 
 

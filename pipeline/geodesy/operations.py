@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 import os
 import sqlite3
-import warnings
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -26,6 +25,7 @@ from pyproj.exceptions import ProjError
 from pyproj.transformer import TransformerGroup
 
 from pipeline.engine.errors import MissingInformationError, UsageError
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geodesy.enu import AUTO_DATUM, SEMI_MAJOR_M, EnuFrame
 from pipeline.geometry.arrays import Floats
 
@@ -218,9 +218,8 @@ def _best_operation(site: EnuFrame, source: CRS, target: CRS) -> Operation:
     for margin in (0.0, 0.5, 2.0, AREA_MARGIN_DEG):
         west, east = ((site.longitude_deg + side + 180.0) % 360.0 - 180.0 for side in (-margin, margin))
         area = AreaOfInterest(west, max(site.latitude_deg - margin, -90.0), east, min(site.latitude_deg + margin, 90.0))
-        with warnings.catch_warnings():
-            # The result names the missing grids.
-            warnings.simplefilter("ignore", UserWarning)
+        # The result names the missing grids.
+        with ignore_warnings(UserWarning):
             try:
                 group = TransformerGroup(source, target, always_xy=True, allow_ballpark=False, area_of_interest=area)  # type: ignore[arg-type]
             except IndexError:

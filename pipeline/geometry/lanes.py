@@ -1,8 +1,11 @@
 """Vectors of 16 numbers for compiled loops, which stay in the processor's registers.
 
 The compiler vectorises only plain loops, and keeps their steps in memory. With lanes, a loop takes 16 pixels through
-all its steps at once, on any processor. Arithmetic and comparisons work as in NumPy, and so do these functions when
-Python calls them. Lanes hold float32, int32 or bool; a single number beside them takes their type.
+all its steps at once, on any processor. Lanes hold float32, int32 or bool; a single number beside them takes their
+type. Python can call these functions too, and NumPy then stands in for the lanes.
+
+What would differ from NumPy does not compile: `/` of integers, a float beside them, and arrays with gaps. One thing
+differs: `>>` takes its 32 bits as unsigned, because they hold packed pixels.
 """
 
 # mypy: disable-error-code="no-untyped-call, attr-defined, misc"
@@ -16,7 +19,7 @@ from typing import Any
 import numpy as np
 from llvmlite import ir
 from numba import types
-from numba.core.cgutils import get_or_insert_function
+from numba.core.cgutils import do_boundscheck, get_or_insert_function
 from numba.extending import lower_builtin, models, register_model, type_callable
 
 from pipeline.geometry.arrays import AnyArray, Singles
@@ -28,7 +31,7 @@ Lanes = Any
 
 
 def load(values: AnyArray, first: int) -> Lanes:
-    """The numbers of a contiguous array from an index on, which is not checked. Integers must not be negative."""
+    """The numbers of a contiguous array from an index on. Integers must not be negative."""
     lanes = values[first : first + LANES].reshape(LANES)
     return lanes.astype(np.float32 if values.dtype == np.float32 else np.int32)
 
@@ -140,8 +143,8 @@ def _call(builder: Any, name: str, result: Any, *arguments: Any, **options: Any)
 
 
 def _define_operator(function: Any, of_floats: str, of_others: str) -> None:
-    """The instructions of LLVM have these names; those of a comparison are its sign."""
-    compares = not of_others.isidentifier()
+    """The instructions of LLVM have these names, or none; those of a comparison are its sign."""
+    compares = not (of_others or of_floats).isidentifier()
 
     def emit(context: Any, builder: Any, signature: Any, values: Any) -> Any:
         kind = _common(*signature.args)
@@ -151,13 +154,25 @@ def _define_operator(function: Any, of_floats: str, of_others: str) -> None:
         return builder.fcmp_ordered(of_floats, a, b) if compares else getattr(builder, of_floats)(a, b, flags=_FAST)
 
     def result(a: Any, b: Any) -> Any:
-        return _common(a, b) and (_LanesType(types.boolean) if compares else _common(a, b))
+        if (kind := _common(a, b)) is None:
+            return None
+        is_float = kind.dtype == types.float32
+        is_mixed = any(isinstance(one, _LanesType) and one != kind for one in (a, b))
+        is_mixed |= not is_float and any(isinstance(one, types.Float) for one in (a, b))
+        if is_mixed or not (of_floats if is_float else of_others):
+            return None
+        return _LanesType(types.boolean) if compares else kind
 
     _define(function, result, emit, (_LanesType, types.Any), (types.Number, _LanesType))
 
 
 def _address(context: Any, builder: Any, signature: Any, values: Any) -> Any:
-    first = builder.gep(context.make_array(signature.args[0])(context, builder, values[0]).data, [values[1]])
+    array = context.make_array(signature.args[0])(context, builder, values[0])
+    if context.enable_boundscheck:
+        start = context.cast(builder, values[1], signature.args[1], types.intp)
+        for index in (start, builder.add(start, start.type(LANES - 1))):
+            do_boundscheck(context, builder, index, array.nitems)
+    first = builder.gep(array.data, [values[1]])
     return builder.bitcast(first, ir.VectorType(context.get_data_type(signature.args[0].dtype), LANES).as_pointer())
 
 
@@ -213,13 +228,17 @@ def _emit_least(_: Any, builder: Any, __: Any, values: Any) -> Any:
     return _call(builder, f"vector.reduce.smin.v{LANES}i32", ir.IntType(32), *values)
 
 
+def _type_read(values: Any, _: Any) -> Any:
+    return _LanesType(values.dtype) if values.layout == "C" else None
+
+
 def _type_where(mask: Any, a: Any, b: Any) -> Any:
     return _common(a, b) or _like(mask, max(a, b))
 
 
-_define(load, lambda values, _: _LanesType(values.dtype), _emit_load)
-_define(store, lambda _, __, ___: types.void, _emit_store)
-_define(gather, lambda values, _: _LanesType(values.dtype), _emit_gather)
+_define(load, _type_read, _emit_load)
+_define(store, lambda values, _, __: types.void if values.layout == "C" else None, _emit_store)
+_define(gather, _type_read, _emit_gather)
 _define(where, _type_where, _emit_where)
 _define(root, lambda value: value, partial(_emit_unary, "sqrt"))
 _define(abs, lambda value: _common(value, value), partial(_emit_unary, "fabs"), (_LanesType,))
@@ -229,7 +248,7 @@ _define_conversion(to_float, types.float32, "sitofp")
 _define_conversion(to_int, types.int32, "fptosi")
 for _names in (
     (operator.add, "fadd", "add"), (operator.sub, "fsub", "sub"), (operator.mul, "fmul", "mul"),
-    (operator.truediv, "fdiv", "sdiv"), (operator.and_, "", "and_"), (operator.or_, "", "or_"),
+    (operator.truediv, "fdiv", ""), (operator.and_, "", "and_"), (operator.or_, "", "or_"),
     (operator.rshift, "", "lshr"),
     (operator.lt, "<", "<"), (operator.gt, ">", ">"), (operator.ge, ">=", ">="),
 ):  # fmt: skip

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from functools import cache
 
@@ -10,7 +11,19 @@ import numpy as np
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.groups import number_groups, rows_by_group
 
+USUAL_TILE_M = 100
 _BITS = 16
+
+
+def choose_tile_size(distance_m: float | None) -> int:
+    """The edge of the tiles for a scene that is so far from the photos, m.
+
+    It is the usual one, unless a photo would then cover hundreds of tiles, or a tile hundreds of photos.
+    """
+    if not distance_m:
+        return USUAL_TILE_M
+    least_m, most_m = (10 ** max(math.ceil(math.log10(share * distance_m)), 0) for share in (0.5, 2.0))
+    return int(min(max(USUAL_TILE_M, least_m), most_m))
 
 
 def tile_corners(points: Floats, tile_m: int) -> Ints:

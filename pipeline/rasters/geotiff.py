@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any
-from warnings import catch_warnings
 
 import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import UsageError
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import axis_directions, has_map_axes, horizontal_part, metres_per_unit
@@ -123,7 +123,7 @@ def own_band_names(path: Path) -> tuple[str, ...]:
     import rasterio  # noqa: PLC0415 - slow to import
 
     try:
-        with catch_warnings(action="ignore"), rasterio.open(path, driver="GTiff") as file:
+        with ignore_warnings(UserWarning), rasterio.open(path, driver="GTiff") as file:
             return tuple(map(str, file.descriptions)) if "CRS_WITH_HEIGHTS" in file.tags() else ()
     except OSError:
         return ()
@@ -181,7 +181,7 @@ def _survives_geotiff(crs: CRS) -> bool:
     import rasterio  # noqa: PLC0415 - slow to import
 
     stated = rasterio.CRS.from_wkt(crs.to_wkt("WKT2_2019"))
-    with catch_warnings(action="ignore"), rasterio.Env(GDAL_PAM_ENABLED=False), rasterio.MemoryFile() as memory:
+    with ignore_warnings(UserWarning), rasterio.Env(GDAL_PAM_ENABLED=False), rasterio.MemoryFile() as memory:
         memory.open(driver="GTiff", width=1, height=1, count=1, dtype="uint8", crs=stated).close()
         with memory.open() as file:
             found = file.crs and CRS(file.crs.to_wkt(version="WKT2_2019"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +9,7 @@ import rasterio
 from rasterio.errors import NotGeoreferencedWarning, RasterioError
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geometry.arrays import AnyArray, Floats, Singles
 
 BANDS = ("depth_m", "sigma_depth_m")
@@ -35,8 +35,10 @@ def write_depth_map(path: Path, depth_m: Singles, sigma_depth_m: Singles, *, has
     height, width = depth_m.shape
     layout = {"compress": "deflate", "zlevel": 1, "interleave": "band", "blockysize": 64}
     # GDAL does not always report a full disk, so Python writes the file.
-    with warnings.catch_warnings(action="ignore", category=NotGeoreferencedWarning), rasterio.MemoryFile() as memory:
-        with memory.open("GTiff", width, height, len(BANDS), dtype="float32", nodata=np.nan, **layout) as file:
+    with rasterio.MemoryFile() as memory:
+        with ignore_warnings(NotGeoreferencedWarning):
+            file = memory.open("GTiff", width, height, len(BANDS), dtype="float32", nodata=np.nan, **layout)
+        with file:
             file.descriptions, file.units = BANDS, ("m" if has_unit else "",) * 2
             file.write(round_bits(depth_m, DEPTH_BITS), 1)
             file.write(round_bits(sigma_depth_m, SIGMA_BITS), 2)
@@ -46,7 +48,9 @@ def write_depth_map(path: Path, depth_m: Singles, sigma_depth_m: Singles, *, has
 def read_depth_map(path: Path) -> tuple[Singles, Singles]:
     """The depths (height, width) and their sigmas, m; NaN where unknown."""
     try:
-        with warnings.catch_warnings(action="ignore", category=NotGeoreferencedWarning), rasterio.open(path) as file:
+        with ignore_warnings(NotGeoreferencedWarning):
+            file = rasterio.open(path)
+        with file:
             return file.read(1), file.read(2)
     except (RasterioError, OSError, IndexError) as error:
         raise InputError(

@@ -99,7 +99,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        20,
+        21,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -107,7 +107,7 @@ _STAGES = (
         partial(_call, "fuse", "run"),
         optional_inputs=("features",),
         reads_settings=("ingest.crs", "ingest.geoid", "depth.methods"),
-        reads_facts=("ingest", "refine"),
+        reads_facts=("ingest", "refine", "depth"),
         preflight=partial(_call, "fuse", "preflight"),
     ),
     Stage(

@@ -16,6 +16,7 @@ from pipeline.geodesy.enu import AUTO_DATUM, is_engineering
 from pipeline.geodesy.operations import is_wgs84, parse_position_datum
 from pipeline.geodesy.vertical_datums import parse_height_datum
 from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.points.tiling import USUAL_TILE_M
 from pipeline.readers.files import (
     DEPTH_IMAGE_SUFFIXES,
     MARK_SUFFIXES,
@@ -425,13 +426,21 @@ class FuseConfig(StageConfig):
         0.0, ge=0.0, description="Keep only the most accurate point per cube with this edge; 0: keep all points (m)"
     )
     min_observations: int = Field(1, ge=1, description="Smallest number of pairs that observe a point (1)")
-    tile_m: int = Field(100, gt=0, description="Edge of an output tile; must be a multiple of voxel_m (m)")
+    tile_m: Annotated[int, Field(gt=0)] | None = Field(
+        None,
+        description="Edge of an output tile, a multiple of voxel_m; default: 100 for a scene 5 to 200 m away, else a "
+        "power of ten that suits it (m)",
+    )
 
     @model_validator(mode="after")
     def _check_tile_size(self) -> FuseConfig:
-        if self.voxel_m and abs(self.tile_m / self.voxel_m - round(self.tile_m / self.voxel_m)) > 1e-9:
+        if not self.fits_voxels(self.tile_m or USUAL_TILE_M):
             raise ValueError("fuse.tile_m must be a multiple of fuse.voxel_m")
         return self
+
+    def fits_voxels(self, tile_m: int) -> bool:
+        """Whether no cube of `voxel_m` reaches across the edge of such a tile."""
+        return not self.voxel_m or abs(tile_m / self.voxel_m - round(tile_m / self.voxel_m)) <= 1e-9
 
 
 class DenseConfig(StageConfig):

@@ -33,7 +33,12 @@ def test_only_shards_are_shared_among_cores(monkeypatch):
 
 def test_the_forecast_counts_each_slow_export_once():
     products = ["terrain", "contours", "camera", "webmap"]
-    assert list_export_steps(products, dense=True) == ["export terrain", "export webmap"]
+    assert list_export_steps(products, dense=True) == [
+        "export mesh",
+        "export orthophoto",
+        "export terrain",
+        "export webmap",
+    ]
     assert list_export_steps(products, dense=False) == ["export orthophoto"]
     load = Workload(100)
     alone_s, more_s = (RunForecast(load).remaining_s("dense", one, 0.0, 0.0) for one in ([], ["export webmap"]))

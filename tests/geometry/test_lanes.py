@@ -2,6 +2,7 @@
 
 import numba
 import numpy as np
+import pytest
 
 from pipeline.geometry import lanes
 from pipeline.geometry.lanes import LANES, add_up, find_least, gather, load, most, root, store, to_float, to_int, where
@@ -31,3 +32,25 @@ def test_aligned_zeros_start_a_line_of_the_cache():
     for values in [lanes.make_aligned(size) for size in range(1, 40)]:
         assert values.ctypes.data % 64 == 0
         assert not values.any()
+
+
+@pytest.mark.parametrize(
+    ("loop", "values"),
+    [
+        (lambda values: find_least(load(values, 0) / 2), np.arange(LANES, dtype=np.int32)),
+        (lambda values: find_least(load(values, 0) * 0.5), np.arange(LANES, dtype=np.int32)),
+        (lambda values: add_up(load(values, 0)), np.ones(2 * LANES, np.float32)[::2]),
+        (lambda values: store(values, 0, to_float(lanes.LANE_NUMBERS[0])), np.ones(2 * LANES, np.float32)[::2]),
+    ],
+    ids=["division", "float", "load", "store"],
+)
+def test_what_would_differ_from_numpy_does_not_compile(loop, values):
+    with pytest.raises(numba.TypingError):
+        numba.njit(loop)(values)
+
+
+def test_the_bounds_check_finds_lanes_past_the_end():
+    checked = numba.njit(boundscheck=True)(lambda values, first: add_up(load(values, first)))
+    assert checked(np.ones(20, np.float32), 4) == LANES
+    with pytest.raises(IndexError):
+        checked(np.ones(20, np.float32), 5)

@@ -42,7 +42,7 @@ def export(folder, images, camera=rig.CAMERA, **options):
     flight = Flight({}, dict.fromkeys(names, camera), {}, poses, images=dict(zip(names, images, strict=True)))
     path, work = folder / "map.tif", Work()
     summary = write_bands(
-        flight, points, local, path, None, None, work, folder, surface=Surface.open(points, work), **options
+        flight, points, local, path, None, None, work, folder, surface=Surface.build(points, work), **options
     )
     with rasterio.open(path) as file:
         xy = np.dstack(rasterio.transform.xy(file.transform, *np.indices(file.shape))).reshape(*file.shape, 2)

@@ -36,7 +36,7 @@ def store(path, data):
 
 
 def map_town(town, **settings):
-    options = {"surface": Surface.open(town.points, Work()), "settings": TemperatureConfig(**settings)}
+    options = {"surface": Surface.build(town.points, Work()), "settings": TemperatureConfig(**settings)}
     path = town.folder / "map.tif"
     return write_temperature(town.flight, town.points, LOCAL, path, None, None, Work(), town.folder, **options)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
@@ -19,12 +18,11 @@ from pipeline.geometry.cameras import Camera
 from pipeline.images.image_files import ImageFile
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import ScaleErrors, measure_each
-from pipeline.rasters import surface as surface_module
 from pipeline.rasters.contours import trace_contours
 from pipeline.rasters.coverage import count_coverage
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.placed_photos import PlacedPhoto
-from pipeline.rasters.surface import Surface, SurfaceSource
+from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import add_unseen, build_terrain
 from pipeline.rasters.unseen import DepthMap
 from pipeline.stereo.depth_files import write_depth_map
@@ -57,7 +55,7 @@ def depth_maps(folder: Path) -> list[DepthMap]:
 def surface(tmp_path_factory: pytest.TempPathFactory) -> Surface:
     folder = tmp_path_factory.mktemp("park")
     points = write_heights(folder / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
-    return Surface.open(points, Work(), SurfaceSource(folder / "cache", "a", depth_maps(folder)))
+    return Surface.build(points, Work(scratch=folder), maps=depth_maps(folder))
 
 
 def around(middle: tuple[float, float], half_m: float) -> Grid:
@@ -109,31 +107,6 @@ def test_the_shares_are_those_of_the_areas(surface: Surface) -> None:
     np.testing.assert_allclose(cells_m2, (32 * 24 - 9 * np.pi - 36, 9 * np.pi + 36, 8 * 24), rtol=0.03)
 
 
-def test_a_surface_is_computed_once_and_survives_its_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    points, calls = write_heights(tmp_path / "points", XY[::7], XY[::7, 0]), []
-    for name in ("_compute_tile", "build_overview"):
-        real = getattr(surface_module, name)
-        monkeypatch.setattr(surface_module, name, lambda *given, real=real: calls.append(real) or real(*given))
-
-    def computed(digest: str = "a", cell: float | None = None, cache: str = "cache") -> int:
-        calls.clear()
-        found = Surface.open(points, work := Work(), SurfaceSource(tmp_path / cache, digest)).with_cell(cell)
-        found.prepare(work)
-        np.testing.assert_allclose(found.read(around((5.0, 0.0), 0.0)).height_m, 5.0, atol=0.5)
-        return len(calls)
-
-    assert [computed(), computed(), computed(cell=1.0), computed(cell=1.0), computed("b")] == [2, 0, 1, 0, 2]
-    for file in (tmp_path / "cache").glob("*/*/*"):
-        file.write_bytes(file.read_bytes()[:-5])
-    assert [computed(), computed()] == [2, 0]
-    for digest in "cdefg":
-        computed(digest)
-    assert len(list((tmp_path / "cache/surfaces").iterdir())) == 4
-    shutil.rmtree(tmp_path / "cache")
-    (tmp_path / "cache").write_text("no folder can be made here")
-    assert computed() == 2
-
-
 def test_a_roof_goes_on_in_the_hole_of_a_depth_map(tmp_path: Path) -> None:
     hall = Park(0, np.zeros((0, 3)), np.array([[6.0, 0.0, 5.0, 12.0]]))
     hit, kind = hall.cast(np.array([0.0, 0.0, 40.0]), RAYS)
@@ -155,7 +128,7 @@ def test_a_park_from_its_photos(tmp_path: Path) -> None:
     assert "% measured" in (run / "report/index.html").read_text(encoding="utf-8")
     assert "% missing" in epitransfer("export", run, "--to", tmp_path / "a.tif", "--jobs", 1).stdout
     # The report and the export share one overview.
-    assert len(list(run.glob(".epitransfer/cache/surfaces/*/overview"))) == 1
+    assert [*run.rglob("overview")] == [run / "products/surface/overview"]
     cells = park.compare(tmp_path / "a.tif")
     error, sigma = np.abs(cells["filled"])
     assert np.mean(error < 2.0 * sigma) > 0.9

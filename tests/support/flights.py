@@ -11,13 +11,15 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import chdir, contextmanager, nullcontext, redirect_stderr, redirect_stdout
 from dataclasses import asdict
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from unittest import mock
 
 import numpy as np
+from filelock import FileLock
 from PIL import Image
 from PIL.ExifTags import GPS, IFD
 
@@ -83,12 +85,26 @@ def run_flight(flight: Path, run: Path, *more: object) -> Path:
     return run
 
 
-def outputs(run: Path) -> dict[str, str]:
-    """Digest of every file of a run that the contract promises, but manifest and report, which tell its time."""
+def add_products(run: Path) -> Path:
+    """Makes all products of a run, so that no export changes it."""
+    for name in ("terrain", "orthophoto", "mesh"):
+        suffix = ".glb" if name == "mesh" else ".tif"
+        with TemporaryDirectory() as folder:
+            done = epitransfer("export", run, "--product", name, "--to", Path(folder, name + suffix), "--jobs", 1)
+        assert done.returncode == 0, done.stderr
+    return run
+
+
+def outputs(run: Path, *, products: bool = False) -> dict[str, str]:
+    """Digest of every file of a run that the contract promises, but manifest and report, which tell its time.
+
+    Without `products`, those are left out too: any export may add one.
+    """
+    left_out = (".", "report", "saved") if products else (".", "report", "saved", "products")
     return {
         path.relative_to(run).as_posix(): hashlib.sha256(path.read_bytes()).hexdigest()
         for path in sorted(run.rglob("*"))
-        if path.is_file() and not any(part.startswith((".", "report", "saved")) for part in path.relative_to(run).parts)
+        if path.is_file() and not any(part.startswith(left_out) for part in path.relative_to(run).parts)
         and path.name != "manifest.json"
     }  # fmt: skip
 
@@ -103,7 +119,9 @@ def copied(run: Path, place: Path) -> Path:
     """A run folder to change; times of change are kept, so that it is as fresh as the original."""
     # Other tests export from a shared run, which records that.
     records = shutil.ignore_patterns("exports.json", "exports.lock", ".exports.json.tmp")
-    shutil.copytree(run, place, ignore=records, copy_function=shutil.copy2)
+    # They may also be adding a product to it.
+    with FileLock(queue) if (queue := run / ".epitransfer" / "queue").exists() else nullcontext():
+        shutil.copytree(run, place, ignore=records, copy_function=shutil.copy2)
     return place
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from warnings import catch_warnings
 
 import cv2
 import numpy as np
 
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 from pipeline.rasters.ortho.drape import halve_values, interpolate
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
@@ -99,7 +99,7 @@ def measure_offsets(site: CoarseSite, values: Sequence[Singles]) -> Singles:
 
 def median_of_known(values: AnyArray, axis: int | tuple[int, int]) -> AnyArray:
     """The median without NaN; NaN if there is nothing else."""
-    with catch_warnings(action="ignore"):
+    with ignore_warnings(RuntimeWarning):
         return np.asarray(np.nanmedian(values, axis=axis))
 
 

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
-from warnings import catch_warnings
 
 import numpy as np
 from pyproj import CRS
 from scipy.ndimage import label, map_coordinates
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geodesy.enu import IdentityTransform
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.readers.files import TILE_SUFFIXES
@@ -191,7 +191,7 @@ def _open_raster(path: Path) -> Iterator[Any]:
             raise _unreadable_error(path, f"{beside.name} is no TIFF", "move that file away")
     try:
         with (
-            catch_warnings(action="ignore", category=rasterio.errors.NotGeoreferencedWarning),
+            ignore_warnings(rasterio.errors.NotGeoreferencedWarning),
             rasterio.Env(GTIFF_REPORT_COMPD_CS=True),
             rasterio.io.DatasetReader(str(path.absolute()), driver=_DRIVERS) as raster,
         ):

@@ -14,6 +14,7 @@ import cv2
 import numpy as np
 from PIL import Image, TiffImagePlugin, UnidentifiedImageError
 
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
 from pipeline.readers.photos.dji_tags import UnusablePhotoError
 
@@ -171,7 +172,7 @@ def _decode_tiff(data: bytes) -> tuple[Bands, bool]:
     """The bands, and whether the file calls the last one alpha. OpenCV would drop or mix some without a word."""
     import rasterio  # noqa: PLC0415 - slow to import
 
-    with convert_image_errors(), warnings.catch_warnings(action="ignore"), rasterio.MemoryFile(data) as memory:
+    with convert_image_errors(), ignore_warnings(UserWarning), rasterio.MemoryFile(data) as memory:
         try:
             with memory.open(driver="GTiff") as file:
                 size = file.count * file.width * file.height * np.dtype(file.dtypes[0]).itemsize

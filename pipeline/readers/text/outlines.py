@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import re
-import warnings
 import zlib
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -24,6 +23,7 @@ from shapely.errors import ShapelyError
 from shapely.geometry import shape
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.engine.limits import NESTING, OUTLINE_BYTES, OUTLINE_CORNERS, OUTLINES, check_limit
 from pipeline.engine.text_encodings import decode_text
 
@@ -69,9 +69,8 @@ def read_outlines(path: Path) -> tuple[list[Outline], list[SkippedOutline]]:
     skipped: list[SkippedOutline] = []
     where = str(path)
     try:
-        with TemporaryDirectory() as scratch, warnings.catch_warnings():
-            # GDAL warns of open rings and damaged features, which are handled here.
-            warnings.simplefilter("ignore")
+        # GDAL warns of open rings and damaged features, which are handled here.
+        with TemporaryDirectory() as scratch, ignore_warnings(Warning):
             for number, (fields, geometry, crs) in enumerate(_features(_main_file(path), Path(scratch), where), 1):
                 name = _name(fields) or str(number)
                 check_limit(OUTLINE_CORNERS, shapely.get_num_coordinates(geometry) - 1, f"{where}, outline {name}")

@@ -92,7 +92,7 @@ class BoxScene:
         write_points(folder / "points", columns, transform.crs)
         spacing_m = 1.5 * float(np.median(places[:, 3])) / CAMERA.fx
         points = PointDataset(folder / "points", 5.0 * spacing_m)
-        surface = Surface.open(points, Work(scratch=folder))
+        surface = Surface.build(points, Work(scratch=folder))
         flight = Flight({}, dict.fromkeys(poses, CAMERA), {}, poses, images=images)
         return MeshInputs(flight, points, transform, surface, maps, spacing_m)
 

@@ -155,7 +155,7 @@ bench-accuracy: $(READY)
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
 	$(BIN)/python -m benchmarks.simulated.gnss_draws "$${OUT:-runs/flights}/draws"
 
-# Takes about an hour, most of it for the last release.
+# Takes about an hour and a half.
 bench-chain: $(READY)
 	$(call claim,runs/chain)
 	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),chia brighton seneca)'

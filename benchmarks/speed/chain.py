@@ -1,7 +1,7 @@
 """The CPU time from the photos to all deliverables, by step, beside that of an earlier commit.
 
-One workflow writes dense points, report, orthophoto, surface, terrain, contours and LAZ, in one process. A second run
-adds the mesh and the web map. The unit is the CPU time to decode each photo once in full. Run it on an idle machine:
+One workflow writes dense points, report, orthophoto, surface, terrain, contours, LAZ, mesh and web map, in one process.
+Both commits take turns. The unit is the CPU time to decode each photo once in full. Run it on an idle machine:
 the CPU time is shared out among the steps by their wall times.
 """
 
@@ -15,20 +15,25 @@ import statistics
 import subprocess
 import sys
 import tarfile
-import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from benchmarks.flights.flight_data import CACHE, PROJECT
 from benchmarks.flights.flights_table import decoding_seconds
+from benchmarks.speed.two_processes import read_timings
 from benchmarks.support.measured import measured
 
 CHAIN = {
     "orthophoto": "orthophoto.tif", "surface": "surface.tif", "terrain": "terrain.tif", "contours": "contours.gpkg",
-    "dense": "points.laz",
+    "dense": "points.laz", "mesh": "model.glb", "webmap": "site",
 }  # fmt: skip
-_MORE = {"mesh": "model.glb", "webmap": "site"}
-_STEPS = ("sparse map", "dense", "report", *CHAIN.values())
+# Each with its stages and its files.
+_STEPS = {
+    "dense": ("dense",), "surface": ("surface", "surface.tif"), "orthophoto": ("orthophoto", "orthophoto.tif"),
+    "terrain": ("terrain", "terrain.tif", "contours.gpkg"), "LAZ": ("points.laz",), "report": ("report",),
+    "mesh": ("mesh", "model.glb"), "web map": ("site",),
+}  # fmt: skip
+_COLUMNS = ("sparse map", *_STEPS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,15 +67,15 @@ def run_chain(source: Path, flight: str, run: Path, files: dict[str, str]) -> Tr
     """Runs or continues a workflow with the code in `source`."""
     workflow = write_workflow(flight, files, run.with_suffix(".toml"))
     command = [*_command(source), "-m", "epitransfer", "run", workflow, "--out", run, "--jobs", "1"]
-    decoding_s, began = decoding_seconds(CACHE / flight), time.time()
+    decoding_s = decoding_seconds(CACHE / flight)
     cost = measured(command, run.with_suffix(".log"))
     decoding_s = (decoding_s + decoding_seconds(CACHE / flight)) / 2
-    records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
-    seconds = {name: records[name]["seconds"] for name in ("dense", "report")}
-    last = max(file.stat().st_mtime for file in (run / "report").iterdir())
-    seconds["sparse map"] = last - began - sum(seconds.values())
-    for file in sorted((run / "exports" / to for to in files.values()), key=lambda file: file.stat().st_mtime):
-        seconds[file.name], last = file.stat().st_mtime - last, file.stat().st_mtime
+    stages, exports = read_timings(run)
+    timings = stages | exports
+    seconds = {
+        step: sum(timings[name]["seconds"] for name in names if name in timings) for step, names in _STEPS.items()
+    }
+    seconds["sparse map"] = cost.wall_s - sum(seconds.values())
     return Trial(cost.cpu_s, decoding_s, cost.memory_mib, {name: one / cost.wall_s for name, one in seconds.items()})
 
 
@@ -95,7 +100,7 @@ def _try(source: Path, flight: str, record: Path, *, keep: bool) -> Trial:
 
 def _print_row(name: str, trials: list[Trial], decoding_s: float) -> float:
     """Prints the medians; returns that of the CPU seconds."""
-    steps = [statistics.median(one.shares[step] * one.cpu_s for one in trials) for step in _STEPS]
+    steps = [statistics.median(one.shares[step] * one.cpu_s for one in trials) for step in _COLUMNS]
     cpu_s, mib = statistics.median(one.cpu_s for one in trials), max(one.memory_mib for one in trials)
     print(f"| {name} | {' | '.join(f'{one / decoding_s:.1f}' for one in (*steps, cpu_s))} | {cpu_s:.0f} | {mib:.0f} |")
     return cpu_s
@@ -106,13 +111,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("flights", nargs="*", default=["chia", "brighton", "seneca"])
     parser.add_argument("--out", type=Path, default=Path("runs/chain"))
-    parser.add_argument("--against", default="1a3fed4", metavar="COMMIT")
+    parser.add_argument("--against", default="a798512", metavar="COMMIT")
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")
     options = parser.parse_args()
     out = options.out.absolute()
     sources = {options.against: _check_out(options.against, out / options.against), "now": PROJECT}
-    print(f"| decodings | {' | '.join(_STEPS)} | all | CPU s | MiB |\n|{'---|' * (len(_STEPS) + 4)}")
+    print(f"| decodings | {' | '.join(_COLUMNS)} | all | CPU s | MiB |\n|{'---|' * (len(_COLUMNS) + 4)}")
     ratios, remarks = [], []
     for flight in options.flights:
         trials: dict[str, list[Trial]] = {name: [] for name in sources}
@@ -122,9 +127,8 @@ def main() -> None:
         # One unit for both: a single decoding is too short to be timed well.
         decoding_s = statistics.median(one.decoding_s for some in trials.values() for one in some)
         before, now = (_print_row(f"`{flight}`, {name}", some, decoding_s) for name, some in trials.items())
-        more = run_chain(PROJECT, flight, out / f"{flight}-now", CHAIN | _MORE)
         ratios.append(now / before)
-        remarks.append(f"{flight}: {ratios[-1]:.2f}; the mesh and the web map add {more.cpu_s / decoding_s:.1f}")
+        remarks.append(f"{flight}: {ratios[-1]:.2f}")
     print("", *remarks, f"geometric mean: {statistics.geometric_mean(ratios):.2f}", sep="\n")
 
 

@@ -1,7 +1,5 @@
 """One connected survey of a growing size: time per photo, memory of the largest process, and the error of the map.
 
-usage: python -m benchmarks.speed.many_photos [--bare | --chain] [--megapixels=N] FOLDER PHOTOS [PHOTOS ...]
-
 The photos of 800 x 600 are rendered once, and kept in FOLDER. They look down on a square of hills, with 75 % overlap
 along the strips and 65 % across. The compass is wrong, so all photos are oriented. Two processes map them.
 With --bare, they have no positions and attitudes, and the cameras are compared with the truth after a similarity.
@@ -11,6 +9,7 @@ With --megapixels, the photos are rendered at 2000 x 1500, then enlarged to that
 
 from __future__ import annotations
 
+import argparse
 import json
 import resource
 import shutil
@@ -25,7 +24,7 @@ import pyarrow.parquet as pq
 
 from benchmarks.flights.without_positions import fit_similarity, write_bare_copy
 from benchmarks.speed.chain import CHAIN, list_files
-from benchmarks.support.measured import measured
+from benchmarks.speed.estimates import estimate_run, folder_megabytes, measure_disk
 from pipeline.engine.executors import local_executor
 from pipeline.flight import camera_poses_from_table, numpy_columns
 from pipeline.simulation.example import SyntheticFlight, logged_pose, new_folder
@@ -106,20 +105,26 @@ def measure_shape_error(run: Path, poses: Trajectory) -> float:
     return fit_similarity({name: pose.centre for name, pose in found.items()}, truth)[1]
 
 
-def main(folder: Path, numbers: list[int], *, is_bare: bool = False, is_chain: bool = False) -> None:
+def main(
+    folder: Path, numbers: list[int], *, is_bare: bool = False, is_chain: bool = False, megapixels: float | None = None
+) -> None:
     """Prints a table per number of photos."""
     for photos in numbers:
-        (site, poses), place = make_survey(photos), folder / str(photos)
+        (site, poses), place = make_survey(photos), folder / (f"{photos}x{megapixels:g}" if megapixels else str(photos))
         if not place.exists():
-            write_photos(place, site, poses)
+            write_photos(place, site, poses, megapixels)
         shutil.rmtree(run := place / "run", ignore_errors=True)
         given = (write_bare_copy(place, place / "bare") if is_bare else place) / "photos"
         command = [sys.executable, "-m", "epitransfer", "run", "--photos", given, "--out", run, "--jobs=2"]
         if is_chain:
             command += ["--dense", f"--set=export.files={list_files(CHAIN)}"]
-        cost = measured([*command, *(f"--set={setting}" for setting in SETTINGS if not is_bare)], place / "run.log")
+        cost, megabytes = measure_disk([*command, *(f"--set={setting}" for setting in SETTINGS if not is_bare)], run)
         records = json.loads((run / "manifest.json").read_text(encoding="utf-8"))["stages"]
         print(f"\n{photos} photos, in parts of {records['depth']['facts']['parts']}")
+        if is_chain:
+            estimate = estimate_run(given)
+            print(f"MB at most: {megabytes:.0f}, estimated {estimate['export_megabytes']}")
+            print(f"MB at the end: {folder_megabytes(run):.0f}, estimated {estimate['kept_megabytes']}")
         if is_bare:
             print(f"cameras: {measure_shape_error(run, poses):.2f} m off")
         else:
@@ -134,8 +139,11 @@ def main(folder: Path, numbers: list[int], *, is_bare: bool = False, is_chain: b
 
 
 if __name__ == "__main__":
-    if len(words := [word for word in sys.argv[1:] if word not in ("--bare", "--chain")]) < 2:
-        sys.exit(__doc__)
-    main(
-        Path(words[0]), [int(text) for text in words[1:]], is_bare="--bare" in sys.argv, is_chain="--chain" in sys.argv
-    )
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("photos", type=int, nargs="+")
+    parser.add_argument("--bare", action="store_true")
+    parser.add_argument("--chain", action="store_true")
+    parser.add_argument("--megapixels", type=float)
+    given = parser.parse_args()
+    main(given.folder, given.photos, is_bare=given.bare, is_chain=given.chain, megapixels=given.megapixels)

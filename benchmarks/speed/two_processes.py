@@ -19,15 +19,30 @@ from typing import Any
 from benchmarks.support.measured import measured
 from pipeline.exports.records import ExportRecords
 
+# What each file of `benchmarks.speed.chain` waits for; the products and the report wait for the surface.
+_NEEDS = {
+    ".tif": ("orthophoto", "terrain"), ".gpkg": ("terrain",), ".laz": ("terrain",), ".glb": ("mesh",),
+    "": ("orthophoto", "terrain", "mesh"),
+}  # fmt: skip
+_SIDE_BY_SIDE = ("terrain", "orthophoto", "mesh", "report")
 
-def predict_exports(timings: Sequence[Mapping[str, Any]], cores: str) -> float:
-    """The seconds of all exports. Some run beside the others, but they share the workers and the main process."""
-    lanes = [[one for one in timings if one["is_beside"] == is_beside] for is_beside in (False, True)]
-    alone_s = [sum(one["seconds_by_cores"][cores] for one in lane) for lane in lanes]
-    shared_s = [sum(one["seconds"] - one["serial_seconds"] for one in lane) / int(cores) for lane in lanes]
-    work_s = sum(one["seconds"] for one in timings) / int(cores)
-    serial_s = sum(one["serial_seconds"] for one in timings)
-    return float(max(alone_s[0] + shared_s[1], alone_s[1] + shared_s[0], work_s, serial_s))
+
+def predict_products(stages: Mapping[str, Any], exports: Mapping[str, Any], cores: str) -> float:
+    """The seconds of all that follows the surface.
+
+    They are those of the longest chain, which shares the workers with all other tasks. The main process must also do
+    the serial parts of all tasks, one after the other.
+    """
+    tasks = {name: stages[name] for name in _SIDE_BY_SIDE if name in stages} | exports
+    chains = [[name] for name in tasks]
+    chains += [["orthophoto", "report"]] if tasks.keys() >= {"orthophoto", "report"} else []
+    chains += [[need, name] for name in exports for need in _NEEDS.get(Path(name).suffix, ()) if need in tasks]
+
+    def predict(chain: Sequence[str]) -> float:
+        others_s = sum(one["seconds"] - one["serial_seconds"] for name, one in tasks.items() if name not in chain)
+        return float(sum(tasks[name]["seconds_by_cores"][cores] for name in chain) + others_s / int(cores))
+
+    return max([sum(one["serial_seconds"] for one in tasks.values()), *map(predict, chains)])
 
 
 def read_timings(run: Path) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -43,8 +58,8 @@ def print_prediction(run: Path, wall_s: float) -> None:
     stages, exports = read_timings(run)
     outside_s = wall_s - sum(one["seconds"] for one in (stages | exports).values())
     for cores in ("2", "16"):
-        stages_s = sum(one["seconds_by_cores"][cores] for one in stages.values())
-        predicted_s = outside_s + stages_s + predict_exports([*exports.values()], cores)
+        stages_s = sum(one["seconds_by_cores"][cores] for name, one in stages.items() if name not in _SIDE_BY_SIDE)
+        predicted_s = outside_s + stages_s + predict_products(stages, exports, cores)
         print(f"its records predict {wall_s / predicted_s:.2f} times as fast on {cores} cores")
     print("serial s:", *(f"{name} {one['serial_seconds']:.1f}" for name, one in (stages | exports).items()))
 
@@ -58,8 +73,8 @@ def seconds(arguments: list[str], jobs: int) -> dict[str, float]:
         print(f"--jobs {jobs}: {cost.cpu_s:.0f} s of CPU time, {cost.cpu_s / cost.wall_s:.2f} cores in use")
         if jobs == 1:
             print_prediction(run, cost.wall_s)
-        stages = {name: one["seconds"] for name, one in read_timings(run)[0].items()}
-    return {**stages, "start, hashes, exports": cost.wall_s - sum(stages.values()), "whole command": cost.wall_s}
+        stages = {name: one["seconds"] for name, one in read_timings(run)[0].items() if name not in _SIDE_BY_SIDE}
+    return {**stages, "start, products, exports": cost.wall_s - sum(stages.values()), "whole command": cost.wall_s}
 
 
 if __name__ == "__main__":

@@ -106,6 +106,7 @@ MOVED = {
     "pipeline.matching.raft": "pipeline.matching.networks.raft",
     "pipeline.matching.weights": "pipeline.matching.networks.weights",
     "pipeline.matching.xfeat": "pipeline.matching.networks.xfeat",
+    "pipeline.meshes.kernels:add_depths": "pipeline._released.mesh_kernels",
     "pipeline.orientation.alignment": "pipeline._released.orientation",
     "pipeline.orientation.alignment:level_directions": "pipeline.orientation.vertical",
     "pipeline.orientation.alignment:tilt_errors": "pipeline.orientation.vertical",

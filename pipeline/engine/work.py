@@ -92,9 +92,7 @@ class Work:
                 return
             if not isinstance(self.executor, SerialExecutor):
                 # The function often holds the whole flight. Workers read it once, and not with every shard.
-                with job.open("wb") as stream:
-                    pickle.dump(function, stream, pickle.HIGHEST_PROTOCOL)
-                work = partial(_run_job, job, finished)
+                work = partial(_run_job, save_part(job, function), finished)
             yield from self.clock.map(partial(self.executor.map, partial(run_timed, work)), shards)
             job.unlink(missing_ok=True)
 
@@ -116,6 +114,19 @@ class Work:
         return self.map(partial(apply_to_one, function), items, shard=1, label=label, here=here, total=total)
 
 
+def save_part(file: Path, value: object) -> Path:
+    """Keeps a value in the scratch folder, for a later step in any process."""
+    with file.open("wb") as stream:
+        pickle.dump(value, stream, pickle.HIGHEST_PROTOCOL)
+    return file
+
+
+def load_part(file: Path) -> Any:
+    """What `save_part` wrote."""
+    with file.open("rb") as stream:
+        return pickle.load(stream)  # noqa: S301 - our own file, just written
+
+
 def apply_to_one(function: Callable[[Item], Result], items: Sequence[Item]) -> Result:
     """Applies a function to the only item of a shard."""
     (item,) = items
@@ -129,8 +140,7 @@ def _load_job(file: Path) -> Callable[[Any], Any]:
             _JOBS.pop(finished, None)
         # For workers of a cluster: loading the function imports the numeric libraries.
         limit_threads()
-        with file.open("rb") as stream:
-            function = _JOBS[file] = pickle.load(stream)  # noqa: S301 - our own file, just written
+        function = _JOBS[file] = load_part(file)
     return function
 
 

@@ -4,8 +4,23 @@ from __future__ import annotations
 
 import math
 
-from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles
+from numpy import float32 as f32
+
+from pipeline.geometry.arrays import Bools, Bytes, Floats, Ints, Singles
 from pipeline.geometry.compiled import in_place, inlined
+from pipeline.geometry.lanes import (
+    LANE_NUMBERS,
+    LANES,
+    Lanes,
+    gather,
+    least,
+    load,
+    most,
+    store,
+    to_float,
+    to_int,
+    where,
+)
 
 BLOCK = 8
 """Voxels along the edge of a block. Blocks are the same in all tiles, so tiles agree where they overlap."""
@@ -36,26 +51,87 @@ def project_points(matrix: Floats, points: Floats, projected: Floats) -> None:
 
 
 @in_place
-def add_depths(matrix: Floats, depths: Singles, blocks: Ints, first: Ints, sums: Singles) -> None:
-    """Adds weighted distances and their weights to `sums` (x, y, z, 2), which starts at the voxel `first`.
+def add_distances(matrix: Floats, depths: Singles, blocks: Ints, shown: Ints, sums: Singles) -> None:
+    """Adds weighted distances and their weights to `sums` (blocks, 2, voxels), for the blocks with the numbers `shown`.
 
     `depths` (height, width, 2) has depths and sigmas in voxels, or NaN. `blocks` (n, 3) are first voxels.
     """
-    height, width = depths.shape[0] - 0.5, depths.shape[1] - 0.5
-    for block in range(len(blocks)):
-        for voxel in range(BLOCK**3):
-            x, y = blocks[block, 0] + voxel // BLOCK**2, blocks[block, 1] + voxel // BLOCK % BLOCK
-            z = blocks[block, 2] + voxel % BLOCK
-            u, v, depth = _project(matrix, float(x), float(y), float(z))
-            if not (-0.5 < u < width and -0.5 < v < height):
-                continue
-            measured, sigma = depths[int(v + 0.5), int(u + 0.5), 0], depths[int(v + 0.5), int(u + 0.5), 1]
-            distance = (measured - depth) / min(max(BAND_VOXELS, 2.0 * sigma), 2.0 * BAND_VOXELS)
-            if distance > -1.0:
-                # Behind a surface, the weight fades. A quarter is the variance that the voxels themselves add.
-                weight = min(2.0 + 2.0 * distance, 1.0) / (0.25 + sigma * sigma)
-                sums[x - first[0], y - first[1], z - first[2], 0] += weight * min(distance, 1.0)
-                sums[x - first[0], y - first[1], z - first[2], 1] += weight
+    height, width, _ = depths.shape
+    middle_row = f32(matrix[3, 3])
+    for block in shown:
+        for first in range(0, BLOCK**3, LANES):
+            voxels = load(LANE_NUMBERS, 0) + first
+            a = _multiply_row(matrix, 0, blocks, block, voxels)
+            b = _multiply_row(matrix, 1, blocks, block, voxels)
+            c = _multiply_row(matrix, 2, blocks, block, voxels)
+            # As `_project`, but counted from the corner of the first pixel.
+            row = least(most(b / c, f32(0)), f32(3) * middle_row) - middle_row
+            depth = c - row * f32(matrix[3, 2])
+            u = (a - row * f32(matrix[3, 0])) / depth + f32(0.5)
+            v = (b - row * f32(matrix[3, 1])) / depth + f32(0.5)
+            is_inside = (least(least(c, depth), least(u, v)) > 0) & (u < width) & (v < height)
+            pixel = to_int(where(is_inside, v, f32(0))) * width + to_int(where(is_inside, u, f32(0)))
+            measured = gather(depths, 2 * pixel)
+            sigma = gather(depths, 2 * pixel + 1)
+            distance = (measured - depth) / least(most(f32(2) * sigma, f32(BAND_VOXELS)), f32(2 * BAND_VOXELS))
+            # Behind a surface, the weight fades. A quarter is the variance that the voxels themselves add.
+            weight = least(f32(2) + f32(2) * distance, f32(1)) / (f32(0.25) + sigma * sigma)
+            weight = where(is_inside & (distance > -1), weight, f32(0))
+            store(sums[block, 0], first, load(sums[block, 0], first) + weight * least(distance, f32(1)))
+            store(sums[block, 1], first, load(sums[block, 1], first) + weight)
+
+
+@inlined
+def _multiply_row(matrix: Floats, row: int, blocks: Ints, block: int, voxels: Lanes) -> Lanes:
+    """A row of the matrix times some voxels of a block, which are counted along z, then y, then x."""
+    x, y, z = matrix[row, 0], matrix[row, 1], matrix[row, 2]
+    at_first = f32(x * blocks[block, 0] + y * blocks[block, 1] + z * blocks[block, 2] + matrix[row, 3])
+    return (
+        at_first + f32(x) * to_float(voxels >> 6) + f32(y) * to_float(voxels >> 3 & 7) + f32(z) * to_float(voxels & 7)
+    )
+
+
+@in_place
+def average_distances(
+    sums: Singles, numbers: Ints, heights: Singles, limits: tuple[int, float, float], distances: Singles, known: Bools
+) -> None:
+    """Fills `distances` (x, y, z) from the sums of blocks, whose `numbers` are -1 where there is none.
+
+    `heights` (x, y) close the columns, in voxels; NaN for none. `limits` are the height of the first voxel, the weight
+    of the closing heights, and the least weight of a known voxel.
+    """
+    bottom = limits[0]
+    closing = f32(limits[1])
+    least_known = f32(limits[2])
+    for x in range(distances.shape[0]):
+        for y in range(distances.shape[1]):
+            is_closed = not math.isnan(heights[x, y])
+            height = heights[x, y] if is_closed else f32(0)
+            own = closing if is_closed else f32(0)
+            first = (x % BLOCK * BLOCK + y % BLOCK) * BLOCK
+            for z in range(distances.shape[2]):
+                total = own * min(max((f32(bottom + z) - height) * f32(1 / BAND_VOXELS), f32(-1)), f32(1))
+                weight = own
+                block = numbers[x // BLOCK, y // BLOCK, z // BLOCK]
+                if block >= 0:
+                    total += sums[block, 0, first + z % BLOCK]
+                    weight += sums[block, 1, first + z % BLOCK]
+                distances[x, y, z] = total / max(weight, closing)
+                known[x, y, z] = is_closed or weight >= least_known
+
+
+@in_place
+def blur_line(values: Singles, step: int, weights: Singles, blurred: Singles) -> None:
+    """Blurs a flattened volume along the axis with this step, by the `weights` (3,) of the distances 0, 1 and 2.
+
+    Two layers at each end of the axis get wrong values, or none. All others have the same digits in any tile.
+    """
+    last = len(values) - 2 * step - LANES
+    for start in range(2 * step, last + LANES, LANES):
+        at = min(start, last)
+        near = load(values, at - step) + load(values, at + step)
+        far = load(values, at - 2 * step) + load(values, at + 2 * step)
+        store(blurred, at, weights[0] * load(values, at) + weights[1] * near + weights[2] * far)
 
 
 @in_place

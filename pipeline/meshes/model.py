@@ -20,7 +20,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import read_preview
 from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
 from pipeline.meshes.site import MeshSite, survey_site
-from pipeline.meshes.textures import texture_mesh
+from pipeline.meshes.texturing import texture_tiles
 from pipeline.meshes.tiles import MeshTile
 from pipeline.meshes.triangles import simplify
 from pipeline.meshes.views import MeshPhoto, may_show, place_photos
@@ -110,8 +110,7 @@ def build_mesh(
     photos = [replace(photo, gain=gain) for photo, gain in zip(photos, gains, strict=True)]
     area_m2 = sum(tile.area_m2 for tile in tiles)
     texel_m = max(site.pixel_m, math.sqrt(area_m2 / _USUAL_TEXELS) if is_one_file else 0.0)
-    jobs = ((tile, [photos[k] for k in np.flatnonzero(row)]) for tile, row in zip(tiles, shows.T, strict=True))
-    unseen_m2 = sum(work.map_each(partial(_texture_tile, site.voxel_m, texel_m), jobs, "textures", total=len(tiles)))
+    unseen_m2 = texture_tiles(tiles, photos, shows, site.voxel_m, texel_m, work)
     is_reduced = bool(share < _KEPT_SHARE or texel_m > site.pixel_m)
     return MeshModel(tiles, site, inputs.transform, texel_m, unseen_m2 / area_m2, len(measuring), is_reduced)
 
@@ -129,8 +128,3 @@ def _look(voxel_m: float, cache: Path, job: tuple[MeshPhoto, Sequence[MeshTile]]
     photo, tiles = job
     depths = photo.store_sight((tile.mesh() for tile in tiles), voxel_m)
     return ToneSample.from_picture(photo.view, read_preview(photo.image, cache), depths)
-
-
-def _texture_tile(voxel_m: float, texel_m: float, job: tuple[MeshTile, Sequence[MeshPhoto]]) -> float:
-    tile, photos = job
-    return tile.store_parts(texture_mesh(tile.mesh(), photos, voxel_m, texel_m))

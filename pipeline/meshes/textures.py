@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, fields
 from typing import Protocol
 
 import cv2
@@ -44,28 +44,91 @@ class TextureSource(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class Cutouts:
+    """Rectangles of photos. Pixels count from the corner of an image."""
+
+    whole: Floats  # (n, 2) width and height of the photo at the scale of the rectangle
+    start: Floats  # (n, 2) of the rectangle there
+    size: Ints  # (n, 2)
+
+    @classmethod
+    def join(cls, parts: Sequence[Cutouts]) -> Cutouts:
+        """All rectangles of several."""
+        return cls(*(np.concatenate([getattr(one, field.name) for one in parts]) for field in fields(cls)))
+
+    def cut(self, source: TextureSource) -> list[Bytes]:
+        """The balanced colours (height, width, 3) of each rectangle; the source is decoded once."""
+        least_px = (0.8 * self.whole.max(axis=1)).astype(np.int64).tolist()
+        picture, colours = source.picture(max(least_px)), {}
+        for number in np.argsort(-self.whole[:, 0], kind="stable"):
+            picture = halve_to(picture, least_px[number])
+            found = self._warp(picture, number)
+            if source.gain is not None:
+                found = cv2.multiply(found, self._warp(source.gain, number), dtype=cv2.CV_8U)
+            colours[number] = found
+        return [colours[number] for number in range(len(colours))]
+
+    def _warp(self, image: AnyArray, number: int) -> AnyArray:
+        """A rectangle of an image that covers the photo at any size."""
+        step = image.shape[1::-1] / self.whole[number]
+        matrix = np.column_stack([np.diag(step), (self.start[number] + 0.5) * step - 0.5])
+        flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
+        return cv2.warpAffine(image, matrix, self.size[number].tolist(), flags=flags, borderMode=cv2.BORDER_REPLICATE)
+
+
+@dataclass(frozen=True, slots=True)
 class _Patches:
-    """Rectangles of photos, each with some connected triangles. Pixels count from the corner of an image."""
+    """Connected triangles, each group with a rectangle of one photo."""
 
     mesh: Mesh  # with separate vertices for each patch
     of_vertex: Ints  # the number of its patch
-    pixels: Floats  # (n, 2) of the vertices in their patch
+    pixels: Floats  # (n, 2) of the vertices in their rectangle
     source: Ints  # (patches,)
-    whole: Floats  # (patches, 2) width and height of the photo at the scale of the patch
-    start: Floats  # (patches, 2) of the patch there
-    size: Ints  # (patches, 2)
+    cutouts: Cutouts
+
+
+@dataclass(frozen=True, slots=True)
+class TexturePlan:
+    """Which source colours each triangle of a mesh. It needs no picture yet, so that many meshes can share each."""
+
+    patches: _Patches | None
+    unseen: Mesh  # what no source shows
+
+    @classmethod
+    def choose(
+        cls, mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, texel_m: float,
+        least_share: float = _CREVICE_SHARE,
+    ) -> TexturePlan:  # fmt: skip
+        """Pixels are not finer than `texel_m`."""
+        chosen = _choose_sources(mesh, sources, voxel_m, least_share)
+        is_seen = chosen != _NO_PHOTO
+        patches = _cut_patches(mesh.select(is_seen), chosen[is_seen], sources, texel_m) if is_seen.any() else None
+        return cls(patches, mesh.select(~is_seen))
+
+    def list_cutouts(self) -> dict[int, Cutouts]:
+        """What it needs of each source, by its number."""
+        if self.patches is None:
+            return {}
+        found = self.patches.cutouts
+        rows = {int(number): self.patches.source == number for number in np.unique(self.patches.source)}
+        return {number: Cutouts(found.whole[own], found.start[own], found.size[own]) for number, own in rows.items()}
+
+    def paint(self, read: Callable[[int], Sequence[Bytes]]) -> Iterator[MeshPart]:
+        """The textured parts, and a grey one that no source shows. `read` gives the cutouts of a source."""
+        if self.patches:
+            yield from _paint(self.patches, read)
+        if len(self.unseen.triangles):
+            grey = encode_texture(np.full((16, 16, 3), UNSEEN, np.uint8))
+            yield MeshPart(self.unseen, np.full((len(self.unseen.vertices), 2), 0.5, np.float32), grey, is_seen=False)
 
 
 def texture_mesh(
     mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, texel_m: float, least_share: float = _CREVICE_SHARE
 ) -> Iterator[MeshPart]:
-    """The mesh in parts whose pixels are not finer than `texel_m`, and a grey part that no source shows."""
-    chosen = _choose_sources(mesh, sources, voxel_m, least_share)
-    if (is_seen := chosen != _NO_PHOTO).any():
-        yield from _paint(_cut_patches(mesh.select(is_seen), chosen[is_seen], sources, texel_m), sources)
-    if not is_seen.all():
-        rest, grey = mesh.select(~is_seen), encode_texture(np.full((16, 16, 3), UNSEEN, np.uint8))
-        yield MeshPart(rest, np.full((len(rest.vertices), 2), 0.5, np.float32), grey, is_seen=False)
+    """All steps of a `TexturePlan` for a single mesh."""
+    plan = TexturePlan.choose(mesh, sources, voxel_m, texel_m, least_share)
+    cutouts = plan.list_cutouts()
+    return plan.paint(lambda number: cutouts[number].cut(sources[number]))
 
 
 def _choose_sources(mesh: Mesh, sources: Sequence[TextureSource], voxel_m: float, least_share: float) -> Ints:
@@ -124,7 +187,7 @@ def _cut_patches(mesh: Mesh, chosen: Ints, sources: Sequence[TextureSource], tex
     whole /= np.maximum(((high - low) * whole).max(axis=1, keepdims=True) / (4 * _PATCH_PX), 1.0)
     start = np.floor(low * whole) - _MARGIN_PX
     size = (np.ceil(high * whole) + _MARGIN_PX - start).astype(np.int64)
-    return _Patches(mesh, of_vertex, shares * whole[of_vertex] - start[of_vertex], source, whole, start, size)
+    return _Patches(mesh, of_vertex, shares * whole[of_vertex] - start[of_vertex], source, Cutouts(whole, start, size))
 
 
 def _pack(sizes: Ints) -> Ints:
@@ -141,20 +204,14 @@ def _pack(sizes: Ints) -> Ints:
     return places
 
 
-def _paint(patches: _Patches, sources: Sequence[TextureSource]) -> Iterator[MeshPart]:
-    places = _pack(patches.size)
-    ends = [(places[:, :2] + patches.size)[places[:, 2] == page].max(axis=0) for page in range(places[:, 2].max() + 1)]
+def _paint(patches: _Patches, read: Callable[[int], Sequence[Bytes]]) -> Iterator[MeshPart]:
+    sizes = patches.cutouts.size
+    places = _pack(sizes)
+    ends = [(places[:, :2] + sizes)[places[:, 2] == page].max(axis=0) for page in range(places[:, 2].max() + 1)]
     pages = [np.full((*(-(-end[::-1] // 16) * 16), 3), UNSEEN, np.uint8) for end in ends]
-    for number in np.unique(patches.source):
-        source, own = sources[number], np.flatnonzero(patches.source == number)
-        picture = source.picture(int(0.8 * patches.whole[own].max()))
-        for patch in own[np.argsort(-patches.whole[own, 0], kind="stable")]:
-            (x, y, page), (wide, high) = places[patch], patches.size[patch].tolist()
-            picture, window = halve_to(picture, int(0.8 * patches.whole[patch].max())), (patches, patch, (wide, high))
-            colours = _cut(picture, *window)
-            if source.gain is not None:
-                colours = cv2.multiply(colours, _cut(source.gain, *window), dtype=cv2.CV_8U)
-            pages[page][y : y + high, x : x + wide] = colours
+    for number in np.unique(patches.source).tolist():
+        for (x, y, page), colours in zip(places[patches.source == number].tolist(), read(number), strict=True):
+            pages[page][y : y + colours.shape[0], x : x + colours.shape[1]] = colours
     of_vertex = places[patches.of_vertex]
     for page, picture in enumerate(pages):
         rows = of_vertex[:, 2] == page
@@ -162,15 +219,6 @@ def _paint(patches: _Patches, sources: Sequence[TextureSource]) -> Iterator[Mesh
         yield MeshPart(
             patches.mesh.select(rows[patches.mesh.triangles[:, 0]]), shares.astype("f4"), encode_texture(picture)
         )
-
-
-def _cut(image: AnyArray, patches: _Patches, patch: int, size: tuple[int, int]) -> AnyArray:
-    """A patch of an image that covers the photo at any size."""
-    step = image.shape[1::-1] / patches.whole[patch]
-    matrix = np.column_stack([np.diag(step), (patches.start[patch] + 0.5) * step - 0.5])
-    return cv2.warpAffine(
-        image, matrix, size, flags=cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP, borderMode=cv2.BORDER_REPLICATE
-    )
 
 
 def encode_texture(picture: Bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +17,8 @@ from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 
 # How fast the simplification raises the error that it accepts. With this, it ends at about three voxels.
 _HASTE = 5.0
+# The library keeps one mesh for all threads.
+_SIMPLIFYING = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,9 +112,10 @@ def simplify(mesh: Mesh, share: float, voxel_m: float, longest_m: float) -> tupl
     Also gives the largest distance of their corners and middles from the nearest vertex that the mesh had.
     """
     middle = mesh.vertices.mean(axis=0)
-    in_voxels, triangles = fast_simplification.simplify(
-        (mesh.vertices - middle) / voxel_m, mesh.triangles, 1.0 - share, agg=_HASTE, preserve_border=True
-    )
+    with _SIMPLIFYING:
+        in_voxels, triangles = fast_simplification.simplify(
+            (mesh.vertices - middle) / voxel_m, mesh.triangles, 1.0 - share, agg=_HASTE, preserve_border=True
+        )
     vertices, before = in_voxels * voxel_m + middle, KDTree(mesh.vertices, balanced_tree=False, compact_nodes=False)
     # Vertices that have stayed get their last digits back, so that borders still fit.
     moved_m, nearest = map(np.asarray, before.query(vertices))

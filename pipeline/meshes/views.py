@@ -61,7 +61,7 @@ class MeshPhoto:
 
     def depths(self) -> Singles:
         """(height, width, 2) as `store_depths` left them."""
-        return np.load(self.stem.with_suffix(".depths.npy"))
+        return np.asarray(np.load(self.stem.with_suffix(".depths.npy"), mmap_mode="r"))
 
     def store_sight(self, meshes: Iterable[Mesh], voxel_m: float) -> Singles:
         """Stores the `sight`. Returns the depths (height, width) of the meshes where the photo shows them, else NaN."""
@@ -85,7 +85,12 @@ class MeshPhoto:
 
     def sight(self) -> Singles:
         """(height, width, 2) the depth up to which the view is free, and the trust in it; -1 where it shows nothing."""
-        return np.load(self.stem.with_suffix(".sight.npy"))
+        return np.asarray(np.load(self.stem.with_suffix(".sight.npy"), mmap_mode="r"))
+
+    def remove_files(self) -> None:
+        """Frees the disk of its depths and its sight."""
+        for suffix in (".depths.npy", ".sight.npy"):
+            self.stem.with_suffix(suffix).unlink(missing_ok=True)
 
     def picture(self, least_px: int) -> Bytes:
         """The photo, halved as often as its longer side keeps `least_px`, and grey where it is masked."""

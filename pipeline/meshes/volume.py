@@ -16,7 +16,7 @@ from skimage.measure import marching_cubes
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
-from pipeline.meshes.kernels import BAND_VOXELS, BLOCK, add_depths
+from pipeline.meshes.kernels import BLOCK, add_distances, average_distances, blur_line
 from pipeline.meshes.site import MARGIN, RIM, MeshSite
 from pipeline.meshes.triangles import Mesh, number_pieces
 from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
@@ -90,24 +90,33 @@ class DistanceVolume:
 
     def _fuse(self, first: Ints, is_near: Bools, heights: Singles) -> tuple[Singles, Bools]:
         """The distances (x, y, z) from the voxel `first` on, and which are known. Depths count in the near blocks."""
-        site, sums = self.site, np.zeros((*np.multiply(is_near.shape, BLOCK), 2), np.float32)
+        site, shape = self.site, tuple(BLOCK * count for count in is_near.shape)
         blocks = np.argwhere(is_near) * BLOCK + first
+        sums = np.zeros((len(blocks), 2, BLOCK**3), np.float32)
         middles = site.corner + (blocks + 0.5 * BLOCK) * site.voxel_m
-        whole = site.corner + (first[None] + 0.5 * np.array(sums.shape[:3])) * site.voxel_m
+        whole = site.corner + (first[None] + 0.5 * np.array(shape)) * site.voxel_m
         for photo in self.photos:
             view, reach_m = photo.view, photo.reach_m + BLOCK * site.voxel_m
-            if may_show(view, reach_m, whole, max(sums.shape) * site.voxel_m)[0] and len(
-                shown := blocks[may_show(view, reach_m, middles, BLOCK * site.voxel_m)]
-            ):
-                add_depths(projection_matrix(view, site.corner, site.voxel_m), photo.depths(), shown, first, sums)
-        z, closing = np.arange(sums.shape[2], dtype=np.float32) + int(first[2]), np.float32(_CLOSING_WEIGHT)
-        distances, known = np.empty(sums.shape[:3], np.float32), np.empty(sums.shape[:3], bool)
-        for x, (line, weights) in enumerate(zip(np.nan_to_num(heights), np.isfinite(heights) * closing, strict=True)):
-            above = np.clip((z - line[:, None]) / BAND_VOXELS, -1.0, 1.0)
-            total = sums[x, ..., 1] + weights[:, None]
-            distances[x] = (sums[x, ..., 0] + weights[:, None] * above) / np.maximum(total, closing)
-            known[x] = (total >= _LEAST_WEIGHT) | (weights[:, None] > 0.0)
-        return ndimage.gaussian_filter(distances, _BLUR_VOXELS, radius=2, output=distances), known
+            if not may_show(view, reach_m, whole, max(shape) * site.voxel_m)[0]:
+                continue
+            if len(shown := np.flatnonzero(may_show(view, reach_m, middles, BLOCK * site.voxel_m))):
+                add_distances(projection_matrix(view, site.corner, site.voxel_m), photo.depths(), blocks, shown, sums)
+        numbers = np.full(is_near.shape, -1)
+        numbers[is_near] = np.arange(len(blocks))
+        distances, known = np.empty(shape, np.float32), np.empty(shape, bool)
+        average_distances(sums, numbers, heights, (int(first[2]), _CLOSING_WEIGHT, _LEAST_WEIGHT), distances, known)
+        return _blur(distances), known
+
+
+def _blur(distances: Singles) -> Singles:
+    """A Gaussian blur that is right but for the two outer layers. It uses up the given array."""
+    weights = np.exp(-0.5 * (np.arange(3) / _BLUR_VOXELS) ** 2)
+    weights = (weights / (weights @ (1, 2, 2))).astype(np.float32)
+    blurred = np.zeros_like(distances)
+    for stride in distances.strides:
+        blur_line(distances.ravel(), stride // distances.itemsize, weights, blurred.ravel())
+        distances, blurred = blurred, distances
+    return distances
 
 
 def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
@@ -122,17 +131,20 @@ def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
 def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:
     """The triangles of a cube with `size` voxels and a margin, in its voxels. The arrays lack its lowest layers."""
     core, below = (slice(MARGIN, 1 - MARGIN),) * 3, ((0, 0), (0, 0), (skipped, 0))
-    # With the same origin in all tiles, shared vertices are rounded in the same way.
-    distances, known = np.pad(distances[core], below), np.pad(known[core], below)
-    is_air, has_air = distances > 0.0, distances > 0.0
+    distances, known = distances[core], known[core]
+    is_air = has_air = distances > 0.0
     for axis in range(3):
         before, after = ((slice(None),) * axis + (part,) for part in (slice(-1), slice(1, None)))
         known, is_air = known[before] & known[after], is_air[before] & is_air[after]
         has_air = has_air[before] | has_air[after]
     if not (is_cut := known & has_air & ~is_air).any():
         return Mesh(np.zeros((0, 3)), np.zeros((0, 3), np.int64))
+    top = np.flatnonzero(is_cut.any(axis=(0, 1)))[-1] + 1
+    # With the same origin in all tiles, shared vertices are rounded in the same way.
+    distances = np.pad(distances[..., : top + 1], below)
     # The mask names each cube by its last corner.
-    vertices, triangles, _, _ = marching_cubes(distances, 0.0, mask=np.pad(is_cut, (1, 0)))  # type: ignore[no-untyped-call]
+    mask = np.pad(is_cut[..., :top], np.add(below, (1, 0)))
+    vertices, triangles, _, _ = marching_cubes(distances, 0.0, mask=mask)  # type: ignore[no-untyped-call]
     mesh = Mesh(vertices.astype(np.float64), triangles.astype(np.int64))
     pieces = number_pieces(mesh.triangles)
     is_kept = np.bincount(pieces) >= min(_LEAST_TRIANGLES, len(pieces) // 2)

@@ -11,6 +11,7 @@ import cv2
 import numpy as np
 import shapely
 
+from pipeline.engine.facts import SurfaceFacts
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools
 from pipeline.rasters.clipping import cells_inside, touches
@@ -55,6 +56,11 @@ class Coverage:
         """Of the cells `inside` an area; `known` have a value, and `wanted` belong to the site."""
         kinds = known & measured, known & ~measured, wanted & ~known
         return cls(*(int(np.count_nonzero(kind & inside)) for kind in kinds))
+
+    @classmethod
+    def of(cls, facts: SurfaceFacts) -> Coverage:
+        """What the stage `surface` has counted."""
+        return cls(facts.measured, facts.filled, facts.missing)
 
     @classmethod
     def join(cls, parts: Iterable[Coverage]) -> Coverage:

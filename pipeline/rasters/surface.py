@@ -203,12 +203,6 @@ class Surface:
         """The measured, filled and missing cells of the site, or of its part in an area."""
         return count_coverage(crop_grid(self.grid, area), self.read_coverage, self.site_test, area, work)
 
-    def sample_heights(self, window: Grid, wanted: Bools) -> Singles:
-        """(n,) the heights in the CRS of some cells of any grid; the known ones, if there are any."""
-        cells = self.read(window)
-        heights_m = cells.height_m[wanted & cells.is_known if (wanted & cells.is_known).any() else wanted]
-        return heights_m / np.float32(metres_per_unit(self.points.crs)[2])
-
     def _read_in_parts(self, window: Grid) -> SurfaceCells:
         """A coarse window may cover more cells than fit into memory."""
         surface = replace(self, recent={})

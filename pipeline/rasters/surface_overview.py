@@ -8,12 +8,14 @@ from functools import partial
 
 import cv2
 import numpy as np
+import shapely
 from scipy.ndimage import distance_transform_edt
 
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import Layer, PointCells, average_cells, disc, fill_gaps, fill_surface, find_outline
 from pipeline.rasters.unseen import DepthMap, search_gaps
@@ -48,6 +50,12 @@ class SurfaceOverview:
         """The cells for points with this usual distance."""
         area = np.prod(np.subtract(points.box[2:], points.box[:2]))
         return Grid.covering(points.box, max(_SPACINGS * spacing, float(np.sqrt(area / _MOST_CELLS))))
+
+    def sample_heights(self, area: shapely.Geometry | None) -> Singles:
+        """(n,) the heights in an area, m; those within the outline, if there are any."""
+        wanted = cells_inside(self.grid, area, touching=True)
+        known = wanted & (self.inside > 0.0)
+        return self.height_m[known if known.any() else wanted]
 
     def touches(self, window: Grid) -> bool:
         """Whether a part of a window lies within the outline."""

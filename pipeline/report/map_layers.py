@@ -186,7 +186,7 @@ def _count_gaps(
     """What the stages have counted. Only an area and a preview are counted here."""
     facts = run.recorded
     if area is None and run.surface and facts.surface.missing_share is not None:
-        heights = Coverage(facts.surface.measured, facts.surface.filled, facts.surface.missing)
+        heights = Coverage.of(facts.surface)
     else:
         heights = model.count_coverage(area)
     without_pixel = None

@@ -12,14 +12,14 @@ from pipeline.engine.progress import pluralize, say
 from pipeline.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
 from pipeline.exports.las import GroundTest
 from pipeline.exports.styles import write_surface_style
-from pipeline.geodesy.units import unit_symbols
+from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools
 from pipeline.measuring.areas import clip_contours, clip_terrain
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import SelectedPoints, describe_points, empty_area_error, select_area, select_quality
-from pipeline.rasters.clipping import cells_inside, crop_grid
+from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import Contours, trace_contours
-from pipeline.rasters.coverage import count_coverage
+from pipeline.rasters.coverage import Coverage, count_coverage
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.surface import MOST_HEIGHTS
 from pipeline.rasters.terrain import TerrainModel
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from pipeline.meshes.model import MeshModel
 
 _LITTLE_GROUND = 0.15
-# The colours of a style follow a raster of about this width.
-_STYLE_CELLS = 300
 
 
 def export_map(job: ExportJob) -> str:
@@ -89,14 +87,14 @@ def _write_points(job: ExportJob, points: PointDataset, is_ground: GroundTest | 
 
 
 def _export_surface(job: ExportJob) -> str:
-    own = job.open_surface()
-    surface = own.with_cell(job.cell)
+    surface = job.open_surface().with_cell(job.cell)
     with job.new_file() as path:
         grid = job.write(surface, path, job.cell, job.work, area=job.area)
-        coarse = Grid.covering(grid.box, grid.cell * max(max(grid.shape) // _STYLE_CELLS, 1))
-        heights = own.sample_heights(coarse, cells_inside(coarse, job.area, touching=True))
-        write_surface_style(job.points, path, heights)
-        coverage = surface.count_coverage(job.area, job.work)
+        write_surface_style(
+            job.points, path, surface.overview.sample_heights(job.area) / metres_per_unit(job.points.crs)[2]
+        )
+        facts = job.open_run(Product.SURFACE).facts.surface
+        coverage = surface.count_coverage(job.area, job.work) if job.area or job.cell else Coverage.of(facts)
     return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.support.flights import PROGRAM, epitransfer, leftovers, outputs, processes_of, write_small_flight
+from tests.support.flights import PROGRAM, copied, epitransfer, leftovers, outputs, processes_of, write_small_flight
 
 pytestmark = pytest.mark.slow
 
@@ -129,6 +129,29 @@ def test_killed_in_any_stage_the_outputs_are_those_of_an_undisturbed_run(
     assert list(run.glob(".epitransfer/work/*")) == []
 
 
+def test_killed_among_products_and_exports_the_files_are_those_of_an_undisturbed_run(
+    small_flight: Path, tmp_path: Path
+) -> None:
+    flight, run = copied(small_flight, tmp_path / "flight"), tmp_path / "run"
+    files = '{to="o.tif", product="orthophoto"}, {to="c.dxf"}, {to="p.laz"}, {to="m.glb"}, {to="s", product="webmap"}'
+    workflow = flight / "workflow.toml"
+    workflow.write_text(f"{workflow.read_text()}\n[export]\nfiles = [{files}]\n")
+    for sign in (
+        ".epitransfer/work/surface-*",
+        ".epitransfer/work/mesh-*/scratch",
+        "exports/.epitransfer-*",
+        "exports/m.glb",
+    ):
+        with started(workflow, run) as process:
+            assert waited(lambda sign=sign: list(run.glob(sign)), 90.0), sign
+            os.killpg(process.pid, signal.SIGKILL)
+    for folder, jobs in ((run, JOBS), (tmp_path / "undisturbed", 1)):
+        done = epitransfer("run", workflow, "--out", folder, "--jobs", jobs)
+        assert done.returncode == 0, done.stderr
+    assert outputs(run, products=True) == outputs(tmp_path / "undisturbed", products=True)
+    assert leftovers(run) == [*run.rglob(".epitransfer-*")] == []
+
+
 def test_one_killed_worker_ends_the_run_with_a_reason(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     workflow, run = small_flight / "workflow.toml", tmp_path / "run"
     with started(workflow, run) as process:
@@ -188,14 +211,14 @@ def main() -> int:
         folder = Path(place)
         workflow = Path(sys.argv[2]) if len(sys.argv) > 2 else write_small_flight(folder / "flight") / "workflow.toml"
         whole = min(working_time(workflow, folder / name) for name in ("undisturbed", "again"))
-        expected = outputs(folder / "undisturbed")
+        expected = outputs(folder / "undisturbed", products=True)
         rng, differ, met, n = np.random.default_rng(0), 0, 0, 0
         while met < moments:
             moment, n = float(rng.uniform(0.0, whole)), n + 1
             run = folder / f"run{n}"
             if not killed_and_resumed(workflow, run, [moment], worker=met % 3 == 2):
                 continue  # it had ended by then
-            same = outputs(run) == expected and not leftovers(run)
+            same = outputs(run, products=True) == expected and not leftovers(run)
             met, differ = met + 1, differ + (not same)
             sys.stdout.write(
                 f"{met:3} killed after {moment:6.2f} of {whole:.2f} s: {'same' if same else 'DIFFERENT'}\n"

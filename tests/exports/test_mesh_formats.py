@@ -64,7 +64,9 @@ def check_georeference(path, extras, model, up):
     # The model is the site in metres: turned, but neither mirrored nor stretched.
     enu = enu_from_model(vertices)
     turn = np.linalg.lstsq(enu - enu.mean(axis=0), vertices - vertices.mean(axis=0))[0]
-    assert np.linalg.det(turn) == pytest.approx(1.0, abs=0.04)
+    assert np.linalg.det(turn) > 0.0
+    # The scale of UTM is 0.9996 to 1.001.
+    np.testing.assert_allclose(np.linalg.svd(turn, compute_uv=False), 1.0, atol=0.002)
     frame = model.transform.frame
     assert (extras["latitude_deg"], extras["longitude_deg"]) == pytest.approx(
         (frame.latitude_deg, frame.longitude_deg), abs=2e-4

@@ -124,7 +124,11 @@ def mesh():
     depths = draw_parts(view, [(MeshPart(found, places, b""), np.arange(48, dtype=np.uint8).reshape(4, 4, 3))])[1]
     sight, first = np.dstack([depths, np.ones(size, np.float32)]), np.zeros(3, np.int64)
     kernels.rate_triangles(project(view, found.vertices), found.triangles, np.ones(12), sight, np.zeros(12, np.float32))
-    kernels.add_depths(projection_matrix(view), sight, first[None], first, np.zeros((8, 8, 8, 2), np.float32))
+    sums, distances = np.zeros((1, 2, 512), np.float32), np.zeros((8, 8, 16), np.float32)
+    kernels.add_distances(projection_matrix(view), sight, first[None], first[:1], sums)
+    heights = np.where(np.eye(8), np.nan, 7.5).astype(np.float32)
+    kernels.average_distances(sums, np.array([[[0, -1]]]), heights, (2, 0.06, 0.25), distances, distances > 0.0)
+    kernels.blur_line(distances.ravel(), 3, np.float32([0.6, 0.15, 0.05]), np.zeros(distances.size, np.float32))
 
 
 def rasters():

@@ -201,6 +201,21 @@ def test_from_a_card_with_a_panel_to_the_index(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_web_map_does_without_the_index_of_a_bad_band(tmp_path):
+    rig.write_card(tmp_path / "card")
+    for number in range(len(rig.PLACES)):
+        noise = cv2.GaussianBlur(np.random.default_rng(number).uniform(0.0, 0.3, rig.SIZE[::-1]), (0, 0), 1.5)
+        rig.write_band(tmp_path / "card", "NIR", number, noise)
+    succeed("run", "--photos", tmp_path / "card", "--out", tmp_path / "run", "--jobs", "1")
+    export = ("export", tmp_path / "run", "--jobs", "1", "--product")
+    assert "E-BANDS-03" in epitransfer(*export, "index", "--to", tmp_path / "a.tif").stderr
+    done = epitransfer(*export, "webmap", "--to", tmp_path / "site")
+    assert done.returncode == 0, done.stderr
+    assert "the web map has no NDVI: the NIR photos do not match" in done.stderr
+    assert "Orthophoto, Surface" in done.stdout
+
+
+@pytest.mark.slow
 def test_the_next_lens_is_taken_if_the_first_fails(tmp_path):
     rig.write_card(tmp_path / "card")
     for number in range(len(rig.PLACES)):

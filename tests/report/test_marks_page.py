@@ -18,8 +18,9 @@ from pipeline.report.marks_page import render_marks_page
 from tests.support.browser import chromium, opened
 from tests.support.flights import epitransfer, run_flight, write_small_flight
 from tests.support.scenes.target_scenes import loosen, write_target_scene
+from tests.support.web_page import in_browser
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(chromium() is None, reason="needs Chromium")]
+pytestmark = [pytest.mark.slow, in_browser]
 MARKUP = '</script><img src=x onerror="document.title=1">'
 
 

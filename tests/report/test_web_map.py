@@ -1,27 +1,33 @@
 """The web map: its files, and its tools in a real browser."""
 
+import base64
+import io
 import json
 import re
 import shutil
 import time
+import zlib
 from contextlib import ExitStack
 from functools import partial
 from http.server import SimpleHTTPRequestHandler
 
 import numpy as np
+import pypdfium2
 import pytest
 import rasterio
 import shapely
+import trimesh
 from PIL import Image
 from pyproj import Geod, Transformer
 
 from pipeline.exports import files
 from pipeline.report.web_pages import read_site
+from stages.commands import export_webmap
 from tests.support.browser import chromium, errors, opened, requests
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 from tests.support.servers.weight_server import running
-from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values
+from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values, write_outline
 
 FOOT_M = 1200 / 3937
 MARKUP = "</script><img src=x onerror=\"document.title='1'\"> Łódź 測量"
@@ -35,13 +41,6 @@ def succeed(*arguments):
 
 def export(run, to, *more):
     return epitransfer("export", run, "--product", "webmap", "--to", to, "--jobs", 1, *more)
-
-
-def write_outline(path, polygon, name="pile", crs="EPSG:32617"):
-    features = [{"type": "Feature", "properties": {"name": name}, "geometry": polygon.__geo_interface__}]
-    named = {"type": "name", "properties": {"name": crs}}
-    path.write_text(json.dumps({"type": "FeatureCollection", "crs": named, "features": features}))
-    return path
 
 
 def volumes(run, file, base="plane"):
@@ -97,7 +96,7 @@ def test_the_deepest_tiles_are_the_pixels_of_the_geotiff(sparse, tmp_path):
         wanted, valid = file.read((1, 2, 3)).mean(axis=0), file.read_masks(1) > 0
         assert read_site(sparse / "site")["pyramid"]["box"] == pytest.approx(file.bounds, abs=1e-6)
     found = np.zeros((valid.shape[0] + 512, valid.shape[1] + 512, 4))
-    for path in (sparse / "site" / "files").glob("orthophoto_0_*.webp"):
+    for path in (sparse / "site" / "files").glob("orthophoto_0_*"):
         column, row = (512 * int(part) for part in path.stem.split("_")[2:])
         found[row : row + 512, column : column + 512] = Image.open(path).convert("RGBA")
     found = found[: valid.shape[0], : valid.shape[1]]
@@ -152,6 +151,84 @@ def test_the_folder_resumes_and_keeps_the_files_of_the_user(small_run, tmp_path,
     assert set(tree(site)) < set(whole)
     assert all(part.envelope.covers(shapely.box(*one["box"])) for one in read_site(site)["points"])
     assert (site / "notes.txt").read_text() == (site / "files" / "mine.js").read_text() == "mine"
+
+
+def unpack(site, *names):
+    scripts = ((site / "files" / f"{name}.js").read_text() for name in names)
+    return b"".join(zlib.decompress(base64.b64decode(script.split('"')[3])) for script in scripts)
+
+
+@pytest.mark.slow
+def test_a_cut_map_holds_nothing_from_outside_its_area(sparse, tmp_path):
+    run, site, centre = copied(sparse / "run", tmp_path / "run"), tmp_path / "site", middle(sparse)
+    area = shapely.Point(centre).buffer(14.0) - shapely.box(*(centre + 5.0), *(centre + 20.0))
+    squares = {"inner pile": (-8.0, -8.0), "far pile": (-24.0, 0.0), "crossing pile": (3.0, 3.0)}
+    shapes = {name: shapely.box(*(centre + at), *(centre + at + 6.0)) for name, at in squares.items()}
+    features = [json.loads(write_outline(tmp_path / "a.json", one, name).read_text()) for name, one in shapes.items()]
+    piles = tmp_path / "piles.geojson"
+    piles.write_text(json.dumps(features[0] | {"features": [one["features"][0] for one in features]}))
+    succeed("report", run, "--jobs", 1, f"--set=report.outlines={piles}", "--set=report.title=Pit")
+    assert export(run, site, "--area", write_outline(tmp_path / "area.geojson", area)).returncode == 0
+
+    found, marks = read_site(site), read_site(sparse / "site")["marks"]
+    beyond = [one["name"] for one in marks if not shapely.contains_xy(area, *one["at"])]
+    printed = " ".join(page.get_textpage().get_text_range() for page in pypdfium2.PdfDocument(site / "report.pdf"))
+    assert beyond
+    for text in (printed, (site / "files/site.js").read_text("utf-8")):
+        assert "inner pile" in text
+        assert [name for name in ("far pile", "crossing pile", *beyond) if name in text] == []
+
+    def check_inside(xy, margin):
+        assert len(xy)
+        assert shapely.contains_xy(area.buffer(margin), *np.transpose(xy)[:2]).all()
+
+    def places_of(is_set, west, north, cell):
+        return (np.argwhere(is_set)[:, ::-1] + 0.5) * (cell, -cell) + (west, north)
+
+    check_inside(np.frombuffer(unpack(site, *(one["name"] for one in found["points"]))).reshape(-1, 3), 1e-6)
+    check_inside(np.concatenate([line[3] for line in json.loads(unpack(site, "contours"))]), 0.01)
+    for tile in found["heights"]["tiles"]:
+        cells = np.frombuffer(unpack(site, tile["name"]), "<f4").reshape(-1, tile["rows"], tile["columns"])
+        check_inside(places_of(cells.any(axis=0), tile["box"][0], tile["box"][3], found["heights"]["cell"]), 1e-6)
+    (west, _, _, north), cell = found["pyramid"]["box"], found["pyramid"]["cell"]
+    for layer in found["layers"]:
+        for path in (site / "files").glob(f"{layer['key']}_{layer['finest']}_*"):
+            level, column, row = map(int, path.stem.split("_")[1:])
+            pixel, picture = cell * 2**level, np.asarray(Image.open(path).convert("RGBA"), float)
+            place = west + 512 * column * pixel, north - 512 * row * pixel, pixel
+            check_inside(places_of(picture[..., 3], *place), pixel)
+            # Compression smears the rim, but there is no picture below the transparent part.
+            check_inside(places_of(np.abs(np.diff(picture[..., 1], 2)) > 20.0, *place), 16 * pixel)
+
+    model = unpack(site, *found["model"])
+    extras = json.loads(model[20 : 20 + int.from_bytes(model[12:16], "little")])["asset"]["extras"]
+    parts = list(trimesh.load_scene(io.BytesIO(model), "glb", process=False).geometry.values())
+    for part in parts:
+        check_inside(trimesh.transform_points(part.vertices, np.array(extras["crs_from_model"])), 0.01)
+        texture, sides = (
+            np.asarray(part.visual.material.baseColorTexture, float),
+            np.diff(part.visual.uv[part.faces], axis=1),
+        )
+        assert np.mean(np.abs(texture - 128.0).max(axis=2) > 10.0) < 1.5 * np.abs(np.linalg.det(sides)).sum() / 2 + 0.01
+    assert sum(part.face_normals[:, 1] @ part.area_faces for part in parts) == pytest.approx(area.area, rel=0.02)
+
+
+@pytest.mark.slow
+def test_a_new_title_keeps_the_tiles_unless_one_is_damaged(sparse, tmp_path, monkeypatch):
+    run, site = copied(sparse / "run", tmp_path / "run"), tmp_path / "site"
+    assert export(run, site).returncode == 0
+    succeed("report", run, "--jobs", 1, "--set=report.title=Quarry in May")
+    with monkeypatch.context() as patch:
+        patch.setattr(export_webmap, "write_flight", None)
+        assert export(run, site, "--overwrite").returncode == 0
+    assert export(run, tmp_path / "anew").returncode == 0
+    renewed, expected = tree(site), tree(tmp_path / "anew")
+    assert "Quarry in May" in pypdfium2.PdfDocument(renewed.pop("report.pdf"))[0].get_textpage().get_text_range()
+    assert renewed == {name: data for name, data in expected.items() if name != "report.pdf"}
+    (site / "files/contours.js").write_text("")
+    succeed("report", run, "--jobs", 1, "--set=report.title=Quarry in June")
+    assert export(run, site, "--overwrite").returncode == 0
+    assert (site / "files/contours.js").read_bytes() == expected["files/contours.js"]
 
 
 @pytest.mark.slow

@@ -21,8 +21,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import stages.commands.app
-from tests.support.flights import STAGES, copied, outputs
+from tests.support.flights import STAGES as WORKFLOW_STAGES
+from tests.support.flights import copied, outputs
 
+STAGES = (*WORKFLOW_STAGES[:-1], "surface", "terrain", "orthophoto", "mesh", "report")
 ERRORS = (errno.ENOSPC, errno.EIO, errno.EACCES)
 # What the program says of these errors.
 EXIT_CODES = {0, 3, 6}
@@ -82,7 +84,7 @@ def problems(
     code, _ = attempt(command, work / "log", run, 0, 0)
     if code:
         yield f"the next run ends with {code}: {(work / 'log').read_text()[-1500:]}"
-    elif (found := outputs(run)) != expected:
+    elif (found := outputs(run, products=True)) != expected:
         differ = sorted(name for name in {*found, *expected} - {"notes.txt"} if found.get(name) != expected.get(name))
         if differ:
             yield f"the next run gives other bytes: {differ}"
@@ -104,7 +106,7 @@ def main() -> None:
         code, calls = attempt(command, work / "log", run, 0, 0)
         assert code == 0, (work / "log").read_text()
         run.rename(after)
-        expected = outputs(after)
+        expected = outputs(after, products=True)
         tried = [(nth, ERRORS[nth % len(ERRORS)]) for nth in range(1 + len(told) % step, calls + 1, step)]
         found = [
             {"call": nth, "error": errno.errorcode[number], "problem": text}

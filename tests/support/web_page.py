@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,8 +20,19 @@ from pipeline.report.web_pages import read_site
 from tests.support.browser import Tab, chromium
 
 DESKTOP, PHONE = (1366, 768), (390, 844)
-in_browser = pytest.mark.skipif(chromium() is None, reason="needs Chromium")
+# `.ci/run` sets the variable: there, these tests fail without a browser.
+in_browser = pytest.mark.skipif(
+    not (chromium() or os.environ.get("EPITRANSFER_NEEDS_BROWSER")), reason="needs Chromium"
+)
 _REQUEST = "Network.requestWillBeSent"
+
+
+def write_outline(path: Path, polygon: Any, name: str = "pile", crs: str = "EPSG:32617") -> Path:
+    """One polygon as GeoJSON."""
+    features = [{"type": "Feature", "properties": {"name": name}, "geometry": polygon.__geo_interface__}]
+    named = {"type": "name", "properties": {"name": crs}}
+    path.write_text(json.dumps({"type": "FeatureCollection", "crs": named, "features": features}))
+    return path
 
 
 def layer_values(folder: Path, name: str) -> Any:

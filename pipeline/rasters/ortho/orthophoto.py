@@ -6,7 +6,6 @@ Workers plan the tiles, paint the patches of each photo, then blend and compress
 from __future__ import annotations
 
 import math
-import pickle
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -23,7 +22,7 @@ import shapely
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement
-from pipeline.engine.work import Work
+from pipeline.engine.work import Work, load_part, save_part
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Singles
@@ -79,9 +78,7 @@ class _TileJob:
     folder: Path
 
     def save(self, name: str, value: object) -> Path:
-        with (self.folder / name).open("wb") as stream:
-            pickle.dump(value, stream, pickle.HIGHEST_PROTOCOL)
-        return self.folder / name
+        return save_part(self.folder / name, value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,12 +239,12 @@ def _paint_photo(job: _TileJob, part: tuple[GroundView, Sequence[Path]]) -> None
     view, files = part
     pictures = read_pictures(view, partial(job.bands.read, job.layout.grid.cell))
     for file in files:
-        job.save(file.name + _PAINTED, paint_patch(view, pictures, _load(file), job.zoom))
+        job.save(file.name + _PAINTED, paint_patch(view, pictures, load_part(file), job.zoom))
 
 
 def _finish_tile(job: _TileJob, plan: _TilePlan) -> EncodedTile:
-    patches = (_load(file.with_suffix(_PAINTED)) for file in plan.patches.values())
-    values, valid = blend_patches(patches, _load(plan.is_shown), job.zoom, job.layout.bands)
+    patches = (load_part(file.with_suffix(_PAINTED)) for file in plan.patches.values())
+    values, valid = blend_patches(patches, load_part(plan.is_shown), job.zoom, job.layout.bands)
     if combine := job.bands.calibrated and job.bands.calibrated.combine:
         values = combine(values)
     if values.dtype.kind == "f" and not job.layout.is_float:
@@ -261,8 +258,3 @@ def _remove_patches(plan: _TilePlan) -> None:
     for file in plan.patches.values():
         file.unlink(missing_ok=True)
         file.with_suffix(_PAINTED).unlink(missing_ok=True)
-
-
-def _load(file: Path) -> Any:
-    with file.open("rb") as stream:
-        return pickle.load(stream)  # noqa: S301 - our own file, just written

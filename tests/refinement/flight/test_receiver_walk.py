@@ -79,7 +79,9 @@ def test_an_uncertain_principal_point_leaves_no_tilt_of_the_map_open(tracks):
     flight = refine_flight(with_copies(replace(log, lens_sigmas=lenses), (True, True, False)), tracks, NEAR)
     # The positions hold the slope of the strip. A tilt of 3 degrees would put its ends 3.9 m apart in height.
     heights = flight.errors.joint("f00", "f15")[np.ix_([5, 11], [5, 11])]
-    assert np.sqrt([1.0, -1.0] @ heights @ [1.0, -1.0]) < 2.0
+    # A line through N heights of sigma s has ends that differ by s * sqrt(12 (N - 1) / (N (N + 1))).
+    of_line = OWN.position_m[2] * np.sqrt(12.0 * (N - 1) / (N * (N + 1)))
+    assert 0.9 * of_line < np.sqrt([1.0, -1.0] @ heights @ [1.0, -1.0]) < 2.0
 
 
 @pytest.mark.parametrize("time_s", [None, dict.fromkeys(TRUTH, np.nan)])

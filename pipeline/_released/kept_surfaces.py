@@ -41,17 +41,14 @@ class SurfaceSource:
         return cls(None if is_archived and not (cache / _FOLDER).is_dir() else cache, digest, maps) if digest else None
 
 
-def _open(cls: type[Surface], points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
+def open_surface(points: PointDataset, work: Work, source: SurfaceSource | None = None) -> Surface:
     """The surface in its default cells. Without a source, nothing is kept; tiles then last as long as `work`."""
     if source is None:
-        return cls.build(points, work)
+        return Surface.build(points, work)
     key = digest_json([source.digest, len(source.maps), identify_points(points), source_digest()])[:16]
     store = ArrayStore(tuple(one / _FOLDER / key for one in (source.cache, work.scratch) if one))
     make_room(store)
-    return cls.build(points, work, store, [replace(one, previews=source.cache) for one in source.maps])
-
-
-open_surface = classmethod(_open)
+    return Surface.build(points, work, store, [replace(one, previews=source.cache) for one in source.maps])
 
 
 def make_room(store: ArrayStore) -> None:

@@ -27,7 +27,7 @@ _ERROR_VOXELS = 2.0
 def write_tileset(model: MeshModel, path: Path, name: str, work: Work, verdict: Judgement | None = None) -> None:
     """Writes the files. The root places them on the globe; a local frame stays as it is."""
     site, middle, transform = model.site, model.box.mean(axis=0), model.transform
-    root = build_levels(model.tiles, site.voxel_m, site.tile * site.voxel_m, model.texel_m, work)
+    root = build_levels(model.tiles, site.voxel_m, site.tile * site.voxel_m, model.texel_m, work, work.scratch)
 
     def write(tile: MeshTile) -> dict[str, object]:
         gltf = Gltf(BytesIO(), site.voxel_m)

@@ -80,8 +80,14 @@ class MeshTile:
         return parts
 
 
-def build_levels(tiles: Sequence[MeshTile], voxel_m: float, tile_m: float, texel_m: float, work: Work) -> MeshTile:
-    """The root of an octree. Each tile keeps the border of its children, so that all levels fit together."""
+def build_levels(
+    tiles: Sequence[MeshTile], voxel_m: float, tile_m: float, texel_m: float, work: Work, folder: Path | None = None
+) -> MeshTile:
+    """The root of an octree. Each tile keeps the border of its children, so that all levels fit together.
+
+    The new tiles go into `folder`; by default, beside the others.
+    """
+    folder = folder or tiles[0].folder
     least = np.min([tile.key[1:] for tile in tiles], axis=0)
     level, keys = 0, [tuple(tile.key[1:] - least) for tile in tiles]
     while len(tiles) > 1 or not level:
@@ -90,7 +96,7 @@ def build_levels(tiles: Sequence[MeshTile], voxel_m: float, tile_m: float, texel
         for key, tile in zip(keys, tiles, strict=True):
             families[level, *(int(number) // 2 for number in key)].append(tile)
         coarse_m = max(tile_m * 2**level / _COARSE_PX, 2.0 * texel_m)
-        merge = partial(_merge, work.scratch, voxel_m * 2**level, coarse_m, 2 ** round(np.log2(coarse_m / texel_m)))
+        merge = partial(_merge, folder, voxel_m * 2**level, coarse_m, 2 ** round(np.log2(coarse_m / texel_m)))
         tiles = list(work.map_each(merge, families.items(), f"tiles of level {level}"))
         keys, texel_m = [tile.key[1:] for tile in tiles], coarse_m
     return tiles[0]

@@ -25,12 +25,12 @@ class _Topic(Enum):
     """What a sentence is about."""
 
     VERDICT = "Verdict"
-    GAPS = "Gaps"
     PHOTOS = "Photos"
     MAP = "Accuracy"
     PLACE = "Map as a whole"
     CHECK = "Independent check"
     ADVICE = "Note"
+    GAPS = "Gaps"
 
 
 _FOR_CUSTOMERS = (_Topic.MAP, _Topic.PLACE, _Topic.CHECK)
@@ -60,7 +60,6 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Top
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
     found = [(_Topic.VERDICT, text) for text in judgement.sentences]
-    found.append((_Topic.GAPS, str(judgement.gaps or "")))
     found.append((_Topic.PHOTOS, describe_coverage(records)))
     if overruled:
         found.append((_Topic.PHOTOS, f"The photos overruled {_join(overruled)}; the map uses the corrected values."))
@@ -70,6 +69,7 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Top
             off = check.control and f"Control points are {check.control.size:.2f} m off when left out,"
             growth = f"the sigmas of the poses are {check.factor:.1f} times larger"
             found.append((_Topic.ADVICE, f"{off or 'Results differ'} more than predicted, so {growth}."))
+    found.append((_Topic.GAPS, str(judgement.gaps or "")))
     return [(topic, label_lengths(text, has_unit=facts.ingest.has_unit)) for topic, text in found if text]
 
 

@@ -143,7 +143,8 @@ def build_map_layers(
     pixel = max(pixel, site.resolution)
     zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
     grid = Grid.covering(extent.box, pixel * zoom)
-    heights = model.read(grid)
+    # The few points of a small map are worth finer cells.
+    heights = (model.with_cell(grid.cell) if grid.cell < model.grid.cell else model).read(grid)
     drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
     photo = _reduce_orthophoto(run.orthophoto, _refine(grid, zoom)) if run.orthophoto else None
     has_bands = any(view.photo.image.other_lenses for view in site.views)

@@ -18,11 +18,10 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import is_unusable, refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
 from stages.commands.export_requests import Export, ExportRequest, check_request
-from stages.runs.plan import RunPlan, lock_run
-from stages.runs.workflow import find_failures
 
 if TYPE_CHECKING:
     from pipeline.engine.config import Configuration
+    from stages.runs.plan import RunPlan
 
 
 def command(
@@ -182,6 +181,8 @@ def run_exports(
     folder: RunFolder, configuration: Configuration, *, jobs: int = 1, scheduler: str | None = None
 ) -> list[Export]:
     """Writes the files of a workflow that are missing, damaged or out of date. Replaces only what it wrote itself."""
+    from stages.runs.plan import lock_run  # noqa: PLC0415 - as above
+
     done: dict[Path, Export] = {}
     with lock_run(folder, configuration, jobs, scheduler) as plan:
         requests = check_exports(folder, configuration)
@@ -198,6 +199,7 @@ def add_exports(
     A run with too many failed items gives no files; with `strict`, neither does an unusable map.
     """
     from stages.commands.export_products import Exporter  # noqa: PLC0415 - as above
+    from stages.runs.workflow import find_failures  # noqa: PLC0415
 
     def is_allowed() -> bool:
         return not (find_failures(plan.records, plan.configuration) or (strict and is_unusable(plan.folder.judgement)))

@@ -16,6 +16,7 @@ from pipeline.engine.errors import EpiTransferError, ResourceError, UsageError
 from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
 from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor, import_quickly, local_executor
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
+from pipeline.engine.lineage import find_outdated
 from pipeline.engine.manifests import MISSING, PRODUCTS
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import STATE_FOLDER, RunFolder
@@ -29,6 +30,7 @@ from stages.runs.registry import STAGES, list_needs, with_product_sections
 # Runs from before this version of ingest are archives: an export adds nothing to them.
 _INGEST_WITH_PRODUCTS = 18
 _MAP_WORKERS = "stages.commands.workers"
+_REPORTED = ("surface", "orthophoto")
 
 
 def fit_report_stage(folder: RunFolder, *, reads_orthophoto: bool | None = None) -> Stage:
@@ -105,7 +107,9 @@ class RunPlan:
     ) -> None:
         """Adds a stage that the user has named, after those that it needs. `before` is called only if it has to run."""
         needs = list_needs(name)
-        if "surface" in needs and "surface" not in self._stages:
+        if name == "report":
+            surface = self.add_product("surface", OWN_PRODUCT, self._has_points_to_report)
+        elif "surface" in needs and "surface" not in self._stages:
             self.add_stage("surface")
         reporter = ProgressReporter()
 
@@ -114,7 +118,7 @@ class RunPlan:
             after()
 
         def start() -> Job | None:
-            stage = self._choose_report_stage(is_forced=is_forced) if name == "report" else STAGES[name]
+            stage = self._choose_report_stage(surface, is_forced=is_forced) if name == "report" else STAGES[name]
             if is_forced or not self._is_fresh(stage, self.folder):
                 before()
                 if name in PRODUCTS:
@@ -156,7 +160,8 @@ class RunPlan:
         """Adds a task that follows the map, its verdict and some products. The workers will need `module`."""
         needs = [*self._list_map_tasks(), *(one.task for one in products)]
         # Volumes read the run's surface if it is there.
-        needs += [self._stages["surface"]] if "surface" in self._stages else []
+        if surface := self._products.get(("surface", OWN_PRODUCT)):
+            needs.append(surface.task)
         self._tasks.append(Task(name, start, needs))
         self._modules.append(module)
 
@@ -172,7 +177,7 @@ class RunPlan:
             return
         stages = [task for name, task in self._stages.items() if name not in (*PRODUCTS, "report")]
         if report := self._stages.get("report"):
-            others.append(replace(report, needs=[*report.needs, *(one for one in own if one.name == "orthophoto")]))
+            others.append(replace(report, needs=[*report.needs, *(one for one in own if one.name in _REPORTED)]))
         # Orthophoto and mesh take longest.
         self._scheduler.run([*stages, *sorted(own, key=lambda task: task.name == "terrain"), *others])
 
@@ -195,8 +200,14 @@ class RunPlan:
     def _is_fresh(self, stage: Stage, folder: RunFolder) -> bool:
         return stage_state(stage, folder, self.configuration).status == "fresh"
 
-    def _choose_report_stage(self, *, is_forced: bool) -> Stage:
+    def _has_points_to_report(self) -> bool:
+        outdated = find_outdated(STAGES["report"], self.folder, self.configuration)
+        return "fuse" not in outdated and self.folder.output_path("points").is_dir()
+
+    def _choose_report_stage(self, surface: PlannedProduct, *, is_forced: bool) -> Stage:
         """A new report shows the run's orthophoto, if it has one."""
+        if isinstance(surface.outcome, EpiTransferError):
+            raise surface.outcome
         as_before = fit_report_stage(self.folder)
         has_orthophoto = self._is_fresh(STAGES["orthophoto"], self.folder)
         is_in_workflow = has_orthophoto and ("orthophoto", OWN_PRODUCT) in self._products

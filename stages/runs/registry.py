@@ -197,7 +197,7 @@ _STAGES = (
             "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
         ),
         preflight=partial(_call, "report", "preflight"),
-        optional_inputs=("points", "dense", "scores", "sensitivity"),
+        optional_inputs=("points", "dense", PRODUCTS["surface"], "scores", "sensitivity"),
     ),
 )  # fmt: skip
 

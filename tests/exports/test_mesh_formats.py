@@ -6,7 +6,7 @@ from urllib.parse import unquote
 import numpy as np
 import pytest
 import trimesh
-from pyproj import CRS, Transformer
+from pyproj import CRS, Proj, Transformer
 
 from pipeline.engine.work import Work
 from pipeline.exports.formats import find_format
@@ -65,8 +65,10 @@ def check_georeference(path, extras, model, up):
     enu = enu_from_model(vertices)
     turn = np.linalg.lstsq(enu - enu.mean(axis=0), vertices - vertices.mean(axis=0))[0]
     assert np.linalg.det(turn) > 0.0
-    # The scale of UTM is 0.9996 to 1.001.
-    np.testing.assert_allclose(np.linalg.svd(turn, compute_uv=False), 1.0, atol=0.002)
+    # On the ground, its metres are those of the map's grid.
+    place = model.transform.frame.longitude_deg, model.transform.frame.latitude_deg
+    scale = Proj(CRS(model.transform.crs)).get_factors(*place).meridional_scale
+    np.testing.assert_allclose(np.sort(np.linalg.svd(turn, compute_uv=False)), np.sort([scale, scale, 1.0]), atol=0.001)
     frame = model.transform.frame
     assert (extras["latitude_deg"], extras["longitude_deg"]) == pytest.approx(
         (frame.latitude_deg, frame.longitude_deg), abs=2e-4

@@ -9,7 +9,6 @@ import pytest
 from pipeline.engine.work import Work
 from pipeline.rasters import surface as surface_module
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.surface import Surface, SurfaceSource
 from tests.support.scenes.terrain_scenes import CORNER, write_heights
 
 XY = np.mgrid[-15.9:16:0.2, -11.9:12:0.2].reshape(2, -1).T
@@ -24,7 +23,9 @@ def test_a_surface_is_computed_once_and_survives_its_cache(tmp_path: Path, monke
 
     def computed(digest: str = "a", cell: float | None = None, cache: str = "cache") -> int:
         calls.clear()
-        found = Surface.open(points, work := Work(), SurfaceSource(tmp_path / cache, digest)).with_cell(cell)
+        found = surface_module.Surface.open(
+            points, work := Work(), surface_module.SurfaceSource(tmp_path / cache, digest)
+        ).with_cell(cell)
         found.prepare(work)
         np.testing.assert_allclose(found.read(PLACE).height_m, 5.0, atol=0.5)
         return len(calls)

@@ -8,11 +8,11 @@ import subprocess
 from contextlib import contextmanager
 from unittest import mock
 
-import numpy as np
 import pypdfium2
 import pytest
 import rasterio
 import shapely
+from rasterio.warp import reproject
 
 from pipeline.engine.run_folder import RunFolder
 from pipeline.images import reading
@@ -100,7 +100,7 @@ def test_a_run_that_cannot_keep_a_product_gives_the_same_file(bare_run, small_ru
     export(small_run, tmp_path / "a.tif", "--product", "terrain")
     before = tree(bare_run / "products"), (bare_run / "manifest.json").read_bytes()
     if why == "read only":
-        monkeypatch.setattr(os, "access", lambda path, _: path != bare_run)
+        monkeypatch.setattr(os, "access", lambda path, mode: (path, mode) != (bare_run, os.W_OK))
         export(bare_run, tmp_path / "b.tif", "--product", "terrain")
     else:
         with RunFolder(bare_run).lock():
@@ -171,9 +171,12 @@ def test_terminal_pages_and_pdf_have_the_same_line_on_the_gaps(bare_run):
         *(one.read_text("utf-8") for one in (folder / "site/index.html", bare_run / "report/index.html")),
     ):
         assert gaps["text"] in text
-    # Whatever the site is, both rasters and their gaps must add up to it.
-    areas_m2 = []
-    for name, key in (("a.tif", "without_pixel"), ("s.tif", "without_height")):
-        with rasterio.open(folder / name) as file:
-            areas_m2.append(np.count_nonzero(file.read_masks(1)) * file.res[0] ** 2 / (1.0 - gaps[key]))
-    assert areas_m2[0] == pytest.approx(areas_m2[1], rel=0.05)
+    # The photos show the whole site, so its gaps are where the orthophoto has a pixel and the surface no height.
+    with rasterio.open(folder / "a.tif") as photo, rasterio.open(folder / "s.tif") as surface:
+        has_height = surface.read_masks(1) > 0
+        grids = {"src_transform": photo.transform, "dst_transform": surface.transform}
+        resampled = np.zeros(surface.shape, np.uint8)
+        reproject(photo.read_masks(1), resampled, src_crs=photo.crs, dst_crs=surface.crs, **grids)
+    has_pixel = resampled > 0
+    assert gaps["without_pixel"] == 0.0
+    assert gaps["without_height"] == pytest.approx(1.0 - has_height.sum() / (has_pixel | has_height).sum(), rel=0.3)

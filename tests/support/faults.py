@@ -21,10 +21,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import stages.commands.app
-from tests.support.flights import STAGES as WORKFLOW_STAGES
+from tests.support.flights import ALL_STAGES as STAGES
 from tests.support.flights import copied, outputs
 
-STAGES = (*WORKFLOW_STAGES[:-1], "surface", "terrain", "orthophoto", "mesh", "report")
 ERRORS = (errno.ENOSPC, errno.EIO, errno.EACCES)
 # What the program says of these errors.
 EXIT_CODES = {0, 3, 6}

@@ -40,6 +40,8 @@ PROGRAM = (sys.executable, "-c", "from stages.commands.app import main; main()")
 BuildOnce = Callable[[str, Callable[[Path], object]], Path]
 _PLACE = ("Latitude", "Longitude")
 STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "score", "report")
+# Those of `small_run`.
+ALL_STAGES = (*STAGES[:6], "surface", "terrain", "orthophoto", "mesh", *STAGES[6:])
 
 
 def write_small_flight(

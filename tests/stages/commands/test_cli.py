@@ -30,7 +30,7 @@ from pipeline.engine.errors import (
 )
 from stages.commands import app
 from stages.commands.app import COMMANDS
-from tests.support.flights import PROGRAM, STAGES, change_manifest, copied, epitransfer
+from tests.support.flights import ALL_STAGES, PROGRAM, STAGES, change_manifest, copied, epitransfer
 from tests.support.golden_texts import compared, spoken
 
 # Typer itself loads pydantic to judge an argument, not for its help.
@@ -217,7 +217,7 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     assert "6 of 6 photos are mapped" in answer
     assert "Compared with the reference, heights are typically right to " in answer
     assert not empty
-    assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in STAGES]
+    assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in ALL_STAGES]
     assert "6 of 6 photos usable" in lines[0]
 
 

@@ -103,8 +103,8 @@ def test_a_workflow_replaces_only_its_own_files(small_run: Path, tmp_path: Path)
 @pytest.mark.slow
 def test_files_written_side_by_side_are_the_same_and_one_may_fail(small_run: Path, tmp_path: Path) -> None:
     files = (
-        'export.files=[{to="p.laz"}, {to="o.tif", product="orthophoto", cell=0.3}, {to="c.dxf"}, {to="s.tif"},'
-        '{to="large.tif", product="terrain", cell=0.0001}, {to="t.tif", product="terrain"}]'
+        'export.files=[{to="p.laz"}, {to="o.tif", product="orthophoto", cell=0.3}, {to="c.dxf"},'
+        '{to="s.tif", cell=0.05}, {to="large.tif", product="terrain", cell=0.0001}, {to="t.tif", product="terrain"}]'
     )
     found = []
     for jobs in (1, 2):
@@ -114,5 +114,5 @@ def test_files_written_side_by_side_are_the_same_and_one_may_fail(small_run: Pat
         found.append({path.name: path.read_bytes() for path in (run / "exports").iterdir()})
     assert found[0].keys() >= {"p.laz", "o.tif", "c.dxf", "s.tif", "t.tif"}
     assert found[0] == found[1]
-    timing = json.loads((run / ".epitransfer" / "exports.json").read_text())["exports/o.tif"]["timing"]
+    timing = json.loads((run / ".epitransfer" / "exports.json").read_text())["exports/s.tif"]["timing"]
     assert 0.0 < timing["serial_seconds"] < timing["seconds"]

@@ -19,7 +19,17 @@ import pytest
 from pipeline.flight import relative_poses_from_table
 from schemas import TABLES
 from stages.commands.app import run as command_line
-from tests.support.flights import SMALL, STAGES, copied, epitransfer, leftovers, outputs, run_flight, write_small_flight
+from tests.support.flights import (
+    ALL_STAGES,
+    SMALL,
+    STAGES,
+    copied,
+    epitransfer,
+    leftovers,
+    outputs,
+    run_flight,
+    write_small_flight,
+)
 from tests.support.real_data import optional
 
 TABLE_FILES = {"cameras", "frames", "tracks", "clocks", "pairs", "relative_poses", "poses"} | {
@@ -79,7 +89,7 @@ def test_its_figures_are_sane(exact_flight: Path, tmp_path: Path) -> None:
 
 def test_the_manifest_tells_every_stage(small_run: Path) -> None:
     stages = json.loads((small_run / "manifest.json").read_text())["stages"]
-    assert set(stages) == set(STAGES)
+    assert set(stages) == set(ALL_STAGES)
     for entry in stages.values():
         assert {"version", "config", "outputs", "seconds", "peak_memory_mib", "parts"} <= set(entry)
     assert stages["ingest"]["config"]["geoid"] == {"value": -33.0, "from": "workflow.toml"}

@@ -39,6 +39,8 @@ _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
 # Megabytes per photo, and more per megapixel, while the run folder is largest.
 _SPARSE_MB, _DENSE_MB = (1.7, 0.15), (4.5, 0.6)
+# The same for a dense run with all products and their files: at its largest, and at its end.
+_CHAIN_MB, _KEPT_MB = (20.0, 1.0), (8.0, 0.4)
 # The estimate of the remaining time trusts the table as much as 3 seconds of the run.
 _PRIOR_S = 3.0
 
@@ -66,8 +68,15 @@ class Workload:
 
     def megabytes(self, *, dense: bool) -> float:
         """The largest size of the run folder."""
-        parts = (_SPARSE_MB, _DENSE_MB) if dense else (_SPARSE_MB,)
-        return self.photos * sum(per_photo + per_megapixel * self.megapixels for per_photo, per_megapixel in parts)
+        return self._scale(_SPARSE_MB) + (self._scale(_DENSE_MB) if dense else 0.0)
+
+    def chain_megabytes(self) -> tuple[float, float]:
+        """The largest size of a run folder with all products and their files, and its size at the end."""
+        return self._scale(_CHAIN_MB), self._scale(_KEPT_MB)
+
+    def _scale(self, megabytes: tuple[float, float]) -> float:
+        per_photo, per_megapixel = megabytes
+        return self.photos * (per_photo + per_megapixel * self.megapixels)
 
 
 def measure_slowness() -> float:

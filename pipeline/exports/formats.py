@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import pkgutil
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from pipeline.engine.errors import UsageError
+from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.extras import EXTRAS
 
@@ -74,7 +74,7 @@ class ExportFormat:
     def check_installed(self) -> None:
         """Raises a ModuleNotFoundError if an optional package is missing."""
         for module in EXTRAS[self.extra].modules if self.extra else ():
-            importlib.import_module(module)
+            import_quickly(module)
 
     def write(self, *arguments: object, **named: object) -> Any:
         """Imports the writer and calls it."""

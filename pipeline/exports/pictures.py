@@ -87,8 +87,8 @@ class PictureSource:
         picture = cv2.warpPerspective(part, matrix, size, flags=cv2.INTER_CUBIC)
         if (alpha := picture[..., 3]).min() < 255:
             # Black from outside has darkened the rim as much as it has lowered its alpha.
-            gain = np.where(alpha >= 128, np.float32(255.0) / np.maximum(alpha, 1), np.float32(0.0))
-            picture = np.rint(picture * gain[..., None]).clip(0, 255).astype(np.uint8)
+            # OpenCV divides by 0 to 0.
+            picture = cv2.divide(picture, cv2.merge([alpha * (alpha >= 128)] * 4), scale=255.0)
         return picture
 
     def _read(self, file: Any, window: Window, shape: tuple[int, int]) -> AnyArray | None:

@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -67,7 +68,12 @@ class ExportRecords:
             write_json(self._path, {self._name(path): self._to_json(one) for path, one in records.items()})
 
     def _parse(self, stored: Mapping[str, Any]) -> ExportRecord:
-        files = {plain_path(self._root / name): one for name, one in stored["files"].items()}
+        # As `plain_path`, but a web map has thousands of files in one folder.
+        find_folder = cache(lambda name: Path(os.path.realpath(self._root / name)))
+        files = {}
+        for path, one in stored["files"].items():
+            folder, name = os.path.split(path)
+            files[find_folder(folder) / name] = one
         return _RECORD.validate_python({**stored, "files": files})
 
     def _to_json(self, record: ExportRecord) -> dict[str, Any]:
@@ -76,7 +82,7 @@ class ExportRecords:
 
     def _name(self, path: Path) -> str:
         """A name that stays when the run folder moves."""
-        return (path.relative_to(self._root) if path.is_relative_to(self._root) else path).as_posix()
+        return path.as_posix().removeprefix(f"{self._root.as_posix()}/")
 
 
 def plain_path(path: Path) -> Path:

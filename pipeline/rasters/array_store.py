@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 import os
-import zlib
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
+from zlib_ng import zlib_ng
 
 from pipeline.geometry.arrays import Singles
 from pipeline.images.cache import write_cache_file
@@ -56,4 +56,4 @@ class ArrayStore:
 
 
 def _check(data: bytes | memoryview) -> bytes:
-    return zlib.crc32(data).to_bytes(_CHECK_BYTES)
+    return zlib_ng.crc32(data).to_bytes(_CHECK_BYTES)

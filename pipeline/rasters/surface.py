@@ -173,15 +173,18 @@ class Surface:
         )
         return [tile for tile in tiles if min(window.overlap(tile).shape) and self.overview.touches(tile)]
 
-    def read(self, window: Grid) -> SurfaceCells:
-        """The cells of any grid. If they are not those of the surface, the heights are interpolated."""
+    def read(self, window: Grid, work: Work | None = None) -> SurfaceCells:
+        """The cells of any grid. If they are not those of the surface, the heights are interpolated.
+
+        With `work`, the workers share a window that covers many tiles.
+        """
         rows, columns = self.grid.slices(window)
         own = self.grid.window(rows.start, columns.start, *window.shape)
         if np.abs(np.subtract(own.box, window.box)).max() < 1e-3 * own.cell:
             return SurfaceCells(*self._read(own))
         around = Grid.covering(window.box, own.cell).padded(1)
         if max(around.shape) > 2 * TILE_CELLS and max(window.shape) > 1:
-            return self._read_in_parts(window)
+            return self._read_in_parts(window, work or Work())
         height_m, *others = self._read(around)
         smooth_m, sharp_m = (resample(height_m, around, window, nearest=nearest) for nearest in (False, True))
         # Walls stay upright.
@@ -203,12 +206,11 @@ class Surface:
         """The measured, filled and missing cells of the site, or of its part in an area."""
         return count_coverage(crop_grid(self.grid, area), self.read_coverage, self.site_test, area, work)
 
-    def _read_in_parts(self, window: Grid) -> SurfaceCells:
+    def _read_in_parts(self, window: Grid, work: Work) -> SurfaceCells:
         """A coarse window may cover more cells than fit into memory."""
-        surface = replace(self, recent={})
+        parts = list(window.tiles(max(int(TILE_CELLS * self.grid.cell / window.cell), 1)))
         layers = np.empty((len(fields(SurfaceCells)), *window.shape), np.float32)
-        for part in window.tiles(max(int(TILE_CELLS * self.grid.cell / window.cell), 1)):
-            cells = surface.read(part)
+        for part, cells in zip(parts, work.map_each(replace(self, recent={}).read, parts, "surface"), strict=True):
             layers[:, *window.slices(part)] = [getattr(cells, field.name) for field in fields(cells)]
         return SurfaceCells(*layers)
 

@@ -157,7 +157,7 @@ def add_unseen(terrain: TerrainModel, surface: Surface, work: Work) -> TerrainMo
     unseen_m = _on_disk(terrain.grid.shape, np.float32)
     surface.prepare(work, shapely.box(*terrain.grid.box))
     for window in terrain.grid.tiles(TILE_CELLS):
-        unseen_m[terrain.grid.slices(window)] = surface.read(window).sigma_gap_m
+        unseen_m[terrain.grid.slices(window)] = surface.read(window, work).sigma_gap_m
     return replace(terrain, unseen_m=unseen_m)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -10,6 +9,7 @@ from itertools import product
 
 import cv2
 import numpy as np
+from zlib_ng import zlib_ng
 
 from pipeline.geometry.arrays import AnyArray, Bools
 from pipeline.rasters.grid import Grid
@@ -192,5 +192,5 @@ def _predict(values: AnyArray) -> AnyArray:
 
 def _deflate(values: AnyArray) -> bytes:
     # Differences repeat only in runs. Searching for more takes twice as long.
-    stream = zlib.compressobj(1, strategy=zlib.Z_RLE)
+    stream = zlib_ng.compressobj(1, strategy=zlib_ng.Z_RLE)
     return stream.compress(values.data) + stream.flush()

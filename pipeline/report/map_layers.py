@@ -114,6 +114,7 @@ def build_map_layers(
     for_print: bool = False,
     box: Sequence[float] | None = None,
     area: shapely.Geometry | None = None,
+    work: Work | None = None,
 ) -> tuple[MapLayer, ...]:
     """The layers, the first of which is shown; none if the flight shows no ground, or none in the `box`.
 
@@ -123,7 +124,7 @@ def build_map_layers(
         return ()
     flight = replace(run.flight, images=run.images).subset(run.mapped)
     points = dense or run.points
-    transform, work = run.map_frame.transform or local_output_transform("local"), Work()
+    transform, work = run.map_frame.transform or local_output_transform("local"), work or Work()
     model = run.surface or open_map_surface(run, points, work)
     sample = sample_surface_points(model, len(flight.images)) if dense else run.point_sample
     try:
@@ -144,7 +145,7 @@ def build_map_layers(
     zoom = max(_LEAST_ZOOM, round(site.spacing / pixel))
     grid = Grid.covering(extent.box, pixel * zoom)
     # The few points of a small map are worth finer cells.
-    heights = (model.with_cell(grid.cell) if grid.cell < model.grid.cell else model).read(grid)
+    heights = (model.with_cell(grid.cell) if grid.cell < model.grid.cell else model).read(grid, work)
     drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
     photo = _reduce_orthophoto(run.orthophoto, _refine(grid, zoom)) if run.orthophoto else None
     has_bands = any(view.photo.image.other_lenses for view in site.views)

@@ -19,6 +19,7 @@ from pipeline.engine.facts import require
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.verdict import Judgement, is_unusable
+from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
 from pipeline.readers.text.outlines import SkippedOutline
@@ -62,9 +63,11 @@ class PrintedReport:
     overview: Overview
 
     @classmethod
-    def compose(cls, run: RunData, options: PdfOptions, verdict: Judgement | None) -> PrintedReport:
+    def compose(
+        cls, run: RunData, options: PdfOptions, verdict: Judgement | None, work: Work | None = None
+    ) -> PrintedReport:
         """Draws the maps, and counts their gaps within the boundary."""
-        layers = _layers(run, options.boundary)
+        layers = _layers(run, options.boundary, work)
         surface = next((layer for layer in layers if isinstance(layer, SurfaceLayer)), None)
         gaps = surface.gaps if surface else None
         if verdict and run.judgement:
@@ -107,12 +110,11 @@ def write_pdf(run: RunData, options: PdfOptions, path: Path, *, verdict: Judgeme
     return PrintedReport.compose(run, options, verdict).write(path)
 
 
-def _layers(run: RunData, boundary: Sequence[Area]) -> list[MapLayer]:
+def _layers(run: RunData, boundary: Sequence[Area], work: Work | None) -> list[MapLayer]:
     """The layers that have a picture."""
     area = shapely.union_all([one.polygon for one in boundary]) if boundary else None
-    layers = build_map_layers(run, run.dense_points, for_print=True, box=area and area.bounds, area=area) or (
-        draw_points(run),
-    )
+    layers = build_map_layers(run, run.dense_points, for_print=True, box=area and area.bounds, area=area, work=work)
+    layers = layers or (draw_points(run),)
     pictures = [enlarge_layer(one) for one in layers if one.picture is not None]
     pictures = [clip_layer(one, boundary) if boundary else one for one in pictures]
     if not np.any(require(pictures[-1].picture)):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import math
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import shapely
 from PIL import Image
+from zlib_ng import zlib_ng
 
 from pipeline.engine.facts import require
 from pipeline.engine.work import Work
@@ -221,7 +221,8 @@ class WebLayers:
 
 
 def _compress(data: bytes) -> bytes:
-    return zlib.compress(data, zlib.Z_BEST_SPEED)
+    # Level 1 is hardly faster, and a third larger.
+    return zlib_ng.compress(data, 2)
 
 
 def _draw_photo(read: Callable[[Grid], AnyArray], tile: Grid) -> list[AnyArray]:

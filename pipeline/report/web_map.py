@@ -49,7 +49,7 @@ def write_web_map(
 ) -> list[str]:
     """Fills an empty folder, and returns the names of what the page shows."""
     site = write_flight(products, folder, work, verdict)
-    write_pages(replace(run, area=products.points.area), options, site, folder, verdict)
+    write_pages(replace(run, area=products.points.area), options, site, folder, work, verdict)
     return list_contents(site)
 
 
@@ -59,9 +59,11 @@ def list_contents(site: Entry) -> list[str]:
     return [*(one["name"] for one in site["layers"]), *(name for name, entry in others.items() if entry)]
 
 
-def write_pages(run: RunData, options: PdfOptions, site: Entry, folder: Path, verdict: Judgement | None) -> str:
+def write_pages(
+    run: RunData, options: PdfOptions, site: Entry, folder: Path, work: Work, verdict: Judgement | None
+) -> str:
     """Adds the page and the PDF to the data of `write_flight`; returns their line on the gaps."""
-    printed = PrintedReport.compose(run, options, verdict)
+    printed = PrintedReport.compose(run, options, verdict, work)
     printed.write(folder / "report.pdf")
     numbers, overview = printed.numbers, printed.overview
     accuracy = overview.lines[-1:] if is_unusable(verdict) else list(numbers["accuracy"])[:1]

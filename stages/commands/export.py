@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from pipeline.engine.errors import UsageError, run_checks
+from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
@@ -113,6 +114,7 @@ def export_product(
 
 def check_exports(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     """The files of the section `[export]`; raises what is wrong with them, before the stages run."""
+    import_quickly("stages.commands.export_products")
     from pipeline.exports.files import check_writable  # noqa: PLC0415 - as above
     from stages.commands.export_products import find_destination  # noqa: PLC0415
 

@@ -40,7 +40,7 @@ def export_web_map(job: ExportJob, map_key: str) -> str:
     run, options = load_shown_run(job)
     with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
         site = _keep_data(job, map_key, folder) or _write_data(job, run, folder) | {"map_key": map_key}
-        gaps = write_pages(run, options, site, folder, job.verdict)
+        gaps = write_pages(run, options, site, folder, job.work, job.verdict)
         check_same_results(job.provenance.run)
     shown = ", ".join(list_contents(site))
     return f"open index.html, or send the whole folder. It shows: {shown}; {site['orthophoto']}; {gaps}".rstrip(".; ")

@@ -51,6 +51,7 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
     load, slowness = Workload(photos, megapixels, default_jobs()), measure_slowness()
     sparse_s = sum(load.seconds(name) for name in STAGES if name not in OPTIONAL_STAGES)
     exports_s = sum(map(load.seconds, list_export_steps(_USUAL_PRODUCTS, dense=True)))
+    largest_mb, kept_mb = load.chain_megabytes()
     return {
         "jobs": load.jobs,
         "seconds": round(slowness * sparse_s),
@@ -58,6 +59,8 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
         "dense_seconds": round(slowness * (sparse_s + load.seconds("dense"))),
         "dense_megabytes": round(load.megabytes(dense=True)),
         "export_seconds": round(slowness * exports_s),
+        "export_megabytes": round(largest_mb),
+        "kept_megabytes": round(kept_mb),
     }
 
 

@@ -8,6 +8,7 @@ import subprocess
 from contextlib import contextmanager
 from unittest import mock
 
+import numpy as np
 import pypdfium2
 import pytest
 import rasterio

@@ -1,0 +1,53 @@
+"""The same photos as a scene of 0.2 m and of 20 km: only the poses say which it is, so all sizes must scale."""
+
+from __future__ import annotations
+
+import csv
+import json
+
+import pytest
+
+from benchmarks.flights.without_positions import write_bare_copy
+from pipeline.points.tiling import choose_tile_size
+from tests.support.flights import epitransfer
+
+SITE_M = 80.0
+FILES = 'export.files=[{to="site", product="webmap"}, {to="p.laz"}]'
+
+
+@pytest.mark.parametrize(("distance_m", "tile_m"), [(None, 100), (0.1, 1), (3.0, 10), (60.0, 100), (4800.0, 10_000)])
+def test_tiles_follow_the_distance(distance_m, tile_m):
+    assert choose_tile_size(distance_m) == tile_m
+
+
+def map_scaled(flight, folder, scale):
+    """The sizes of the map in the metres of the flight, and its number of tiles."""
+    bare = write_bare_copy(flight, folder / "bare")
+    with (flight / "truth/poses.csv").open() as file:
+        rows = [
+            [f"{row['frame_id']}.JPG", *(scale * float(row[f"{axis}_m"]) for axis in ("east", "north", "up"))]
+            + [row[f"q{axis}"] for axis in "wxyz"]
+            for row in csv.DictReader(file)
+        ]
+    with (folder / "poses.csv").open("w") as file:
+        csv.writer(file).writerows([["image", "x_m", "y_m", "z_m", "qw", "qx", "qy", "qz"], *rows])
+    done = epitransfer(
+        "run", "--photos", bare / "photos", "--logs", folder / "poses.csv", "--out", run := folder / "run", "--dense",
+        "--set", f"ingest.pose_sigma_m={0.05 * scale}", "--set", FILES, "--jobs", 1,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    records = json.loads((run / "manifest.json").read_text())["stages"]
+    sizes = {name: records[name]["facts"]["cell_m"] / scale for name in ("surface", "orthophoto", "mesh")}
+    area_m2 = records["report"]["facts"]["area_m2"]
+    return {**sizes, "side": area_m2**0.5 / scale}, len(list((run / "points").rglob("*.parquet")))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("site_m", [0.2, 20_000.0])
+def test_cells_and_tiles_follow_the_scene(small_flight, tmp_path, site_m):
+    usual, _ = map_scaled(small_flight, tmp_path / "usual", 1.0)
+    found, tiles = map_scaled(small_flight, tmp_path / "scaled", site_m / SITE_M)
+    assert tiles <= 12
+    # Cells are 1, 2 or 5 times a power of ten.
+    for name, size in usual.items():
+        assert 0.4 < found[name] / size < 2.5, name

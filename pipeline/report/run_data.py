@@ -28,6 +28,7 @@ from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.images.image_files import ImageFile, image_files
 from pipeline.points.geoparquet import PointDataset
+from pipeline.points.tiling import USUAL_TILE_M, choose_tile_size
 from pipeline.rasters.ortho.views import mapped_frames, sample_points
 from pipeline.rasters.surface import Surface
 from schemas import POINTS
@@ -195,7 +196,7 @@ def rows_by_value(table: pa.Table, name: str) -> dict[str, Ints]:
     return {value: np.flatnonzero(codes == code) for code, value in enumerate(column.dictionary.to_pylist())}
 
 
-# Cells with a point count as covered area. Cell size on earth, and in a local frame.
+# Cells with a point count as covered area. Their size in a usual scene, and in a room whose size was not recorded.
 CELL_M, ROOM_CELL_M = 2.0, 0.25
 _REASON = re.compile(r"(?P<what>\D+?) \S+ (?:(?P<unit>\w+), )?(?P<side>above|below) (?P<limit>\S+)")
 _POINT_COLUMNS = (
@@ -245,9 +246,10 @@ def covered_area_m2(run: RunData) -> float:
     points = run.points
     if points is None:
         return 0.0
-    cell = (ROOM_CELL_M if run.is_local and not run.recorded.ingest.placement else CELL_M) / metres_per_unit(
-        points.crs
-    )[0]
+    distance_m = run.recorded.depth.distance_m
+    is_room = not distance_m and run.is_local and not run.recorded.ingest.placement
+    cell_m = ROOM_CELL_M if is_room else CELL_M * choose_tile_size(distance_m) / USUAL_TILE_M
+    cell = cell_m / metres_per_unit(points.crs)[0]
     cells: set[int] = set()
     for table in [run.point_sample] if run.point_sample.num_rows == points.rows else points.within(None, ()):
         column, row = (np.floor(numpy_column(table, axis) / cell).astype(np.int64) for axis in "xy")

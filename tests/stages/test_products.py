@@ -181,3 +181,12 @@ def test_terminal_pages_and_pdf_have_the_same_line_on_the_gaps(bare_run):
     has_pixel = resampled > 0
     assert gaps["without_pixel"] == 0.0
     assert gaps["without_height"] == pytest.approx(1.0 - has_height.sum() / (has_pixel | has_height).sum(), rel=0.3)
+
+
+@pytest.mark.parametrize("deleted", ["products", "products/surface", ".epitransfer/cache"])
+def test_what_the_manual_lets_you_delete_comes_back_the_same(small_run, tmp_path, deleted):
+    run = copied(small_run, tmp_path / "copy")
+    export(run, tmp_path / "a.tif", "--product", "orthophoto")
+    shutil.rmtree(run / deleted)
+    export(run, tmp_path / "b.tif", "--product", "orthophoto")
+    assert (tmp_path / "b.tif").read_bytes() == (tmp_path / "a.tif").read_bytes()

@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.flights.without_positions import write_bare_copy
 from pipeline.points.tiling import choose_tile_size
+from pipeline.report.run_data import RunData, covered_area_m2
 from tests.support.flights import epitransfer
 
 SITE_M = 80.0
@@ -38,7 +39,7 @@ def map_scaled(flight, folder, scale):
     assert done.returncode == 0, done.stderr
     records = json.loads((run / "manifest.json").read_text())["stages"]
     sizes = {name: records[name]["facts"]["cell_m"] / scale for name in ("surface", "orthophoto", "mesh")}
-    area_m2 = records["report"]["facts"]["area_m2"]
+    area_m2 = covered_area_m2(RunData({"points": run / "points", "frames": run / "frames.parquet"}, records))
     return {**sizes, "side": area_m2**0.5 / scale}, len(list((run / "points").rglob("*.parquet")))
 
 

@@ -153,7 +153,8 @@ def convert_ngi(read: Callable[[str], str], out: Path) -> None:
     width, height = lens["im_size"]
     focal_px = lens["focal_len"] * width / lens["sensor_size"][0]
     write_camera(out, width, height, [focal_px, 0.0, (width - 1) / 2, 0.0, focal_px, (height - 1) / 2, 0.0, 0.0, 1.0])
-    (out / "poses.csv").write_text(read(f"{_NGI}_xyz_opk.csv"), encoding="utf-8")
+    crs = "+proj=tmerc +lat_0=0 +lon_0=25 +k=1 +x_0=0 +y_0=0 +datum=WGS84 +units=m"
+    (out / "poses.csv").write_text(f"# {crs}\n" + read(f"{_NGI}_xyz_opk.csv"), encoding="utf-8")
 
 
 def write_camera(

@@ -54,6 +54,7 @@ def public(tmp_path: Path) -> PublicFlight:
     return PublicFlight("owner/name", git("rev-parse", "HEAD~"), "images", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("download", [True, False])
 def test_small_photos_of_the_pinned_commit_are_taken_once(public: PublicFlight, tmp_path: Path, download: bool) -> None:
     out = tmp_path / "cache" / "flight"
@@ -69,6 +70,7 @@ def test_small_photos_of_the_pinned_commit_are_taken_once(public: PublicFlight, 
         lay_out(public, out, *source)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("download", [True, False])
 def test_other_files_may_come_from_another_source(public: PublicFlight, tmp_path: Path, download: bool) -> None:
     later = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=tmp_path / public.repository, text=True).strip()

@@ -40,6 +40,7 @@ def test_the_table_has_the_figures_with_and_without_each_rule(tmp_path):
         write_table(page, "b", [], rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SUITES)
 def test_every_rule_has_a_reason_evidence_and_a_row_with_its_present_limit(name):
     suite, manual = load_suite(name), MANUAL.read_text(encoding="utf-8")

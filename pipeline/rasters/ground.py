@@ -79,6 +79,8 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
         height = xyz[rows, 2] + np.sum(planes.slope.clip(-_STEEPEST, _STEEPEST) * to_middle, axis=1)
         layers[:, row, column] = height, np.maximum(sigmas[rows, 0], planes.scatter), sigmas[rows, 1]
         layers[:, ~_without_feet(layers[0], top_m, cell_m)] = np.nan
+    # A site that is smaller than a car has none.
+    if planes and np.ptp(xyz[:, :2], axis=0).max() > _WIDEST_BUMP_M:
         # A car leaves its whole shape among the ground cells, or only its rim.
         bare_m = fill_gaps(layers[0])[0]
         low_m = np.where(lowest.height_m < bare_m + _HIGHEST_BUMP_M, np.fmax(lowest.height_m, bare_m), bare_m)

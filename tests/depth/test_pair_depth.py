@@ -35,6 +35,7 @@ def test_exact_poses_as_matrices_at_any_scale(given: dict, scale: float) -> None
     assert np.quantile(abs(depth_m / true_depths(given["ref_pose"], pixels) / scale - 1.0), 0.95) < 0.005
 
 
+@pytest.mark.slow
 def test_sigmas_fit_the_errors_of_wrong_poses(given: dict) -> None:
     rng, errors = np.random.default_rng(0), []
     for _ in range(10):

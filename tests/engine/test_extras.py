@@ -88,6 +88,7 @@ def test_every_extra_is_in_the_project_file() -> None:
     assert set(project["optional-dependencies"]) - {"colmap", "dev", "docs"} == set(EXTRAS)
 
 
+@pytest.mark.slow
 def test_no_module_needs_one_system() -> None:
     """An import at the top of a module fails on systems without it; inside a function it can be avoided."""
     found = [

@@ -19,6 +19,7 @@ from tests.support.toy_stages import configuration, content, run_both, status
 # --- a folder of somebody else ---
 
 
+@pytest.mark.slow
 def test_photos_in_the_folder_given_as_out_stay(small_flight: Path, tmp_path: Path) -> None:
     """OpenDroneMap's layout: the photos lie in site/images, and --out names site."""
     site = tmp_path / "site"
@@ -49,6 +50,7 @@ def test_a_folder_with_any_file_is_refused_and_not_touched(theirs: str, tmp_path
     assert tree(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_a_workflow_beside_its_run_keeps_its_comments(small_flight: Path, tmp_path: Path) -> None:
     text = f"# my notes\n[ingest]\nphotos = '{small_flight / 'photos'}'  # north field\n"
     (tmp_path / "workflow.toml").write_text(text)

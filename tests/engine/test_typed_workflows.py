@@ -87,6 +87,7 @@ def test_refusals_name_the_cause(line: str, cause: str, tmp_path: Path) -> None:
         ingest(tmp_path, line)
 
 
+@pytest.mark.slow
 @given(st.text(" a1.#=,[]{}\"'\\\u201c\u201d\u2212\u00a0ü"), st.booleans())
 def test_valid_toml_keeps_its_meaning(text: str, escaped: bool) -> None:
     value = json.dumps(text, ensure_ascii=escaped)

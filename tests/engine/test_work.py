@@ -3,6 +3,8 @@
 import os
 from operator import neg
 
+import pytest
+
 from pipeline.engine.executors import ProcessExecutor
 from pipeline.engine.work import Work
 
@@ -15,6 +17,7 @@ def test_shards_keep_their_size_and_order():
     assert list(Work().map(list, iter(range(5)), shard=2, label="rows", total=5)) == [[0, 1], [2, 3], [4]]
 
 
+@pytest.mark.slow
 def test_items_go_to_other_processes_unless_there_is_one_or_they_must_stay():
     with ProcessExecutor(2) as executor:
         work = Work(executor)

@@ -368,6 +368,7 @@ class TestDistances:
         # A few places look as if there were ground behind the wall, too; 26 % do to who does not look at all sides.
         assert 1.0 - found["within_lod_share"] < 0.1
 
+    @pytest.mark.slow
     def test_as_py4dgeo_measures_them(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         # It writes a log where it is imported.
         monkeypatch.chdir(tmp_path)
@@ -419,6 +420,7 @@ class TestDistances:
 
 
 class TestLevelOfDetection:
+    @pytest.mark.slow
     @pytest.mark.parametrize("slope", [0.0, 0.5])
     def test_independent_errors(self, slope: float) -> None:
         """5 % of unchanged distances are significant; the covariances have a direction of their own."""

@@ -33,6 +33,7 @@ from schemas import DEPTHS
 depths = st.lists(st.tuples(st.floats(0.5, 200.0), st.floats(0.5, 200.0)), min_size=1, max_size=40)
 
 
+@pytest.mark.slow
 @given(depths)
 @settings(max_examples=60, deadline=None)
 def test_against_scikit_learn(pairs: list[tuple[float, float]]) -> None:

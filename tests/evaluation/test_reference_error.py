@@ -38,6 +38,7 @@ def measured(folder: Path, share: float, px: float, pose_scale: float = 1.0) -> 
     return measure_accuracy(images, views, combinations("abcd", 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("share", "px"), [(0.005, 0.0), (0.0, 0.5), (0.005, 1.0)])
 def test_planted_errors_are_found(tmp_path: Path, share: float, px: float) -> None:
     found = measured(tmp_path, share, px)

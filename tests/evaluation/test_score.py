@@ -54,6 +54,7 @@ def config(lidar: Path, **values: Any) -> ScoreConfig:
     return ScoreConfig(lidar=str(lidar), **values)
 
 
+@pytest.mark.slow
 def test_known_depths_get_known_scores(tmp_path: Path) -> None:
     context = make_context(tmp_path)
     line = STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
@@ -133,6 +134,7 @@ def test_a_photo_with_its_own_scan_does_not_see_what_moved_in_the_others(tmp_pat
     assert "one scan per photo" in context.warnings[0]
 
 
+@pytest.mark.slow
 def test_pixels_hold_what_the_metrics_say(tmp_path: Path) -> None:
     context = make_context(tmp_path)
     STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
@@ -161,6 +163,7 @@ def test_range_is_measured_from_the_camera(tmp_path: Path) -> None:
     assert len(pixels) > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("datum", ["takeoff", "unknown"])
 def test_heights_of_no_datum_are_for_the_user_to_say(tmp_path: Path, datum: str) -> None:
     context = make_context(tmp_path, datum=datum)
@@ -184,6 +187,7 @@ def test_a_wrong_geoid_leaves_nothing_or_says_so_in_the_scores(tmp_path: Path) -
         STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("break_it", "kind", "code"),
     [
@@ -202,6 +206,7 @@ def test_bad_tiles_end_with_their_path_and_exit_code(
         STAGES["score"].run(config(path), make_context(tmp_path))
 
 
+@pytest.mark.slow
 def test_a_stated_height_datum_makes_up_for_a_flat_crs(tmp_path: Path) -> None:
     flat = write_lidar(tmp_path / "flat.laz", "EPSG:32617")
     context = make_context(tmp_path)
@@ -210,6 +215,7 @@ def test_a_stated_height_datum_makes_up_for_a_flat_crs(tmp_path: Path) -> None:
     assert any("navd88" in note for note in context.recorded["lidar_heights"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("own", "stated"), [(None, "EPSG:32617+5703"), ("EPSG:32617+5703", "EPSG:32618+5703")])
 def test_a_stated_crs_is_used_or_its_loss_reported(tmp_path: Path, own: str | None, stated: str) -> None:
     context = make_context(tmp_path)
@@ -221,6 +227,7 @@ def test_a_stated_crs_is_used_or_its_loss_reported(tmp_path: Path, own: str | No
     assert any("score.lidar_crs is not used" in text for text in context.warnings) is (own is not None)
 
 
+@pytest.mark.slow
 def test_half_a_flight_without_lidar_is_told(tmp_path: Path) -> None:
     lidar = write_lidar(tmp_path / "a.laz")
     context = make_context(tmp_path)

@@ -220,6 +220,7 @@ def test_what_is_withstood_lies_between_the_errors_tried() -> None:
     assert error_tolerance(rows, "dlt", OWN_DEPTHS)["by_kind"]["yaw"]["injected"] == pytest.approx(1.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["forward", "sideways"])
 def test_refinement_undoes_turns_and_not_the_length(way: str) -> None:
     truth = straight(2, way, seed=3)

@@ -58,6 +58,7 @@ def expected(write: Callable[..., None], key: str) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [write_csv, write_folder])
 @pytest.mark.parametrize("renews", [False, True])
 def test_the_same_call_works_after_a_kill_at_any_step(tmp_path: Path, run: Path, write, *, renews: bool) -> None:

@@ -75,6 +75,7 @@ def check_georeference(path, extras, model, up):
     )
 
 
+@pytest.mark.slow
 def test_glb(model, tmp_path):
     extras = extras_of(path := write(model, tmp_path / "a.glb"))
     check_georeference(path, extras, model, 1)

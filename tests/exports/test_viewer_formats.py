@@ -43,6 +43,7 @@ def cells_of_pixels(file, transform, grid):
     return grid.locate(np.dstack(xy))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", WRITERS)
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=() if name == "UTM" else pytest.mark.slow) for name in SITES]

@@ -37,6 +37,7 @@ def add_river(xyz: Floats, sign: Floats, speed_share: float) -> Bools:
     return water
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("speed_share", "margin_m"), [(0.01, 0.0), (0.036, 2.5), (0.12, 0.0)])
 def test_the_water_is_found_and_the_banks_stay(seed: int, speed_share: float, margin_m: float) -> None:
@@ -84,6 +85,7 @@ def _wrong_matches(xyz: Floats, sign: Floats, rng: np.random.Generator) -> None:
     xyz[:, 2] += 4.0 * sign * (rng.random(POINTS) < 0.2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(
     "change",

@@ -99,6 +99,7 @@ def test_what_frames_share_cannot_be_averaged_away() -> None:
     assert np.all(rest < 0.8 * np.trace(own, axis1=1, axis2=2)), "but the rest is"
 
 
+@pytest.mark.slow
 def test_pairs_that_share_a_frame_gain_less_than_pairs_that_share_none() -> None:
     """The same two observations, once with one ref frame's error in both, once with a frame of their own each."""
     flight = Flight([(4, 1), (4, 0)], covariance=np.diag(np.tile(OWN**2, 5)))
@@ -254,6 +255,7 @@ def test_of_two_stars_of_a_frame_that_claim_one_the_nearer_has_it() -> None:
     assert np.sum(track == track[-1]) == 1
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(seed=st.integers(0, 10**6))
 def test_tracks_do_not_depend_on_the_order_of_the_rows(seed: int) -> None:

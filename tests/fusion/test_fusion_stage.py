@@ -131,6 +131,7 @@ def test_the_common_error_is_in_every_sigma(small_run: Path) -> None:
         assert table.column(f"sigma_{axis}_m").to_numpy().min() > np.sqrt(whole**2 - own**2).min()
 
 
+@pytest.mark.slow
 def test_tiles_do_not_show_in_the_points(small_run: Path, in_tiles: tuple[Path, pa.Table]) -> None:
     run, table = in_tiles
     whole = points_of(small_run)

@@ -106,6 +106,7 @@ CAMERAS = {"pinhole": (PLAIN, PLAIN), "brown": (LENS, LENS), "unequal": (LENS, W
 ENDS = {"forward": FORWARD, "sideways": SIDEWAYS}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cameras", CAMERAS)
 @pytest.mark.parametrize("ends", ENDS)
 def test_pixel_noise_alone(ends: str, cameras: str) -> None:
@@ -126,6 +127,7 @@ def test_pixel_noise_alone(ends: str, cameras: str) -> None:
     np.testing.assert_allclose(spread / length, 1.0, atol=0.06)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cameras", CAMERAS)
 @pytest.mark.parametrize("ends", ENDS)
 def test_errors_of_cameras_and_lenses_to_first_order(ends: str, cameras: str) -> None:

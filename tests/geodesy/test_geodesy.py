@@ -278,6 +278,7 @@ class TestDataCrs:
         stated = CrsTransform(pyproj.CRS("EPSG:32617"), SITE, "ellipsoidal", -32.0, crs_datum="navd88")
         assert stated.crs_from_enu(ORIGIN)[2] == pytest.approx(152.0)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("code", [2056, 3003, 31467])
     def test_heights_stay_in_a_crs_of_an_older_ellipsoid(self, code: int) -> None:
         """Heights above Bessel's ellipsoid would be 50 m lower, and nobody uses them."""
@@ -286,6 +287,7 @@ class TestDataCrs:
         level = pyproj.Transformer.from_crs("EPSG:4326", code, always_xy=True).transform(9.0, 46.0, 300.0)[:2]
         assert found == pytest.approx((*level, 300.0), abs=0.005)
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("code", "lat", "lon"),
         [

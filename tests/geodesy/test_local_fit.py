@@ -12,6 +12,7 @@ from pipeline.geodesy.crs import MAX_ERROR_M, CrsTransform, PolynomialTransform
 from pipeline.geodesy.enu import EnuFrame
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(
     st.floats(-70.0, 70.0),

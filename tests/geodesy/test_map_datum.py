@@ -137,17 +137,20 @@ def test_a_height_offset_changes_nothing(up_m: float) -> None:
     assert not warnings
 
 
+@pytest.mark.slow
 def test_a_level_offset_of_rtk_is_removed_and_reported() -> None:
     errors_m, (warning,) = adjust((4.7, -2.0, 50.0), RTK)
     assert np.abs(errors_m).max() < 0.1
     assert "all is -4." in warning
 
 
+@pytest.mark.slow
 def test_rtk_keeps_the_shape_far_from_the_control_points() -> None:
     errors_m, _ = adjust((4.7, -2.0, 90.0), RTK, frames=40)
     assert np.abs(errors_m[-5:].mean(axis=0) - errors_m[:5].mean(axis=0)).max() < 0.04
 
 
+@pytest.mark.slow
 def test_one_wrong_point_does_not_spoil_the_offset() -> None:
     def lift_first(points: list[GroundControlPoint]) -> list[GroundControlPoint]:
         return [replace(points[0], surveyed_m=PLACES_M[0] + (0.0, 0.0, 20.0)), *points[1:]]

@@ -71,6 +71,7 @@ def to(
     return output_transform(f"EPSG:{crs}", EnuFrame(*place, 100.0, datum, epoch), "ellipsoidal", geoid)
 
 
+@pytest.mark.slow
 @without_grids
 @pytest.mark.parametrize(("code", "place", "expected"), OFFLINE)
 def test_after_a_plain_installation(code: int, place: Place, expected: Place) -> None:
@@ -151,6 +152,7 @@ def test_missing_grids_are_named() -> None:
         check_same_conversion(control | {"origin": [91492.146, 11318.804, 100.0]}, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("crs", "longitude"), [("+proj=utm +zone=17 +ellps=GRS80", -81.0), ("EPSG:4547", 114.0)])
 def test_a_crs_without_a_known_shift(crs: str, longitude: float) -> None:
     found = output_transform(crs, EnuFrame(30.0, longitude, 100.0), "ellipsoidal")

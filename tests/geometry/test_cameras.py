@@ -91,6 +91,7 @@ def test_each_row_of_a_turning_camera_has_its_own_pose(any_camera: Camera) -> No
     np.testing.assert_allclose(turning.rays(pixels), points / points[:, 2:], atol=1e-5)
 
 
+@pytest.mark.slow
 @given(
     k=st.tuples(st.floats(-0.45, 0.3), st.floats(-0.1, 0.2), st.floats(-0.05, 0.05)),
     p=st.tuples(st.floats(-2e-3, 2e-3), st.floats(-2e-3, 2e-3)),

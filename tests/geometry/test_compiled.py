@@ -67,6 +67,7 @@ def start_anew():
     return is_on_disk(lambda: loops.loop(loops.Pair(3.0, 4.0))), loops.loop(loops.Pair(3.0, 4.0))
 
 
+@pytest.mark.slow
 def test_only_a_change_of_what_the_code_is_made_from_compiles_again(project):
     assert start_anew() == (False, 28.0)
     assert start_anew() == (True, 28.0)
@@ -84,6 +85,7 @@ def test_only_a_change_of_what_the_code_is_made_from_compiles_again(project):
     assert len(list(project.rglob("loops.*.bin"))) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [lambda _: b"", lambda data: data[:-9], lambda data: data[:99] + data[99:][::-1]])
 def test_a_damaged_file_is_replaced(project, damage):
     start_anew()
@@ -92,6 +94,7 @@ def test_a_damaged_file_is_replaced(project, damage):
     assert [start_anew(), start_anew()] == [(False, 28.0), (True, 28.0)]
 
 
+@pytest.mark.slow
 def test_an_installation_that_takes_no_files_uses_the_folder_of_the_user_or_none(project):
     # Permissions would not stop root.
     (project / "__pycache__").touch()
@@ -117,6 +120,7 @@ def test_a_class_that_was_defined_again_finds_its_code(project):
     assert start_anew() == (True, 28.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["_reduce", "_rebuild"])
 def test_a_numba_that_stores_code_in_another_way_compiles_each_time(project, monkeypatch, part):
     monkeypatch.delattr(numba.core.compiler.CompileResult, part)
@@ -160,6 +164,7 @@ def slide(values):
     return np.array([(2.0 * values[k:] + values[0]).sum() for k in range(3)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["C", pytest.param("F", marks=pytest.mark.slow)])
 def test_indices_and_operators_mean_what_they_mean_in_python(order):
     values = np.random.default_rng(0).integers(-50, 50, (4, 3, 5)).astype(np.int16, order=order)

@@ -92,6 +92,7 @@ def test_the_relative_pose_moves_with_both_cameras(
     np.testing.assert_allclose(relative_jacobian(ref, src), derivative(seen, 12), atol=1e-6)
 
 
+@pytest.mark.slow
 @given(angles, angles, centres, centres, centres)
 def test_x_src_is_rotation_x_ref_plus_translation(
     ref_deg: tuple[float, ...],
@@ -178,6 +179,7 @@ def test_a_covariance_that_is_not_kept_is_no_zero() -> None:
         nothing.between("a", "a")
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10**6), st.integers(1, 7))
 def test_many_at_once_are_as_each_by_name(seed: int, n: int) -> None:
     rng = np.random.default_rng(seed)

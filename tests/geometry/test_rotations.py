@@ -80,6 +80,7 @@ def test_rotation_from_vector_is_scipy_s(v: Floats) -> None:
     np.testing.assert_allclose(rotation_from_vector(v), Rotation.from_rotvec(v).as_matrix(), atol=1e-14)
 
 
+@pytest.mark.slow
 @given(v=vectors, w=vectors)
 def test_composed_vectors_are_the_product_of_the_rotations(v: Floats, w: Floats) -> None:
     expected = Rotation.from_rotvec(v) * Rotation.from_rotvec(w)

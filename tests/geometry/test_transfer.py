@@ -123,6 +123,7 @@ def apart(scene: Scene, baseline_m: Floats) -> Bools:
     return steep
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("view", "direction"), FIXED)
 @given(scene=scenes(), baseline=st.floats(0.1, 30.0))
 def test_transfer_is_the_textbook_construction(
@@ -137,6 +138,7 @@ def test_transfer_is_the_textbook_construction(
     )
 
 
+@pytest.mark.slow
 @given(scene=scenes())
 def test_adaptive_without_covariance_is_the_midpoint_s_depth(scene: Scene) -> None:
     found = transfer_depths(scene.ref, scene.src, scene.pose, VirtualView.ADAPTIVE)
@@ -198,6 +200,7 @@ def test_noise_free_matches_give_the_true_depth(pose: RelativePose, view: Virtua
     np.testing.assert_allclose(plain[good], scene.depth[good], rtol=1e-7)
 
 
+@pytest.mark.slow
 @given(scene=scenes(noise=1e-3))
 def test_dlt_is_opencv_s(scene: Scene) -> None:
     src = np.concatenate([scene.pose.rotation, scene.pose.translation[:, None]], axis=1)

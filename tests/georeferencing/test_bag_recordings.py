@@ -125,6 +125,7 @@ def test_two_vehicles_at_one_time_stay_apart(tmp_path: Path) -> None:
     assert [row["latitude_deg"] > 45.0009 for row in rows] == [False] * 9 + [True] * 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rival", "said"),
     [

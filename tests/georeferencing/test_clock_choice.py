@@ -72,6 +72,7 @@ def scattered(seed: int, sigma_s: float) -> Floats:
 
 
 class TestTwoBatteries:
+    @pytest.mark.slow
     @pytest.mark.parametrize("right", [0, 1])
     def test_exact_times_choose_whatever_the_order(self, right: int) -> None:
         times = [scattered(seed, 0.05) for seed in (1, 2)]
@@ -79,6 +80,7 @@ class TestTwoBatteries:
         assert_at(found, true_m(times[right], right))
         assert [row["method"].partition(":")[0] for row in found.clocks] == [f"{right}.BIN"]
 
+    @pytest.mark.slow
     def test_equal_logs_are_both_named_and_the_hint_works(self) -> None:
         records, logs = photos(shots() + APART_S, 37.0), (battery(0, shots()), battery(1, shots()))
         with pytest.raises(MissingInformationError, match=r"two logs: 0\.BIN .* or 1\.BIN") as error:
@@ -112,6 +114,7 @@ class TestTwoBatteries:
         found = placed(records, battery(0, shots()), battery(1, None))
         assert_at(found, np.vstack([true_m(shots(), 0), true_m(shots(9), 1)]))
 
+    @pytest.mark.slow
     def test_a_flight_without_its_log_is_not_silently_moved_to_another(self) -> None:
         first = scattered(1, 0.5)
         records = photos(np.append(first, shots(12) + APART_S), 37.0)
@@ -197,6 +200,7 @@ class TestPosesAtThePhotos:
         assert_at(found, true_m(self.TIMES_S))
         assert found.clocks[0]["sigma_s"] == 0.001
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("phase_s", [0.0, 0.3, 0.95])
     def test_some_photos_of_a_regular_table(self, phase_s: float) -> None:
         time_s = 4.0 * np.arange(25) + phase_s

@@ -86,6 +86,7 @@ def test_attitude_is_turned_from_the_cameras_north_to_the_origins(tmp_path: Path
     assert [row["yaw_deg"] for row in rows] == [0.0, 0.0, 0.0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rtk", "relative", "stated", "datum", "first_m"),
     [
@@ -193,6 +194,7 @@ def test_two_cameras_in_one_folder(tmp_path: Path) -> None:
     assert {row["camera_id"] for row in found.rows("frames")} == {row["camera_id"] for row in found.rows("cameras")}
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_photo_is_left_out(small_flight: Path, tmp_path: Path) -> None:
     """Also one that another program saved again; but not photos that were taken at one place."""
     photos = sorted((small_flight / "photos").iterdir())[:3]
@@ -295,6 +297,7 @@ def test_inspect(tmp_path: Path) -> None:
     assert "gimbal_pitch_deg    -90 .. -90" in text
 
 
+@pytest.mark.slow
 def test_inspect_ends_with_the_next_command(small_flight: Path) -> None:
     bare, log = str(small_flight / "bare"), str(small_flight / "logs" / "flight.BIN")
     photos = str(small_flight / "photos")

@@ -192,6 +192,7 @@ def problems(context: Recorder) -> set[str]:
 # --- subtitles that tell the attitude ---
 
 
+@pytest.mark.slow
 def test_frames_by_the_way_with_the_gimbal_of_the_subtitles(video: Path, tmp_path: Path) -> None:
     subtitles(video, rtk_cue, 1.0)
     found = ingest(tmp_path, videos=str(video.parent))
@@ -225,6 +226,7 @@ def test_spacing(video: Path, tmp_path: Path, spacing_m: float, frames: int) -> 
     assert len(rows) == frames
 
 
+@pytest.mark.slow
 def test_a_lens_that_nothing_tells(video: Path, tmp_path: Path) -> None:
     subtitles(video, rtk_cue, 1.0)
     (camera,) = ingest(tmp_path, videos=str(video), camera=None).rows("cameras")
@@ -238,6 +240,7 @@ def test_a_calibration_of_another_mode(video: Path, tmp_path: Path) -> None:
     assert "calibrate the camera with the aspect ratio that you use in flight" in problem
 
 
+@pytest.mark.slow
 def test_two_videos_of_one_card(video: Path, film: bytes, tmp_path: Path) -> None:
     second = video.with_name("DJI_0008.MOV")
     second.write_bytes(film)
@@ -255,6 +258,7 @@ def test_subtitles_named_as_a_log_too_are_read_once(video: Path, tmp_path: Path)
     assert [row["clock_id"] for row in found.rows("clocks")].count("DJI_0007.SRT") == 1
 
 
+@pytest.mark.slow
 def test_two_videos_of_one_name(video: Path, film: bytes, tmp_path: Path) -> None:
     (tmp_path / "card" / "101MEDIA").mkdir()
     second = tmp_path / "card" / "101MEDIA" / video.name
@@ -281,6 +285,7 @@ def test_no_attitude_anywhere(video: Path, tmp_path: Path) -> None:
         assert "ingest.logs" in problem
 
 
+@pytest.mark.slow
 def test_the_gimbal_of_a_flight_table_by_the_places_of_the_subtitles(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     found = ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv")))
@@ -302,6 +307,7 @@ def test_the_gimbal_of_a_flight_table_by_the_places_of_the_subtitles(video: Path
     assert "the clock offset comes from positions" in clock["problem"]
 
 
+@pytest.mark.slow
 def test_a_mount_and_the_vehicle_of_a_flight_table(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     table = airdata(tmp_path / "flight.csv").read_text()
@@ -323,6 +329,7 @@ def test_a_flight_table_of_another_day(video: Path, tmp_path: Path) -> None:
     assert "flight.csv" in problem
 
 
+@pytest.mark.slow
 def test_a_flight_table_without_a_gimbal(video: Path, tmp_path: Path) -> None:
     subtitles(video, air_cue, 0.1)
     (problem,) = problems(ingest(tmp_path, videos=str(video), logs=str(airdata(tmp_path / "flight.csv", gimbal=False))))
@@ -361,6 +368,7 @@ def test_a_truncated_video(video: Path, tmp_path: Path) -> None:
     assert str(video) in error.value.where
 
 
+@pytest.mark.slow
 def test_a_frame_that_cannot_be_decoded_is_a_row(video: Path, tmp_path: Path) -> None:
     """A GOP in the middle of the video is overwritten; the frames before and after it are used."""
     subtitles(video, rtk_cue, 1.0)
@@ -424,6 +432,7 @@ def trajectory(folder: Path, kind: str) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tum", "csv"])
 def test_a_bag_of_images_and_a_trajectory_on_the_same_clock(tmp_path: Path, kind: str) -> None:
     found = ingest(tmp_path, bags=str(bag(tmp_path)), logs=str(trajectory(tmp_path, kind)), camera=None)

@@ -36,6 +36,7 @@ def earth_centred(found: Recorder) -> dict[str, Floats]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["bin", "ulg", "tlog", "mcap", "ros2"])
 def test_a_log_places_photos_without_tags(
     kind: str, logs: dict[str, Path], small_flight: Path, tagged: Recorder

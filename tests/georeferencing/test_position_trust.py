@@ -51,6 +51,7 @@ def assert_at(found: Recorder, steps: float) -> None:
         assert (row["height_m"], row["pitch_deg"]) == pytest.approx((place(n, steps)[2], -90), abs=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("best", "name"), [(XMP, "tags"), (MARK, ".MRK"), (EXIF, "EXIF"), (FILE, "ppk.csv")])
 def test_order_of_trust(tmp_path: Path, best: float, name: str) -> None:
     flight(tmp_path, exif=EXIF if best >= EXIF else XMP)

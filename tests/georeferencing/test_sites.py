@@ -95,6 +95,7 @@ def test_large_flights_are_one_site(tmp_path: Path) -> None:
         assert all(row["usable"] for row in found.rows("frames")), name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [(-17.0, 180.0), (89.9999, 0.0), (-90.0, 0.0), (0.0, 30.0)])
 def test_seams_of_the_globe_are_no_distance(tmp_path: Path, place: tuple[float, float]) -> None:
     site = EnuFrame(*place, 100.0)

@@ -131,6 +131,7 @@ def test_tiles_hold_one_mean_per_voxel_however_the_work_is_cut(
     assert len(list((tmp_path / "cut").iterdir())) == 4
 
 
+@pytest.mark.slow
 def test_the_mean_is_nearer_to_the_surface_than_one_return(tmp_path: Path) -> None:
     rng = np.random.default_rng(2)
     wall = np.column_stack([rng.uniform(-2.0, 2.0, (400_000, 2)), np.full(400_000, 5.025)])

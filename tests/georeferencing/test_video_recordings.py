@@ -53,6 +53,7 @@ def check_places(found: Recorder) -> list[float]:
     return times_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gimbal", [True, False])
 @pytest.mark.parametrize("subtitles", ["one for all", "restart", "go on"])
 def test_a_video_in_several_files(tmp_path: Path, subtitles: str, gimbal: bool) -> None:
@@ -105,6 +106,7 @@ def with_lens(folder: Path, lens: Callable[[float], str]) -> Path:
     return folder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lens", "focal_px"),
     [

@@ -47,6 +47,7 @@ SCENES: dict[str, Callable[[int], Floats]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scene", SCENES)
 def test_clean_photos_are_left_alone(scene: str) -> None:
     noise = np.random.default_rng(0).normal(0.0, 2.0, (COUNT, *SHAPE))

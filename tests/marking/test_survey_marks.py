@@ -46,6 +46,7 @@ def in_site_grid(scene):
     return replace(with_points(scene.survey, turn), crs=CRS(SITE_GRID))
 
 
+@pytest.mark.slow
 def test_all_kinds_are_marked_but_not_a_false_target_beside_a_missing_one(scene):
     marked = mark_survey(scene.survey, scene.site, Work())
     assert found_points(scene, marked) == ["p0", "p1", "p2", "p3", "p4"]

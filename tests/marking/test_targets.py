@@ -6,6 +6,7 @@ from pipeline.marking.targets import centre_target, find_targets, weigh_kinds
 from tests.support.scenes.target_scenes import KINDS, degrade, paint, rough_ground
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "size_px"), [*zip(KINDS, (10, 16, 24, 40), strict=True), ("cross", 50)])
 def test_a_target_goes_before_decoys_and_has_its_centre(kind, size_px):
     rng = np.random.default_rng(1)

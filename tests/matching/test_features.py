@@ -238,6 +238,7 @@ def test_images_of_several_sizes_at_once() -> None:
 # --- ahead of the caller ---
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(), max_size=20))
 def test_ahead_keeps_the_order(items: list[int]) -> None:
     assert list(prefetch(lambda item: item * 2, items)) == [item * 2 for item in items]
@@ -418,6 +419,7 @@ def test_images_that_cannot_be_read_are_named(tmp_path: Path, content: bytes | N
         assert caught.value.where == str(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", [".tif", ".png"])
 @pytest.mark.parametrize("bits", [10, 12, 14, 16])
 def test_values_of_more_than_8_bits_are_scaled_by_what_is_there(tmp_path: Path, bits: int, suffix: str) -> None:

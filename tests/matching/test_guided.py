@@ -73,6 +73,7 @@ def random_reach(
     return EpipolarBand(ref, src, parallax), rays, given_pose.centre
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     seed=st.integers(0, 10**6), n=st.integers(0, 300), m=st.integers(0, 300), sigmas=st.floats(1.0, 60.0),
@@ -94,6 +95,7 @@ def test_the_search_gives_what_brute_force_gives(
     assert len(set(got) ^ set(expected)) <= 1 + len(expected) // 200
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     seed=st.integers(0, 10**6), n=st.integers(1, 60), m=st.integers(1, 60), sigmas=st.floats(1.0, 90.0),

@@ -48,6 +48,7 @@ def judged(of: Scene, found: Matches) -> tuple[float, float]:
 # --- whole pairs ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("camera", [PLAIN, STRONG], ids=["pinhole", "k1 = -0.3"])
 @pytest.mark.parametrize("name", FLIGHTS)
 def test_nearly_all_correspondences_are_found_and_nearly_none_invented(name: str, camera: Camera) -> None:
@@ -257,6 +258,7 @@ def test_duplicates_leave_the_better_match() -> None:
     assert unique_match_mask(ref[:0], src[:0], np.empty(0)).tolist() == []
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5), st.floats(0, 1)), max_size=40))
 def test_no_pixel_is_used_twice(rows: list[tuple[int, int, float]]) -> None:
     ref, src, score = (np.array([row[i] for row in rows], np.float64) for i in range(3))
@@ -266,6 +268,7 @@ def test_no_pixel_is_used_twice(rows: list[tuple[int, int, float]]) -> None:
         assert keep[np.argmax(score)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

@@ -95,6 +95,7 @@ def test_identical_images_do_not_move_a_match() -> None:
     np.testing.assert_allclose(found.src_px, at, atol=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift", [(0.5, 0.0), (0.25, -0.4), (1.2, 0.8)])
 def test_a_known_shift_is_found_through_gain_and_offset(shift: tuple[float, float]) -> None:
     texture, at = Texture.seeded(2), points()

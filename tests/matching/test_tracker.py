@@ -56,6 +56,7 @@ def turned(pose: MeasuredPose, degrees: float) -> MeasuredPose:
     return replace(pose, rotation=rotation_from_vector(np.array([0.0, 0.0, np.radians(degrees)])) @ pose.rotation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unequal", [False, True])
 def test_matches_are_many_and_exact(*, unequal: bool) -> None:
     of = photos(unequal=unequal)
@@ -65,6 +66,7 @@ def test_matches_are_many_and_exact(*, unequal: bool) -> None:
     assert np.mean(error > 0.3) < 0.002
 
 
+@pytest.mark.slow
 def test_half_the_spacing_gives_four_times_the_matches() -> None:
     of = photos()
     wide, narrow = (int(matched(of, replace(TRACKER, spacing_px=px)).inlier.sum()) for px in (28.0, 14.0))

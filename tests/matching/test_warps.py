@@ -104,6 +104,7 @@ def test_level_ground_and_facing_surfaces_are_the_numerical_derivatives(lens: st
     np.testing.assert_array_equal(alone, facing)
 
 
+@pytest.mark.slow
 @given(
     turn=st.tuples(*[st.floats(-15.0, 15.0)] * 3),
     centre=st.tuples(*[st.floats(-4.0, 4.0)] * 3).filter(lambda c: np.linalg.norm(c) > 0.5),

@@ -65,6 +65,7 @@ def raised(where, by_m: float):
     return lambda xyz: xyz + np.outer(where(*xyz.T[:2]), (0.0, 0.0, by_m))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shift_m", "cause"),
     [((4.3, -3.1, 2.0), None), ((17.0, 6.0, 0.0), "another CRS"), ((0.0, 0.0, 33.0), "another height datum")],
@@ -137,6 +138,7 @@ def test_the_stated_errors_of_both_runs_add() -> None:
     assert stated_errors(run("takeoff"), run("takeoff")).datums.free == {"height datum"}
 
 
+@pytest.mark.slow
 def test_the_command_says_that_the_flights_disagree(tmp_path: Path) -> None:
     yard(tmp_path, 0)
     yard(tmp_path, 1, lambda xyz: xyz[:, [1, 0, 2]])
@@ -154,6 +156,7 @@ def test_maps_of_other_places_are_refused(tmp_path: Path) -> None:
         compare_surfaces(flown(tmp_path / "a", 1), flown(tmp_path / "b", 2, east_m=500.0))
 
 
+@pytest.mark.slow
 def test_the_command(tmp_path: Path) -> None:
     flown(tmp_path / "a", 1)
     flown(tmp_path / "b", 2, later=True)
@@ -177,6 +180,7 @@ def test_the_command(tmp_path: Path) -> None:
     assert (again.returncode, "E-COMPARE-02" in again.stderr) == (2, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exists", [False, True])
 def test_the_same_command_works_after_ctrl_c(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, exists: bool) -> None:
     def interrupt(*_: object) -> str:

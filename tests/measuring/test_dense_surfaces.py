@@ -56,6 +56,7 @@ def test_sigmas_of_volumes_hold_for_shared_errors(tmp_path: Path, width_m: float
     assert found[0].n_points == pytest.approx(16.0 * np.pi * 5.0**2, rel=0.03)
 
 
+@pytest.mark.slow
 def test_a_shift_of_several_cells_does_not_move_houses(tmp_path: Path) -> None:
     def flown(seed: int, shift: tuple[float, float], added: np.ndarray | float) -> PointDataset:
         z = ground(XY) + houses(XY) + errors(seed) + added

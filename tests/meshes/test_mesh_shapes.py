@@ -64,6 +64,7 @@ def colours_of(tiles):
     return np.hsplit(np.concatenate(rows), 2)
 
 
+@pytest.mark.slow
 def test_a_bridge_has_walls_and_open_space_below_it(tiled):
     places = sample(whole(tiled.tiles, seen=(True,)))
     assert np.quantile(np.abs(BRIDGE.distances(places)), 0.9) < 0.4 * tiled.site.voxel_m
@@ -153,6 +154,7 @@ def test_without_depth_maps_the_mesh_follows_the_surface(bridge, tmp_path):
     assert z[(np.abs(y) > 4.0) & (np.abs(y) < 12.0) & (np.abs(x) < 14.0)] == pytest.approx(0.0, abs=0.3)
 
 
+@pytest.mark.slow
 def test_masked_pixels_give_no_colour(bridge, tmp_path):
     hidden = np.zeros((CAMERA.height, CAMERA.width), bool)
     hidden[50:90, 60:130] = True
@@ -174,6 +176,7 @@ def test_an_area_cuts_the_mesh(bridge, tmp_path):
         build(replace(bridge, points=select_area(bridge.points, shapely.box(0.01, 0.01, 0.02, 0.02), 5.0)), tmp_path)
 
 
+@pytest.mark.slow
 def test_one_file_of_a_large_site_gets_less_detail(tiled, bridge, tmp_path, monkeypatch):
     monkeypatch.setattr(model_module, "_USUAL_TRIANGLES", 1000)
     monkeypatch.setattr(model_module, "_USUAL_TEXELS", 5000)

@@ -62,10 +62,12 @@ def untagged(survey: tuple[Path, Trajectory], tmp_path_factory: pytest.TempPathF
     return photos, ingest(photos).tables["frames"]
 
 
+@pytest.mark.slow
 def test_the_photos_show_their_attitudes(survey: tuple[Path, Trajectory], untagged: tuple[Path, pa.Table]) -> None:
     check_attitudes(untagged[1], survey[1])
 
 
+@pytest.mark.slow
 def test_any_number_of_processes_finds_the_same_attitudes(untagged: tuple[Path, pa.Table], tmp_path: Path) -> None:
     photos, frames = untagged
     done = epitransfer("run", "--photos", photos, "--out", tmp_path / "run", "--to", "ingest", "--jobs", 2)
@@ -73,6 +75,7 @@ def test_any_number_of_processes_finds_the_same_attitudes(untagged: tuple[Path, 
     assert pq.read_table(tmp_path / "run" / "frames.parquet").equals(frames)
 
 
+@pytest.mark.slow
 def test_the_photos_replace_attitudes_that_are_all_zero(survey: tuple[Path, Trajectory], tmp_path: Path) -> None:
     folder, true_poses = survey
     check_attitudes(ingest(changed(folder, all_zero, tmp_path / "photos")).tables["frames"], true_poses)

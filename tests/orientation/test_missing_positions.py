@@ -59,6 +59,7 @@ def bare(survey, tmp_path_factory):
     return edited(survey, tmp_path_factory.mktemp("bare") / "photos", lambda _, photo: photo.remove_pose())
 
 
+@pytest.mark.slow
 def test_photos_without_poses_give_the_true_shape_in_a_level_frame(survey, bare, tmp_path):
     assert run(bare, tmp_path, last="refine") == 0
     found = facts(tmp_path)
@@ -67,6 +68,7 @@ def test_photos_without_poses_give_the_true_shape_in_a_level_frame(survey, bare,
     assert slope_deg(centres(tmp_path, "poses"), survey[1]) < 2.0 * found["placement"]["tilt_sigma_deg"] < 8.0
 
 
+@pytest.mark.slow
 def test_without_times_and_in_any_order_the_photos_find_each_other(survey, bare, tmp_path):
     (photos := tmp_path / "photos").mkdir()
     for file, name in zip(sorted(bare.iterdir()), "hcfaebgd", strict=True):
@@ -89,6 +91,7 @@ def test_two_processes_give_the_same_bytes(bare, tmp_path):
     assert outputs(tmp_path / "one") == outputs(tmp_path / "two")
 
 
+@pytest.mark.slow
 def test_photos_without_positions_join_those_that_have_them(survey, tmp_path):
     photos = edited(survey, tmp_path / "photos", lambda k, photo: photo.remove_pose() if k in (0, 3, 5) else None)
     assert run(photos, tmp_path / "run") == 0
@@ -113,6 +116,7 @@ def write_list(survey, places, file):
     return file
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["tags", "list"])
 def test_positions_that_are_metres_off_place_the_model_but_do_not_bend_it(survey, bare, tmp_path, source):
     places = noisy_places(survey, 10.0)
@@ -128,6 +132,7 @@ def test_positions_that_are_metres_off_place_the_model_but_do_not_bend_it(survey
     assert abs(scale - 1.0) < 2.5 * placement["scale_sigma"] < 0.4
 
 
+@pytest.mark.slow
 def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path):
     def repeat_fix(_, photo):
         photo.set_position(ORIGIN.latitude_deg, ORIGIN.longitude_deg)
@@ -138,12 +143,14 @@ def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path):
     scale_of(centres(tmp_path / "run"), survey[1])
 
 
+@pytest.mark.slow
 def test_a_list_of_other_photos_is_refused(survey, bare, tmp_path, capsys):
     listed = write_list(survey, noisy_places(survey, 0.1)[[*SHUFFLED]], tmp_path / "list.csv")
     assert run(bare, tmp_path / "run", "--logs", listed) == 4
     assert "the logged positions do not belong to these photos" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_same_positions_in_the_tags_are_overruled(survey, tmp_path):
     (photos := tmp_path / "photos").mkdir()
     files = sorted(survey[0].iterdir())

@@ -53,6 +53,7 @@ def clean(survey: Survey, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return out
 
 
+@pytest.mark.slow
 def test_a_right_log_is_confirmed_by_a_few_overlaps(clean: Path) -> None:
     found = facts(clean, "ingest")
     assert found["orientation"]["log_confirmed"]
@@ -115,6 +116,7 @@ def test_without_refinement_the_poses_are_the_logged_ones(survey: Survey, clean:
     assert same.all(axis=1).sum() == FRAMES // 2
 
 
+@pytest.mark.slow
 def test_two_photos_with_a_wrong_yaw_are_enough(survey: Survey, clean: Path, tmp_path: Path) -> None:
     photos = write_damaged(survey[0], tmp_path / "photos", "yaw")
     for photo in sorted(photos.iterdir())[2:]:

@@ -76,6 +76,7 @@ def test_logged_attitudes_give_a_model_without_positions_its_heading():
     assert np.degrees(Rotation.from_matrix(error).magnitude()) < 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise_m", [0.2, 2.0, 15.0])
 def test_the_sigmas_follow_the_noise_that_the_positions_show(noise_m):
     truth, rng, in_sigmas = block(), np.random.default_rng(0), []
@@ -94,6 +95,7 @@ def test_heights_that_climb_with_time_do_not_tilt_a_level_flight():
     assert tilt_deg(place(truth, positions)[1]) < 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("yaw_deg", [0.0, 90.0])
 @pytest.mark.parametrize("first_off_m", [0.0, 40.0])
 def test_a_strip_is_levelled_by_how_its_camera_hangs(yaw_deg, first_off_m):

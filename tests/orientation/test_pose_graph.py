@@ -52,6 +52,7 @@ def test_exact_links_give_the_true_rotations_between_all_photos():
     assert angles_deg(found[0].T @ found, TRUTH.rotation[0].T @ TRUTH.rotation).max() < 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_wrong_links_turn_no_photo_even_if_they_are_the_strongest(seed):
     links, rng = links_of(TRUTH, 0.0), np.random.default_rng(seed)
@@ -61,6 +62,7 @@ def test_wrong_links_turn_no_photo_even_if_they_are_the_strongest(seed):
     assert_true(fit_coarse_poses(links, LOG, SIGMA_M).poses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "logged",
     [
@@ -78,6 +80,7 @@ def test_links_and_positions_give_the_poses_whatever_attitudes_are_logged(logged
     assert found.n_contradicting == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quarters", [1, 2])
 def test_a_turned_photo_gets_the_attitude_of_its_pixels(quarters):
     truth = stacked([with_turned_pixels(pose, quarters * (k == PHOTO)) for k, pose in enumerate(POSES)])
@@ -90,6 +93,7 @@ def test_links_improve_noisy_positions():
     assert np.std(found.poses.centre - TRUTH.centre) < 0.5 * np.std(noisy.centre - TRUTH.centre)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("off_m", [(60.0, -40.0, 0.0), (0.0, 0.0, 45.0), (3000.0, 0.0, 0.0)])
 def test_a_misplaced_photo_is_named_and_put_back(off_m):
     centres = LOG.centre.copy()
@@ -111,6 +115,7 @@ def test_a_false_link_is_named_and_does_no_harm():
     assert_true(found.poses)
 
 
+@pytest.mark.slow
 def test_positions_of_other_photos_contradict_most_links():
     links, shuffled = links_of(TRUTH), np.random.default_rng(7).permutation(LOG.centre)
     assert fit_coarse_poses(links, replace(LOG, centre=shuffled), SIGMA_M).n_contradicting > len(links) / 2

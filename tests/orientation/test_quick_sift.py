@@ -8,6 +8,7 @@ from pipeline.matching.features import SiftExtractor, mutual_matches, root_sift
 from pipeline.orientation.quick_sift import detect_features
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("degrees", "scale"), [(10, 1.0), (90, 0.7), (215, 1.5)])
 def test_turned_and_scaled_images_match_as_well_as_with_opencv(degrees, scale):
     rng = np.random.default_rng(4)

@@ -57,6 +57,7 @@ def test_a_wrong_mark_and_a_wrong_coordinate_are_left_out() -> None:
     assert (found.points, error_m < 1e-3) == (5, True)
 
 
+@pytest.mark.slow
 def test_the_noise_is_that_of_the_points() -> None:
     rng, points = np.random.default_rng(1), mark_points()
     noise = [fit(moved(points, lambda at: at + rng.normal(0.0, 1.0, 3)))[0].noise_m for _ in range(20)]

@@ -70,6 +70,7 @@ def ground_mask(camera: Camera, rotation: Floats, up: float, range_m: float, pix
 # --- epipole ---
 
 
+@pytest.mark.slow
 @given(
     angles=st.tuples(st.floats(-180, 180), st.floats(-89, 30), st.floats(-20, 20)),
     src=st.tuples(st.floats(-20, 20), st.floats(-20, 20), st.floats(-20, 20)),
@@ -226,6 +227,7 @@ def test_strips_are_paired_across_not_only_along() -> None:
 # --- view angle and baseline ---
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(-180, 180), min_size=6, max_size=6))
 def test_view_angles_are_between_the_optical_axes(angles: list[float]) -> None:
     a, b = (enu_from_cam(*np.radians(part)) for part in (angles[:3], angles[3:]))
@@ -262,6 +264,7 @@ def test_candidates_far_from_the_limits_are_not_kept() -> None:
 # --- overlap ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("camera", [PLAIN, STRONG, WIDE], ids=["pinhole", "barrel", "fisheye"])
 @pytest.mark.parametrize("src_camera", [PLAIN, WIDE], ids=["to pinhole", "to fisheye"])
 def test_overlap_is_the_share_of_ground_points_that_both_see(camera: Camera, src_camera: Camera) -> None:
@@ -328,6 +331,7 @@ def test_candidates_are_those_of_all_pairs_in_order(seed: int, n: int, nearest: 
     assert found.tolist() == np.stack([later, earlier], axis=1).tolist()
 
 
+@pytest.mark.slow
 def test_the_order_and_the_judgement_do_not_depend_on_the_block() -> None:
     rng = np.random.default_rng(3)
     centres = rng.uniform((0.0, 0.0, 30.0), (120.0, 120.0, 33.0), (700, 3))

@@ -80,6 +80,7 @@ class TestTiles:
         assert index.max() == 2**32 - 1
         assert len(set(index.tolist())) == 4
 
+    @pytest.mark.slow
     @given(st.lists(st.tuples(st.integers(0, 65535), st.integers(0, 65535)), min_size=2, max_size=50, unique=True))
     def test_hilbert_is_one_to_one(self, cells: list[tuple[int, int]]) -> None:
         assert len(set(geoparquet.hilbert_index(np.array(cells)).tolist())) == len(cells)
@@ -114,6 +115,7 @@ class TestWkb:
 
 
 class TestDataset:
+    @pytest.mark.slow
     def test_files_hold_the_schema_and_every_point(self, dataset: Path, columns: dict[str, object]) -> None:
         points = PointDataset(dataset)
         tables = list(points.tables())
@@ -267,6 +269,7 @@ class TestStac:
             write_points(tmp_path / "points", synthetic_columns(4000), crs), crs, "points", "Points."
         )
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("place", "width_deg"),
         [

@@ -106,6 +106,7 @@ def test_damaged_tags(tags):
         check_survives(dict(line.partition("=")[::2] for line in mutated.decode("latin-1").split("\n")))
 
 
+@pytest.mark.slow
 @given(st.sampled_from([DJI, MICASENSE | LEVEL, SEQUOIA | MODEL]), st.data())
 def test_any_numbers_in_tags(tags, data):
     numbers = data.draw(st.lists(st.floats(allow_nan=False, allow_infinity=False), max_size=7))
@@ -117,6 +118,7 @@ def exposure(folder, number, view=None, tags=None):
     return [read_photo(image.location) for image in images]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["code", "name", "tags"])
 def test_panels_are_found_and_measured(tmp_path, by):
     tags = {"CalibrationPicture": "2", "ReflectArea": "220,100,320,100,320,200,220,200", "Albedo": "0.5"}

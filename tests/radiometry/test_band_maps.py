@@ -78,6 +78,7 @@ def shift_px(found, truth):
     return np.median(shifts)
 
 
+@pytest.mark.slow
 def test_bands_are_reflectances_on_one_grid(tmp_path, capsys):
     values, truth, summary = export(tmp_path, rig.write_card(tmp_path))
     assert np.isfinite(values).mean() > 0.7

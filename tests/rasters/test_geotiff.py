@@ -38,6 +38,7 @@ def check_order(path):
             assert data[start + size - 4 : start + size] == data[start + size : start + size + 4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dtype", "bands", "alpha", "is_big"),
     [("float32", 2, False, False), ("float64", 1, False, True), ("int16", 1, False, True), ("uint8", 3, True, False)],

@@ -53,6 +53,7 @@ def described(path: Path) -> tuple[tuple[str, ...], str, str]:
         return file.descriptions, file.dtypes[0], file.tags()["VALUES"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("planar", [False, True])
 @pytest.mark.parametrize("dtype", ["uint8", "uint16", "int16", "float32"])
 def test_stacks_are_decoded_exactly_and_can_be_matched(tmp_path: Path, dtype: str, *, planar: bool) -> None:

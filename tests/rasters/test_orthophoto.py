@@ -43,6 +43,7 @@ def town_of(
     return build_town(folder, transform, lambda number: store_photo(folder / f"{number}.tif", values(number)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crs", ["local", "EPSG:2284+5703", "EPSG:3857+5703", "EPSG:5513+5773"])
 def test_roofs_and_the_ground_behind_them_lie_at_their_places(tmp_path: Path, crs: str) -> None:
     # The axes of the Czech grid point south and west, which mirrors the map.
@@ -117,6 +118,7 @@ def test_ground_that_no_photo_sees_stays_empty(tmp_path: Path) -> None:
     assert np.isfinite(found[np.hypot(*(xy - (18.0, 12.0)).T) < 3.0]).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("masked", [["1_0"], ["0_0", "0_1", "1_0", "1_1", "2_0", "2_1"]])
 def test_a_masked_car_is_replaced_by_other_photos(tmp_path: Path, masked: list[str]) -> None:
     car, picture = np.zeros(photo().shape[:2], bool), photo().copy()
@@ -130,6 +132,7 @@ def test_a_masked_car_is_replaced_by_other_photos(tmp_path: Path, masked: list[s
     assert np.nanmax(error) < 60.0
 
 
+@pytest.mark.slow
 def test_exposures_are_balanced(tmp_path: Path) -> None:
     gains = (0.7, 1.2, 1.1, 0.8, 0.9, 1.25)
     xy, found = read(town_of(tmp_path, lambda k: (photo() * gains[k]).astype(np.uint8)).write())
@@ -152,6 +155,7 @@ def test_measured_values_are_kept(tmp_path: Path, dtype: str, bands: list[int], 
     assert np.median(error[xy.max(axis=1) < 7.0]) == pytest.approx(10.0, abs=0.01)
 
 
+@pytest.mark.slow
 def test_a_blurred_photo_gives_way_to_its_neighbours(tmp_path: Path) -> None:
     pictures = [cv2.GaussianBlur(photo(), (0, 0), 5.0) if k == 2 else photo() for k in range(6)]
     xy, found = read(town_of(tmp_path, lambda k: pictures[k].astype(np.uint8)).write())
@@ -159,6 +163,7 @@ def test_a_blurred_photo_gives_way_to_its_neighbours(tmp_path: Path) -> None:
     assert np.abs(found - colours_from_above(xy))[below_it].mean() < 5.0
 
 
+@pytest.mark.slow
 def test_no_seam_crosses_a_roof(tmp_path: Path) -> None:
     town = town_of(tmp_path, lambda k: np.full(photo().shape[:2], k, np.float32))
     # This roof lies half way between two photos.
@@ -169,6 +174,7 @@ def test_no_seam_crosses_a_roof(tmp_path: Path) -> None:
     assert np.ptp(found[np.all(np.abs(xy - (30.0, 5.0)) < 2.8, axis=1)]) > 1.0
 
 
+@pytest.mark.slow
 def test_a_rim_that_is_seen_at_a_flat_angle_is_left_out(tmp_path: Path) -> None:
     wide = replace(CAMERA, fx=45.0, fy=45.0, distortion=(0.0,) * 5)
     town = build_town(
@@ -187,6 +193,7 @@ def test_a_wide_bay_without_points_is_shown(tmp_path: Path) -> None:
     assert np.isfinite(found[xy[:, 1] > 15.0]).all()
 
 
+@pytest.mark.slow
 def test_tiles_leave_no_seams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     town = town_of(tmp_path, lambda k: (photo()[..., 1] + 10.0 * k).astype(np.float32))
     xy, whole = read(town.write(0.1))
@@ -226,6 +233,7 @@ def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("ortho*"))
 
 
+@pytest.mark.slow
 def test_a_photo_in_many_tiles_is_decoded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     decoded, read_reduced = [], ortho_bands.read_reduced
     monkeypatch.setattr(

@@ -32,12 +32,14 @@ def write(path, layout, verdict=None):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_a_copy_is_the_file_that_would_have_been_written_with_the_verdict(tmp_path, name):
     StoredRaster.open(write(tmp_path / "a.tif", LAYOUTS[name])).copy(tmp_path / "b.tif", Judgement())
     assert (tmp_path / "b.tif").read_bytes() == write(tmp_path / "c.tif", LAYOUTS[name], Judgement()).read_bytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "levels"), [("jpeg", 0.5), ("alpha", 0.0), ("floats", 0.0)])
 def test_a_cut_keeps_the_values_inside_and_erases_the_others(tmp_path, name, levels):
     StoredRaster.open(write(tmp_path / "a.tif", LAYOUTS[name])).cut(tmp_path / "b.tif", AREA, Work(), None)

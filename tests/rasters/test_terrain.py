@@ -39,6 +39,7 @@ def terrain(run: Path) -> TerrainModel:
     return build_terrain(PointDataset(run / "points"), Work())
 
 
+@pytest.mark.slow
 def test_houses_and_trees_go_and_a_pile_stays(run: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     export_product(run, tmp_path / "t.tif", product="terrain", cell=0.8)
     assert capfd.readouterr().out == ""

@@ -38,6 +38,7 @@ def test_the_shortest_path_that_is_unique(images: tuple[str, ...], ids: tuple[st
 names = st.lists(st.sampled_from(["a", "b", "A", "a.jpg", "a.tif", "b.jpg"]), min_size=1, max_size=3).map("/".join)
 
 
+@pytest.mark.slow
 @given(st.lists(names, unique=True, max_size=12))
 def test_ids_are_unique_and_find_their_own_frame(images: list[str]) -> None:
     ids = frame_ids(images)

@@ -19,6 +19,7 @@ FRAMES = 9
 GRID = np.mgrid[100:1500:60, 100:1100:200].reshape(2, -1).T.astype(float)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pairs_per_file", [1, 4, 99])
 def test_the_features_of_a_point_have_one_track_across_files_and_shards(tmp_path, pairs_per_file):
     rng, truth = np.random.default_rng(0), straight(FRAMES)

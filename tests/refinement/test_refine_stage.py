@@ -164,6 +164,7 @@ def every(parts: Path, small_run: Path) -> dict[str, Refined]:
     return {mode: refined(parts, of_run(small_run), mode) for mode in MODES}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_its_tables_are_of_their_schemas(every: dict[str, Refined], mode: str) -> None:
     tables = every[mode].tables
@@ -313,6 +314,7 @@ def test_two_processes_write_the_same(every: dict[str, Refined], parts: Path, sm
     assert found.facts == every[mode].facts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_how_the_matches_are_cut_into_parts_says_nothing(
     every: dict[str, Refined], small_run: Path, tmp_path: Path, mode: str
@@ -374,6 +376,7 @@ def test_a_flight_without_a_single_match(every: dict[str, Refined], small_run: P
     assert {row["problem"] for row in found.pairs.values()} == {"no match agrees with the logged pose"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_a_flight_without_times(small_run: Path, parts: Path, mode: str) -> None:
     tables = of_run(small_run)

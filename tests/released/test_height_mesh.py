@@ -73,6 +73,7 @@ def write_mesh(folder, transform, heights):
     return folder / "a.glb", grid, fine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["local", *(pytest.param(name, marks=pytest.mark.slow) for name in list(SITES)[1:])])
 def test_trimesh_finds_heights_and_colours_in_their_places(tmp_path, monkeypatch, name):
     monkeypatch.setattr(mesh, "_TEXTURE_PX", 256)

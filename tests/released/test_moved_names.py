@@ -66,6 +66,7 @@ def test_an_unknown_name_is_the_usual_error(module):
         importlib.import_module(f"{module}.nothing")
 
 
+@pytest.mark.slow
 def test_old_places_work_in_a_new_process_and_load_nothing_before_their_use():
     code = """
 import sys

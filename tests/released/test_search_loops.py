@@ -2,6 +2,7 @@
 
 import cv2
 import numpy as np
+import pytest
 
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
@@ -9,6 +10,7 @@ from pipeline.stereo import sweep_kernels as kernels
 from pipeline.stereo.views import PinholeView
 
 
+@pytest.mark.slow
 def test_they_find_a_wall():
     noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(48, 72)), (0, 0), 1.0)
     wall, camera = (128 + 30 * noise / noise.std()).clip(1, 255).astype("u1"), Camera("pinhole", 64, 48, 80, 80, 32, 24)

@@ -67,6 +67,7 @@ def test_the_covered_area_contains_the_points_and_little_else(
     assert shapely.hausdorff_distance(area, shapely.MultiPoint(xy), densify=0.5) < 12.0
 
 
+@pytest.mark.slow
 def test_a_project_that_the_user_changed_stays_beside_the_new_one(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     project = run / "report/map.qgs"

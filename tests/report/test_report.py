@@ -331,6 +331,7 @@ def test_a_run_without_scores_says_that_nothing_was_compared(small_run: Path) ->
     assert "No independent reference" in text
 
 
+@pytest.mark.slow
 def test_the_same_run_gives_the_same_page_whatever_it_took(whole: RunData) -> None:
     slower = {stage: {**record, "seconds": 999.0, "peak_memory_mib": 9.0} for stage, record in whole.records.items()}
     other = RunData(whole.paths, slower)
@@ -593,7 +594,8 @@ def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: in
 )
 def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | None) -> None:
     answer = describe_accuracy(_mapped([69], self_check=check))
-    assert answer.endswith(f"{said}, so the sigmas of the poses are 1.5 times larger.") == bool(said)
+    ending = f"{said}, so the sigmas of the poses are 1.5 times larger. 0 of 69 photos are left out."
+    assert answer.endswith(ending) == bool(said)
     assert ("times larger" in answer) == bool(said)
 
 

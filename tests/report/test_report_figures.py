@@ -84,6 +84,7 @@ def without(run: RunData, *names: str) -> RunData:
 # Typed arrays
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from([np.float32, np.float64, np.uint8, np.int32]).flatmap(
         lambda kind: hnp.arrays(kind, hnp.array_shapes(max_dims=2, max_side=5))

@@ -30,6 +30,7 @@ def site(tmp_path_factory):
     return folder / "out"
 
 
+@pytest.mark.slow
 def test_only_significant_changes_are_painted(site):
     changes = read_site(site)["changes"]
     picture = np.asarray(Image.open(site / "files" / changes["picture"])).astype(int)

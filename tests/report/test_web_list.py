@@ -25,6 +25,7 @@ def season(small_run, tmp_path_factory):
     return folder
 
 
+@pytest.mark.slow
 def test_the_list_leads_to_each_map_and_its_pdf(season):
     page = (season / "out" / "index.html").read_text(encoding="utf-8")
     links = [season / "out" / unquote(link) for link in re.findall(r'(?:href|src)="(\./[^"]*)"', page)]

@@ -71,6 +71,7 @@ def check_flight(log: FlightLog, recording: SimulatedLog, body_from_flu: np.ndar
     np.testing.assert_allclose(streams.lever_arm_m, LEVER_ARM_M, atol=1e-15)
 
 
+@pytest.mark.slow
 def test_the_flight_as_a_ros2_bag(recording: SimulatedLog, bag: Path) -> None:
     log = read_log(str(bag))
     (attitudes,) = log.attitudes
@@ -81,6 +82,7 @@ def test_the_flight_as_a_ros2_bag(recording: SimulatedLog, bag: Path) -> None:
     assert log.format_name == "ROS 2 bag"
 
 
+@pytest.mark.slow
 def test_the_flight_in_foxglove_schemas(recording: SimulatedLog, mcap: Path) -> None:
     log = read_log(str(mcap))
     (pose_,) = (stream for stream in log.poses if stream.stream == "/attitude")

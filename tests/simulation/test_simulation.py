@@ -141,6 +141,7 @@ def test_a_box_is_met_where_rays_enter_it(
             assert np.all(np.abs(local) < box.half_m + 1e-9)
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(st.floats(0.15, 0.6), st.floats(-1.0, 2.0), st.integers(0, 2**32 - 1))
 def test_a_pole_is_met_where_rays_enter_it(radius: float, lift: float, seed: int) -> None:
@@ -179,6 +180,7 @@ def test_sees_knows_what_stands_between(site: Site) -> None:
 # --- pictures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frame", [0, 3])
 def test_rendered_depth_is_the_ray_cast_at_every_pixel(site: Site, shader: Shader, frame: int) -> None:
     camera = CAMERA.resize(240, 180)
@@ -200,6 +202,7 @@ def test_rendered_depth_is_the_ray_cast_at_every_pixel(site: Site, shader: Shade
     assert 20.0 < picture.std() < 80.0
 
 
+@pytest.mark.slow
 def test_a_known_point_lands_on_its_pixel(site: Site, shader: Shader) -> None:
     poses = simulate_trajectory(site.terrain, 24, SEED)
     seen = project_control_points(site, CAMERA, poses)
@@ -217,6 +220,7 @@ def test_a_known_point_lands_on_its_pixel(site: Site, shader: Shader) -> None:
         assert min(grey[:2]) > 1.8 * max(grey[2:])
 
 
+@pytest.mark.slow
 def test_each_row_is_exposed_at_its_own_time(site: Site, shader: Shader) -> None:
     """Each row is that of a photo taken from where the camera is then."""
     camera = CAMERA.resize(160, 120)
@@ -289,6 +293,7 @@ def test_positions_drift_within_a_minute(site: Site) -> None:
 # --- what is written
 
 
+@pytest.mark.slow
 def test_photos_carry_the_logged_pose(made: Path, site: Site) -> None:
     log = logged_poses(simulate_trajectory(site.terrain, FRAMES, SEED), CONSUMER_DRONE, SEED)
     for index in range(FRAMES):
@@ -351,6 +356,7 @@ def test_depth_maps_are_the_truth_to_a_part_in_five_thousand(made: Path, site: S
         assert np.median(off) > 1e-5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frame", [1, 3])
 def test_matches_fit_the_true_poses(made: Path, frame: int) -> None:
     """SIFT on neighbours of either leg: the pictures hold the geometry to a part of a pixel."""

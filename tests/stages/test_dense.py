@@ -54,6 +54,7 @@ def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
         assert np.mean((np.abs(depth - truth) < 3.0 * sigma)[known]) > 0.9
 
 
+@pytest.mark.slow
 def test_few_photos_all_need_their_maps(dense_run, small_run, tmp_path):
     run = run_dense(copied(small_run, tmp_path / "run"), "--set", "dense.maps=needed")
     rows = [PointDataset(one / "dense" / "points").rows for one in (run, dense_run)]
@@ -80,6 +81,7 @@ def test_a_run_gives_the_map_of_a_photo(dense_run):
         run.depth_map("DJI_0099")
 
 
+@pytest.mark.slow
 def test_the_stage_follows_its_options(dense_run, small_run, tmp_path, monkeypatch):
     options = DenseOptions(infinity_px=0.0, stray_points=3000)
     monkeypatch.setattr(dense_stage, "run", partial(dense_stage.run, options=options))
@@ -125,6 +127,7 @@ def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
     assert "of the sparse points are uncertain" in epitransfer("status", run).stdout
 
 
+@pytest.mark.slow
 def test_dense_alone_says_how_to_update_the_report(dense_run, tmp_path):
     run = copied(dense_run, tmp_path / "run")
     change_manifest(run, lambda manifest: manifest["workflow"].pop("score"))
@@ -133,6 +136,7 @@ def test_dense_alone_says_how_to_update_the_report(dense_run, tmp_path):
     assert "update it" not in epitransfer("dense", run).stderr
 
 
+@pytest.mark.slow
 def test_status_shows_dense_points_that_a_later_workflow_left_out(dense_run, small_flight, tmp_path):
     run = copied(dense_run, tmp_path / "run")
     for settings, expected in (((), "fresh"), (("--set", "fuse.tile_m=77"), "stale")):
@@ -146,6 +150,7 @@ def test_an_export_before_the_run_says_how_to_make_it(tmp_path):
     assert f"epitransfer run --photos DIR --out {tmp_path / 'new'}" in done.stderr
 
 
+@pytest.mark.slow
 def test_two_processes_write_the_same_bytes(dense_run, small_run, tmp_path):
     assert outputs(run_dense(copied(small_run, tmp_path / "run"), "--jobs", 2)) == outputs(dense_run)
 

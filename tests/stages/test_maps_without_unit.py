@@ -36,6 +36,7 @@ def test_lengths_in_texts(text, labelled):
     assert label_lengths(text, has_unit=True) == text
 
 
+@pytest.mark.slow
 def test_no_text_has_metres_or_a_place(run):
     status = json.loads(epitransfer("status", run, "--json").stdout)
     assert status["verdict"] == "check"

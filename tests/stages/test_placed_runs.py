@@ -81,6 +81,7 @@ def write_lengths(path: Path, *lengths: tuple[int, int, float]) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_control_points_place_a_finished_run_and_can_be_taken_back(bare: Path, tmp_path: Path) -> None:
     out, listed = tmp_path / "run", write_gcp_list(tmp_path / "gcp_list.txt", COMPOUND_CRS, CHECKED, GRID_M)
     facts, said = run(bare, out)
@@ -104,6 +105,7 @@ def test_control_points_place_a_finished_run_and_can_be_taken_back(bare: Path, t
     assert (out / "poses.parquet").read_bytes() == without
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crs", ["EPSG:4979", "EPSG:4978", "EPSG:2284+6360", "EPSG:2284"])
 def test_degrees_feet_and_geocentric_lists_place_the_cameras(
     bare: Path, survey: tuple[Path, Trajectory], tmp_path: Path, crs: str
@@ -135,6 +137,7 @@ def test_a_flight_with_a_log_is_not_ingested_again_and_lengths_check_it(
     assert "do not fit the map: P1 to P3" in said
 
 
+@pytest.mark.slow
 def test_known_lengths_give_metres(bare: Path, survey: tuple[Path, Trajectory], tmp_path: Path) -> None:
     out, lengths = tmp_path / "run", write_lengths(tmp_path / "lengths.txt", (0, 2, 1.0), (1, 3, 1.0))
     facts, _ = run(bare, out, f"distances={lengths}")
@@ -177,6 +180,7 @@ def test_rough_points_get_the_noise_that_they_show_and_do_not_bend_the_map(bare:
     assert np.median(values[:, 3] / plane_m) == pytest.approx(1.0, abs=0.35)
 
 
+@pytest.mark.slow
 def test_points_in_a_row_leave_the_tilt_to_the_cameras_and_say_so(bare: Path, tmp_path: Path) -> None:
     points = mark_points(ROW[::2])
     grid_m = grid_from_enu(SITE.frame, np.array([point.surveyed_m for point in points]))
@@ -198,6 +202,7 @@ def test_a_site_grid_gives_its_coordinates(photos: str, tmp_path: Path, request:
     assert height_error_m((read_points(tmp_path / "run", "x", "y", "z") - SITE_SHIFT_M) @ SITE_FROM_ENU) < PIXEL_M
 
 
+@pytest.mark.slow
 def test_a_site_grid_in_feet_may_have_heights_in_metres(bare: Path, tmp_path: Path) -> None:
     site_m = TRUE_M @ SITE_FROM_ENU.T + SITE_SHIFT_M
     crs = SITE_GRID.replace('UNIT["metre",1]', 'UNIT["foot",0.3048]')
@@ -207,6 +212,7 @@ def test_a_site_grid_in_feet_may_have_heights_in_metres(bare: Path, tmp_path: Pa
     assert height_error_m((read_points(tmp_path / "run", "x", "y", "z") - SITE_SHIFT_M) @ SITE_FROM_ENU) < PIXEL_M
 
 
+@pytest.mark.slow
 def test_control_points_overrule_noisy_positions_within_their_noise(noisy: Path, tmp_path: Path) -> None:
     out, listed = tmp_path / "run", write_gcp_list(tmp_path / "gcp_list.txt", COMPOUND_CRS, CHECKED, GRID_M)
     facts, said = run(noisy, out, last="ingest")
@@ -224,6 +230,7 @@ def test_control_points_overrule_noisy_positions_within_their_noise(noisy: Path,
     assert (require(facts.ingest.placement).by, require(facts.refine.control_points).points) == (PlacedBy.POSITIONS, 1)
 
 
+@pytest.mark.slow
 def test_what_cannot_place_the_photos_is_refused_with_a_hint_that_works(bare: Path, tmp_path: Path) -> None:
     out, listed = tmp_path / "run", write_gcp_list(tmp_path / "list.txt", COMPOUND_CRS, CHECKED[5:], GRID_M[5:])
     shutil.copy(listed, tile := tmp_path / "tile.laz")

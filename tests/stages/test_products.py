@@ -82,6 +82,7 @@ def test_exports_of_finished_products_decode_no_photo_and_compute_nothing(small_
     assert outputs(small_run, products=True) == before
 
 
+@pytest.mark.slow
 def test_an_export_runs_the_stage_that_it_lacks_and_leaves_the_run_up_to_date(bare_run, small_run, tmp_path):
     assert "terrain" not in states(bare_run)
     with stages_that_run() as names:
@@ -96,6 +97,7 @@ def test_an_export_runs_the_stage_that_it_lacks_and_leaves_the_run_up_to_date(ba
     assert (tmp_path / "b.dxf").read_bytes() == (tmp_path / "a.dxf").read_bytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("why", ["read only", "in use"])
 def test_a_run_that_cannot_keep_a_product_gives_the_same_file(bare_run, small_run, tmp_path, monkeypatch, why):
     export(small_run, tmp_path / "a.tif", "--product", "terrain")

@@ -107,6 +107,7 @@ def test_an_ascii_grid_with_gaps_scores_a_map(run, returns, tmp_path):
     assert epitransfer("status", run).stdout != before
 
 
+@pytest.mark.slow
 def test_tiles_of_another_place_are_named(run, returns, tmp_path):
     done = again(run, f"refine.reference={write_tile(tmp_path / 'far.laz', returns[::50] + np.array([3e3, 4e3, 0.0]))}")
     assert done.returncode == 5
@@ -198,6 +199,7 @@ def turned(xyz):
     return np.column_stack([z.real, z.imag, xyz[:, 2] + 845.0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", [("metre", 1), pytest.param(("foot", 0.3048), marks=pytest.mark.slow)])
 def test_points_in_a_site_grid_give_a_map_in_that_grid(run, small_flight, returns, tmp_path, unit):
     setting = write_site_list(small_flight, tmp_path / "site.txt", lambda xyz: turned(xyz) / unit[1], unit)

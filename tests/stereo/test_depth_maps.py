@@ -76,6 +76,7 @@ def first_map(camera, centres, pond=None):
     return *whole.resample(views["0"], np.zeros_like(checked.sigma)), *truths[0], dense
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("camera", "centres", "filled", "median"),
     [
@@ -112,6 +113,7 @@ def test_water_gives_no_points_and_only_guesses_with_large_sigmas(pond, count):
     assert np.mean((sigma < 0.02 * depth)[land]) > 0.7
 
 
+@pytest.mark.slow
 def test_a_hovering_camera_gets_no_depths():
     assert np.isnan(first_map(BROWN, [(0, 0, 0), (0.01, 0, 0), (0, 0.01, 0)])[0]).all()
 

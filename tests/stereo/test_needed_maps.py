@@ -24,6 +24,7 @@ def plan_strip(places, enough):
     return {int(plan.frame_id): plan for plan in plan_views(views, seeds, enough)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("step_m", "most"), [(8, 0.6), (60, 1.0)])
 def test_each_place_keeps_three_maps_or_all_that_it_had(step_m, most):
     places = np.arange(40) * step_m
@@ -36,6 +37,7 @@ def test_each_place_keeps_three_maps_or_all_that_it_had(step_m, most):
     assert all(int(name) in plans for plan in plans.values() for name in plan.neighbours)
 
 
+@pytest.mark.slow
 def test_photos_without_a_map_are_still_searched_in():
     places = list(range(0, 320, 8))
     every, needed = plan_strip(places, np.inf), plan_strip(places, 3)

@@ -29,6 +29,7 @@ def photos(wall_px, box_px):
         yield (np.where(np.isnan(near), far, near) + noise).clip(0, 255).astype(np.uint8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wall_px", "box_px"), [(20, 32), pytest.param(4, 9, id="far", marks=pytest.mark.slow)])
 def test_plain_places_are_filled_edges_are_sharp_and_the_sky_is_empty(wall_px, box_px):
     depth, sigma = depth_map_from_pair(*photos(wall_px, box_px), CAMERA, *POSES, sigma_m=0, sigma_deg=0)

@@ -315,6 +315,7 @@ def test_real_fisheye_images(shared: Path) -> None:
             np.testing.assert_array_equal(decoded(data), message.data.reshape(800, 848))
 
 
+@pytest.mark.slow
 def test_reading_keeps_no_payload(tmp_path: Path) -> None:
     data = RNG.integers(0, 256, 1 << 20, np.uint8).tobytes()
     path = tmp_path / "bag.mcap"

@@ -206,6 +206,7 @@ def test_every_container_and_encoding(tmp_path: Path) -> None:
         assert log.metadata["topics"].keys() == log.counts.keys()
 
 
+@pytest.mark.slow
 def test_formats_are_told_apart(tmp_path: Path) -> None:
     for path in containers(tmp_path):
         head = b"" if path.is_dir() else path.read_bytes()[:4096]
@@ -392,6 +393,7 @@ def test_foxglove_transforms(tmp_path: Path) -> None:
     assert (transform.translation_m.tolist(), transform.q_wxyz.tolist()) == ([0.0, 0.0, 0.5], [0.0, 1.0, 0.0, 0.0])
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(-1.0, 1.0), min_size=21, max_size=21), st.integers(0, 3), st.integers(0, 3))
 def test_transforms_compose_both_ways(numbers: list[float], first: int, last: int) -> None:
     """A chain of frames 0>1<2>3 against homogeneous matrices."""

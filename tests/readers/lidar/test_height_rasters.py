@@ -33,6 +33,7 @@ def heights_m(path, datum="navd88"):
     return found * CRS(tile.crs_wkt).axis_info[2].unit_conversion_factor
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("driver", "suffix"), [("AAIGrid", "asc"), ("HFA", "img"), ("EHdr", "bil"), ("GS7BG", "grd"), ("GPKG", "gpkg")]
 )
@@ -58,6 +59,7 @@ def test_the_band_gives_unit_scale_and_offset(tmp_path, stored, options, datum):
     assert heights_m(write(tmp_path / "a.tif", stored, **options), datum) == pytest.approx(SLOPE_M, abs=1e-4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ground", [SLOPE_M, np.full(SLOPE_M.shape, 150.0)])
 @pytest.mark.parametrize("fill", [0.0, -1.0, -99.0, -999.0, -9999.0, 9999.0, -32767.0, 65535.0, -3.4e38, np.inf])
 def test_undeclared_fill_values_are_no_heights(tmp_path, fill, ground):

@@ -161,6 +161,7 @@ def error_deg(log: FlightLog, time_us: np.ndarray, expected: Rotation) -> float:
     return float(np.degrees((Rotation.from_matrix(found).inv() * expected).magnitude().max()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["bin", "tlog", "ulog"])
 @pytest.mark.parametrize("report", ["horizon", "servos", "body"])
 @pytest.mark.parametrize("aim_deg", [(0.0, -90.0, 0.0), (90.0, -40.0, 0.0)])
@@ -286,6 +287,7 @@ def test_each_camera_has_its_own_pin(tmp_path: Path) -> None:
     assert [events.feedback for events in log.exposures] == [False, True]
 
 
+@pytest.mark.slow
 def test_a_first_photo_that_is_not_yet_counted_as_completed(tmp_path: Path) -> None:
     link, shots_s = flown(10.0, 40.0), 12.3 + 2.0 * np.arange(12)
     zeros = dict.fromkeys(

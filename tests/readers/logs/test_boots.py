@@ -34,6 +34,7 @@ def flights() -> list[SimulatedLog]:
     return [first, replace(second, boot_utc_ns=second.boot_utc_ns + 1500 * 10**9)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encode", [encode_tlog, encode_dataflash, encode_ulog, encode_tum, encode_airdata])
 def test_joined_files_are_read_as_each_alone(tmp_path: Path, flights: list[SimulatedLog], encode) -> None:
     path, alone, parts = tmp_path / "log", [], [encode(flight) for flight in flights]

@@ -167,6 +167,7 @@ def test_an_unknown_camera_is_told_and_the_pose_kept(tmp_path: Path) -> None:
     assert log.losses == ("1 images have a camera that is not in the model: b.jpg",)
 
 
+@pytest.mark.slow
 def test_a_model_cut_short_gives_the_images_before_the_cut(tmp_path: Path) -> None:
     """The library goes on reading a cut file for ever."""
     folder = written(tmp_path / "m", model())

@@ -493,6 +493,7 @@ def test_blocks_do_not_show(simulated: Path, monkeypatch: pytest.MonkeyPatch) ->
 FEW = log_of({"ATT": (ATT, attitudes(4)), "POS": (POS, [(S, 480000000, 110000000, 530.0, 1.0, 1.0)])})
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.sampled_from([FEW, FEW[:-3], HEAD, HEAD + b"\x80", b"FMT, 1,"]), st.binary(max_size=90))))
 def test_any_bytes(parts: list[bytes]) -> None:
     """No byte is read twice, and no order of pieces raises anything."""
@@ -529,6 +530,7 @@ def test_fuzz_of_a_real_log(shared: Path, tmp_path: Path) -> None:
     assert sum(whole.values()) == max(wanted // 50, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 def test_fuzz_of_a_simulated_log(simulated: Path, tmp_path: Path) -> None:
     wanted = mutations_wanted()
@@ -536,6 +538,7 @@ def test_fuzz_of_a_simulated_log(simulated: Path, tmp_path: Path) -> None:
     assert outcomes["refused"] < 0.2 * wanted
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 def test_fuzz_of_a_text_log(tmp_path: Path) -> None:
     lines = ["FMT, 140, 17, ATT, QccC, TimeUS,Roll,Pitch,Yaw", "FMT, 141, 31, POS, QLLf, TimeUS,Lat,Lng,Alt"]

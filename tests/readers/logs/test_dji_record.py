@@ -113,6 +113,7 @@ def test_the_shutter_button_counts_if_the_camera_says_nothing(tmp_path: Path) ->
     assert read_log(write(tmp_path, messages)).exposures[0].time_ns.tolist() == [3_300_000_000]
 
 
+@pytest.mark.slow
 def test_the_shutter_knows_the_photos_that_the_flag_of_the_camera_misses(tmp_path: Path) -> None:
     frames, messages = [10, 30, 60, 80, 120, 150], []
     for k in range(171):
@@ -276,6 +277,7 @@ def test_wrong_keys_are_refused_and_the_hint_works(tmp_path: Path, server: KeySe
     check_flight(read_log(location))
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 @pytest.mark.parametrize("version", [6, 11, 12, pytest.param(14, marks=pytest.mark.slow)])
 def test_fuzz_dji_records(tmp_path: Path, server: KeyServer, version: int) -> None:

@@ -344,6 +344,7 @@ def test_slopes_across_the_antimeridian() -> None:
     assert np.allclose(np.abs(pair[:, 0]), [179.9, 180.0, 179.9, 179.8, 179.7])
 
 
+@pytest.mark.slow
 @given(
     st.one_of(
         st.binary(max_size=400),

@@ -38,6 +38,7 @@ def axes(log: FlightLog) -> np.ndarray:
     return np.array([right, -down, -forward]).T[[1, 0, 2]] * [[1], [1], [-1]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "latitude", "longitude", "unit_m"),
     [("32617", 37.5, -78.3, 1.0), ("2284+6360", 37.0, -76.5, US_FOOT_M), ("2193", -45.0, 169.0, 1.0)],

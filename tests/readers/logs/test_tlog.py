@@ -108,6 +108,7 @@ def test_a_real_mount_tells_its_angles_in_the_body(shared: Path) -> None:
     assert 1.0 < np.degrees(np.std(true_down)) < 2.0
 
 
+@pytest.mark.slow
 def test_the_library_reads_what_is_written(recording: SimulatedLog, written: Path) -> None:
     counts = library_counts(written)
     assert counts == dict(read(str(written)).counts)
@@ -143,6 +144,7 @@ def test_a_written_flight_comes_back(recording: SimulatedLog, written: Path) -> 
     assert np.max(np.abs(log.time_base.anchor_utc_ns - log.time_base.anchor_log_ns - recording.boot_utc_ns)) == 0
 
 
+@pytest.mark.slow
 def test_feedback_holds_the_latest_pose_and_arrives_late(recording: SimulatedLog, written: Path) -> None:
     connection = mavutil.mavlink_connection(str(written))
     position, seen, late_s = None, 0, []
@@ -448,6 +450,7 @@ def test_only_a_ground_station(tmp_path: Path) -> None:
     assert log.losses == ("no autopilot sends its time since boot: positions and attitudes were not read",)
 
 
+@pytest.mark.slow
 def test_damage_costs_what_it_hits(recording: SimulatedLog, tmp_path: Path) -> None:
     data = encode_tlog(recording)
     begin = len(data) // 2
@@ -481,6 +484,7 @@ def test_frames_the_dialect_does_not_know_and_signed_ones() -> None:
     assert not telemetry.losses
 
 
+@pytest.mark.slow
 @given(st.one_of(st.binary(max_size=200), st.binary(max_size=60).map(lambda noise: flown(10.0, 12.0).data + noise)))
 @settings(max_examples=60)
 def test_any_bytes(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
@@ -516,6 +520,7 @@ def test_no_message_is_refused(tmp_path: Path, data: bytes) -> None:
     assert str(path) in caught.value.where
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 def test_fuzz_of_a_written_log(tmp_path: Path) -> None:
     """Every kind of message, in both versions, damaged anywhere."""

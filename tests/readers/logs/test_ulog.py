@@ -231,6 +231,7 @@ def test_a_damaged_definition_costs_its_topic(written: Path, tmp_path: Path) -> 
     assert f"vehicle_global_position has no latitude or longitude: its {n} records were left out" in renamed.losses
 
 
+@pytest.mark.slow
 def test_a_definition_without_end_is_refused(tmp_path: Path) -> None:
     bomb = b"".join(
         message("F", f"bomb{n}:{'uint8_t' if n == 0 else f'bomb{n - 1}'}[9999] x;".encode()) for n in range(6)
@@ -439,6 +440,7 @@ def test_the_receiver_topics_after_release_1_18(tmp_path: Path, topic: str) -> N
     assert set(log.time_base.anchor_utc_ns - log.time_base.anchor_log_ns) == {1_700_000_000 * 10**9}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_gimbal", [False, True])
 def test_the_log_for_geotagging_has_poses_and_utc_in_its_captures(tmp_path: Path, has_gimbal: bool) -> None:
     fields = (

@@ -17,6 +17,7 @@ from tests.support.files.photo_files import GIMBAL, exif_block, write_photo
 from tests.support.ingesting import flight, ingest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BAD)
 def test_a_bad_photo_is_a_row_with_its_reason(tmp_path: Path, name: str) -> None:
     write, reason = BAD[name]

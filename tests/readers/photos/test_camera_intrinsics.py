@@ -188,6 +188,7 @@ def test_digital_zoom_lengthens(tmp_path: Path) -> None:
     assert record.camera.camera.fx == pytest.approx(2 * 8.8 / 8.8 * 600)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=80))
 def test_dewarp_data_of_any_text(text: str) -> None:
     found = parse_dewarp_data(text)

@@ -245,6 +245,7 @@ def test_xmp_of_any_bytes(data: bytes) -> None:
         assert isinstance(read_xmp(data), Xmp)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(sorted({*GIMBAL, "GpsLatitude", "GpsLongitude", "UTCAtExposure"})), st.text()))
 def test_any_tag_text_is_judged(tags: dict[str, str]) -> None:
     """Whatever a tag says, the result is a value or a reason."""

@@ -163,6 +163,7 @@ def test_unknown_places_are_not_taken() -> None:
     assert select_by_spacing(np.empty((0, 3)), 4.0).tolist() == []
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(*[st.floats(-1e4, 1e4)] * 3), min_size=1, max_size=60),
     st.floats(0.1, 1e3),

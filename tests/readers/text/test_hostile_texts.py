@@ -85,6 +85,7 @@ def test_fuzz_texts(name: str, text: str, read: Callable[[str], Any], tmp_path: 
     assert outcomes["refused"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "text"),
     [

@@ -30,6 +30,7 @@ def same_attitude(log: FlightLog, other: FlightLog) -> bool:
     return bool((first.inv() * second).magnitude().max() < 1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize(
     ("head", "row"),
@@ -51,6 +52,7 @@ def test_a_spreadsheet_error_in_any_cell_is_reported(tmp_path: Path, head: str, 
             assert any(f": {bad + 1 + head.count(chr(10))} (" in loss for loss in losses), (bad, column, losses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", ERRORS)
 @pytest.mark.parametrize("column", range(8))
 def test_a_spreadsheet_error_among_control_points(error: str, column: int) -> None:

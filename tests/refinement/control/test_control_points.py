@@ -150,12 +150,14 @@ def test_the_same_row_twice_is_one() -> None:
     assert len(listed(f"{HEAD}{ROW}\n{ROW}\n").image_points) == 1
 
 
+@pytest.mark.slow
 @given(st.text(max_size=120))
 def test_any_rows(text: str) -> None:
     with contextlib.suppress(InputError):
         check(parse_control_points(f"{HEAD}{ROW}\n{text}".encode(), "gcp_list.txt"))
 
 
+@pytest.mark.slow
 @pytest.mark.fuzz
 def test_damaged_lists_are_read_or_refused() -> None:
     data = (HEAD + "\n".join(f"{ROW[:-1]}{i}".replace("738668", f"73866{i}") for i in range(8))).encode()
@@ -376,6 +378,7 @@ def profile(
     return robust_cost(found, scale) + 0.5 * float(away @ away), point
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "scale"), [(0, 3.0), (1, 3.0), (2, 50.0)])
 def test_the_gradient_is_that_of_the_cost_without_the_point(seed: int, scale: float) -> None:
     control, at, lenses = one_point(seed)
@@ -390,6 +393,7 @@ def test_the_gradient_is_that_of_the_cost_without_the_point(seed: int, scale: fl
         assert found.gradient[i] == pytest.approx(numeric, rel=2e-3, abs=1e-4 * np.abs(found.gradient).max()), i
 
 
+@pytest.mark.slow
 def test_the_information_is_that_of_all_unknowns_with_the_point_taken_out() -> None:
     control, at, lenses = one_point(3, noise_px=0.0)
     exact = replace(control, surveyed_m=at[1].centre * (1.0, 1.0, 0.0) + (20.0, 45.0, 1.0), sigma_m=0.05)
@@ -525,6 +529,7 @@ def spoilt(control: list[GroundControlPoint], how: str) -> list[GroundControlPoi
 PLANTED = np.array([1.2 * DEG, 0.3 * DEG, -0.2 * DEG, 2.0, -1.5, 1.5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ahead_m", "aside_m", "told"),
     [
@@ -543,6 +548,7 @@ def test_a_weak_layout_is_named(ahead_m, aside_m, told) -> None:
     assert [text for text in ("lie in a row", "only a corner") if text in " ".join(warnings)] == told
 
 
+@pytest.mark.slow
 def test_control_points_remove_what_all_frames_get_wrong_alike() -> None:
     flight = held(0, 5, PLANTED)
     before = np.linalg.norm(flight.logged_off()[:, 3:], axis=1)
@@ -582,6 +588,7 @@ def test_sigmas_are_honest_over_redraws(monkeypatch: pytest.MonkeyPatch) -> None
     assert np.sqrt(np.mean(shifts**2)) < 0.5 * np.sqrt(np.mean([f.logged_off()[:, 3:] ** 2 for f in flights]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["a wrong survey", "a wrong photo"])
 def test_one_wrong_point_among_five_loses_its_say(how: str) -> None:
     flight = held(2, 5, PLANTED, how)
@@ -610,6 +617,7 @@ def test_points_that_do_not_fit_are_refused(how: str, said: str) -> None:
     assert all("do not fit" not in said for said in rough.checked()[1])
 
 
+@pytest.mark.slow
 def test_a_flight_that_control_moves_by_more_than_its_log_allows_is_doubted() -> None:
     (said,) = held(4, 5, PLANTED + np.array([0.0, 0.0, 0.0, 0.0, 0.0, 33.0])).checked()[1]
     assert "CRS and height datum" in said

@@ -87,6 +87,7 @@ def test_it_is_the_likeliest_shift() -> None:
     np.testing.assert_allclose(np.sqrt(np.diag(found.covariance)), sigma, rtol=0.02)
 
 
+@pytest.mark.slow
 @settings(max_examples=10)
 @given(st.tuples(*[st.floats(-3000.0, 3000.0)] * 3))
 def test_no_bias_is_too_large(bias: tuple[float, float, float]) -> None:

@@ -29,6 +29,7 @@ def measure(*lengths: KnownLength, rng: np.random.Generator | None = None) -> Ma
     return marked.measure(MODEL, {name: pose.camera for name, pose in MODEL.items()}, REFINED_MISS_RAD)
 
 
+@pytest.mark.slow
 def test_the_sigma_of_the_scale_is_its_scatter() -> None:
     rng = np.random.default_rng(3)
     scales, sigmas = np.transpose([measure(length(0, 2), length(1, 3), rng=rng).fit_scale() for _ in range(60)])

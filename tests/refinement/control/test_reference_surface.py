@@ -125,6 +125,7 @@ def test_derivatives_of_the_points_equal_their_differences():
         assert np.std((derivative @ step)[..., 0] - change) < 0.02 * np.std(change)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ground", [hills, pytest.param(village, marks=pytest.mark.slow)])
 def test_the_shift_of_a_tilted_map_is_found_from_afar(ground):
     rng = np.random.default_rng(1)

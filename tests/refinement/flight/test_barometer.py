@@ -31,6 +31,7 @@ def height_error(truth, flight):
     return frame.placed.centre[2] - truth["f09"].centre[2], np.sqrt(frame.covariance[5, 5])
 
 
+@pytest.mark.slow
 def test_two_heights_show_the_scale_and_with_it_the_height_of_the_map():
     truth, log, matches = flown((61.0, 31.0))
     before_m, _ = height_error(truth, refined_flight(log, matches))
@@ -43,6 +44,7 @@ def test_two_heights_show_the_scale_and_with_it_the_height_of_the_map():
     )
 
 
+@pytest.mark.slow
 def test_one_height_keeps_the_map_in_place_and_widens_its_sigma():
     truth, log, matches = flown((50.0, 50.0))
     before_m, _ = height_error(truth, refined_flight(log, matches))

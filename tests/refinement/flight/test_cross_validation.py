@@ -101,6 +101,7 @@ def test_a_survey_that_is_worse_than_stated_makes_the_sigmas_grow(drawn):
     assert np.linalg.eigvalsh(blocks.swapaxes(1, 2).reshape(6 * len(names), -1))[0] > 0.0
 
 
+@pytest.mark.slow
 def test_the_scale_of_a_trajectory_is_in_the_sigma_of_each_baseline(drawn):
     flight = refined(drawn, scale_sigma=0.1)
     baseline = drawn.truth["f03"].centre - drawn.truth["f02"].centre
@@ -108,6 +109,7 @@ def test_the_scale_of_a_trajectory_is_in_the_sigma_of_each_baseline(drawn):
     assert np.sqrt(along @ flight.errors.joint("f02", "f03") @ along) == pytest.approx(0.1, rel=0.05)
 
 
+@pytest.mark.slow
 def test_a_checkpoint_that_does_not_count_is_named(drawn):
     points = control_points(drawn, 0.0)
     flight = refined(drawn, control=points[:4])

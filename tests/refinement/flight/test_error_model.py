@@ -57,16 +57,19 @@ def tilt(truth, flight, ends=("f00", "f23")):
     return last - first, np.sqrt(weights @ flight.errors.joint(*ends) @ weights)
 
 
+@pytest.mark.slow
 def test_a_horizon_that_leans_to_one_side_does_not_tilt_the_map():
     error_m, sigma_m = tilt(*flown(np.r_[0.0, 1.0 * DEG, 0.0, 0.0, 0.0, 0.0]))
     assert abs(error_m) < min(0.35 * 75.0 * DEG, 2.0 * sigma_m)
 
 
+@pytest.mark.slow
 def test_several_strips_show_a_barometer_that_drifts():
     error_m, sigma_m = tilt(*flown(3.0 * np.outer(TIME_S / TIME_S[-1], np.eye(6)[5])))
     assert abs(error_m) < min(1.0, 2.0 * sigma_m)
 
 
+@pytest.mark.slow
 def test_where_gimbal_and_heights_disagree_the_difference_is_error():
     """Along one strip, nothing tells which of them is right."""
     ends, drift = ("f00", "f05"), 3.0 * np.outer(np.linspace(0.0, 1.0, ALONG), np.eye(6)[5])
@@ -75,6 +78,7 @@ def test_where_gimbal_and_heights_disagree_the_difference_is_error():
     assert abs(error_m) < 3.0 * sigma_m
 
 
+@pytest.mark.slow
 def test_a_second_take_off_has_its_own_heights():
     second = np.arange(len(TIME_S)) >= 2 * ALONG
     error_m, _ = tilt(*flown(2.0 * np.outer(second, np.eye(6)[5]), time_s=TIME_S + 300.0 * second))
@@ -92,6 +96,7 @@ def test_take_offs_are_told_apart_by_pauses_and_by_drones_that_fly_together():
     assert count(5.0 * k + 900.0 * (k % 2), 2.0 * k) == 2
 
 
+@pytest.mark.slow
 def test_nadir_photos_keep_the_given_focal_length_with_its_whole_sigma():
     _, flight = flown(focal=1.03)
     assert flight.converged
@@ -100,6 +105,7 @@ def test_nadir_photos_keep_the_given_focal_length_with_its_whole_sigma():
     assert np.linalg.norm(flight.lens_errors["f00"].main[0]) == pytest.approx(0.04, rel=0.02)
 
 
+@pytest.mark.slow
 def test_oblique_photos_find_it():
     _, flight = flown(focal=1.03, pitch_deg=-65.0)
     sigma = np.sqrt(flight.lens_errors["f00"].covariance[0, 0])

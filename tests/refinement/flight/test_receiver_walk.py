@@ -45,6 +45,7 @@ def centres(flight):
     return np.array([frame.placed.centre for frame in flight.frames.values()])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("receiver", "most"), [("only noisy", 1.1), ("walks", 1.1), ("jumps", 0.4)])
 def test_the_scale_is_no_worse_than_that_of_a_plain_similarity(tracks, receiver, most):
     scales = []
@@ -56,6 +57,7 @@ def test_the_scale_is_no_worse_than_that_of_a_plain_similarity(tracks, receiver,
     assert own < most * plain
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jump_m", [(0.0, 0.0, 2.0), (0.0, 3.0, 0.0), (0.0, 0.0, 20.0)])
 def test_a_jump_of_the_last_third_leaves_the_map_as_it_is(tracks, jump_m):
     flight = refine_flight(with_copies(log_with(np.outer(np.arange(N) > 10, jump_m)), (False,) * 3), tracks, NEAR)
@@ -73,6 +75,7 @@ def test_a_strip_without_attitudes_keeps_the_roll_of_its_first_poses_with_their_
     assert np.sqrt(frame.covariance[1, 1]) == pytest.approx(3.0 * DEG, rel=0.1)
 
 
+@pytest.mark.slow
 def test_an_uncertain_principal_point_leaves_no_tilt_of_the_map_open(tracks):
     log = log_with(0.0, common=PoseSigmas(COMMON.position_m, np.full(3, 3.0 * DEG)))
     lenses = dict.fromkeys(TRUTH, LensSigmas(0.0, 0.0, 3.0 * DEG * CAMERA.fx, 0.0, 0.0))
@@ -84,6 +87,7 @@ def test_an_uncertain_principal_point_leaves_no_tilt_of_the_map_open(tracks):
     assert 0.9 * of_line < np.sqrt([1.0, -1.0] @ heights @ [1.0, -1.0]) < 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("time_s", [None, dict.fromkeys(TRUTH, np.nan)])
 def test_photos_without_positions_keep_their_shape(tracks, time_s):
     own, common = PoseSigmas(np.full(3, 1.0), OWN.gimbal_rad), PoseSigmas(np.zeros(3), COMMON.gimbal_rad)
@@ -95,6 +99,7 @@ def test_photos_without_positions_keep_their_shape(tracks, time_s):
     assert steps_m == pytest.approx(steps_m.mean(), abs=0.01)
 
 
+@pytest.mark.slow
 def test_an_uncertain_vertical_tilts_the_whole_map_about_its_middle(tracks):
     level, tilted = (refine_flight(log_with(0.0), tracks, NEAR, tilt_sigma_rad=sigma) for sigma in (0.0, 0.1))
     added = tilted.errors.joint("f00", "f15") - level.errors.joint("f00", "f15")

@@ -228,6 +228,7 @@ def strip(seed: int, frames: int = 70) -> tuple[LinearSystem, Floats, Floats, li
     return graph, np.vstack(blocks), np.concatenate(rights), at
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_long_flight_s_solution_and_covariances_are_those_of_dense_algebra(seed: int) -> None:
     graph, jacobian, right, at = strip(seed)
@@ -411,6 +412,7 @@ def lenses_of(frames: int) -> LensCalibration:
     return LensCalibration((CAMERA,), np.zeros(frames, np.int64), sigma, np.tile(VELOCITY, (frames, 1)), still)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [200.0, 3.0])
 def test_eliminated_depths_leave_the_schur_complement_of_numerical_derivatives(scale: float) -> None:
     """By poses, rotations while rows are read, and lens, with a rolling shutter."""
@@ -607,6 +609,7 @@ def oracle(log: Flight, sets: Sequence[FeatureTracks]) -> tuple[Floats, Floats]:
     return found[: 6 * n].reshape(n, 6), found[6 * n : 6 * n + c]
 
 
+@pytest.mark.slow
 def test_the_flight_is_the_minimum_that_bundle_adjustment_finds() -> None:
     rng, truth = np.random.default_rng(3), straight(3, "sideways", seed=3)
     pairs = chained(list(truth))
@@ -734,6 +737,7 @@ def planted(seed: int, common: Sequence[float], clock_s: float) -> RefinedScene:
 BORESIGHTS = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("common", "clock_s"), [((1.0, 0.7, -0.5), 0.2), ((-1.0, 0.0, 0.0), 0.0), ((0.0, 0.0, 0.0), -0.2)]
 )
@@ -869,6 +873,7 @@ def first_few(count: int, frame: str) -> Edit:
     return lambda found, _: [few(some) if frame in (some.pair.ref, some.pair.src) else some for some in found]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 3, 6])
 def test_a_frame_of_few_matches_is_as_sure_as_they_make_it(count: int) -> None:
     it = flight(4, 6, edit=first_few(count, "f03"))
@@ -893,6 +898,7 @@ def shifted(share: float, reach_px: float, frames: Sequence[str] = ()) -> Edit:
     return edit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "seed"), [("forward", 0), ("forward", 3), ("sideways", 6)])
 def test_over_water_few_matches_at_random_do_no_harm(way: str, seed: int) -> None:
     def edit(found: list[PairInliers], rng: np.random.Generator) -> list[PairInliers]:
@@ -929,6 +935,7 @@ def anywhere(share: float) -> Edit:
     return edit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "share"), [("forward", 0.3), ("sideways", 0.3), ("sideways", 0.6)])
 def test_matches_that_are_anywhere_do_no_harm(way: str, share: float) -> None:
     it = flight(0, 5, way, count=100, edit=anywhere(share))
@@ -944,6 +951,7 @@ def test_matches_that_are_anywhere_do_no_harm(way: str, share: float) -> None:
         assert np.linalg.norm(vector_from_rotation(truth.rotation.T @ found.rotation)) < 0.03 * DEG
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", ["same", "none", "some", "backwards"])
 def test_odd_times(times: str) -> None:
     names = list(straight(5))
@@ -959,6 +967,7 @@ def test_odd_times(times: str) -> None:
     assert not it.problems()
 
 
+@pytest.mark.slow
 def test_a_log_of_centimetres_and_one_that_knows_all() -> None:
     rtk = PoseSigmas(np.array([0.015, 0.015, 0.03]), OWN.gimbal_rad)
     it = flight(6, own=rtk, common=NONE)
@@ -969,6 +978,7 @@ def test_a_log_of_centimetres_and_one_that_knows_all() -> None:
         assert np.linalg.norm(off(exact.found.frames[name].placed, at)[3:]) < 1e-3
 
 
+@pytest.mark.slow
 def test_the_same_stars_give_the_same_bytes() -> None:
     first, again = flight(7), flight(7)
     for name in first.truth:
@@ -1012,6 +1022,7 @@ def vertical_flight(sites: int = 1, options=DEFAULT_OPTIONS) -> RefinedFlight:
     return refined_flight(log, found, options)
 
 
+@pytest.mark.slow
 def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
     """Over flat ground the first steps would go far beyond the right lens, to one that has no ray for some pixels."""
     refined = vertical_flight()

@@ -50,6 +50,7 @@ def test_a_pair_that_only_agrees_with_itself_gives_no_depth() -> None:
     assert not estimate_depths("epitransfer", VirtualView.ADAPTIVE, 1.0, found[9].rays, pose, limits).kept.any()
 
 
+@pytest.mark.slow
 def test_a_focal_length_that_nothing_determines_stays_also_from_a_far_start() -> None:
     rng = np.random.default_rng(1)
     truth = {f"f{i}": placement((0.0, -90.0, 0.0), (9.0 * (i % 2), 6.0 * (i // 2), 31.0)) for i in range(10)}
@@ -64,6 +65,7 @@ def test_a_focal_length_that_nothing_determines_stays_also_from_a_far_start() ->
     assert flight.cameras["f0"].fx == pytest.approx(CAMERA.fx, rel=0.02)
 
 
+@pytest.mark.slow
 def test_a_drifting_compass_does_not_turn_the_flight() -> None:
     rng, truth = np.random.default_rng(2), straight(30, "sideways")
     pairs, errors = chained(list(truth)), Errors.drawn(rng, 30)

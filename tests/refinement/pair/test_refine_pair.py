@@ -168,6 +168,7 @@ def test_the_residual_is_the_sine_to_the_epipolar_plane(turn: Floats, direction:
     np.testing.assert_allclose(found.jacobian[:, 3:] @ centre, 0.0, atol=1e-7)
 
 
+@pytest.mark.slow
 @given(turn=vectors, direction=vectors, seed=st.integers(0, 999))
 def test_the_residual_s_derivatives(turn: Floats, direction: Floats, seed: int) -> None:
     rng = np.random.default_rng(seed)
@@ -578,11 +579,13 @@ def test_sixty_per_cent_wrong_within_the_prior_s_band(way: str) -> None:
     assert not confidently_wrong(scenes, 0.9)
 
 
+@pytest.mark.slow
 def test_sixty_per_cent_wrong_anywhere_sideways() -> None:
     scenes = [scene(seed, "sideways", count=300, spoilt=anywhere(0.6)) for seed in range(20)]
     assert not confidently_wrong(scenes, 0.7)
 
 
+@pytest.mark.slow
 def test_thirty_per_cent_wrong_anywhere_forward() -> None:
     """Two frames tell only epipolar lines: some wrong ones lie on them, and one pair in ten may be off by a little."""
     scenes = [scene(seed, "forward", count=300, spoilt=anywhere(0.3)) for seed in range(15)]

@@ -60,6 +60,7 @@ def export(run: Path, to: Path, *options: object) -> Path:
     return to
 
 
+@pytest.mark.slow
 def test_points_and_model(small_run: Path, xyz: np.ndarray, plot: shapely.Polygon, area: Path, tmp_path: Path) -> None:
     inside = xyz[shapely.contains_xy(plot, xyz[:, :2])]
     found = pq.read_table(export(small_run, tmp_path / "a.parquet", "--area", area))
@@ -79,6 +80,7 @@ def test_classes_are_those_of_the_whole_map(small_run: Path, plot: shapely.Polyg
     assert np.sum(part.classification == 2) == pytest.approx(np.sum(whole.classification[inside] == 2), rel=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "product", ["surface", *(pytest.param(one, marks=pytest.mark.slow) for one in ("terrain", "orthophoto"))]
 )

@@ -87,6 +87,7 @@ def test_bad_photos_are_rows_and_the_good_ones_go_on(
     assert leftovers(run) == []
 
 
+@pytest.mark.slow
 def test_only_bad_photos(tmp_path: Path, spoken: Callable[..., Spoken]) -> None:
     (tmp_path / "photos").mkdir()
     write_bad(tmp_path / "photos")
@@ -146,6 +147,7 @@ def test_no_photos(place: str, tmp_path: Path, spoken: Callable[..., Spoken]) ->
     assert "hint" in err
 
 
+@pytest.mark.slow
 def test_two_photos_of_the_same_bytes(small_flight: Path, tmp_path: Path, spoken: Callable[..., Spoken]) -> None:
     """A copy in the same folder is a frame of its own, and makes no pair with the original."""
     photos = photos_of(small_flight, tmp_path)
@@ -416,6 +418,7 @@ def test_a_damaged_table_is_named_and_nothing_else_is_touched(
     assert leftovers(run) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [name for name in READERS if name not in {"cameras.parquet", "poses.parquet"}])
 def test_changed_bytes_inside_a_table_do_not_pass_for_data(
     table: str, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]

@@ -315,6 +315,7 @@ def test_json_is_one_object(
     assert isinstance(json.loads(out), dict)
 
 
+@pytest.mark.slow
 def test_a_reader_that_leaves_early_is_no_error() -> None:
     shell = " ".join(f"'{part}'" for part in PROGRAM)
     line = f"set -o pipefail; {shell} schema | head -1"
@@ -413,6 +414,7 @@ def test_a_scheduler_that_does_not_answer(
     assert f"tcp://127.0.0.1:{closed_port}" in err
 
 
+@pytest.mark.slow
 def test_what_the_data_do_not_say_the_user_must(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -443,6 +445,7 @@ def test_too_many_failures_are_told_after_the_work_is_done(
     assert spoken(capsys, *given, *stated[:2])[0] == 0
 
 
+@pytest.mark.slow
 def test_a_progress_line_is_json_where_there_is_no_terminal(
     small_flight: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

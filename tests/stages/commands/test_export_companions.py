@@ -43,6 +43,7 @@ def names(folder: Path) -> set[str]:
     return {path.name for path in folder.iterdir()}
 
 
+@pytest.mark.slow
 def test_crs_and_style_follow_their_exports(run: Path, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("a.csv", "a.tif"):
         export(run, out / name)
@@ -56,6 +57,7 @@ def test_crs_and_style_follow_their_exports(run: Path, out: Path, monkeypatch: p
     assert names(out) == {"a.csv", "a.prj", "a.verdict.json", "a.tif", "a.qml"}
 
 
+@pytest.mark.slow
 def test_another_product_removes_what_it_does_not_have(run: Path, out: Path) -> None:
     export(run, out / "a.tif")
     export(run, out / "a.tif", *ORTHOPHOTO)
@@ -64,6 +66,7 @@ def test_another_product_removes_what_it_does_not_have(run: Path, out: Path) -> 
     assert names(out) == {"a.tif", "a.qml"}
 
 
+@pytest.mark.slow
 def test_a_changed_style_stays_with_a_note(run: Path, out: Path) -> None:
     export(run, out / "a.tif")
     (out / "a.qml").write_text("mine")
@@ -72,6 +75,7 @@ def test_a_changed_style_stays_with_a_note(run: Path, out: Path) -> None:
         assert (out / "a.qml").read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_a_changed_crs_stops_the_export(run: Path, out: Path) -> None:
     export(run, out / "a.csv")
     (out / "a.prj").write_text("mine")
@@ -80,6 +84,7 @@ def test_a_changed_crs_stops_the_export(run: Path, out: Path) -> None:
     assert ((out / "a.prj").read_text(), (out / "a.csv").read_bytes()) == ("mine", before)
 
 
+@pytest.mark.slow
 def test_a_copy_that_the_user_made_does_not_become_ours(run: Path, out: Path) -> None:
     export(run, out / "a.csv")
     shutil.copy(out / "a.prj", out / "b.prj")
@@ -87,6 +92,7 @@ def test_a_copy_that_the_user_made_does_not_become_ours(run: Path, out: Path) ->
     assert "E-EXPORT-05" in export(run, out / "b.csv", "--crs", NEXT_ZONE, code=2)
 
 
+@pytest.mark.slow
 def test_changed_sigmas_stay_though_they_have_our_tags(run: Path, out: Path) -> None:
     export(run, out / "a.tif", *ORTHOPHOTO)
     with rasterio.open(out / "a.sigma.tif", "r+", IGNORE_COG_LAYOUT_BREAK="YES") as file:
@@ -97,6 +103,7 @@ def test_changed_sigmas_stay_though_they_have_our_tags(run: Path, out: Path) -> 
     assert (out / "a.sigma.tif").read_bytes() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["", "[]", '{"a": 1, "b": {"companions": 2}}'])
 def test_an_orthophoto_without_a_record_can_be_replaced(run: Path, out: Path, damage: str) -> None:
     export(run, out / "a.tif", *ORTHOPHOTO)
@@ -122,6 +129,7 @@ def test_a_crs_that_another_file_uses_stays(run: Path, out: Path) -> None:
     assert epsg(out / "a.prj") == 32618
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", [("a.csv",), ("a.csv", "a.dxf")])
 def test_a_workflow_changes_the_crs(run: Path, files: tuple[str, ...]) -> None:
     for crs, code in ((IN_FEET, 2284), (NEXT_ZONE, 32618)):

@@ -81,6 +81,7 @@ def test_model_and_surface_in_the_next_zone(small_run: Path, tmp_path: Path) -> 
     assert KDTree(expected).query(placed)[0].max() < 0.005
 
 
+@pytest.mark.slow
 def test_a_workflow_replaces_only_its_own_files(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     surface = run / "exports" / "s.tif"

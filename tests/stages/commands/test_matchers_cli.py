@@ -107,6 +107,7 @@ def test_without_weights_a_run_ends_before_its_long_stages_and_names_the_remedy(
     assert set(found.values()) == {"missing"}
 
 
+@pytest.mark.slow
 def test_without_weights_the_matches_of_another_matcher_stay_its_own(
     small_flight: Path, paired: Path, tmp_path: Path, say: Callable[..., Said]
 ) -> None:
@@ -161,6 +162,7 @@ def test_a_truncated_file_is_named_with_the_remedy(
     assert leftovers(run) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NETWORKS)
 def test_code_in_a_file_of_weights_is_not_executed(
     name: str, paired: Path, tmp_path: Path, say: Callable[..., Said]

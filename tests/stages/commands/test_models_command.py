@@ -271,6 +271,7 @@ def test_help_of_its_commands(capsys: pytest.CaptureFixture[str]) -> None:
     assert (code, out) == (2, "")
 
 
+@pytest.mark.slow
 def test_listing_does_not_load_torch() -> None:
     code = "import sys; from stages.commands.app import run; run(['models', 'list']); sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=False).returncode == 0

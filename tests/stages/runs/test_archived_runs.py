@@ -57,6 +57,7 @@ def stored_points(run: str) -> pa.Table:
     return pa.concat_tables(pq.ParquetFile(file, arrow_extensions_enabled=False).read() for file in files)
 
 
+@pytest.mark.slow
 @both_formats
 def test_reading_gives_the_stored_results_and_changes_nothing(name: str, capsys: Capture) -> None:
     Path(name, "points/._t_0_0.parquet").write_text("from macOS")

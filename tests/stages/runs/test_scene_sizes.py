@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from benchmarks.flights.without_positions import write_bare_copy
 from pipeline.points.tiling import choose_tile_size
 from pipeline.report.run_data import RunData, covered_area_m2
+from tests.support.files.tag_damages import EditedPhoto
 from tests.support.flights import epitransfer
 
 SITE_M = 80.0
@@ -23,7 +23,11 @@ def test_tiles_follow_the_distance(distance_m, tile_m):
 
 def map_scaled(flight, folder, scale):
     """The sizes of the map in the metres of the flight, and its number of tiles."""
-    bare = write_bare_copy(flight, folder / "bare")
+    (photos := folder / "photos").mkdir(parents=True)
+    for file in (flight / "photos").iterdir():
+        photo = EditedPhoto(file)
+        photo.remove_pose()
+        photo.save(photos)
     with (flight / "truth/poses.csv").open() as file:
         rows = [
             [f"{row['frame_id']}.JPG", *(scale * float(row[f"{axis}_m"]) for axis in ("east", "north", "up"))]
@@ -33,7 +37,7 @@ def map_scaled(flight, folder, scale):
     with (folder / "poses.csv").open("w") as file:
         csv.writer(file).writerows([["image", "x_m", "y_m", "z_m", "qw", "qx", "qy", "qz"], *rows])
     done = epitransfer(
-        "run", "--photos", bare / "photos", "--logs", folder / "poses.csv", "--out", run := folder / "run", "--dense",
+        "run", "--photos", photos, "--logs", folder / "poses.csv", "--out", run := folder / "run", "--dense",
         "--set", f"ingest.pose_sigma_m={0.05 * scale}", "--set", FILES, "--jobs", 1,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr

@@ -69,6 +69,7 @@ def test_the_contract_s_own_checker_agrees(
     assert ended.value.code == 0, capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_its_figures_are_sane(exact_flight: Path, tmp_path: Path) -> None:
     exact_run = run_flight(exact_flight, tmp_path / "run", "--to", "score")
     metrics = json.loads((exact_run / "scores" / "metrics.json").read_text())
@@ -261,6 +262,7 @@ def test_photos_that_moved_are_found_and_nothing_else_runs_again(
 # --- sources on the command line, exports ---
 
 
+@pytest.mark.slow
 def test_photos_and_tiles_stand_in_for_a_workflow(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -51,10 +51,10 @@ def open_surface(points: PointDataset, work: Work, source: SurfaceSource | None 
     return Surface.build(points, work, store, [replace(one, previews=source.cache) for one in source.maps])
 
 
-def make_room(store: ArrayStore) -> None:
+def make_room(self: ArrayStore) -> None:
     """Deletes the folders beside the first one that were not used for the longest time."""
     with suppress(OSError):
-        store.folders[0].mkdir(parents=True, exist_ok=True)
-        os.utime(store.folders[0])
-        for old in sorted(store.folders[0].parent.iterdir(), key=os.path.getmtime)[:-_MOST_FOLDERS]:
+        self.folders[0].mkdir(parents=True, exist_ok=True)
+        os.utime(self.folders[0])
+        for old in sorted(self.folders[0].parent.iterdir(), key=os.path.getmtime)[:-_MOST_FOLDERS]:
             shutil.rmtree(old, ignore_errors=True)

@@ -112,7 +112,8 @@ class RunForecast:
         # Another stage may finish meanwhile.
         finished = self._finished.copy()
         spent_s = _PRIOR_S + sum(finished.values())
-        planned_s, own_s = _PRIOR_S + sum(map(self.workload.seconds, finished)), self.workload.seconds(stage)
+        planned_s = _PRIOR_S + sum(map(self.workload.seconds, finished))
+        own_s = self.workload.seconds(stage)
         left_s = max(own_s * spent_s / planned_s - elapsed_s, step_left_s)
         pace = (spent_s + elapsed_s + left_s) / (planned_s + own_s)
         return left_s + pace * sum(map(self.workload.seconds, later))

@@ -124,7 +124,7 @@ def main(
         if is_chain:
             estimate = estimate_run(given)
             print(f"MB at most: {megabytes:.0f}, estimated {estimate['export_megabytes']}")
-            print(f"MB at the end: {folder_megabytes(run):.0f}, estimated {estimate['kept_megabytes']}")
+            print(f"MB at the end: {folder_megabytes(run):.0f}")
         if is_bare:
             print(f"cameras: {measure_shape_error(run, poses):.2f} m off")
         else:

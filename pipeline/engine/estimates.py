@@ -21,11 +21,11 @@ _STAGE_SECONDS = {
     "sensitivity": (0.2, 0.0),
     "report": (0.01, 0.0),
     "export orthophoto": (0.06, 0.02),
-    "export surface": (0.026, 0.0),
+    "export surface": (0.17, 0.0),
     "export terrain": (0.045, 0.0),
     "export dense": (0.04, 0.0),
-    "export mesh": (0.43, 0.0),
-    "export webmap": (0.6, 0.04),
+    "export mesh": (0.2, 0.012),
+    "export webmap": (0.05, 0.005),
 }
 # The steps of the products that need others, or take about as long. The rest takes little time.
 _STEPS = {
@@ -39,8 +39,8 @@ _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
 # Megabytes per photo, and more per megapixel, while the run folder is largest.
 _SPARSE_MB, _DENSE_MB = (1.7, 0.15), (4.5, 0.6)
-# The same for a dense run with all products and their files: at its largest, and at its end.
-_CHAIN_MB, _KEPT_MB = (20.0, 1.0), (8.0, 0.4)
+# The same for a dense run with all products and their files, and what these take for any number of photos.
+_CHAIN_MB, _CHAIN_START_MB = (12.9, 0.66), 150.0
 # The estimate of the remaining time trusts the table as much as 3 seconds of the run.
 _PRIOR_S = 3.0
 
@@ -70,9 +70,9 @@ class Workload:
         """The largest size of the run folder."""
         return self._scale(_SPARSE_MB) + (self._scale(_DENSE_MB) if dense else 0.0)
 
-    def chain_megabytes(self) -> tuple[float, float]:
-        """The largest size of a run folder with all products and their files, and its size at the end."""
-        return self._scale(_CHAIN_MB), self._scale(_KEPT_MB)
+    def chain_megabytes(self) -> float:
+        """The largest size of a run folder with dense points, all products and their files."""
+        return _CHAIN_START_MB + self._scale(_CHAIN_MB)
 
     def _scale(self, megabytes: tuple[float, float]) -> float:
         per_photo, per_megapixel = megabytes

@@ -51,7 +51,6 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
     load, slowness = Workload(photos, megapixels, default_jobs()), measure_slowness()
     sparse_s = sum(load.seconds(name) for name in STAGES if name not in OPTIONAL_STAGES)
     exports_s = sum(map(load.seconds, list_export_steps(_USUAL_PRODUCTS, dense=True)))
-    largest_mb, kept_mb = load.chain_megabytes()
     return {
         "jobs": load.jobs,
         "seconds": round(slowness * sparse_s),
@@ -59,20 +58,24 @@ def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None
         "dense_seconds": round(slowness * (sparse_s + load.seconds("dense"))),
         "dense_megabytes": round(load.megabytes(dense=True)),
         "export_seconds": round(slowness * exports_s),
-        "export_megabytes": round(largest_mb),
-        "kept_megabytes": round(kept_mb),
+        "export_megabytes": round(load.chain_megabytes()),
     }
 
 
 def _format_estimate(estimate: Mapping[str, Any]) -> str:
     sparse, dense = (
-        f"{format_duration(estimate[f'{kind}seconds'])} and {float(f'{estimate[size]:.2g}'):.0f} MB"
+        f"{format_duration(estimate[f'{kind}seconds'])} and {_format_size(estimate[size])}"
         for kind, size in (("", "megabytes"), ("dense_", "dense_megabytes"))
     )
     return (
         f"estimate for --jobs {estimate['jobs']}: {sparse} of the disk; with --dense, {dense}, "
-        f"and {format_duration(estimate['export_seconds'])} more for orthophoto, surface, terrain, contours and LAZ"
+        f"and {format_duration(estimate['export_seconds'])} more for orthophoto, surface, terrain, contours and LAZ; "
+        f"with these, the mesh and the web map, {_format_size(estimate['export_megabytes'])} of the disk"
     )
+
+
+def _format_size(megabytes: float) -> str:
+    return f"{float(f'{megabytes:.2g}'):.0f} MB"
 
 
 def format_source(item: Mapping[str, Any]) -> Iterator[str]:

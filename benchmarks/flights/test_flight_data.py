@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import sys
 import tomllib
 from dataclasses import replace
 from pathlib import Path
@@ -138,3 +139,12 @@ def test_workflows_name_input_files_only(name: str) -> None:
     sections = tomllib.loads((PROJECT / "workflows" / f"{name}.toml").read_text())
     assert sections["ingest"]["photos"]
     assert all(value.startswith(f"../flights/{name}/") for keys in sections.values() for value in keys.values())
+
+
+@pytest.mark.slow
+def test_the_download_needs_no_optional_package():
+    """`make data` installs only the core."""
+    hide = "import sys; sys.modules.update(dict.fromkeys(['pandas', 'pycolmap', 'pytest', 'torch']))"
+    code = f"{hide}; import benchmarks.flights.flight_data"
+    done = subprocess.run([sys.executable, "-c", code], cwd=PROJECT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr

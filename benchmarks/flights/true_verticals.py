@@ -7,13 +7,17 @@ import json
 import struct
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import numpy as np
 from PIL import Image
 from PIL.ExifTags import IFD, Base
 
-from benchmarks.support.map_scores import PinholeView
 from pipeline.geometry.arrays import Floats
+
+# `make data` has only the core packages.
+if TYPE_CHECKING:
+    from benchmarks.support.map_scores import PinholeView
 
 _APPLE_ACCELERATION, _APPLE_HEADER = 8, 14
 # Model-labelled pixels on the axis of the tower, the tip of its spire and the middle of its shaft, by the start of the

@@ -147,6 +147,8 @@ def refine_flight(
     turns = (lenses.turns(state.lens) + state.turned).tolist()
     cameras = {name: replace(now[lenses.of_frame[i]], turn_rad=tuple(turns[i])) for i, name in enumerate(names)}
     factors = np.median(noise.own_sigma / problem.own_sigma, axis=0).tolist()
+    # A long delay is judged against the sigma that it needs.
+    problem = replace(problem, clock_factor=with_possible_drift(noise).clock_factor)
     return RefinedFlight(
         frames,
         errors,
@@ -251,7 +253,7 @@ def _estimates(
     shared, lenses = problem.shared, problem.lenses
     names = [*shared.names, *(LENS_PARAMETERS[k % len(LENS_PARAMETERS)] for k in lenses.unknown)]
     values = np.concatenate([state.constant, state.lens[lenses.unknown]])
-    priors = np.concatenate([shared.sigma, lenses.sigma[lenses.unknown]])
+    priors = np.concatenate([problem.constant_sigmas(), lenses.sigma[lenses.unknown]])
     variances = np.diag(covariances.block(problem.key_of_constant)), np.diag(lens_covariance)[: len(lenses.unknown)]
     free = [True] * len(shared.names) + (~held[: len(lenses.unknown)]).tolist()
     rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), free, strict=True)

@@ -489,6 +489,10 @@ class BundleProblem:
         limit = self.options.wrong_pose_sigmas * measure_spread(far)
         return np.minimum(1.0, limit / np.maximum(far, _NONE)) ** 2
 
+    def constant_sigmas(self) -> Floats:
+        """(c,) sigmas of the constant errors."""
+        return self.shared.sigma * [self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names]
+
     def drift_sigmas(self) -> Floats:
         """(d,) sigmas of the DRIFTS."""
         return np.maximum([self.yaw_drift_rad, *self.shared.further_sigma], _LEAST_DRIFT) * self.drift_factors
@@ -516,8 +520,7 @@ class BundleProblem:
 
     def constant_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
         """As `_priors`, of the constant errors."""
-        factors = [self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names]
-        return _zero_prior(self.key_of_constant, state.constant, self.shared.sigma * factors)
+        return _zero_prior(self.key_of_constant, state.constant, self.constant_sigmas())
 
     def turn_prior(self, state: AdjustmentState) -> tuple[Ints, Floats, Floats]:
         """As `_priors`, of the rotation of each camera while it is read."""

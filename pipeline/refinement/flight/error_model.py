@@ -87,7 +87,8 @@ def with_possible_drift(problem: BundleProblem) -> BundleProblem:
     more = np.maximum(1.0 / problem.walk_factors, 1.0)
     # The jumps keep their size.
     jumps = np.maximum(problem.jump_factors / more, 1.0)
-    return replace(problem, walk_factors=problem.walk_factors * more, jump_factors=jumps, clock_factor=1.0)
+    clock = max(problem.clock_factor, 1.0)
+    return replace(problem, walk_factors=problem.walk_factors * more, jump_factors=jumps, clock_factor=clock)
 
 
 def find_error_modes(

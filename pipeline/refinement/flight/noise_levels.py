@@ -145,11 +145,11 @@ def _sum_jumps(
 
 
 def _clock_factor(problem: BundleProblem, constants: _Residuals) -> float:
-    """The new `clock_factor`; at most 1."""
+    """The new `clock_factor`. It may grow, since some cameras tag a position that is seconds old."""
     if CLOCK not in problem.shared.names:
         return 1.0
     square, redundancy = np.array(constants)[:, 0, problem.shared.names.index(CLOCK)]
-    return min(float(_optional_factors(problem, problem.clock_factor, square, redundancy)), 1.0)
+    return float(_optional_factors(problem, problem.clock_factor, square, redundancy))
 
 
 def _optional_factors(problem: BundleProblem, factors: Floats | float, square: Floats, redundancy: Floats) -> Floats:

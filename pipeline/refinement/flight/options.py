@@ -30,8 +30,7 @@ class AdjustmentOptions:
     least_climb_m: float = rule(10.0, off=0.0)
     # After a longer pause, mount and position have new errors, s. A change of batteries takes longer.
     takeoff_pause_s: float = rule(120.0, off=np.inf)
-    # If a delay explains this share of the variance of the positions' errors, the clock's sigma grows to that delay.
-    delay_share: float = rule(0.25, off=np.inf)
+    delay_share: float = 0.25  # Has no effect; only for released programs
     # The error of the positions walks from photo to photo. It fades within a minute, but in height over this time, s.
     height_holds_s: float = rule(360.0, off=60.0)
     # The steps of that walk have heavy tails, so that a jump bends nothing: degrees of freedom of Student's t.

@@ -106,8 +106,8 @@ def model_systematic_errors(
 ) -> SystematicErrors:
     """Builds the model from the logged sigmas and the exposure times (n,), NaN if unknown.
 
-    `first_m` (n, 3) are the centres that the photos show; the clock may be as far off as they suggest.
-    `measured` (n, 6) says which values are measurements. Other attitudes share no error of the gimbal.
+    `first_m` (n, 3) are the centres that the photos show.
+    `measured` (n, 6) says which values are measurements. The others share no error of the gimbal or the clock.
     """
     centre_m = np.stack([pose.centre for pose in poses])
     # In velocities from the log, its own noise and jumps would look like a delay of the clock.
@@ -130,8 +130,6 @@ def model_systematic_errors(
     datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
     # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
     offset_m = np.sqrt(np.maximum(rest_m2, (common_m / 2.0) ** 2) + datum_m**2)
-    if first_m is not None:
-        clock_s = max(clock_s, abs(_find_delay(first_m - centre_m, velocity, options.delay_share)))
     # Tilt and horizon are one cause, the gimbal.
     most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
     tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
@@ -142,7 +140,7 @@ def model_systematic_errors(
 
     constants = [
         _Error(BORESIGHT, common_rad, turns=gimbal),
-        _Error([CLOCK], clock_s, shifts=velocity[:, :, None]),
+        _Error([CLOCK], clock_s, shifts=(velocity * measured[:, 3:])[:, :, None]),
         _Error(LEVER, lever_m, shifts=body),
         _Error(POSITION, offset_m, shifts=_ENU),
         _Error([BAROMETER], options.barometer_scale * heights_m.any(), shifts=_UP * heights_m[:, None, None]),
@@ -200,13 +198,6 @@ def _barometric_heights(poses: Sequence[MeasuredPose], first_m: Floats | None, l
     climb = logged - np.median(logged)
     seen = climb if first_m is None else first_m[:, 2] - np.median(first_m[:, 2])
     return np.median(logged) + climb * (np.minimum(np.abs(climb), np.abs(seen)) > least_climb_m)
-
-
-def _find_delay(off_m: Floats, velocity: Floats, least_share: float) -> float:
-    """The time in s that explains much of the errors (n, 3) of positions; 0 if none does."""
-    off_m, velocity = off_m - off_m.mean(axis=0), velocity - velocity.mean(axis=0)
-    along, square = np.sum(off_m * velocity), np.sum(velocity**2)
-    return float(along / square) if along**2 / least_share > square * np.sum(off_m**2) else 0.0
 
 
 def level_axes(rotation: Floats) -> Floats:

@@ -755,6 +755,25 @@ def test_planted_boresight_and_clock_are_found(common: Sequence[float], clock_s:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("clock_s", [-3.0, 1.5])
+def test_a_delay_of_seconds_is_found_and_not_taken_for_a_jump(clock_s: float) -> None:
+    clock = planted(0, (0.0, 0.0, 0.0), clock_s).shared("clock_s")
+    assert clock.value == pytest.approx(-clock_s, rel=0.1)
+    assert abs(clock.value + clock_s) < 3.0 * clock.sigma
+    assert clock.sigma < 0.4 * clock.prior_sigma
+
+
+def test_a_position_from_the_photos_has_no_delay() -> None:
+    truth, _, times, velocity = there_and_back(0)
+    poses = list(logged(truth, Errors.none(len(truth)), OWN, CONSUMER).values())
+    measured = np.ones((len(truth), 6), bool)
+    measured[2, 3:] = False
+    shared = model_systematic_errors(poses, np.array(list(times.values())), measured=measured)
+    velocity[2] = 0.0
+    assert shared.jacobian[:, 3:, shared.names.index("clock_s")] == pytest.approx(velocity, abs=1e-4)
+
+
+@pytest.mark.slow
 def test_planted_values_are_off_as_their_sigmas_say() -> None:
     """Drawn as the priors say: the mean of 12 squares is between 0.25 and 2.4 but for one in a hundred."""
     squares: dict[str, list[float]] = {}

@@ -30,7 +30,7 @@ _LONG_SIDE_PX, _SHORTEST_EDGE_PX = 800, 25.0
 _REACH_RAD, _STEP_RAD = np.radians(25.0), np.radians(1.0)
 # Sigma of the angle between the vertical and the plane of a vertical edge.
 _EDGE_SIGMA_RAD = np.radians(1.0)
-# A vanishing point needs this many edges, and this many times the support of the median direction.
+# A vanishing point needs edges in this many planes, and this many times the support of the median direction.
 _FEWEST_EDGES, _LEAST_CONTRAST = 15.0, 2.5
 # Errors of the lens and of the building are the same for many edges. So all count as this many independent ones.
 _INDEPENDENT = 20.0
@@ -74,9 +74,19 @@ def fit_vanishing_point(normals: Floats, assumed_up: Floats) -> VanishingPoint |
         weights = _weigh_edges(normals, up[None])
         spread, axes = np.linalg.eigh((weights * normals).T @ normals / weights.sum())
         up = axes[:, 0] * np.sign(axes[:, 0] @ up)
+    if _count_planes(normals, up) < _FEWEST_EDGES:
+        return None
     # Planes that are nearly the same leave the direction open along them.
     sigma_rad = _EDGE_SIGMA_RAD / np.sqrt(_INDEPENDENT * max(spread[1], 1e-9))
     return VanishingPoint(up, math.hypot(sigma_rad, _LENS_SIGMA_RAD, _LEAN_SIGMA_RAD / contrast))
+
+
+def _count_planes(normals: Floats, direction: Floats) -> float:
+    """How many different planes contain a direction. The pieces of one road share a plane, and any two roads meet."""
+    near = normals[np.abs(normals @ direction) < 4.0 * _EDGE_SIGMA_RAD]
+    squared_sines = 1.0 - (near @ near.T) ** 2
+    pieces = np.exp(-0.5 * squared_sines / _EDGE_SIGMA_RAD**2).sum(axis=1)
+    return float(np.sum(_weigh_edges(near, direction[None])[:, 0] / pieces))
 
 
 def _detect_edges(image: ImageFile, camera: Camera, cache: Path) -> Floats:

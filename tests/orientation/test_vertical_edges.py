@@ -30,3 +30,14 @@ def test_vertical_edges_win_against_level_ones_and_clutter(seed):
 def test_clutter_has_no_vanishing_point(count):
     rng = np.random.default_rng(0)
     assert fit_vanishing_point(normals_of(rng.normal(size=(count, 3)), rng), ASSUMED) is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_pieces_of_two_roads_are_no_vanishing_point(seed):
+    """Seen from the air, the planes of two roads may meet near the vertical."""
+    rng = np.random.default_rng(seed)
+    roads = np.repeat(np.cross(ASSUMED, np.eye(3)[:2]), 20, axis=0)
+    pieces = rng.normal(roads, np.radians(0.3))
+    pieces /= np.linalg.norm(pieces, axis=1, keepdims=True)
+    clutter = normals_of(rng.normal(size=(100, 3)), rng)
+    assert fit_vanishing_point(np.vstack([pieces, clutter]), UP) is None

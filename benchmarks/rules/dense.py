@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import pickle
 import shutil
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -23,8 +24,6 @@ from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated import dense_town
 from benchmarks.simulated.dense_truth import measured_rows
 from pipeline.depth.pair_depth import orient_pair
-from pipeline.engine.facts import require
-from pipeline.engine.run_folder import RunFolder
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Bytes
 from pipeline.points.geoparquet import PointDataset
@@ -85,15 +84,20 @@ def _measure_generated(name: str, options: DenseOptions, folder: Path) -> Figure
     }
 
 
-def _run_dense(inputs: Sequence[str | Path], side_px: int, options: DenseOptions, folder: Path) -> Path:
-    """Runs the stages before `dense` once, and `dense` each time."""
-    run = folder / "run"
-    shutil.rmtree(run / "dense", ignore_errors=True)
-    commands = [] if (run / "points").exists() else [("run", *inputs, "--out", run, "--to", "fuse")]
-    for words in (*commands, ("dense", run, "--set", f"dense.max_image_px={side_px}")):
+def _run_dense(inputs: Sequence[str | Path], side_px: int, options: DenseOptions, folder: Path) -> tuple[Path, float]:
+    """Runs the stages before `dense` once, and `dense` each time; returns the run and the CPU time of `dense`."""
+
+    def call(*words: str | Path) -> None:
         if run_command(words, folder / "log", dense=options):
             raise SystemExit(f"{words[0]} failed; see {folder / 'log'}")
-    return run
+
+    run = folder / "run"
+    shutil.rmtree(run / "dense", ignore_errors=True)
+    if not (run / "points").exists():
+        call("run", *inputs, "--out", run, "--to", "fuse")
+    start = time.process_time()
+    call("dense", run, "--set", f"dense.max_image_px={side_px}")
+    return run, time.process_time() - start
 
 
 def _name_inputs(photos: Path, others: Path) -> tuple[str | Path, ...]:
@@ -105,7 +109,7 @@ def _measure_kitti(name: str, options: DenseOptions, folder: Path) -> Figures:
         (folder / copy).mkdir(exist_ok=True)
         for file in sorted((CACHE / name / source).glob("*.png"))[_KITTI_PHOTOS]:
             shutil.copy2(file, folder / copy)
-    run = _run_dense(_name_inputs(folder / "photos", CACHE / name), 1200, options, folder)
+    run, cpu_s = _run_dense(_name_inputs(folder / "photos", CACHE / name), 1200, options, folder)
     truth, depth, _ = np.hstack([values for _, values in measured_rows(run, folder / "laser", UNITS_PER_M)])
     table, ratios = pa.concat_tables(PointDataset(run / "dense" / "points").tables()), []
     frames, points = np.array(table["frame_id"].to_pylist()), numpy_columns(table, ("u", "v", "depth_m"))
@@ -114,10 +118,12 @@ def _measure_kitti(name: str, options: DenseOptions, folder: Path) -> Figures:
             cv2.imread(str(file), cv2.IMREAD_UNCHANGED) / UNITS_PER_M,
             points[frames == file.stem].T,
         )
-        ratios.append(laser_m[v.round().astype(int).clip(0, len(laser_m) - 1), u.round().astype(int)] / depth_m)
+        rows = v.round().astype(int).clip(0, laser_m.shape[0] - 1)
+        columns = u.round().astype(int).clip(0, laser_m.shape[1] - 1)
+        ratios.append(laser_m[rows, columns] / depth_m)
     ratio = np.concatenate(ratios)
     return {
-        "seconds": require(RunFolder(run).stage_record("dense"))["seconds"],
+        "CPU s": cpu_s,
         "filled %": 100.0 * np.isfinite(depth).mean(),
         "AbsRel": np.nanmean(np.abs(depth / truth - 1.0)),
         "thousand points": table.num_rows / 1000.0,
@@ -129,7 +135,7 @@ def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
     if not (folder / "camera.yaml").exists():
         dense_town.render(folder)
     exact = [word for setting in dense_town.EXACT for word in ("--set", setting)]
-    run = _run_dense((*_name_inputs(folder / "photos", folder), *exact), 800, options, folder)
+    run, _cpu_s = _run_dense((*_name_inputs(folder / "photos", folder), *exact), 800, options, folder)
     shares = {f"gross, {kind}": row[1] for kind, row in dense_town.score_maps(run).items()}
     return {f"{name} %": 100.0 * share for name, share in (shares | dense_town.score_points(run)).items()}
 
@@ -139,7 +145,8 @@ def _measure_horizon(_: str, options: DenseOptions, folder: Path) -> Figures:
     flight = folder / "flight"
     if not flight.exists():
         write_small_flight(flight)
-    files = sorted((_run_dense([flight / "workflow.toml"], 320, options, folder) / "dense" / "depth").iterdir())
+    run, _cpu_s = _run_dense([flight / "workflow.toml"], 320, options, folder)
+    files = sorted((run / "dense" / "depth").iterdir())
     depth = np.array([read_depth_map(file)[0] for file in files])
     truths = (np.load(flight / "truth" / "depth" / f"{file.stem}.npz")["depth_m"] for file in files)
     truth = np.array([cv2.resize(values, depth.shape[:0:-1]) for values in truths])
@@ -174,12 +181,12 @@ SUITE = Suite(
         "main_plane": Evidence(f"{_HALF}, `kitti`", {_HORIZON: ["empty or over 1 % off %"]}),
         "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
         "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),
-        "near_surfaces": Evidence("the town, `kitti`, `chia`", {_KITTI: ["seconds", "filled %", *_OFF]}),
+        "near_surfaces": Evidence("the town, `kitti`, `chia`", {_KITTI: ["CPU s", "filled %", *_OFF]}),
         "plain_variance": Evidence(_HALF, {_PLAIN: _BAD, _ETH3D: _BAD, _MIDDLEBURY: _BAD}),
         "smooth_px": Evidence("not recorded", {_ETH3D: _BAD}),
         "inherited_support": Evidence("not recorded", {_KITTI: ["thousand points"]}),
         "walls": Evidence("the town, `chia`", {_TOWN: ["walls with a point %", "poles with a point %"]}),
-        "wall_slope": Evidence("not recorded", {_KITTI: ["AbsRel", "filled %", *_OFF]}),
+        "wall_slope": Evidence("not recorded", {_KITTI: ["CPU s", "AbsRel", "filled %", *_OFF]}),
         "smallest_wall": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross, ground's side %"]}),
         "least_support": Evidence("not recorded", {_KITTI: _OFF}),
         "checked_sigma": Evidence("not recorded", {_KITTI: _OFF}),

@@ -30,7 +30,7 @@ class DenseOptions:
     inherited_support: float = rule(0.5, off=0.0)
     # With several sources, vertical planes replace the depths where they fit better.
     walls: bool = rule(True, off=False)
-    # Walls are sought along rays that fall by at least this tangent. Along flatter ones, the search is more precise.
+    # Walls are sought along rays that fall by at least this tangent. Along flatter ones, they cost time and precision.
     wall_slope: float = rule(0.5, off=0.0)
     # Walls of up to this number of blocks of 2 x 2 pixels are chance matches.
     smallest_wall: int = rule(8, off=0)

@@ -311,6 +311,7 @@ SUITE = Suite(
         "parts of lewis": _flights("lewis,0-24", "lewis,16-40", "lewis,31-55"),
         "24 of seneca": _flights("seneca,8-32"),
         "time of sheffield, h20t": _flights("sheffield", "h20t", keep_matches=False),
+        "time of chia": _flights("chia", keep_matches=False),
         "time of single strips": _flights("sheffield,0-8", "h20t,0-8", keep_matches=False),
         "nadir flights": _flights("weedon", "brighton", "h20t"),
         "false links": _flights(
@@ -343,9 +344,9 @@ SUITE = Suite(
             _UNKNOWN,
             {"24 of seneca": ["error between neighbours deg"], "deer": ["photos off by 10 deg", "rotation error deg"]},
         ),
-        "enough_links": Evidence(_UNKNOWN, {"lewis, chia": ["links", "error between neighbours deg"]}),
         "second_look": Evidence(_UNKNOWN, {"lewis, chia": ["parts", "rotation error deg"]}),
         "second_pass": Evidence("lund, tower, halt", {"lund, tower": ["photos in the largest part"]}),
+        "idle_rounds": Evidence("chia, swindale, three samples", {"time of chia": ["CPU s", "photos linked"]}),
         "resection_points": Evidence("no data: as many as a link needs", {"tower": ["photos in the largest part"]}),
         "vertical_edges": Evidence("berlin, lund, kitchen", {"berlin, kitchen": ["tilt error deg"]}),
         "zoom_factor": Evidence("copies of three samples", {"monstree with a zoom of 1.5": ["zoom found"]}),

@@ -92,13 +92,15 @@ def choose_twins(links: Sequence[Link]) -> list[Link]:
         others = ((end, side) for end in (0, 1) for side in sides[ends[row, end]].tolist() if side // 2 != row)
         return sum(_compare_depths(link, end, chosen[side // 2], side % 2) for end, side in others)
 
+    # A choice holds until another link of the two photos changes.
+    is_open = np.ones(len(links), np.bool_)
     for _ in range(_ROUNDS):
-        before = list(chosen)
-        for row, link in enumerate(before):
-            if link.twin and scatter(link.twin, row) < _CLEARLY_LESS * scatter(link, row):
+        for row, link in enumerate(chosen):
+            if is_open[row] and link.twin and scatter(link.twin, row) < _CLEARLY_LESS * scatter(link, row):
                 chosen[row] = replace(link.twin, n_matches=link.n_matches, twin=replace(link, twin=None))
-        if all(one is other for one, other in zip(before, chosen, strict=True)):
-            break
+                for photo in ends[row]:
+                    is_open[sides[photo] // 2] = True
+            is_open[row] = False
     return chosen
 
 

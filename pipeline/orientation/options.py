@@ -26,12 +26,13 @@ class OrientationOptions:
     plausible_pose: bool = rule(True, off=False)
     # A pose whose mean cost is at most this much higher is kept too, and the points that three photos see decide.
     twin_cost: float = rule(0.4, off=-inf)
-    # A photo with fewer links than this is tried with more neighbours.
-    enough_links: int = rule(3, off=0)
+    enough_links: int = 3  # Has no effect; only for released programs
     # Separate parts get larger features, and a second look with one photo warped to the other.
     second_look: bool = rule(True, off=False)
     # Photos and parts that the first model leaves over are matched with its lenses and with large features.
     second_pass: bool = rule(True, off=False)
+    # That pass ends after this many rounds in a row that find no overlap. The best pairs come first, so it saves time.
+    idle_rounds: float = rule(3, off=inf)
     # A photo that is left over gets its pose by resection if this many points of the model agree with it.
     resection_points: float = rule(15, off=inf)
     # The log is the start of the later stages if its rays miss each other by less, deg. That saves time.

@@ -61,8 +61,10 @@ def _link_parts(graph: ViewGraph, part: Ints) -> None:
     """Tries the most promising pairs across the parts, round by round."""
     outside = len(part) - np.bincount(part).max()
     left = min(_PER_PHOTO * outside, _MOST_TIMES * graph.count_large_pairs())
-    while pairs := graph.find_bridges(part, (), _CANDIDATES)[:left]:
+    idle = 0
+    while idle < graph.options.idle_rounds and (pairs := graph.find_bridges(part, (), _CANDIDATES)[:left]):
         graph.link_again(pairs)
+        idle = 0 if any(pair in graph.links for pair in pairs) else idle + 1
         left -= len(pairs)
         joints = Counter(tuple(sorted(part[list(pair)])) for pair in graph.list_large_links())
         firm = np.array([both for both, count in joints.items() if count >= _JOINING], np.int64).reshape(-1, 2)

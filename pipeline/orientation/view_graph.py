@@ -32,8 +32,8 @@ from pipeline.orientation.similar_photos import rank_similar
 _PHOTO_SHARD, _PAIR_SHARD = 2, 16
 # Each photo is tried with its `_NEAREST` neighbours, and with the nearest in each of `_SECTORS` directions.
 _NEAREST, _SECTORS = 4, 6
-# The search for neighbours ends at `_AMONG` photos. A weakly linked photo is tried with `_MORE` of them.
-_AMONG, _MORE = 64, 24
+# The search for neighbours ends at this many photos.
+_AMONG = 64
 # Every third photo checks the log between strips.
 _ACROSS_EVERY = 3
 # Large features take twenty times as long. So a flight tries `_LARGE_PER_FLIGHT` pairs, plus `_LARGE_SHARE` per photo.
@@ -133,7 +133,7 @@ class ViewGraph:
         self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:
-        """Tries photos that are near or look alike; then weakly linked photos and separate parts with more effort."""
+        """Tries photos that are near or look alike; then separate parts with more effort."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         near = self._neighbours(centres)
         pairs = [(k, k - 2) for k in range(2, len(near))]
@@ -146,9 +146,6 @@ class ViewGraph:
         self._try(SMALL_FEATURES, pairs)
         if self.options.similar_rounds and not has_good_log:
             near = self._link_similar()
-        degree = np.bincount(link_ends(self.links.values()).ravel(), minlength=len(near))
-        weak = np.flatnonzero(degree < self.options.enough_links).tolist()
-        self._try(SMALL_FEATURES, ((k, other) for k in weak for other in near[k][0][:_MORE].tolist()))
         self._near, left = near, self.count_large_pairs()
         while self.options.second_look:
             part = self._label_firm_parts(is_held=has_good_log)

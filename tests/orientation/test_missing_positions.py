@@ -6,6 +6,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
+from scipy.ndimage import uniform_filter
 from scipy.spatial.distance import pdist
 
 from pipeline.simulation.site import ORIGIN
@@ -180,3 +181,16 @@ def test_photos_of_a_room_without_any_tags_give_its_true_shape_and_focal_length(
     assert np.corrcoef(pdist(centres(tmp_path, "poses")), pdist(truth))[0, 1] > 0.999
     found = pq.read_table(tmp_path / "refined_cameras.parquet")["fx"][0].as_py()
     assert found == pytest.approx(np.loadtxt(folder / "K.txt")[0, 0], rel=0.03)
+
+
+@pytest.mark.real
+def test_a_turntable_is_mapped_with_the_mask_that_the_hint_asks_for(shared, tmp_path):
+    folder = optional(shared / "cases/flights/turntable_still_room")
+    photos, out, mask = folder / "photos", tmp_path / "run", tmp_path / "mask.png"
+    assert "--set ingest.masks=FILE" in epitransfer("run", "--photos", photos, "--out", out, "--jobs", 1).stderr
+    greys = [np.asarray(Image.open(file).convert("L")) for file in sorted(photos.iterdir())]
+    Image.fromarray(uniform_filter(np.std(greys, axis=0), 9) > 8.0).save(mask)
+    assert run(photos, out, "--set", f"ingest.masks={mask}", last="refine") == 0
+    found = pdist(centres(out, "poses"))
+    true_m = pdist(np.loadtxt(folder / "truth.csv", delimiter=",", skiprows=1, usecols=(1, 2, 3)))
+    assert found * true_m.sum() / found.sum() == pytest.approx(true_m, abs=0.005)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import pickle
+import shutil
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -199,6 +200,12 @@ def _measure_flight(case: str, options: OrientationOptions, folder: Path, *, kee
         return {"refused": 0.0, "CPU s": time.process_time() - start, **_compare(found, home / "run")}
 
 
+def _measure_time(case: str, options: OrientationOptions, folder: Path) -> Figures:
+    """The median of three trials, for a rule that saves little."""
+    trials = [_measure_flight(case, options, folder, keep_matches=False) for _ in range(3)]
+    return {"CPU s": float(np.median([one["CPU s"] for one in trials]))}
+
+
 def _compare(found: OrientedTables, run: Path) -> Figures:
     """The figures of an orientation. Errors are those of the start poses, unless they name the log."""
     tables, truth = found.tables, camera_poses_from_table(pq.read_table(run / "poses.parquet"))
@@ -265,6 +272,18 @@ def _measure_sample(case: str, options: OrientationOptions, folder: Path) -> Fig
     return {title: float(cells[key]) for key, title in titles.items() if key in cells}
 
 
+def _measure_pair(case: str, options: OrientationOptions, folder: Path) -> Figures:
+    """Orients two photos, SET,NUMBER,NUMBER. Without a first model, no second pass can help."""
+    name, *numbers = case.split(",")
+    files = sorted(_find_photos(name).iterdir())
+    (photos := folder / "photos").mkdir(exist_ok=True)
+    for number in numbers:
+        shutil.copy2(files[int(number)], photos)
+    words = ["run", "--photos", photos, "--out", folder / "run", "--from", "ingest", "--to", "ingest"]
+    is_refused = run_command(words, folder / "log", ingest=options)
+    return {"oriented": not is_refused and pq.read_table(folder / "run" / "first_poses.parquet").num_rows == 2}
+
+
 _PATHS = {
     "corner": FlownPath([(0, -50, -30, 90), (14, 20, -30, 90), (28, 20, 40, 90)]),
     "straight": FlownPath([(0, -50, 3, 90), (22, 50, 5, 90)]),
@@ -303,6 +322,7 @@ def _flights(*cases: str, keep_matches: bool = True) -> Trial:
 
 
 _UNKNOWN = "not recorded"
+_SIZE_AND_TILT = ("photos in the largest part", "tilt error deg")
 SUITE = Suite(
     ALL_RULES,
     {
@@ -310,7 +330,7 @@ SUITE = Suite(
         "lewis, chia": _flights("lewis", "chia"),
         "parts of lewis": _flights("lewis,0-24", "lewis,16-40", "lewis,31-55"),
         "24 of seneca": _flights("seneca,8-32"),
-        "time of sheffield, h20t": _flights("sheffield", "h20t", keep_matches=False),
+        "time of sheffield, h20t": Trial(["sheffield", "h20t"], _measure_time, _summarize),
         "time of chia": _flights("chia", keep_matches=False),
         "time of single strips": _flights("sheffield,0-8", "h20t,0-8", keep_matches=False),
         "nadir flights": _flights("weedon", "brighton", "h20t"),
@@ -331,6 +351,9 @@ SUITE = Suite(
         "river, generated fisheye": _flights("river", "fisheye"),
         "berlin, kitchen": Trial(["berlin", "kitchen"], _measure_sample, _summarize),
         "lund, tower": Trial(["lund", "tower"], _measure_sample, _summarize),
+        "three wide pairs, each alone": Trial(
+            ["swindale,0,1", "swindale,118,119", "lund,21,23"], _measure_pair, _summarize
+        ),
         "tower": Trial(["tower"], _measure_sample),
         "monstree with a zoom of 1.5": Trial(["monstree,zoom"], _measure_sample),
         "generated videos": Trial([*_VIDEOS], _measure_video, _summarize),
@@ -339,15 +362,15 @@ SUITE = Suite(
         "fixed_content": Evidence("deer", {"deer": ["photos linked", "links"]}),
         "pattern_stretches": Evidence("deer", {"deer": ["photos linked", "links"]}),
         "plenty_matches": Evidence(_UNKNOWN, {"time of sheffield, h20t": ["CPU s"]}),
-        "shared_neighbours": Evidence(_UNKNOWN, {"lewis, chia": ["error between neighbours deg"]}),
+        "shared_neighbours": Evidence(_UNKNOWN, {"a rendered solar park": ["shape error %"]}),
         "plausible_pose": Evidence(
             _UNKNOWN,
             {"24 of seneca": ["error between neighbours deg"], "deer": ["photos off by 10 deg", "rotation error deg"]},
         ),
-        "second_look": Evidence(_UNKNOWN, {"lewis, chia": ["parts", "rotation error deg"]}),
-        "second_pass": Evidence("lund, tower, halt", {"lund, tower": ["photos in the largest part"]}),
+        "second_look": Evidence(_UNKNOWN, {"three wide pairs, each alone": ["oriented"]}),
+        "second_pass": Evidence("lund, tower, halt", {"lund, tower": _SIZE_AND_TILT}),
         "idle_rounds": Evidence("chia, swindale, three samples", {"time of chia": ["CPU s", "photos linked"]}),
-        "resection_points": Evidence("no data: as many as a link needs", {"tower": ["photos in the largest part"]}),
+        "resection_points": Evidence("no data: as many as a link needs", {"tower": _SIZE_AND_TILT}),
         "vertical_edges": Evidence("berlin, lund, kitchen", {"berlin, kitchen": ["tilt error deg"]}),
         "zoom_factor": Evidence("copies of three samples", {"monstree with a zoom of 1.5": ["zoom found"]}),
         "confirming_miss_deg": Evidence(_UNKNOWN, {"time of single strips": ["CPU s"]}),

@@ -185,7 +185,7 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
-# Takes about an hour. OPTIONS='dense --rule NAME' tries one rule.
+# Takes one to two hours. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
 	$(call claim,runs/rules)
 	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos pairs berlin kitchen lund monstree tower'

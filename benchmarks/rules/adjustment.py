@@ -230,7 +230,7 @@ SUITE = Suite(
         "log_noise": Evidence("no limit", {_HALF: _ERROR}),
         "least_inflation": Evidence(_OTHER_HALF, {"`h20t`": ["error m", "not converged", "CPU s"]}),
         "most_inflation": Evidence(_OTHER_HALF, {"`swindale` without control": ["error m"]}),
-        "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m"]}),
+        "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m", "worst places m", "turn deg"]}),
         "wrong_pair_sigmas": Evidence("not recorded", {"a generated pair that only fits itself": ["share set aside"]}),
         "most_lens_photos": Evidence("not recorded", {"all of `sheffield`": ["residual px", "stated m"]}),
         "usual_drift": Evidence("no limit", {"a receiver that walks": ["within two sigma %"]}),

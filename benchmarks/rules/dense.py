@@ -92,11 +92,14 @@ def _run_dense(inputs: Sequence[str | Path], side_px: int, options: DenseOptions
             raise SystemExit(f"{words[0]} failed; see {folder / 'log'}")
 
     run = folder / "run"
-    shutil.rmtree(run / "dense", ignore_errors=True)
+    dense = "dense", run, "--set", f"dense.max_image_px={side_px}"
     if not (run / "points").exists():
         call("run", *inputs, "--out", run, "--to", "fuse")
+        # The first call may compile, so it is not timed.
+        call(*dense)
+    shutil.rmtree(run / "dense", ignore_errors=True)
     start = time.process_time()
-    call("dense", run, "--set", f"dense.max_image_px={side_px}")
+    call(*dense)
     return run, time.process_time() - start
 
 
@@ -178,7 +181,7 @@ SUITE = Suite(
         _MOVING: Trial(["moving"], _measure_generated),
     },
     {
-        "main_plane": Evidence(f"{_HALF}, `kitti`", {_HORIZON: ["empty or over 1 % off %"]}),
+        "main_plane": Evidence(f"{_HALF}, `kitti`", {_KITTI: ["AbsRel", "thousand points"], _ETH3D: _BAD}),
         "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
         "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),
         "near_surfaces": Evidence("the town, `kitti`, `chia`", {_KITTI: ["CPU s", "filled %", *_OFF]}),
@@ -187,7 +190,7 @@ SUITE = Suite(
         "inherited_support": Evidence("not recorded", {_KITTI: ["thousand points"]}),
         "walls": Evidence("the town, `chia`", {_TOWN: ["walls with a point %", "poles with a point %"]}),
         "wall_slope": Evidence("not recorded", {_KITTI: ["CPU s", "AbsRel", "filled %", *_OFF]}),
-        "smallest_wall": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross, ground's side %"]}),
+        "smallest_wall": Evidence("the town, `chia`", {_TOWN: ["gross, ground's side %", "gross points %"]}),
         "least_support": Evidence("not recorded", {_KITTI: _OFF}),
         "checked_sigma": Evidence("not recorded", {_KITTI: _OFF}),
         "smallest_patch": Evidence("not recorded", {_KITTI: _OFF}),

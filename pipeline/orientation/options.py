@@ -47,10 +47,10 @@ class OrientationOptions:
     loose_share: float = rule(0.06, off=inf)
     # A link that misses the coarse poses by more sigmas is false.
     false_link_sigmas: float = rule(8.0, off=inf)
-    # A link is dropped if its rays miss each other by more under the first poses, in pixels of a 640 px image.
+    # A link is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
     link_error_px: float = rule(2.0, off=inf)
-    # Links are fitted again with the adjusted lens if a larger share of them points 25 deg off the first poses. Where a
-    # camera turns much and moves little, a wrong lens misleads them.
+    # Links are fitted again with the adjusted lens if a larger share of them points 25 deg off the initial poses.
+    # Where a camera turns much and moves little, a wrong lens misleads them.
     misled_share: float = rule(0.04, off=inf)
     # The log is of another flight if more than this share of the links contradict it, and photos end far from it.
     other_flight_share: float = rule(0.15, off=inf)

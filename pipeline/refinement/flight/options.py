@@ -22,7 +22,7 @@ class AdjustmentOptions:
     horizon_deg: float = rule(0.5, off=0.0)
     # A camera whose noise exceeds `horizon_deg` has no gimbal. Its tilt and horizon drift by this share of that noise.
     tilt_per_noise: float = rule(0.5, off=0.0)
-    # The compass drifts by as much as the logged yaw scatters about the first poses.
+    # The compass drifts by as much as the logged yaw scatters about the initial poses.
     yaw_drift: bool = rule(True, off=False)
     # Sigma of the scale of barometric heights, as a share: air that is 3 K warmer makes them 1 % too low.
     barometer_scale: float = rule(0.03, off=0.0)
@@ -53,7 +53,7 @@ class AdjustmentOptions:
 
     # Weights and outliers.
 
-    # The noise of the log starts at this share of its median step from photo to photo, against the first poses.
+    # The noise of the log starts at this share of its median step from photo to photo, against the initial poses.
     first_noise_share: float = rule(0.5, off=0.0)
     # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
     log_noise: bool = rule(True, off=False)

@@ -350,19 +350,17 @@ def test_the_report_has_the_overlays_and_the_feet(desk):
 
 @pytest.mark.slow
 @in_browser
-def test_no_hairlines_show_between_tiles(desk, tmp_path):
+@pytest.mark.parametrize("density", [1.25, 1.5, 2.0])
+def test_no_hairlines_show_between_tiles(desk, tmp_path, density):
     site = shutil.copytree(desk / "site", tmp_path / "site")
     flatten_tiles(site, "orthophoto", 200)
     pyramid = read_site(site)["pyramid"]
     corner = np.array([pyramid["box"][0], pyramid["box"][3]]) + 512 * pyramid["cell"] * np.array([1.0, -1.0])
-    with opened(chromium()) as tab:
+    with opened(chromium(), density) as tab:
         page = WebPage(tab, (site / "index.html").as_uri())
         others = ".readout, .leaflet-map-pane > :not(.leaflet-tile-pane)"
         tab.value(f"document.querySelectorAll('{others}').forEach(a => a.remove())")
-        for density in (1.25, 2.0):
-            tab.ask(
-                "Emulation.setDeviceMetricsOverride", width=700, height=500, deviceScaleFactor=density, mobile=False
-            )
-            page.settle()
-            for zoom in (-0.25, 0.0, 0.75, 1.5):
-                assert measure_hairlines(page, corner, zoom, 200, tmp_path / "screen.png") <= 5
+        tab.ask("Emulation.setDeviceMetricsOverride", width=700, height=500, deviceScaleFactor=density, mobile=False)
+        page.settle()
+        for zoom in (-0.25, 0.0, 0.75, 1.5):
+            assert measure_hairlines(page, corner, zoom, 200, tmp_path / "screen.png") <= 5

@@ -90,8 +90,11 @@ class Tab:
 
 
 @contextmanager
-def opened(program: str) -> Iterator[Tab]:
-    """A tab of a browser of its own, which ends with it."""
+def opened(program: str, density: float = 1.0) -> Iterator[Tab]:
+    """A tab of a browser of its own, which ends with it.
+
+    `density` is the pixel ratio of its screen. If a page only emulates a higher one, screenshots may lack some tiles.
+    """
     to_read, send = os.pipe()
     receive, to_write = os.pipe()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile, Path(os.devnull).open("w") as nowhere:
@@ -100,6 +103,7 @@ def opened(program: str) -> Iterator[Tab]:
             "--no-first-run", "--hide-scrollbars", f"--window-size={WIDTH_PX},{HEIGHT_PX}",
             f"--user-data-dir={profile}", "--disable-background-networking", "--disable-component-update",
             "--disable-sync", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+            f"--force-device-scale-factor={density}",
         ]  # fmt: skip
         # The browser reads commands from descriptor 3 and writes answers to 4; ours may have these numbers themselves.
         high = [fcntl.fcntl(one, fcntl.F_DUPFD, 100) for one in (to_read, to_write, nowhere.fileno())]

@@ -160,7 +160,9 @@ def measure_hairlines(page: WebPage, place: Sequence[float], zoom: float, grey: 
     """By how many grey levels the flat tiles around a place differ from their grey, at worst."""
     page.tab.value(f"void webMap.setView([{place[1]}, {place[0]}], {zoom}, {{animate: false}})")
     page.settle()
-    page.tab.wait_for("[...document.querySelectorAll('.leaflet-tile')].every(a => getComputedStyle(a).opacity === '1')")
+    # A tile is opaque but hidden until its load event. Only then does it fade in.
+    styles = "[...document.querySelectorAll('.leaflet-tile')].map(a => getComputedStyle(a))"
+    page.tab.wait_for(f"{styles}.every(a => a.visibility === 'visible' && a.opacity === '1')")
     page.tab.wait_for("document.querySelectorAll('.leaflet-tile-container:has(img)').length === 1")
     page.tab.picture(file, whole=False)
     box, scale = page.tab.value("[webMap.getContainer().getBoundingClientRect().toJSON(), devicePixelRatio]")

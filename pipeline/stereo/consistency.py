@@ -82,15 +82,13 @@ def check_depths(
     inverse = inverse * (1.0 + change)
     kept &= inverse >= np.sqrt(slant) / max_range_m
     kept &= (agree > 1.0) | _without_speckles(inverse, kept, options.smallest_pair_patch)
-    sure = (agree - sums[_THROUGH] >= 2.0) & (support > options.sure_support)
-    kept &= sure | _without_speckles(inverse, kept, options.smallest_patch)
+    kept &= _without_speckles(inverse, kept, options.smallest_patch)
     # The maps come from the same photos, so their mean gains less than that of independent ones.
     sigma = np.sqrt(np.sqrt(agree + 1.0) / weight + scatter)
     east, north = np.tensordot(view.pose.rotation[:2].astype(f32), planes, 1)
     grazing = inverse**2 < options.grazing_sine**2 * slant * (east**2 + north**2)
     is_best = kept & ((sums[_BETTER] < 1.0) | grazing)
-    stands_out = (1.0 - _PATCH_STEP) * inverse > cv2.erode(np.where(kept, inverse, np.inf), np.ones((5, 5), np.uint8))
-    is_best &= (sure & stands_out) | _without_speckles(inverse, is_best, options.stray_points)
+    is_best &= _without_speckles(inverse, is_best, options.stray_points)
     return CheckedDepths(inverse * kept, sigma, agree.astype(np.uint8) + 1, is_best)
 
 

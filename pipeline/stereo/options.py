@@ -32,8 +32,7 @@ class DenseOptions:
     walls: bool = rule(True, off=False)
     # Walls are sought along rays that fall by at least this tangent. Along flatter ones, they cost time and precision.
     wall_slope: float = rule(0.5, off=0.0)
-    # Walls of up to this number of blocks of 2 x 2 pixels are chance matches.
-    smallest_wall: int = rule(8, off=0)
+    smallest_wall: int = 8  # Has no effect; only for released programs
     # A point needs this product of its support and the maps that confirm it. Few maps may share a wrong match.
     least_support: float = rule(0.4, off=0.0)
     # A depth with a larger sigma, as a share of it, has too little parallax to be checked, and gives no point.
@@ -42,8 +41,7 @@ class DenseOptions:
     smallest_patch: int = rule(24, off=0)
     # Where only two maps agree, repeated patterns give wrong patches of up to this number of samples.
     smallest_pair_patch: int = rule(150, off=0)
-    # A small thing, such as a pole, stays with this support, if two more maps confirm it than look through it.
-    sure_support: float = rule(1.0, off=inf)
+    sure_support: float = 1.0  # Has no effect; only for released programs
     # Up to this number of points among those of a finer map are dropped: they are left because they differ from it.
     stray_points: int = rule(3, off=0)
     # Below this sine of the angle to a wall, samples lie far apart on it, so every map gives its points.

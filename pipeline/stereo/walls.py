@@ -68,9 +68,7 @@ def add_walls(
     inverse, support = (np.ascontiguousarray(found[k, ::2, ::2]) for k in (0, 2))
     seeds = _choose_seeds(inverse, support, rays, step)
     walls = _grow(grey, *warps, tuple(map(tuple, rays.astype(f32))), f32(step), inverse, seeds, f32(options.wall_slope))
-    rows, columns = np.nonzero(
-        cv2.filterSpeckles((walls[..., 2] > 0.0).astype(np.uint8), 0, options.smallest_wall, 0)[0]
-    )
+    rows, columns = np.nonzero(walls[..., 2] > 0.0)
     (across, down, offset), score = (walls[rows, columns, :2] @ rays[:2]).T, walls[rows, columns, 2]
     sigma = np.hypot(MATCH_SIGMA_PX * step, _BESIDE * np.hypot(across, down))
     for j, i in np.ndindex(2, 2):

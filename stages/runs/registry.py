@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        7,
+        8,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -197,7 +197,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        21,
+        22,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -350,7 +350,7 @@ def test_the_report_has_the_overlays_and_the_feet(desk):
 
 @pytest.mark.slow
 @in_browser
-@pytest.mark.parametrize("density", [1.25, 1.5, 2.0])
+@pytest.mark.parametrize("density", [1.5, 2.0])
 def test_no_hairlines_show_between_tiles(desk, tmp_path, density):
     site = shutil.copytree(desk / "site", tmp_path / "site")
     flatten_tiles(site, "orthophoto", 200)

@@ -204,7 +204,6 @@ _TRIALS = {
     "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
     "`aos`": Trial(["aos"], _measure_strip),
     "all of `river`": Trial(["river"], _measure_flight),
-    "all of `sheffield`": Trial(["sheffield"], _measure_flight),
     "control points 15 cm off": Trial(["0.15"], _measure_survey),
 }
 SUITE = Suite(
@@ -232,7 +231,6 @@ SUITE = Suite(
         "most_inflation": Evidence(_OTHER_HALF, {"`swindale` without control": ["error m"]}),
         "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m", "worst places m", "turn deg"]}),
         "wrong_pair_sigmas": Evidence("not recorded", {"a generated pair that only fits itself": ["share set aside"]}),
-        "most_lens_photos": Evidence("not recorded", {"all of `sheffield`": ["residual px", "stated m"]}),
         "usual_drift": Evidence("no limit", {"a receiver that walks": ["within two sigma %"]}),
         "other_height_drift_m": Evidence(_ALL, {"one strip with a drifting barometer": ["error / stated"]}),
         "other_match_weight": Evidence(_ALL, {"`chia`": ["largest error / stated", "cases over twice"]}),

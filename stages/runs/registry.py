@@ -80,7 +80,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        24,
+        25,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

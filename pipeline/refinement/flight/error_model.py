@@ -40,10 +40,13 @@ class ErrorModes:
 
 
 def count_surplus(problem: BundleProblem) -> float:
-    """How many times more photos there are than determine the lenses, at least 1."""
+    """How many times more photos there are than the inflation allows for, at least 1.
+
+    They determine a lens no better: the errors of a lens model do not average out.
+    """
     lenses = problem.lenses
     photos = problem.n_frames / len(lenses.cameras)
-    return max(1.0, photos / problem.options.most_lens_photos) if len(lenses.unknown) else 1.0
+    return max(1.0, photos / problem.options.most_inflation) if len(lenses.unknown) else 1.0
 
 
 def choose_inflation(problem: BundleProblem) -> float:

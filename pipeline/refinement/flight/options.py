@@ -70,8 +70,7 @@ class AdjustmentOptions:
 
     # What the normal equations leave out of the stated errors.
 
-    # More photos of a camera determine its lens no better: the errors of a lens model do not average out.
-    most_lens_photos: float = rule(50.0, off=np.inf)
+    most_lens_photos: float = 50.0  # Has no effect; only for released programs
     # A flight is too short to rule out a slow drift. The stated errors assume at least the usual walk and clock.
     usual_drift: bool = rule(True, off=False)
     # The difference to a map whose logged heights may drift by this distance counts as one sigma, m.

@@ -1057,7 +1057,7 @@ def test_a_lens_that_is_far_off_is_found_from_a_vertical_flight() -> None:
 @pytest.mark.slow
 def test_more_photos_neither_weaken_the_matches_nor_make_the_lens_certain() -> None:
     """No lens model is exact, however many photos there are; but each photo's own matches stay as good as they are."""
-    options = AdjustmentOptions(most_lens_photos=16, most_inflation=20.0, other_match_weight=False)
+    options = AdjustmentOptions(most_inflation=20.0, other_match_weight=False)
     one, many = vertical_flight(1, options), vertical_flight(6, options)
     assert many.scatter == pytest.approx(one.scatter, rel=0.1)
     found = []

@@ -6,6 +6,9 @@ for a copy with a damaged log. The heights of the same pixels are compared, afte
 "error" is the 68th percentile of these differences, and "stated" what the run promises for it. "worst" is their 95th
 percentile, and "shift" their median. Both maps share the noise of their matches, and a subset may share errors with its
 whole flight. So single rows are rough: a ratio of 3 is a fault, one of 1.3 is not.
+
+Subsets are drawn by the usable photos of the whole flight, and by their positions. Another version of the code may thus
+give a case other photos under the same name. Compare the folders OUT/CASE/photos before you compare two rows.
 """
 
 from __future__ import annotations

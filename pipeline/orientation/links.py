@@ -239,10 +239,7 @@ def _match(ref: _Described, src: _Described) -> tuple[Floats, Floats]:
 def _match_rectified(
     cache: Path, ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats
 ) -> tuple[Floats, Floats]:
-    """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines.
-
-    The given matches stay, and come first. Only their features are those of other links, and so carry the scale across.
-    """
+    """Matches the surroundings of a few matches (n, 2) again, with src warped to ref; this bridges wide baselines."""
     if len(ref_px) < _FEWEST_SEEDS:
         return ref_px, src_px
     affine, agree = cv2.estimateAffine2D(
@@ -264,10 +261,7 @@ def _match_rectified(
         found = LARGE_FEATURES.detect(np.asarray(window, np.uint8))
         found = replace(found, pixels=found.pixels @ warp[:, :2].T + warp[:, 2])
         described.append(_describe(_on_scene(found.take(np.flatnonzero(photo.camera.contains(found.pixels))), photo)))
-    new_ref_px, new_src_px = _match(*described)
-    # A match that is found again must not count twice.
-    is_new = np.asarray(cKDTree(ref_px).query(new_ref_px)[0]) > LARGEST_ERROR_PX * pixel_size(ref.camera)
-    return np.vstack([ref_px, new_ref_px[is_new]]), np.vstack([src_px, new_src_px[is_new]])
+    return _match(*described)
 
 
 def fit_link(

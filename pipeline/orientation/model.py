@@ -101,7 +101,7 @@ def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) 
         graph.photos = ViewGraph.of(context, replace(calibrated, logged_poses=found.flight.start_poses())).photos
         earlier = dict(graph.links)
         is_posed = np.array([name in found.flight.first_poses for name in names])
-        has_grown = options.second_pass and join_left_over(graph, part, is_posed, is_loose=bool(found.loose))
+        has_grown = options.second_pass and join_left_over(graph, part, is_posed)
         if not (has_grown or is_rough):
             break
         _refit_links(graph, [link for pair, link in sorted(graph.links.items()) if link is earlier.get(pair)])

@@ -29,18 +29,15 @@ _FEWEST_SEEDS = 4
 _Matched = tuple[LinkedPhoto, Floats, Floats]
 
 
-def join_left_over(graph: ViewGraph, part: Ints, is_posed: Bools, *, is_loose: bool = False) -> bool:
+def join_left_over(graph: ViewGraph, part: Ints, is_posed: Bools) -> bool:
     """Adds links between the parts (n,) of a model, and replaces weak ones; returns whether it changed any.
 
     The photos of the graph have the lenses of the model, and its poses where `is_posed` (n,).
-    No positions hold the joints of a model that `is_loose`, so these need more than one pair.
     """
     if not is_posed.any() or not np.ptp(part):
         return False
     before = dict(graph.links)
-    remaining = _link_parts(graph, part)
-    if is_loose:
-        _widen_joints(graph, remaining)
+    _link_parts(graph, part)
     is_main = part == np.argmax(np.bincount(part[is_posed]))
     matches = {k: _find_matches(graph, k, is_main) for k in np.flatnonzero(~is_main).tolist()}
     # The other photos of a part follow its joint.
@@ -60,8 +57,8 @@ def join_left_over(graph: ViewGraph, part: Ints, is_posed: Bools, *, is_loose: b
     return any(link is not before.get(pair) for pair, link in graph.links.items())
 
 
-def _link_parts(graph: ViewGraph, part: Ints) -> Ints:
-    """Tries the most promising pairs across the parts, round by round; returns the parts (n,) that remain."""
+def _link_parts(graph: ViewGraph, part: Ints) -> None:
+    """Tries the most promising pairs across the parts, round by round."""
     outside = len(part) - np.bincount(part).max()
     left = min(_PER_PHOTO * outside, _MOST_TIMES * graph.count_large_pairs())
     idle = 0
@@ -72,20 +69,6 @@ def _link_parts(graph: ViewGraph, part: Ints) -> Ints:
         joints = Counter(tuple(sorted(part[list(pair)])) for pair in graph.list_large_links())
         firm = np.array([both for both, count in joints.items() if count >= _JOINING], np.int64).reshape(-1, 2)
         part = label_components(firm, len(part))[part]
-    return part
-
-
-def _widen_joints(graph: ViewGraph, part: Ints) -> None:
-    """Transitive matching: tries each photo of a link between two parts with the best partners of the other."""
-    strongest = _sort_by_matches(graph)
-    pairs = [
-        (own, partner)
-        for ref, src in strongest
-        if part[ref] != part[src]
-        for own, other in ((ref, src), (src, ref))
-        for partner in _find_partners(strongest, part, other)
-    ]
-    graph.link_again(pairs[: graph.count_large_pairs()])
 
 
 def _find_matches(graph: ViewGraph, photo: int, is_main: Bools) -> list[_Matched]:
@@ -99,15 +82,6 @@ def _find_matches(graph: ViewGraph, photo: int, is_main: Bools) -> list[_Matched
 
 
 def _tie_to_own_part(graph: ViewGraph, part: Ints, photos: Iterable[int]) -> None:
-    strongest = _sort_by_matches(graph)
-    graph.link_again((k, partner) for k in photos for partner in _find_partners(strongest, part, k))
-
-
-def _sort_by_matches(graph: ViewGraph) -> list[tuple[int, int]]:
-    return sorted(graph.links, key=lambda pair: -graph.links[pair].n_matches)
-
-
-def _find_partners(pairs: Iterable[tuple[int, int]], part: Ints, photo: int) -> list[int]:
-    """The first `_TIES` photos of its own part with which a photo forms a pair."""
-    partners = (sum(pair) - photo for pair in pairs if photo in pair)
-    return list(islice((k for k in partners if part[k] == part[photo]), _TIES))
+    strongest = sorted(graph.links, key=lambda pair: -graph.links[pair].n_matches)
+    within = [pair for pair in strongest if part[pair[0]] == part[pair[1]]]
+    graph.link_again(pair for k in photos for pair in islice((pair for pair in within if k in pair), _TIES))

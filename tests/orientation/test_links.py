@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-import cv2
 import numpy as np
 import pytest
 
@@ -75,22 +74,3 @@ def test_a_refitted_link_gets_the_pose_of_its_matches_and_keeps_their_number():
     (found,) = refit_links([(*photos, Link(0, 1, *pixels, 400, np.eye(3), np.array([0.0, 1.0, 0.0]), 0.1))])
     assert found.direction == pytest.approx([1.0, 0.0, 0.0], abs=0.01)
     assert found.n_matches == 400
-
-
-def test_rectified_matches_keep_their_seeds_and_count_them_once(tmp_path, monkeypatch):
-    """Only the seeds are features of other links too. Without them, no tie point holds the scale across a joint."""
-    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(480, 640)), (0, 0), 3.0)
-    ground = np.clip(128.0 + 40.0 * noise / noise.std(), 0, 255).astype(np.uint8)
-    slant = np.array([[1.0, 0.3, -70.0], [0.0, 0.5, 120.0]])
-    images = {"ref": ground, "src": cv2.warpAffine(ground, slant, (640, 480))}
-    monkeypatch.setattr(links, "read_working_copy", lambda file, _: images[file.location])
-    photos = [LinkedPhoto(0, ImageFile(name, ""), CAMERA, CameraPose(np.eye(3), np.zeros(3))) for name in images]
-    features = links.LARGE_FEATURES.detect(ground).pixels
-    seeds = np.unique(features[np.abs(features - (320, 240)).max(axis=1) < 100][:12], axis=0)
-
-    ref_px, src_px = links._match_rectified(tmp_path, *photos, seeds, seeds @ slant[:, :2].T + slant[:, 2])
-
-    assert len(ref_px) > 5 * len(seeds)
-    assert np.median(np.abs(ref_px @ slant[:, :2].T + slant[:, 2] - src_px)) < 0.3
-    assert np.array_equal(ref_px[: len(seeds)], seeds)
-    assert np.linalg.norm(ref_px[len(seeds) :, None] - seeds, axis=2).min() > 1.0

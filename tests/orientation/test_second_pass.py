@@ -1,14 +1,13 @@
-"""The second pass spends its effort only where it finds overlaps."""
+"""The second pass spends its effort only while it finds overlaps."""
 
 from dataclasses import replace
 from math import inf
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from pipeline.orientation.options import ALL_RULES
-from pipeline.orientation.second_pass import _link_parts, _widen_joints
+from pipeline.orientation.second_pass import _link_parts
 
 
 class ScriptedGraph:
@@ -48,23 +47,3 @@ def test_the_search_ends_when_it_finds_nothing(overlapping, idle_rounds, rounds)
     graph = ScriptedGraph(overlapping, replace(ALL_RULES, idle_rounds=idle_rounds))
     _link_parts(graph, np.repeat([0, 1], 10))
     assert graph.rounds == rounds
-
-
-@pytest.mark.parametrize(
-    ("part", "budget", "expected"),
-    [
-        pytest.param([0, 0, 0, 0, 1, 1], 10, {(4, 2), (4, 0), (3, 5)}, id="the two best partners of each end"),
-        pytest.param([0, 0, 0, 0, 1, 1], 1, {(4, 2)}, id="the budget"),
-        pytest.param([0, 0, 0, 0, 0, 0], 10, set(), id="no joint"),
-    ],
-)
-def test_the_pairs_beside_a_joint_are_tried(part, budget, expected):
-    matches = {(3, 0): 300, (3, 1): 100, (3, 2): 500, (4, 3): 22, (5, 4): 400}
-    tried = set()
-    graph = SimpleNamespace(
-        links={pair: SimpleNamespace(n_matches=count) for pair, count in matches.items()},
-        count_large_pairs=lambda: budget,
-        link_again=tried.update,
-    )
-    _widen_joints(graph, np.array(part))
-    assert tried == expected

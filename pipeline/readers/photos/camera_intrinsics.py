@@ -451,6 +451,8 @@ def _exif_focals(exif: Exif, width: int, height: int) -> list[float | None]:
     original_px = max(exif.original_width_px or 0.0, *(exif.pixel_size or (width,)))
     plane_mm = original_px / (exif.focal_plane_px_per_mm or math.inf)
     is_sensor = _NARROWEST_SENSOR_MM <= plane_mm <= _WIDEST_SENSOR_MM
+    if is_sensor and sensor.has_variants:
+        sensor_mm = None
     focals = (
         exif.focal_mm / sensor_mm * width if exif.focal_mm and sensor_mm else None,
         focal_px_from_35mm(exif.focal_35mm, width, height),

@@ -75,6 +75,7 @@ class Sensor:
     focal_mm: float | None = None  # Identifies this sensor if others have the same model name
     always_global: bool = False  # A mechanical shutter can be switched off, and short exposures do without it
     lens_mm: float | None = None  # Focal length of its one lens, for photos whose tags have lost it
+    has_variants: bool = False  # The model is sold with several sensors, so a size in the tags comes first
 
 
 # By EXIF model. Widths are from data sheets; "effective" ones from a calibration; those of the Mavic 3T and of Autel
@@ -107,6 +108,7 @@ _SENSORS = {
     **dict.fromkeys(("FC550", "FC6520"), Sensor(17.3)),  # Zenmuse X5, X5S
     "FC6540": Sensor(23.5, None, 3 / 2),  # Zenmuse X7
     "ZENMUSEP1": Sensor(35.9, None, 3 / 2, global_shutter=True),
+    **dict.fromkeys(("XT2", "ZENMUSEXT2"), Sensor(7.43, focal_mm=8.0)),  # The colour camera
     # Autel
     "XT701": Sensor(None, 25),  # EVO II
     "XT705": Sensor(12.75, 30, 3 / 2),  # EVO II Pro
@@ -133,14 +135,20 @@ _LENSES_MM = {
 }
 _SENSORS |= {model: replace(_SENSORS[model], lens_mm=lens_mm) for model, lens_mm in _LENSES_MM.items()}
 # These models also have a thermal sensor of the shape 5:4, with 640 x 512 pixels of 12 micrometres. Its focal lengths
-# are nominal too. The Zenmuse XT2 is sold with four lenses, so it has none here.
+# are nominal too.
 _THERMAL_LENSES_MM = {
     **dict.fromkeys(("ZH20T", "ZENMUSEH20T"), 13.5),
     **dict.fromkeys(("MAVIC2-ENTERPRISE-ADVANCED", "M2EA"), 9.0),
     **dict.fromkeys(("M30T", "M3T", "XL715"), 9.1),
     **dict.fromkeys(("XT709", "XL709"), 13.0),
 }
-_THERMAL = {model: Sensor(7.68, None, 5 / 4, lens_mm=lens_mm) for model, lens_mm in _THERMAL_LENSES_MM.items()}
+# The Zenmuse XT, whose model is "FLIR", the XT2 and the XT S have 640 x 512 or 336 x 256 pixels of 17 micrometres.
+# They are sold with several lenses, so they have none here. Sources: DroneModels, and OpenSfM's list of sensors.
+_ZENMUSE_XT = (Sensor(10.88, None, 640 / 512, has_variants=True), Sensor(5.712, None, 336 / 256, has_variants=True))
+_THERMAL = {
+    **{model: (Sensor(7.68, None, 5 / 4, lens_mm=lens_mm),) for model, lens_mm in _THERMAL_LENSES_MM.items()},
+    **dict.fromkeys(("FLIR", "XT2", "ZENMUSEXT2", "XT S", "XTS"), _ZENMUSE_XT),
+}
 _SAME_LENS = 0.1
 # By a pattern of "make model": approximate focal length of the widest mode, as a share of the long side.
 FISHEYES = {
@@ -152,12 +160,17 @@ FISHEYES = {
 
 def find_sensor(exif: Exif, width: int, height: int) -> Sensor:
     """The sensor that took a photo; one without values if it is unknown."""
-    model = exif.model.strip().upper()
-    if model in _THERMAL and 4 * width == 5 * height:
-        return _THERMAL[model]
-    sensor = _SENSORS.get(model, Sensor())
+    if thermal := _find_thermal_sensor(exif, width, height):
+        return thermal
+    sensor = _SENSORS.get(exif.model.strip().upper(), Sensor())
     is_other = sensor.focal_mm and exif.focal_mm and abs(exif.focal_mm / sensor.focal_mm - 1.0) > _SAME_LENS
     return Sensor() if is_other else sensor
+
+
+def _find_thermal_sensor(exif: Exif, width: int, height: int) -> Sensor | None:
+    """The thermal sensor of the model that has exactly the shape of the photo."""
+    sensors = _THERMAL.get(exif.model.strip().upper(), ())
+    return next((sensor for sensor in sensors if width == sensor.aspect * height), None)
 
 
 # --- bands and lenses that share an exposure
@@ -198,7 +211,7 @@ _BAND_IN_NAME = (
     r"IMG_\d{6}_\d{6}_\d{4}_(RGB|GRE|RED|REG|NIR)",
 )
 # By a pattern of "make model": further thermal cameras. Their larger photos come from a colour sensor.
-_THERMAL_CAMERAS, _THERMAL_PX = r"flir|^dji xt[2s]?$", 640
+_THERMAL_CAMERAS, _THERMAL_PX = r"flir|^dji xt(2| ?s)?$", 640
 _KINDS = {
     r"[dvw]|rgb|red,? ?green,? ?blue|.*(wide|visible).*": BandKind.COLOUR,
     r"panchro.*": BandKind.PANCHROMATIC,
@@ -213,7 +226,7 @@ def find_band(exif: Exif, xmp: Xmp, width: int, height: int, name: str = "") -> 
     """The band or lens of a photo, by its tags or else by its file name without suffix."""
     bands, lenses = ([xmp.tags[tag] for tag in tags if xmp.tags.get(tag)] for tags in (BAND_TAGS, _LENS_TAGS))
     bands += [found[1] for pattern in _BAND_IN_NAME if (found := re.fullmatch(pattern, name, re.IGNORECASE))]
-    is_thermal = find_sensor(exif, width, height) in _THERMAL.values() or (
+    is_thermal = _find_thermal_sensor(exif, width, height) or (
         re.search(_THERMAL_CAMERAS, f"{exif.make} {exif.model}".lower()) and max(width, height) <= _THERMAL_PX
     )
     label = next(iter(bands + lenses), "thermal" if is_thermal else "")[:40]

@@ -15,6 +15,7 @@ from pipeline.georeferencing.photo_sets import select_best_bands
 from pipeline.readers.photos import dji_tags
 from pipeline.readers.photos.calibration_files import parse_calibration
 from pipeline.readers.photos.camera_intrinsics import camera_from_tags
+from pipeline.readers.photos.makers import find_band
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.photos.photo_tags import Exif, Xmp, read_xmp
 from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
@@ -202,6 +203,38 @@ def test_a_known_model_has_the_focal_length_of_its_data_sheet(
 @pytest.mark.parametrize("model", ["XT2", "FC2204", "M3E"])
 def test_a_model_with_several_lenses_has_none(model: str) -> None:
     assert camera_from_tags(Exif(model=model), Xmp({}), 640, 512).is_guess
+
+
+@pytest.mark.parametrize("model", ["FLIR", "XT2", "XT S"])
+@pytest.mark.parametrize(
+    ("size", "focal_mm", "focal_px"),
+    [
+        # The calibration of github.com/TreAgron/ThermalMultiviewExample.
+        ((640, 512), 13.0, 741.15),
+        ((1280, 1024), 13.0, 2 * 741.15),
+        # Pixels of 17 micrometres.
+        ((640, 512), 19.0, 19.0 / 0.017),
+        ((336, 256), 6.8, 6.8 / 0.017),
+    ],
+)
+def test_zenmuse_xt(model: str, size: tuple[int, int], focal_mm: float, focal_px: float) -> None:
+    exif = Exif(make="DJI", model=model, focal_mm=focal_mm)
+    found = camera_from_tags(exif, Xmp(), *size)
+    assert found.camera.fx == pytest.approx(focal_px, rel=0.04)
+    assert (found.sigmas.focal, found.note) == (0.04, "")
+    assert find_band(exif, Xmp(), *size).name == "thermal"
+
+
+def test_the_colour_camera_of_the_zenmuse_xt2() -> None:
+    exif = Exif(make="DJI", model="XT2", focal_mm=8.0)
+    # Pixels of 1.85 micrometres.
+    assert camera_from_tags(exif, Xmp(), 4000, 3000).camera.fx == pytest.approx(8.0 / 0.00185, rel=0.01)
+    assert find_band(exif, Xmp(), 4000, 3000).name == "colour"
+
+
+def test_tags_name_the_variant_of_a_sensor() -> None:
+    enlarged = replace(plane(5.44, 4.352), model="XT2")
+    assert camera_from_tags(enlarged, Xmp(), 640, 512).camera.fx == pytest.approx(2 * 13.0 / 0.017)
 
 
 @pytest.mark.parametrize("lead_s", [0, 18])

@@ -87,7 +87,7 @@ _SENSORS = {
     "FC330": Sensor(6.25, 33),  # Phantom 4
     **dict.fromkeys(("FC6310", "FC6310S", "FC6310R"), _PHANTOM_4_PRO),
     "FC6360": Sensor(4.8, None, 16 / 13, global_shutter=True, always_global=True),  # Phantom 4 Multispectral; effective
-    "FC220": Sensor(5.66, 64),  # Mavic Pro; effective: 3320 px at 4.7 mm and 4000 px
+    "FC220": Sensor(6.17, 64),  # Mavic Pro
     "FC2103": Sensor(6.17, 32),  # Mavic Air
     "FC3170": Sensor(6.4, 27),  # Mavic Air 2
     "FC3411": Sensor(13.2, 32, 3 / 2),  # Air 2S
@@ -96,7 +96,8 @@ _SENSORS = {
     "FC7303": Sensor(6.17),  # Mini 2
     "FC3682": Sensor(None, 23),  # Mini 3
     "FC3582": Sensor(9.6, {(4032, 3024): 26, (8064, 6048): 60}),  # Mini 3 Pro
-    "FC8482": Sensor(9.6, {(4032, 3024): 21, (4032, 2268): 16, (8064, 6048): 58, (8064, 4536): 43}),  # Mini 4 Pro
+    # Mini 4 Pro; effective: DroneModels has 3,019 px at 4,032 px, and calibrations in HOT's ScaleODM 2,984 and 2,990.
+    "FC8482": Sensor(9.0, {(4032, 3024): 21, (4032, 2268): 16, (8064, 6048): 58, (8064, 4536): 43}),
     "L1D-20C": Sensor(13.2, {(5472, 3648): 56, (5472, 3078): 47}, 3 / 2),  # Mavic 2 Pro
     "FC2204": Sensor(6.17),  # Mavic 2 Zoom
     "MAVIC2-ENTERPRISE-ADVANCED": Sensor(None, 31),

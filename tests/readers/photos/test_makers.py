@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from statistics import median
 
 import pytest
 from hypothesis import given
@@ -15,7 +16,7 @@ from pipeline.georeferencing.photo_sets import select_best_bands
 from pipeline.readers.photos import dji_tags
 from pipeline.readers.photos.calibration_files import parse_calibration
 from pipeline.readers.photos.camera_intrinsics import camera_from_tags
-from pipeline.readers.photos.makers import find_band
+from pipeline.readers.photos.makers import find_band, find_sensor
 from pipeline.readers.photos.photo_records import read_photo
 from pipeline.readers.photos.photo_tags import Exif, Xmp, read_xmp
 from tests.support.files.photo_files import exif_block, vendor_packet, write_photo
@@ -203,6 +204,47 @@ def test_a_known_model_has_the_focal_length_of_its_data_sheet(
 @pytest.mark.parametrize("model", ["XT2", "FC2204", "M3E"])
 def test_a_model_with_several_lenses_has_none(model: str) -> None:
     assert camera_from_tags(Exif(model=model), Xmp({}), 640, 512).is_guess
+
+
+# Sensor widths in mm by AliceVision's cameraSensors.db, OpenSfM's sensor_data.json and Theta's DroneModels.
+PUBLISHED_WIDTHS_MM = {
+    "FC300C": (6.17, 6.31, 6.317),
+    "FC300S": (6.16, 6.16, 6.317),
+    "FC300X": (6.16, 6.2, 6.317),
+    "FC300XW": (6.17, 6.317),
+    "FC330": (6.17, 6.25, 6.28),
+    "FC6310": (13.2, 13.2, 12.833),
+    "FC6310S": (13.2, 12.833),
+    "FC6310R": (13.2,),
+    "FC6360": (4.903,),
+    "FC220": (6.17, 6.17, 6.327),
+    "FC2103": (6.17, 6.07, 6.085),
+    "FC3170": (6.624,),
+    "FC3411": (13.13, 13.192),
+    "FC7203": (6.16, 6.578),
+    "FC7303": (6.16, 6.17),
+    "FC3582": (9.7, 9.63),
+    "FC8482": (8.974,),
+    "L1D-20c": (12.825,),
+    "FC2204": (6.317,),
+    "L2D-20c": (16.726,),
+    "M3E": (17.456,),
+    "M3T": (6.4, 6.431),
+    "FC350": (6.17, 6.17),
+    "FC6510": (13.2, 12.809),
+    "FC550": (17.3, 17.5),
+    "FC6520": (17.3, 17.886),
+    "FC6540": (23.5, 23.5, 23.322),
+    "ZenmuseP1": (35.9, 34.825),
+    "XT705": (12.75,),
+    "XL705": (12.75,),
+}
+
+
+@pytest.mark.parametrize(("model", "widths_mm"), PUBLISHED_WIDTHS_MM.items())
+def test_sensor_widths_agree_with_public_databases(model: str, widths_mm: tuple[float, ...]) -> None:
+    # Within the sigma of a nominal focal length.
+    assert find_sensor(Exif(model=model), 4000, 3000).width_mm == pytest.approx(median(widths_mm), rel=0.04)
 
 
 @pytest.mark.parametrize("model", ["FLIR", "XT2", "XT S"])

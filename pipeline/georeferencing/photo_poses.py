@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -150,9 +151,9 @@ class GeoreferencedPhotos:
         out: dict[tuple[str, int], list[PhotoRecord]] = {}
         for record in self.by_location.values():
             stamp = self.stamps.get(record.location)
-            settled = record.placed_by_log or (
-                stamp is not None and self._source(record).track and not record.pose_problem
-            )
+            has_track = stamp is not None and self._source(record).track is not None
+            # What an image's own log lacks, such as the attitude, another log may have.
+            settled = not record.pose_problem if has_track else record.placed_by_log
             if settled or record.image_problem:
                 continue
             if stamp is not None:
@@ -304,9 +305,10 @@ class GeoreferencedPhotos:
                 placed = replace(placed, attitude=attitude)
             if placed.attitude is None:
                 # Another log, or the photos, may still give the attitude.
-                self.by_location[record.location] = replace(placed, pose_problem=reason)
-            else:
-                self.by_location[record.location] = _with_time(placed, streams, int(log_ns[k]), sources[k])
+                placed = replace(placed, pose_problem=reason)
+            if record.location not in positioned or (aimed[k] and streams.clock):
+                placed = _with_time(placed, streams, int(log_ns[k]), sources[k], self.clock_offset_s or 0.0)
+            self.by_location[record.location] = placed
             self.used.add(streams.log.name)
             self.unplaced.discard(record.location)
             done.add(record.location)
@@ -399,8 +401,10 @@ def _timing_sigmas(poses: CameraPoses, sigma_s: Floats, own_s: float) -> list[Lo
     return [LoggedSigmas(*map(tuple, row)) for row in np.stack(columns, axis=1).tolist()]
 
 
-def _with_time(record: PhotoRecord, streams: LogStreams, log_ns: int, source: str) -> PhotoRecord:
-    """Sets the time to the log's UTC; without UTC in the log, the photo's own time stays."""
+def _with_time(record: PhotoRecord, streams: LogStreams, log_ns: int, source: str, offset_s: float) -> PhotoRecord:
+    """Sets the time to the log's UTC; without UTC in the log, to the photo's own time plus the user's offset."""
+    if record.time and record.time_source != "mrk" and not record.placed_by_log:
+        record = replace(record, time=record.time + timedelta(seconds=offset_s))
     record, time = replace(record, placed_by_log=True), streams.utc_datetime(log_ns)
     if time is None:
         return replace(record, time_source=f"{source}, {record.time_source} as time" if record.time else source)

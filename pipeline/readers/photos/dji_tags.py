@@ -25,6 +25,9 @@ _RTK_SIGMA_M = 0.2
 _SAME_POSITION_DEG, _SAME_HEIGHT_M = 3e-7, 0.02
 # An editor that rounds EXIF to these steps does not correct it.
 _ROUNDING_DEG, _ROUNDING_M = (1e-6, 1e-4 / 60.0, 0.01 / 3600.0), (0.1, 1.0)
+# Firmware may convert the radians of XMP with a rounded constant, which moves a position by up to metres. The Mavic 2
+# Enterprise Advanced takes 57.2958 degrees for a radian; the others are as common in programs, but were not seen.
+_ROUNDED_DEG_PER_RAD = (57.2958, 57.29578, 180.0 / 3.14159)
 _M_PER_DEG, _LARGEST_FIX_ERROR_M = 111_000.0, 25.0
 _LATITUDE = ("GpsLatitude", "Latitude")
 # "Longtitude" is DJI's spelling.
@@ -121,7 +124,7 @@ def read_position(exif: Exif, xmp: Xmp) -> PhotoPosition:
             exif.longitude_deg if exif.longitude_ref or not signs else math.copysign(exif.longitude_deg, signs[1]),
         )
         corrected = _is_corrected(exif, xmp, given, found)
-        if corrected or None in found:
+        if corrected or None in found or _has_rounded_radian(given, found):
             found, source = given, "corrected exif position" if corrected else "exif position"
     if found[0] is None or found[1] is None:
         raise UnusablePhotoError("no GPS position in EXIF or XMP: use the original files, or add a flight log")
@@ -163,7 +166,7 @@ def _is_corrected(exif: Exif, xmp: Xmp, given: tuple[float, float], flown: tuple
     if not any(given):
         return False
     pairs = [(new, old) for new, old in zip(given, flown, strict=True) if old is not None]
-    if _differ(pairs, _SAME_POSITION_DEG, _ROUNDING_DEG):
+    if _differ(pairs, _SAME_POSITION_DEG, _ROUNDING_DEG) and not _has_rounded_radian(given, flown):
         return True
     flown_m = xmp_number(xmp, "AbsoluteAltitude")
     # Without RTK, the two heights of an original may come from different sensors.
@@ -171,6 +174,18 @@ def _is_corrected(exif: Exif, xmp: Xmp, given: tuple[float, float], flown: tuple
         return False
     # EXIF may have lost the sign with its GPSAltitudeRef.
     return _differ([(abs(exif.altitude_m), abs(flown_m))], _SAME_HEIGHT_M, _ROUNDING_M)
+
+
+def _has_rounded_radian(given: tuple[float, float], flown: tuple[float | None, float | None]) -> bool:
+    """Whether XMP differs from the position `given` in EXIF, but only by a rounded number of degrees per radian."""
+    pairs = [(new, old) for new, old in zip(given, flown, strict=True) if old is not None]
+    if not _differ(pairs, _SAME_POSITION_DEG, _ROUNDING_DEG):
+        return False
+    for deg_per_rad in _ROUNDED_DEG_PER_RAD:
+        exact = [(new, math.degrees(old / deg_per_rad)) for new, old in pairs]
+        if not _differ(exact, _SAME_POSITION_DEG, _ROUNDING_DEG):
+            return True
+    return False
 
 
 def _differ(pairs: list[tuple[float, float]], tolerance: float, steps: tuple[float, ...]) -> bool:

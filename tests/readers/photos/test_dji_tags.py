@@ -1,6 +1,7 @@
 """Every spelling and trap of DJI's tags, on photos built in code."""
 
 import contextlib
+import math
 import struct
 from datetime import UTC, datetime
 from pathlib import Path
@@ -47,6 +48,26 @@ def test_position(
     assert record.position is not None
     assert (record.position.latitude_deg, record.position.longitude_deg) == pytest.approx(expected, abs=1e-9)
     assert not record.problem
+
+
+@pytest.mark.parametrize(
+    ("in_exif", "in_xmp"),
+    [
+        # A photo of a Mavic 2 Enterprise Advanced, from github.com/thiagosantws/UAV_Thermal_Scout.
+        ((-1.458510028, -48.446793083), (-1.4585105, -48.4468104)),
+        ((-35.25, 149.02), (round(math.radians(-35.25) * 57.2958, 7), round(math.radians(149.02) * 57.2958, 7))),
+        ((61.5, 7.25), (61.5 * math.pi / 3.14159, 7.25 * math.pi / 3.14159)),
+    ],
+)
+@pytest.mark.parametrize("moved_deg", [0.0, 1.4e-6])
+def test_a_rounded_radian_is_no_correction(
+    in_exif: tuple[float, float], in_xmp: tuple[float, float], moved_deg: float
+) -> None:
+    exif = Exif(latitude_deg=in_exif[0] + moved_deg, longitude_deg=in_exif[1] + moved_deg)
+    xmp = Xmp({"GpsLatitude": str(in_xmp[0]), "GpsLongitude": str(in_xmp[1])})
+    position = dji_tags.read_position(exif, xmp)
+    assert (position.latitude_deg, position.longitude_deg) == (exif.latitude_deg, exif.longitude_deg)
+    assert position.trust is (dji_tags.PositionTrust.CORRECTED_EXIF if moved_deg else dji_tags.PositionTrust.TAGS)
 
 
 def test_an_edited_position_is_noted(tmp_path: Path) -> None:

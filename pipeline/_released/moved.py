@@ -224,6 +224,7 @@ MOVED = {
     "pipeline.readers.calibration_files": "pipeline.readers.photos.calibration_files",
     "pipeline.readers.camera_intrinsics": "pipeline.readers.photos.camera_intrinsics",
     "pipeline.readers.camera_intrinsics:camera_from_parameters": "pipeline.readers.photos.calibration_files",
+    "pipeline.readers.camera_intrinsics:parse_calibration": "pipeline.readers.photos.calibration_files",
     "pipeline.readers.camera_intrinsics:validate_camera": "pipeline.readers.photos.calibration_files",
     "pipeline.readers.colmap": "pipeline.readers.logs.colmap",
     "pipeline.readers.column_names": "pipeline.readers.text.column_names",

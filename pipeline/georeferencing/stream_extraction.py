@@ -209,7 +209,8 @@ def find_calibration(log: FlightLog, frame: str) -> CameraCalibration | None:
     chosen = named or (list(log.cameras) if len(log.cameras) == 1 else [])
     if not chosen:
         return None
-    return CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
+    found = CameraCalibration.calibrated(chosen[0].camera, f"{log.format_name} {chosen[0].stream}")
+    return replace(found, stated=chosen[0].stated)
 
 
 def extract_sweeps(

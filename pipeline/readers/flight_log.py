@@ -14,6 +14,7 @@ import numpy.typing as npt
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
+from pipeline.readers.calibration_checks import StatedCamera
 
 Nanoseconds = npt.NDArray[np.int64]
 Frame = Literal["ned", "heading", "body"]
@@ -152,6 +153,7 @@ class LoggedCamera:
     stream: str  # Topic
     frame: str  # Name of the camera's coordinate frame, or empty
     camera: Camera
+    stated: StatedCamera | None = None  # Before binning and region of interest, if the log has these
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import quaternion_from_rotation
+from pipeline.readers.calibration_checks import StatedCamera
 from pipeline.readers.flight_log import FixedTransform, ImageStream, LoggedCamera
 from pipeline.readers.photos.calibration_files import camera_from_parameters
 
@@ -30,6 +31,9 @@ class CameraInfo:
     rectified: Camera | str  # From P, or why there is none
     rectified_from_raw: tuple[float, ...]  # R, row by row
     baseline_m: tuple[float, float]  # From the first camera of a stereo pair to this one, in rectified axes
+    # Both before binning and region of interest.
+    stated_raw: StatedCamera | None = None
+    stated_rectified: StatedCamera | None = None
 
 
 def parse_camera_info(topic: str, frame: str, message: Any) -> CameraInfo:
@@ -37,37 +41,34 @@ def parse_camera_info(topic: str, frame: str, message: Any) -> CameraInfo:
     k, d, r, p = (
         [float(value) for value in getattr(message, name, getattr(message, name.upper(), ()))] for name in "kdrp"
     )
-    raw = _camera(message, str(message.distortion_model), k, d) if k and k[0] else "not calibrated (K is zero)"
-    rectified: Camera | str = "no calibration of rectified images (P is zero)"
+    model = str(message.distortion_model)
+    raw = _stated_camera(message, model, k, d) if k and k[0] else "not calibrated (K is zero)"
+    rectified: StatedCamera | str = "no calibration of rectified images (P is zero)"
     baseline_m = 0.0, 0.0
     if len(p) == 12 and p[0] and p[5] and np.isfinite(p).all():
-        rectified = _camera(message, "plumb_bob", [*p[:3], *p[4:7], *p[8:11]], [0.0] * 5)
+        rectified = _stated_camera(message, "plumb_bob", [*p[:3], *p[4:7], *p[8:11]], [0.0] * 5)
         baseline_m = -p[3] / p[0], -p[7] / p[5]
     elif not any(d):
         rectified = raw
     # Drivers of single cameras may leave R at zero.
     turns = len(r) == 9 and np.all(np.abs(r) < 1.01) and abs(np.linalg.det(np.reshape(r, (3, 3))) - 1.0) < 0.01
-    return CameraInfo(topic, frame, raw, rectified, tuple(r if turns else np.eye(3).ravel()), baseline_m)
+    rotation = tuple(r if turns else np.eye(3).ravel())
+    cameras = [one if isinstance(one, str) else one.image_camera() for one in (raw, rectified)]
+    stated = [None if isinstance(one, str) else one for one in (raw, rectified)]
+    return CameraInfo(topic, frame, cameras[0], cameras[1], rotation, baseline_m, stated[0], stated[1])
 
 
-def _camera(message: Any, model: str, matrix: list[float], distortion: list[float]) -> Camera | str:
-    """The matrix describes the full resolution; the region of interest is cut out first, then binned."""
+def _stated_camera(message: Any, model: str, matrix: list[float], distortion: list[float]) -> StatedCamera | str:
+    """The calibration with the binning and region of interest of the message, or why there is none."""
     try:
         camera = camera_from_parameters(model, int(message.width), int(message.height), matrix, distortion)
     except InputError as error:
         return f"{error.message}: {error.found}"
-    region = getattr(message, "roi", None)
-    if region is not None and region.width and region.height:
-        cx, cy = camera.cx - int(region.x_offset), camera.cy - int(region.y_offset)
-        camera = replace(camera, width=int(region.width), height=int(region.height), cx=cx, cy=cy)
+    roi, region = getattr(message, "roi", None), None
+    if roi is not None and roi.width and roi.height:
+        region = int(roi.x_offset), int(roi.y_offset), int(roi.width), int(roi.height)
     across, down = (max(int(getattr(message, name, 1)), 1) for name in ("binning_x", "binning_y"))
-    if (across, down) == (1, 1):
-        return camera
-    # Cameras bin whole blocks and cut off the rest at the right and the bottom.
-    binned = camera.width // across, camera.height // down
-    if min(binned) < 1:
-        raise ValueError(f"binning {across} x {down} of {camera.width} x {camera.height} px")
-    return replace(camera, width=binned[0] * across, height=binned[1] * down).resize(*binned)
+    return StatedCamera(camera, region, (across, down))
 
 
 def calibrate_images(
@@ -80,7 +81,7 @@ def calibrate_images(
     """
     frames: dict[tuple[str, str, bool], str] = {}
     named: dict[str, ImageStream] = {}
-    cameras: list[tuple[str, str, Camera | str]] = []
+    cameras: list[tuple[str, str, Camera | str, StatedCamera | None]] = []
     transforms = []
     for stream in sorted(images, key=_is_rectified):
         if (info := _find_info(stream, infos)) is None:
@@ -95,16 +96,18 @@ def calibrate_images(
             if frame != parent and parent in placed_frames:
                 q_wxyz = quaternion_from_rotation(rotation)
                 transforms.append(FixedTransform(parent, frame, centre_m, q_wxyz, info.topic))
-            cameras.append((info.topic, frame, info.rectified if rectified else info.raw))
+            lens = (info.rectified, info.stated_rectified) if rectified else (info.raw, info.stated_raw)
+            cameras.append((info.topic, frame, *lens))
         named[stream.stream] = replace(stream, frame=frames[view])
     used = {topic for topic, _, _ in frames}
-    cameras += [(info.topic, info.frame, info.raw) for info in infos if info.topic not in used]
-    losses += dict.fromkeys(f"{topic}: {camera}" for topic, _, camera in cameras if isinstance(camera, str))
-    return (
-        tuple(named.get(stream.stream, stream) for stream in images),
-        tuple(LoggedCamera(topic, frame, camera) for topic, frame, camera in cameras if isinstance(camera, Camera)),
-        tuple(transforms),
+    cameras += [(info.topic, info.frame, info.raw, info.stated_raw) for info in infos if info.topic not in used]
+    losses += dict.fromkeys(f"{topic}: {camera}" for topic, _, camera, _ in cameras if isinstance(camera, str))
+    logged = tuple(
+        LoggedCamera(topic, frame, camera, stated)
+        for topic, frame, camera, stated in cameras
+        if isinstance(camera, Camera)
     )
+    return tuple(named.get(stream.stream, stream) for stream in images), logged, tuple(transforms)
 
 
 def _is_rectified(stream: ImageStream) -> bool:

@@ -14,6 +14,7 @@ from pipeline.engine import limits
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
 from pipeline.geometry.cameras import Camera
+from pipeline.readers.calibration_checks import StatedCamera, check_matrix
 from pipeline.readers.files import NoAliasLoader, load_yaml
 
 _LARGEST_PX = 1 << 24
@@ -81,18 +82,28 @@ _Loader.add_constructor("tag:yaml.org,2002:opencv-matrix", _opencv_matrix)
 
 
 def parse_calibration(data: bytes, where: str = "") -> Camera:
+    """The camera of the images that a calibration file describes, without repairs."""
+    return parse_stated_camera(data, where).image_camera()
+
+
+def parse_stated_camera(data: bytes, where: str = "") -> StatedCamera:
     """Parses a calibration file. It may repeat the camera, as the output of `rostopic echo` does.
 
     Source: ROS REP 104; OpenCV documentation, FileStorage and the camera calibration tutorial.
     """
     limits.check_limit(limits.CALIBRATION_BYTES, len(data), where)
     try:
-        cameras = {_parse_camera(_find_camera(content), where) for content in _load_documents(decode_text(data))}
+        cameras = {_parse_stated(_find_camera(content), where) for content in _load_documents(decode_text(data))}
     except ValueError as error:
         raise _invalid_calibration_error(where, str(error)) from error
     if len(cameras) != 1:
         raise _invalid_calibration_error(where, "several different cameras" if cameras else "an empty file")
-    return _check_units(cameras.pop(), where)
+    stated = cameras.pop()
+    check = check_matrix(stated, where)
+    _check_focal_length(check.repaired or stated.sensor, where)
+    if check.note and check.repaired is None:
+        _check_principal_point(stated.sensor, where)
+    return stated
 
 
 def parse_lens_accuracy(data: bytes, where: str = "") -> dict[str, float]:
@@ -149,6 +160,18 @@ def _find_camera(content: object) -> dict[str, object]:
     return found
 
 
+def _parse_stated(content: Mapping[str, object], where: str) -> StatedCamera:
+    """The camera with the region of interest and the binning of ROS, if the file has them."""
+    roi, region = content.get("roi"), None
+    if isinstance(roi, Mapping) and roi.get("width") and roi.get("height"):
+        left, top, width, height = (_pixels(roi.get(key, 0)) for key in ("x_offset", "y_offset", "width", "height"))
+        region = left, top, width, height
+    across, down = (max(_pixels(content.get(key, 1)), 1) for key in ("binning_x", "binning_y"))
+    stated = StatedCamera(_parse_camera(content, where), region, (across, down))
+    stated.image_camera()  # Refuses an impossible binning
+    return stated
+
+
 def _parse_camera(content: Mapping[str, object], where: str) -> Camera:
     if "image_width" not in content and isinstance(size := content.get("resolution"), list) and len(size) == 2:
         content = {**content, "image_width": size[0], "image_height": size[1]}
@@ -184,8 +207,8 @@ def _find_distortion(content: Mapping[str, object], stated: str) -> list[float]:
     return []
 
 
-def _check_units(camera: Camera, where: str) -> Camera:
-    """Refuses a focal length or a principal point that is not in pixels of this image."""
+def _check_focal_length(camera: Camera, where: str) -> None:
+    """Refuses a focal length that is not in pixels of this image."""
     size, long = f"an image of {camera.width} x {camera.height} px", max(camera.width, camera.height)
     shorter, longer = sorted((camera.fx, camera.fy))
     if shorter < _SHORTEST_FOCAL * long or longer > min(_LONGEST_FOCAL * long, 3.0 * shorter):
@@ -194,6 +217,11 @@ def _check_units(camera: Camera, where: str) -> Camera:
             found=f"fx {camera.fx:g} and fy {camera.fy:g} for {size}", expected="the focal length in pixels",
             hint="if it is in mm, multiply it by the image width and divide by the sensor width in mm",
         )  # fmt: skip
+
+
+def _check_principal_point(camera: Camera, where: str) -> None:
+    """Refuses a principal point that is not in pixels of this image."""
+    size = f"an image of {camera.width} x {camera.height} px"
     if not (_EDGE < camera.cx / camera.width < 1.0 - _EDGE and _EDGE < camera.cy / camera.height < 1.0 - _EDGE):
         raise InputError(
             "E-CAMERA-02", "impossible principal point", where=where,
@@ -201,7 +229,6 @@ def _check_units(camera: Camera, where: str) -> Camera:
             expected="pixels from the top left corner, about half the image size",
             hint="check the image size; if the values count from the centre, add half the width and height",
         )  # fmt: skip
-    return camera
 
 
 def validate_camera(camera: Camera, where: str) -> Camera:

@@ -3,7 +3,7 @@
 A focal length outside 7 to 350 mm (35 mm equivalent) counts as missing. That of the camera model replaces it, or else
 a guess of 0.8 times the long side. One that only a single tag gives is doubtful, with a sigma of 20 %, if it is below
 12 mm or its sensor does not fit the shape of the photo. A photo with another shape than its size tags counts as a
-central crop.
+central crop. Each calibration passes `calibration_checks` before it is used.
 """
 
 from __future__ import annotations
@@ -11,15 +11,21 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 
 import numpy as np
 
 from pipeline.engine import limits
 from pipeline.geometry.cameras import Camera, LensSigmas
+from pipeline.readers.calibration_checks import (
+    StatedCamera,
+    check_matrix,
+    describe_principal_point,
+    is_far_from_centre,
+)
 from pipeline.readers.files import read_source
 from pipeline.readers.photos import makers
-from pipeline.readers.photos.calibration_files import parse_calibration, parse_lens_accuracy
+from pipeline.readers.photos.calibration_files import parse_lens_accuracy, parse_stated_camera
 from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
 from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
 
@@ -29,6 +35,8 @@ _FULL_FRAME_DIAGONAL_MM = math.hypot(36.0, 24.0)
 _LARGEST_PX = 1 << 24
 # Lenses have their principal point nearer to the middle than this share of the image.
 _OFF_CENTRE = 0.05
+# Resizing moves both coordinates of the principal point by the same factor, within this share.
+_SAME_FACTOR = 0.05
 # Focal lengths as shares of the long side. The limits are 7 and 350 mm in the 35 mm format.
 _GUESSED_FOCAL, _GUESSED_FISHEYE_FOCAL, _SHORTEST_FOCAL, _LONGEST_FOCAL = 0.8, 0.45, 0.2, 10.0
 # Few lenses that keep lines straight are shorter than this share of the long side: 12 mm in the 35 mm format.
@@ -69,6 +77,8 @@ class CameraCalibration:
     note: str = ""  # What was wrong with the tags
     has_focal_tag: bool = True  # False if nothing but the image size gives the focal length
     states_readout: bool = False  # Whether a calibration file gives the readout time, instead of the tags
+    # What a file or a log states, before its binning and region of interest. None for tags, and once it is checked.
+    stated: StatedCamera | None = field(default=None, repr=False)
 
     @property
     def is_guess(self) -> bool:
@@ -118,6 +128,7 @@ def camera_from_tags(
     turned = (height > width) != (given is not None and given.camera.height > given.camera.width)
     size = (height, width) if turned else (width, height)
     if given is not None:
+        given = _check_given(given, size)
         camera, own = _scale_calibration(given.camera, *size, given.source), given.sigmas
         scale = camera.width / given.camera.width
         sigmas = replace(own, centre_px=scale * own.centre_px, distortion_px=scale * own.distortion_px)
@@ -132,6 +143,27 @@ def camera_from_tags(
     if find_rotating_viewer(exif, xmp):
         found = replace(_allow_any_turn(found, width, height), states_readout=False)
     return _with_readout(found, exif, xmp)
+
+
+def _check_given(given: CameraCalibration, image_size: tuple[int, int]) -> CameraCalibration:
+    """The calibration of a file or a log, repaired if need be, and with a note on its fault."""
+    check = check_matrix(given.stated or StatedCamera(given.camera), given.source, image_size)
+    found = replace(given, stated=None, note="; ".join(filter(None, (given.note, check.note))))
+    if check.repaired is None:
+        return found
+    camera = replace(check.repaired, readout_s=given.camera.readout_s)
+    scale = camera.width / given.camera.width
+    own = given.sigmas
+    sigmas = replace(own, centre_px=scale * own.centre_px, distortion_px=scale * own.distortion_px)
+    found = replace(found, camera=camera, source=f"{given.source}, repaired", sigmas=sigmas)
+    return _allow_other_scale(found) if check.is_estimate else found
+
+
+def _allow_other_scale(found: CameraCalibration) -> CameraCalibration:
+    """Widens the sigmas of a matrix whose image size was estimated from its principal point."""
+    least, own = _lens_sigmas(found.camera, _NOMINAL), found.sigmas
+    sigmas = replace(own, focal=max(own.focal, least.focal), centre_px=max(own.centre_px, 2.0 * least.centre_px))
+    return replace(found, sigmas=sigmas)
 
 
 def camera_from_subtitles(focal_35mm: float, zoom: float, width: int, height: int) -> CameraCalibration:
@@ -155,7 +187,9 @@ def zoom_camera(found: CameraCalibration, zoom: float) -> CameraCalibration:
     least = _lens_sigmas(old, _NOMINAL)
     sigmas = LensSigmas(**{name: max(sigma, getattr(least, name)) for name, sigma in asdict(found.sigmas).items()})
     camera = replace(old, fx=zoom * old.fx, fy=zoom * old.fy)
-    return replace(found, camera=camera, source=f"{found.source}, zoom {zoom:.3g}", sigmas=sigmas)
+    if (stated := found.stated) is not None:
+        stated = replace(stated, sensor=replace(stated.sensor, fx=zoom * stated.sensor.fx, fy=zoom * stated.sensor.fy))
+    return replace(found, camera=camera, source=f"{found.source}, zoom {zoom:.3g}", sigmas=sigmas, stated=stated)
 
 
 def _from_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration:
@@ -166,9 +200,52 @@ def _from_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibrati
     exif = _correct_focal_plane(replace(exif, pixel_size=tagged), *tagged)
     cropped = abs(tagged[0] * height / (tagged[1] * width) - 1.0) > _SAME_ASPECT
     size = tagged if cropped else (width, height)
-    readers = (_from_fisheye_tags, _from_dewarp_data, _from_skydio_tags, _from_perspective_tags, _from_design_values)
-    found = next(filter(None, (read(exif, xmp, *size) for read in readers)), None) or _from_exif(exif, *size)
+    found = _from_fisheye_tags(exif, xmp, *size)
+    if found is None:
+        readers = (_from_dewarp_data, _from_skydio_tags, _from_perspective_tags, _from_design_values)
+        found = next(filter(None, (read(exif, xmp, *size) for read in readers)), None)
+        found = _check_tags(found, exif) if found else _from_exif(exif, *size)
     return _crop(found, width, height) if cropped else found
+
+
+def _check_tags(found: CameraCalibration, exif: Exif) -> CameraCalibration:
+    """The camera of a maker's calibration tags, if it fits the photo; otherwise a repaired one with a note."""
+    found, size = _check_tagged_centre(found), (found.camera.width, found.camera.height)
+    nominal = _from_exif(exif, *size)
+    # Makers differ in which tags include the digital zoom.
+    is_comparable = nominal.has_focal_tag and not nominal.note and exif.digital_zoom == 1.0
+    focals = [focal for focal in _exif_focals(exif, *size) if focal]
+    if not is_comparable or any(1.0 / _CONTRADICTION < found.camera.fx / focal < _CONTRADICTION for focal in focals):
+        return found
+    fault = (
+        f"{found.source} gives a focal length of {found.camera.fx:.0f} px and EXIF {nominal.camera.fx:.0f} px, "
+        "so the calibration may be for another image size"
+    )
+    # EXIF does not depend on the image size, but one tag alone may be the wrong one.
+    if sum(1.0 / _CONTRADICTION < focal / nominal.camera.fx < _CONTRADICTION for focal in focals) > 1:
+        return replace(nominal, note=f"{fault}: EXIF is used")
+    return replace(found, sigmas=replace(found.sigmas, focal=DOUBTFUL_FOCAL_SIGMA), note=fault)
+
+
+def _check_tagged_centre(found: CameraCalibration) -> CameraCalibration:
+    """Replaces a principal point that is far from the centre. A maker's tags describe the whole sensor."""
+    old = found.camera
+    if not is_far_from_centre(old):
+        return found
+    note = f"{describe_principal_point(old, found.source)}: the centre is used"
+    camera = replace(old, cx=(old.width - 1) / 2.0, cy=(old.height - 1) / 2.0)
+    return _allow_other_scale(replace(found, camera=camera, note=note))
+
+
+def _tagged_calibration(
+    camera: Camera, source: str, shares: tuple[float, float, float, float], *, is_size_estimated: bool
+) -> CameraCalibration:
+    """The calibration of a maker's tags; with a note if only their principal point showed their image size."""
+    found = CameraCalibration(camera, source, _lens_sigmas(camera, shares))
+    if not is_size_estimated:
+        return found
+    note = f"the calibration tags are for another image size: {source} is scaled by their principal point"
+    return _allow_other_scale(replace(found, note=note))
 
 
 def _correct_focal_plane(exif: Exif, width: int, height: int) -> Exif:
@@ -255,9 +332,15 @@ def _from_fisheye_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraC
     if stated != "fisheye" and (stated or widest is None or xmp_number(xmp, "DewarpFlag") == 1.0):
         return None
     if camera := _from_fisheye_polynomial(exif, xmp, width, height):
-        if centre := _tagged_centre(exif, xmp, width, height):
-            camera = replace(camera, cx=centre[0], cy=centre[1])
-        return CameraCalibration(camera, "Camera:FisheyePolynomial", _lens_sigmas(camera, _TAGGED_FISHEYE))
+        centre = _tagged_centre(exif, xmp, width)
+        is_resized = centre is not None and _is_resized(centre, width, height)
+        if centre is not None:
+            # The affine matrix is in pixels of the image that has this principal point near its centre.
+            scale = 0.5 * (width / (2.0 * centre[0]) + height / (2.0 * centre[1])) if is_resized else 1.0
+            fx, fy, cx, cy = (scale * value for value in (camera.fx, camera.fy, *centre))
+            camera = replace(camera, fx=fx, fy=fy, cx=cx, cy=cy)
+        found = _tagged_calibration(camera, "Camera:FisheyePolynomial", _TAGGED_FISHEYE, is_size_estimated=is_resized)
+        return _check_tagged_centre(found)
     nominal = _from_exif(exif, width, height)
     # Makers derive the 35 mm equivalent of the widest mode as if the lens were no fisheye, which makes it too short.
     focal = max((widest or 0.0) * width, 0.0 if nominal.is_guess else nominal.camera.fx)
@@ -294,7 +377,7 @@ def _is_dewarped(xmp: Xmp) -> bool:
 
 def _from_dewarp_data(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
     """The camera by DJI's factory calibration; None without a plausible one."""
-    full = _original_size(exif, _optical_centre(xmp, "CalibratedOpticalCenter"), width, height)
+    full, is_estimate = _original_size(exif, _optical_centre(xmp, "CalibratedOpticalCenter"), width, height)
     values = parse_dewarp_data(xmp.tags.get("DewarpData", ""))
     if values is None or not _is_plausible_focal(values[0], exif, *full):
         return None
@@ -303,20 +386,20 @@ def _from_dewarp_data(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCa
     model, coefficients = ("pinhole", ()) if _is_dewarped(xmp) else ("brown", tuple(distortion))
     camera = Camera(model, *full, fx, fy, *centre, coefficients).resize(width, height)
     source = "DewarpData" + (_DEWARPED if _is_dewarped(xmp) else "")
-    return CameraCalibration(camera, source, _lens_sigmas(camera, _FACTORY))
+    return _tagged_calibration(camera, source, _FACTORY, is_size_estimated=is_estimate)
 
 
 def _from_design_values(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
     """The camera by DJI's CalibratedFocalLength, which is the same for all cameras of a model."""
     centre, focal = _optical_centre(xmp, "CalibratedOpticalCenter"), xmp_number(xmp, "CalibratedFocalLength")
-    full = _original_size(exif, centre, width, height)
+    full, is_estimate = _original_size(exif, centre, width, height)
     if focal is None or not _is_plausible_focal(focal, exif, *full):
         return None
     # DJI's origin is the corner of the first pixel (it writes half the image size), OpenCV's is its centre.
-    cx, cy = centre if centre and _is_central(centre, *full) else (full[0] / 2.0, full[1] / 2.0)
+    cx, cy = centre or (full[0] / 2.0, full[1] / 2.0)
     camera = Camera("pinhole", *full, focal, focal, cx - 0.5, cy - 0.5).resize(width, height)
     source = "CalibratedFocalLength" + (_DEWARPED if _is_dewarped(xmp) else ", distortion unknown")
-    return CameraCalibration(camera, source, _lens_sigmas(camera, _NOMINAL))
+    return _tagged_calibration(camera, source, _NOMINAL, is_size_estimated=is_estimate)
 
 
 def _from_skydio_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
@@ -329,18 +412,19 @@ def _from_skydio_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCa
     # Thermal photos of the X2 carry the calibration of its colour camera.
     if not is_whole and makers.find_band(exif, xmp, width, height).kind is makers.BandKind.THERMAL:
         return None
-    full, zoom = _original_size(exif, centre, width, height), exif.digital_zoom
+    full, is_estimate = _original_size(exif, centre, width, height)
+    zoom = exif.digital_zoom
     if not all(_is_plausible_focal(focal, exif if zoom == 1.0 else Exif(), *full) for focal in (fx, fy)):
         return None
     middle = (np.array(full) - 1.0) / 2.0
-    cx, cy = (middle + zoom * (centre - middle) if is_whole else middle).tolist()
+    cx, cy = (middle + zoom * (centre - middle)).tolist()
     k = parse_numbers(xmp.tags.get("skydio:DewarpData", ""))
     is_raw = xmp.tags.get("skydio:PhotoDewarpResult", "NONE").endswith("NONE")
     distortion = (k[0], k[1], 0.0, 0.0, k[2]) if len(k) == 3 and is_raw else ()
     camera = Camera("brown" if distortion else "pinhole", *full, zoom * fx, zoom * fy, cx, cy, distortion)
     camera = camera.resize(width, height)
     shares = _FACTORY if distortion and is_whole else _NOMINAL
-    return CameraCalibration(camera, "Skydio's calibration tags", _lens_sigmas(camera, shares))
+    return _tagged_calibration(camera, "Skydio's calibration tags", shares, is_size_estimated=is_estimate)
 
 
 def _from_perspective_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> CameraCalibration | None:
@@ -349,7 +433,10 @@ def _from_perspective_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> Cam
     point_mm = parse_numbers(xmp.tags.get("Camera:PrincipalPoint", ""))
     if focal is None:
         return None
-    centre, px_per_mm = _tagged_centre(exif, xmp, width, height), _px_per_mm(exif, width)
+    centre, px_per_mm = _tagged_centre(exif, xmp, width), _px_per_mm(exif, width)
+    is_resized = centre is not None and _is_resized(centre, width, height)
+    if is_resized:
+        centre = None
     if centre is None and len(point_mm) == 2 and point_mm[0] > 0.0:
         # The resolution is missing, or that of a larger original. The principal point is about half the sensor.
         px_per_mm = width / (2.0 * point_mm[0])
@@ -365,7 +452,7 @@ def _from_perspective_tags(exif: Exif, xmp: Xmp, width: int, height: int) -> Cam
     if len(k) == 5 and any(k) and not _is_dewarped(xmp):
         camera = replace(camera, model="brown", distortion=(k[0], k[1], k[3], k[4], k[2]))
     shares = _FACTORY if centre and camera.distortion else _NOMINAL
-    return CameraCalibration(camera, "Camera:PerspectiveFocalLength", _lens_sigmas(camera, shares))
+    return _tagged_calibration(camera, "Camera:PerspectiveFocalLength", shares, is_size_estimated=is_resized)
 
 
 def _px_per_mm(exif: Exif, width: int) -> float:
@@ -374,10 +461,10 @@ def _px_per_mm(exif: Exif, width: int) -> float:
     return (exif.focal_plane_px_per_mm or 0.0) * width / original_px
 
 
-def _tagged_centre(exif: Exif, xmp: Xmp, width: int, height: int) -> tuple[float, float] | None:
-    """Camera:PrincipalPoint in pixels of the file, if it fits the resolution of the focal plane."""
+def _tagged_centre(exif: Exif, xmp: Xmp, width: int) -> tuple[float, float] | None:
+    """Camera:PrincipalPoint in pixels, if the resolution of the focal plane is known."""
     point = [_px_per_mm(exif, width) * mm - 0.5 for mm in parse_numbers(xmp.tags.get("Camera:PrincipalPoint", ""))]
-    return (point[0], point[1]) if len(point) == 2 and _is_central(point, width, height) else None
+    return (point[0], point[1]) if len(point) == 2 and 1.0 < min(point) <= max(point) < _LARGEST_PX else None
 
 
 def _optical_centre(xmp: Xmp, prefix: str) -> tuple[float, float] | None:
@@ -387,6 +474,15 @@ def _optical_centre(xmp: Xmp, prefix: str) -> tuple[float, float] | None:
 
 def _is_central(point: Sequence[float], width: int, height: int) -> bool:
     return max(abs(point[0] / width - 0.5), abs(point[1] / height - 0.5)) < _OFF_CENTRE
+
+
+def _is_resized(centre: tuple[float, float], width: int, height: int) -> bool:
+    """Whether a principal point is that of an image with this shape and another size.
+
+    A measured one is a few percent off the middle. Only a larger common factor means resampling.
+    """
+    is_common_factor = abs(centre[0] * height / (centre[1] * width) - 1.0) < _SAME_FACTOR
+    return is_common_factor and not _is_central(centre, width, height)
 
 
 def _from_exif(exif: Exif, width: int, height: int) -> CameraCalibration:
@@ -476,20 +572,24 @@ def _is_plausible_focal(focal: float, exif: Exif, width: int, height: int) -> bo
     return 0.5 < focal / expected < 2.0
 
 
-def _original_size(exif: Exif, centre: tuple[float, float] | None, width: int, height: int) -> tuple[int, int]:
-    """The image size that the calibration tags refer to; differs from the file's size if the file was resampled."""
+def _original_size(
+    exif: Exif, centre: tuple[float, float] | None, width: int, height: int
+) -> tuple[tuple[int, int], bool]:
+    """The image size that the calibration tags refer to, and whether it is only an estimate.
+
+    It differs from the file's size if the file was resampled.
+    """
     if exif.pixel_size is not None and exif.pixel_size != (width, height):
-        return exif.pixel_size
+        return exif.pixel_size, False
     if centre is not None:
         ratio_x, ratio_y = round(2.0 * centre[0]) / width, round(2.0 * centre[1]) / height
         # A design value is exactly the middle of the original.
         if all(value.is_integer() for value in centre) and abs(ratio_x / ratio_y - 1.0) * height < 1.0:
-            return round(2.0 * centre[0]), round(2.0 * centre[1])
-        # A measured centre is a few percent off the middle. Only a larger common factor means resampling.
-        if abs(ratio_x / ratio_y - 1.0) < 0.05 and not _is_central(centre, width, height):
+            return (round(2.0 * centre[0]), round(2.0 * centre[1])), False
+        if _is_resized(centre, width, height):
             scale = (ratio_x + ratio_y) / 2.0
-            return round(width * scale), round(height * scale)
-    return width, height
+            return (round(width * scale), round(height * scale)), True
+    return (width, height), False
 
 
 def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> Camera:
@@ -507,7 +607,8 @@ def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> 
 def read_calibration(location: str) -> CameraCalibration:
     """Reads the calibration file of a camera."""
     data = read_source(location, limits.CALIBRATION_BYTES.most + 1)
-    camera, stated = parse_calibration(data, location), parse_lens_accuracy(data, location)
+    lens, stated = parse_stated_camera(data, location), parse_lens_accuracy(data, location)
+    camera = lens.image_camera()
     found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")
     least = found.sigmas
     # A sigma of 0 comes from a flight without a rolling shutter. Other modes of the camera may have one.
@@ -516,9 +617,4 @@ def read_calibration(location: str) -> CameraCalibration:
         least = replace(least, readout_s=_SIGMA_READOUT_S)
     # A lens changes a little between flights, however well one of them has determined it.
     sigmas = {name: max(sigma, stated.get(f"sigma_{name}", 0.0)) for name, sigma in asdict(least).items()}
-    found = replace(found, sigmas=LensSigmas(**sigmas))
-    if max(abs(camera.cx / camera.width - 0.5), abs(camera.cy / camera.height - 0.5)) > 2.0 * _OFF_CENTRE:
-        return replace(
-            found, note=f"the principal point is far from the middle: check the image size in {found.source}"
-        )
-    return found
+    return replace(found, sigmas=LensSigmas(**sigmas), stated=lens)

@@ -16,6 +16,7 @@ from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
 from pipeline.geometry.poses import (
     CameraPose,
+    LogOffsets,
     MeasuredPose,
     PairPoses,
     PoseCovariances,
@@ -32,6 +33,7 @@ _POSITION = ("east_m", "north_m", "up_m")
 _QUATERNION = ("qw", "qx", "qy", "qz")
 _GEODETIC = ("latitude_deg", "longitude_deg", "height_m")
 _ANGLES = ("yaw_deg", "pitch_deg", "roll_deg")
+_VELOCITY = ("velocity_east_m_s", "velocity_north_m_s", "velocity_up_m_s")
 _TURN_RATE = ("turn_east_deg_s", "turn_north_deg_s", "turn_up_deg_s")
 TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
@@ -287,6 +289,8 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     )
     common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
+    delay_s, lever_m = numpy_columns(table, ("sigma_delay_s", "sigma_lever_arm_m")).T.tolist()
+    velocity = numpy_columns(table, _VELOCITY)
     return {
         frame_id: MeasuredPose(
             rotation[i],
@@ -294,6 +298,7 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
             PoseSigmas(own[i, :3], own[i, 3:]),
             PoseSigmas(common[i, :3], common[i, 3:]),
             np.nan if times_ns[i] is None else times_ns[i] * 1e-9,
+            offsets=None if np.isnan(delay_s[i]) else LogOffsets(delay_s[i], velocity[i], lever_m[i]),
         )
         for i, frame_id in enumerate(table.column("frame_id").to_pylist())
     }

@@ -33,7 +33,7 @@ def sigma_columns(part: str = "") -> tuple[Column, ...]:
 
 FRAMES = TableSchema(
     "frames",
-    6,
+    7,
     "Images with their logged poses.",
     (
         text("frame_id", "File name without extension; for repeated names, the shortest unique path."),
@@ -80,5 +80,18 @@ FRAMES = TableSchema(
             nullable=True,
         ),
         text("other_lenses", "Photos of the other lenses at this exposure: JSON, SHA-256 by path.", nullable=True),
+        float64(
+            "sigma_delay_s",
+            "s",
+            "One sigma of the constant delay between exposure and logged position. Times the velocity, it is a part of "
+            "the total sigmas. Null if the source says nothing of it.",
+            nullable=True,
+        ),
+        float64(
+            "sigma_lever_arm_m",
+            "m",
+            "One sigma of the lever arm on each axis; a part of the total sigmas. Null like sigma_delay_s.",
+            nullable=True,
+        ),
     ),
 )

@@ -211,7 +211,13 @@ def _read_sources(config: IngestConfig, context: Context, mount: Mount) -> list[
     logs, bags, videos = find_logs(config.logs), find_logs(config.bags), find_videos(config.videos)
     # A problem is an error for a log that is listed itself, and a warning for one found in a folder.
     named = frozenset([*as_list(config.logs), *as_list(config.bags)])
-    select = partial(select_streams, pose_topic=config.pose_topic, mount=mount, y_up=config.up_axis == "y")
+    select = partial(
+        select_streams,
+        pose_topic=config.pose_topic,
+        mount=mount,
+        y_up=config.up_axis == "y",
+        position_source=config.position_source,
+    )
     reader = partial(
         read_log,
         positions_crs=config.positions_crs,

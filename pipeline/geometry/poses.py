@@ -14,6 +14,8 @@ from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_vector,
 # The error of a GNSS receiver is a constant plus a drift, which changes within about a minute: its size, its largest
 # share of the common error, and how long it holds.
 DRIFT_M, DRIFT_SHARE, DRIFT_HOLDS_S = 0.3, 0.8, 60.0
+# Sigma of a lever arm that nobody has measured, on each axis.
+LEVER_SIGMA_M = 0.1
 # Stands for the main lens errors among the frames of `PoseCovariances`.
 LENS = ""
 
@@ -39,6 +41,20 @@ class CameraPose:
 
 
 @dataclass(frozen=True, slots=True)
+class LogOffsets:
+    """Sigmas of two constant errors of a logged position, which move each camera another way."""
+
+    delay_s: float  # Between the exposure and the time to which the position belongs
+    velocity_m_s: Floats  # (3,) ENU
+    lever_arm_m: float  # On each axis
+
+    @property
+    def variance_m2(self) -> Floats:
+        """(3,) of both, along east, north, up."""
+        return (self.delay_s * self.velocity_m_s) ** 2 + self.lever_arm_m**2
+
+
+@dataclass(frozen=True, slots=True)
 class MeasuredPose(CameraPose):
     """A logged pose, with its accuracy."""
 
@@ -48,6 +64,14 @@ class MeasuredPose(CameraPose):
     # Sigmas of a constant offset to the datum of the map: east, north, up. Only the adjustment of a flight uses them.
     datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
     barometric_m: float = 0.0  # Height above take-off, if `centre` has its height from there; also for the adjustment
+    offsets: LogOffsets | None = None  # The part of `common` that has these causes; None if the log does not say
+
+    @property
+    def receiver_sigma_m(self) -> Floats:
+        """(3,) the common sigmas of the position without the `offsets`."""
+        if self.offsets is None:
+            return self.common.position_m
+        return np.sqrt(np.maximum(self.common.position_m**2 - self.offsets.variance_m2, 0.0))
 
     @property
     def error_axes(self) -> Floats:
@@ -132,9 +156,14 @@ def frame_covariance(pose: MeasuredPose) -> Floats:
 def common_covariance(one: MeasuredPose, other: MeasuredPose) -> Floats:
     """(6, 6) covariance between two frames, from the error that the flight shares: rotation and shift in ENU."""
     out = _covariance_factor(one, one.common) @ _covariance_factor(other, other.common).T
+    if one.offsets and other.offsets:
+        # A delay moves opposite strips opposite ways.
+        delayed_m = [offsets.delay_s * offsets.velocity_m_s for offsets in (one.offsets, other.offsets)]
+        levers_m2 = one.offsets.lever_arm_m * other.offsets.lever_arm_m
+        out[3:, 3:] = np.outer(*delayed_m) + np.diag(one.receiver_sigma_m * other.receiver_sigma_m + levers_m2)
     apart_s = abs(one.time_s - other.time_s)
     if apart_s > 0.0:
-        drift_m = [np.minimum(DRIFT_M, DRIFT_SHARE * pose.common.position_m) for pose in (one, other)]
+        drift_m = [np.minimum(DRIFT_M, DRIFT_SHARE * pose.receiver_sigma_m) for pose in (one, other)]
         out[3:, 3:] -= np.diag(drift_m[0] * drift_m[1] * (1.0 - np.exp(-apart_s / DRIFT_HOLDS_S)))
     return out
 

@@ -25,7 +25,9 @@ from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.sensor_frames import EARTH_FRAMES, place_sensor, vehicle_edges
 from pipeline.readers.bags.bag_sensor_data import is_supported_encoding
 from pipeline.readers.bags.frame_tree import BODY_FRAME, find_chain
+from pipeline.readers.bags.mavros import has_converted_heights
 from pipeline.readers.flight_log import (
+    RTK_SIGMA_M,
     AttitudeStream,
     FlightLog,
     ImageStream,
@@ -78,14 +80,19 @@ def select_topics(
     local = next((poses.stream for poses in log.poses if poses.stream in named), None)
     narrowed = log
     if local is None and log.positions:
-        positions = _choose_positions(log, _named(log.positions, named), frame, at_ns, notes)
+        topics = _named(log.positions, named)
+        # The filter of an autopilot stands for its receivers too: `position_sources` chooses among them.
+        receivers = [one for one in topics if one.receiver and any(other.fused for other in topics)]
+        rivals = [one for one in topics if not (receivers and one.receiver)]
+        positions = _choose_positions(log, rivals, frame, at_ns, notes)
+        positions += tuple(receivers) if positions[0].fused else ()
         attitudes = _choose_attitudes(log, _named(log.attitudes, named), at_ns, notes)
         narrowed = replace(log, positions=positions, attitudes=attitudes)
         # Without an IMU, the attitudes are those of poses that know where north is.
         aimed = [poses for poses in log.poses if poses.parent.lower() in EARTH_FRAMES]
         if not attitudes and (topic := _choose_local_poses(log, aimed, frame, at_ns, notes)):
-            rivals = {poses.stream for poses in log.poses if not poses.stream.startswith("/tf ")} - {topic}
-            narrowed = replace(narrowed, poses=tuple(poses for poses in log.poses if poses.stream not in rivals))
+            others = {poses.stream for poses in log.poses if not poses.stream.startswith("/tf ")} - {topic}
+            narrowed = replace(narrowed, poses=tuple(poses for poses in log.poses if poses.stream not in others))
     elif local is None:
         local = _choose_local_poses(log, log.poses, frame, at_ns, notes)
     streams = select(narrowed, frame, pose_topic=local)
@@ -292,6 +299,12 @@ def _unused_statements(streams: LogStreams, images: ImageStream | None) -> list[
         notes.append(
             f"the covariances of {streams.vehicle.stream} (sigma {sigmas['attitude_deg']:.2g} deg) are not used: the "
             "attitudes have the sigmas of a typical drone, until the images refine them"
+        )
+    used = streams.positions
+    if used and has_converted_heights(used) and 0.0 < _typical(used.sigma_vertical_m) < RTK_SIGMA_M:
+        notes.append(
+            f"the heights of {used.stream} may be off by a constant that is in no sigma: MAVROS converts them with "
+            "another geoid than the receiver. Record gpsstatus/gps1/raw of MAVROS too, or use a control point"
         )
     is_placed = streams.body_from_camera is not None or streams.gimbal or streams.lever_arm_m.any()
     if images and streams.positions and not is_placed:

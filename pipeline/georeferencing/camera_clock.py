@@ -27,7 +27,7 @@ from pipeline.georeferencing.exposure_alignment import (
     align_photos_to_events,
 )
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.readers.flight_log import ExposureStream, Nanoseconds, nearest_index, unix_us
+from pipeline.readers.flight_log import SHUTTER_LAG_SIGMA_S, ExposureStream, Nanoseconds, nearest_index, unix_us
 from pipeline.readers.interpolation import find_brackets, interpolate
 from pipeline.readers.photos.photo_records import UNIX_NAME, PhotoRecord
 
@@ -114,6 +114,7 @@ class ClockMatch:
     evidence: ClockEvidence = ClockEvidence.NONE
     score: float = 0.0  # log-odds against a log that has nothing to do with the photos
     is_ambiguous: bool = False  # whether the same events fit another offset too
+    lag_sigma_s: float = 0.0  # of the shutter's constant delay after `log_ns`, which is not in `sigma_s`
 
 
 def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
@@ -435,6 +436,7 @@ def _match_by_events(
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
             is_ambiguous=len(fits) > 1,
+            lag_sigma_s=0.0 if feedback else SHUTTER_LAG_SIGMA_S,
         )
 
     return [describe(fit) for fit in fits if fit.matched]

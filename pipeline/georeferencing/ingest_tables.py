@@ -228,7 +228,9 @@ def sigma_columns(record: PhotoRecord, datum: str, stated: LoggedSigmas | None =
     if record.attitude and record.attitude.sigmas_deg and record.attitude.own_sigmas_deg:
         own = replace(own, attitude_deg=record.attitude.sigmas_deg, own_attitude_deg=record.attitude.own_sigmas_deg)
     names = [prefix + name for prefix in ("sigma_", "own_sigma_") for name in _POSE]
-    return dict(zip(names, chain(*astuple(add_timing_sigmas(own, record.timing))), strict=True))
+    columns = dict(zip(names, chain(*astuple(add_timing_sigmas(own, record.timing))), strict=True))
+    causes = {"sigma_delay_s": record.delay_sigma_s, "sigma_lever_arm_m": record.lever_arm_sigma_m}
+    return columns | {name: sigma for name, sigma in causes.items() if sigma is not None}
 
 
 def _cameras_table(records: Sequence[PhotoRecord]) -> tuple[list[str], pa.Table]:

@@ -18,6 +18,7 @@ from pipeline.geometry.rotations import (
     rotation_from_quaternion,
 )
 from pipeline.georeferencing.exposure_alignment import LARGEST_DRIFT
+from pipeline.georeferencing.position_sources import ChosenPositions, Preference, choose_positions
 from pipeline.georeferencing.sensor_frames import (
     EARTH_FRAMES,
     FRD_FROM_FLU,
@@ -144,7 +145,7 @@ class LogStreams:
 
     log: FlightLog
     clock: ClockFit | None  # from the log's clock to UTC; None if unknown
-    positions: PositionStream | None  # positions on earth, from a filter if possible, else from a receiver
+    positions: PositionStream | None  # positions on earth; see `position_sources`
     vehicle: AttitudeStream | None
     gimbal: AttitudeStream | None
     local: LocalPoseStream | None
@@ -154,6 +155,7 @@ class LogStreams:
     mount_stated: bool  # whether the user states the angles of the camera; they replace the gimbal
     up_from_local: Floats  # (3, 3) turns the axes of `local` so that z points up
     moving_arm: SensorPlacement | None = None  # replaces `lever_arm_m` where joints move the camera
+    chosen: ChosenPositions | None = None  # where `positions` come from, in the log of an autopilot
 
     @property
     def track(self) -> PositionStream | LocalPoseStream | None:
@@ -201,6 +203,7 @@ def select_streams(
     mount: Mount = Mount(),
     *,
     y_up: bool = False,
+    position_source: Preference = "auto",
 ) -> LogStreams:
     """Selects the best streams of a log; by default the longest local poses, and the camera's frame from the log.
 
@@ -221,6 +224,10 @@ def select_streams(
         local = None
     if local is not None:
         positions = None
+    chosen, receivers = None, [one for one in log.positions if one.receiver and len(one.time_ns)]
+    if positions is not None and receivers:
+        chosen = choose_positions(positions if positions.fused else None, receivers, vehicle, position_source)
+        positions = chosen.stream
     placement = place_sensor(log, frame, local or vehicle, positions)
     body_from_camera, lever, moving_arm = None, np.zeros(3), None
     if fixed := _fixed_pose(placement):
@@ -243,6 +250,7 @@ def select_streams(
         stated is not None,
         _Z_UP_FROM_Y_UP if y_up else np.eye(3),
         moving_arm,
+        chosen,
     )
 
 

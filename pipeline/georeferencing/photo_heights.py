@@ -63,7 +63,7 @@ def best_height_datum(record: PhotoRecord) -> str:
         return ELLIPSOIDAL
     if record.absolute_m is None:
         return "" if record.relative_m is None else TAKEOFF
-    is_precise = record.trust is not PositionTrust.NAMED_FILE and record.position_accuracy.is_rtk
+    is_precise = record.position_accuracy.is_rtk
     is_stated = record.trust is PositionTrust.NAMED_FILE and bool(record.absolute_datum)
     if record.relative_m is not None and not (is_precise or is_stated or record.trust is PositionTrust.CORRECTED_EXIF):
         return TAKEOFF

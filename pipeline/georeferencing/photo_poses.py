@@ -14,6 +14,7 @@ import numpy as np
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.poses import LEVER_SIGMA_M
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, rotation_from_quaternion
 from pipeline.georeferencing.camera_clock import (
     ClockMatch,
@@ -39,6 +40,8 @@ from pipeline.readers.photos.pose_accuracy import LoggedSigmas
 
 # Images in a log have exact times on the clock of its poses.
 _STAMP_SIGMA_S = 0.001
+# Sigma of a lever arm on each axis, if a tape has measured it.
+_MEASURED_LEVER_SIGMA_M = 0.02
 # No receiver and no change of datum explains a larger distance between a list of positions and the tags.
 _OTHER_PLACE_M = 1000.0
 # A camera's clock drifts less between the flights of a card. It may be set anew, but only many photos can show that.
@@ -56,6 +59,25 @@ class LogStamp:
 
     log_index: int
     log_ns: int  # time on that log's clock
+
+
+@dataclass(frozen=True, slots=True)
+class _TimeErrors:
+    """Sigmas of k exposure times on the clock of a log; see `ClockMatch`."""
+
+    sigma_s: Floats
+    own_s: float = np.inf
+    lag_sigma_s: float = 0.0
+
+    @property
+    def independent_s(self) -> Floats:
+        """(k,) of the part that differs from photo to photo."""
+        return np.minimum(self.own_s, self.sigma_s)
+
+    @property
+    def constant_s(self) -> Floats:
+        """(k,) of the part that all photos share."""
+        return np.sqrt(self.sigma_s**2 - self.independent_s**2 + self.lag_sigma_s**2)
 
 
 @dataclass(slots=True)
@@ -144,7 +166,7 @@ class GeoreferencedPhotos:
         ]
         if inside:
             at_ns = np.array([self.stamps[record.location].log_ns for record in inside], np.int64)
-            self._assign_poses(inside, streams, at_ns, np.full(len(inside), _STAMP_SIGMA_S), "log stamp")
+            self._assign_poses(inside, streams, at_ns, _TimeErrors(np.full(len(inside), _STAMP_SIGMA_S)), "log stamp")
 
     def group_by_clock(self) -> dict[tuple[str, int], list[PhotoRecord]]:
         """Groups the images without a log pose by their clock: a camera's, or that of the log they come from."""
@@ -230,9 +252,8 @@ class GeoreferencedPhotos:
             rows = np.flatnonzero(lacking).tolist()
             records = [(self.by_location[names[k]] if names[k] in located else photos.records[k]) for k in rows]
             source, reasons = np.where(match.event >= 0, "log event", "log clock"), [match.reason[k] for k in rows]
-            located |= self._assign_poses(
-                records, streams, match.log_ns[rows], match.sigma_s[rows], source[rows], reasons, match.own_s, located
-            )
+            errors = _TimeErrors(match.sigma_s[rows], match.own_s, match.lag_sigma_s)
+            located |= self._assign_poses(records, streams, match.log_ns[rows], errors, source[rows], reasons, located)
         return [self.by_location[name] for name in names if name not in located and name not in self.unplaced]
 
     def mark_unnamed(self) -> None:
@@ -260,20 +281,20 @@ class GeoreferencedPhotos:
         records: Sequence[PhotoRecord],
         streams: LogStreams,
         log_ns: Nanoseconds,
-        sigma_s: Floats,
+        errors: _TimeErrors,
         source: Any,
         reasons: Sequence[str] = (),
-        own_s: float = np.inf,
         positioned: Collection[str] = (),
     ) -> set[str]:
         """Assigns the poses at some times, and returns the locations of the photos that got a position.
 
-        `own_s` is the part of `sigma_s` that is independent between photos. Those in `positioned` keep their position.
+        Those in `positioned` keep their position.
         """
         poses, done = camera_poses(streams, log_ns), set()
         self.notes |= dict.fromkeys(poses.notes)
         sources = np.broadcast_to(np.asarray(source), len(records)).tolist()
-        timing = _timing_sigmas(poses, sigma_s, own_s)
+        delay_s, lever_m = _find_constant_sigmas(streams, errors)
+        timing = _timing_sigmas(poses, errors, delay_s, lever_m)
         aimed, located = (~np.isnan(values.sum(axis=-1)) for values in (poses.rotation[:, 0], poses.centre_m))
         for k, record in enumerate(records):
             clock_reason = reasons[k] if reasons else ""
@@ -294,12 +315,15 @@ class GeoreferencedPhotos:
             if record.location in positioned:
                 if record.timing is not None:
                     moved = {"position_m": record.timing.position_m, "own_position_m": record.timing.own_position_m}
-                    placed = replace(placed, timing=replace(timing[k], **moved))
+                    placed = replace(placed, timing=replace(timing[k], **moved), velocity_m_s=record.velocity_m_s)
             elif poses.positions is None:
                 placed = replace(placed, local_m=tuple(poses.centre_m[k].tolist()), position=None)
                 placed = replace(placed, local_sigma_m=streams.local_sigma_m(at_ns=int(log_ns[k])))
             else:
                 placed = self._with_geodetic(placed, streams, poses.source, poses.positions, k)
+                is_stated = np.isfinite(delay_s[k]) and k not in poses.without_speed
+                causes = (float(delay_s[k]), lever_m) if is_stated else (None, None)
+                placed = replace(placed, delay_sigma_s=causes[0], lever_arm_sigma_m=causes[1])
             if aimed[k]:
                 attitude = photo_attitude(poses.rotation[k], poses.source, fixed_to_aircraft=poses.fixed_to_aircraft)
                 placed = replace(placed, attitude=attitude)
@@ -391,13 +415,31 @@ def _keeps_clock(known: ClockCandidate | None, found: ClockCandidate) -> bool:
     return abs(found.match.offset_s - known.match.offset_s) < _SAME_CLOCK_S
 
 
-def _timing_sigmas(poses: CameraPoses, sigma_s: Floats, own_s: float) -> list[LoggedSigmas]:
-    """The pose errors that timing causes."""
-    columns = []
-    for error_s in (sigma_s[:, None], np.minimum(own_s, sigma_s)[:, None]):
-        columns.append(np.hypot(np.abs(poses.velocity_m_s) * error_s, poses.interpolation_error_m))
-        turned = np.hypot(poses.angular_rate_rad_s * error_s, poses.interpolation_error_rad[:, None])
-        columns.append(np.degrees(turned))
+def _find_constant_sigmas(streams: LogStreams, errors: _TimeErrors) -> tuple[Floats, float]:
+    """Sigmas of the delay between exposure and position (k,), and of the lever arm; NaN and 0 if the log has none."""
+    of_log_s = streams.positions.delay_sigma_s if streams.positions else np.nan
+    lever_m = _MEASURED_LEVER_SIGMA_M if streams.lever_arm_m.any() else LEVER_SIGMA_M
+    return np.sqrt(of_log_s**2 + errors.constant_s**2), lever_m if np.isfinite(of_log_s) else 0.0
+
+
+def _timing_sigmas(poses: CameraPoses, errors: _TimeErrors, delay_s: Floats, lever_m: float) -> list[LoggedSigmas]:
+    """The pose errors that timing, interpolation and the lever arm cause."""
+
+    def moved_m(error_s: Floats) -> Floats:
+        return np.hypot(poses.velocity_m_s * error_s[:, None], poses.interpolation_error_m)
+
+    def turned_deg(error_s: Floats) -> Floats:
+        turned_rad = poses.angular_rate_rad_s * error_s[:, None]
+        return np.degrees(np.hypot(turned_rad, poses.interpolation_error_rad[:, None]))
+
+    position_s = np.hypot(errors.independent_s, np.fmax(delay_s, errors.constant_s))
+    columns = (
+        np.hypot(moved_m(position_s), lever_m),
+        turned_deg(np.hypot(errors.independent_s, errors.constant_s)),
+        moved_m(errors.independent_s),
+        # The vehicle sways, so a late shutter turns each photo another way.
+        turned_deg(np.hypot(errors.independent_s, errors.lag_sigma_s)),
+    )
     return [LoggedSigmas(*map(tuple, row)) for row in np.stack(columns, axis=1).tolist()]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
@@ -54,6 +55,15 @@ class _OptionalColumns:
 
 
 @dataclass(frozen=True, slots=True)
+class Receiver:
+    """A GNSS receiver of an autopilot."""
+
+    delay_s: float = math.nan  # By which its fixes are older than their times, as the firmware has it; NaN if not logged
+    antenna_m: tuple[float, ...] = (0.0, 0.0, 0.0)  # From the origin of the body: forward, right, down
+    is_timed: bool = True  # False if its times are those of a radio link, and too rough to place a photo
+
+
+@dataclass(frozen=True, slots=True)
 class PositionStream(_OptionalColumns):
     """Geodetic positions of the vehicle over time, WGS 84; (n,) columns, NaN where a height or sigma is unknown."""
 
@@ -73,6 +83,10 @@ class PositionStream(_OptionalColumns):
     # Image of each row if the positions belong to images (`time_ns` may then be 0), or empty.
     image_names: tuple[str, ...] = ()
     frame: str = ""  # Name of the coordinate frame at these positions in a bag, usually the antenna; or empty
+    receiver: Receiver | None = None  # If these are the fixes of an autopilot's receiver
+    in_use: Floats = field(default_factory=_no_values)  # 1 where the filter follows that receiver, else 0
+    height_source: str = ""  # The sensor whose heights a filter follows ("the barometer"), if the log says
+    delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if the format says nothing of it
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,6 +212,7 @@ class FlightLog:
     fixed_wing: bool = False  # The vehicle is a plane or a VTOL aircraft
     boot: int = 0  # Number of this boot, from 1, if the file holds several
     other_boots: tuple[FlightLog, ...] = ()  # Those beside the one with the most positions
+    is_cut: bool = False  # The file ends in the middle of a record, as it does if the battery is pulled
 
     @property
     def boots(self) -> list[FlightLog]:
@@ -217,6 +232,12 @@ MM_PER_M = 1e3
 FIX_3D = 3
 # Time error of exposures reported by the hot shoe, and of trigger commands, which do not include the shutter lag.
 FEEDBACK_SIGMA_S, TRIGGER_SIGMA_S = 0.001, 0.05
+# Only a receiver with corrections, by RTK or PPK, has a smaller sigma.
+RTK_SIGMA_M = 0.2
+# Sigma of a receiver's delay around the one that is assumed. Receivers are between 0 and 0.2 s late.
+DELAY_SIGMA_S = 0.06
+# Sigma of the constant delay between a trigger command and the exposure.
+SHUTTER_LAG_SIGMA_S = 0.1
 # The geoid height is between -107 and 86 m (EGM 2008); larger values are errors.
 MAX_GEOID_SEPARATION_M = 120.0
 # Quaternions that differ more from unit length are damaged, or mean "unknown".
@@ -260,6 +281,11 @@ def warn_left_out(losses: list[str], bad: Bools | int, count: int, stream: str, 
     lost = int(np.count_nonzero(bad)) if isinstance(bad, np.ndarray) else bad
     if lost:
         losses.append(f"{lost} of {count} {stream} messages {problem} and were left out")
+
+
+def after_first(good: Bools) -> Bools:
+    """(n,) which messages follow the first good one; all, if there is none. Every log begins without a fix."""
+    return np.arange(len(good)) >= (np.argmax(good) if len(good) else 0)
 
 
 # Threads and radio links write intact messages up to seconds late. Times that differ more from those around them are
@@ -337,6 +363,20 @@ def nearest_index(time_ns: Nanoseconds, wanted_ns: Nanoseconds, within_ns: int =
     return np.where(np.abs(time_ns[index] - wanted_ns) <= within_ns, index, -1).astype(np.int64)
 
 
+def find_receivers_in_use(fused: PositionStream, receivers: Sequence[PositionStream]) -> Ints:
+    """(n,) index of the receiver that a filter follows at each sample: as logged, or else the one nearest to it."""
+    logged = np.array([interpolate_finite(one.time_ns, one.in_use, fused.time_ns, ends_hold=False) for one in receivers])
+    nearest = np.argmin([_median_distance_deg(fused, one) for one in receivers]) if len(receivers) > 1 else 0
+    is_logged = np.any(logged > 0.0, axis=0)
+    return np.where(is_logged, np.argmax(np.nan_to_num(logged), axis=0), nearest).astype(np.int64)
+
+
+def _median_distance_deg(fused: PositionStream, fixes: PositionStream) -> float:
+    north_deg = np.interp(fused.time_ns, fixes.time_ns, fixes.latitude_deg) - fused.latitude_deg
+    east_deg = np.interp(fused.time_ns, fixes.time_ns, fixes.longitude_deg) - fused.longitude_deg
+    return float(np.median(np.hypot(north_deg, east_deg * np.cos(np.radians(fused.latitude_deg)))))
+
+
 def complete_positions(
     stream: PositionStream,
     receivers: Sequence[PositionStream] = (),
@@ -344,15 +384,17 @@ def complete_positions(
 ) -> PositionStream:
     """Adds the heights and sigmas that the messages of a navigation filter lack.
 
-    Each comes from the first receiver that knows it; `barometer` is the times and heights of the barometer.
+    Each comes from the receiver that the filter follows; `barometer` is the times and heights of the barometer.
     """
+    receivers = [receiver for receiver in receivers if len(receiver.time_ns)]
+    in_use = find_receivers_in_use(stream, receivers) if receivers and len(stream.time_ns) else -1
 
     def borrow(quantity: Callable[[PositionStream], Floats]) -> Floats:
-        for receiver in receivers:
-            values = quantity(receiver)
-            if np.isfinite(values).any():
-                return interpolate_finite(receiver.time_ns, values, stream.time_ns, ends_hold=True)
-        return np.full(len(stream.time_ns), np.nan)
+        out = np.full(len(stream.time_ns), np.nan)
+        for number, receiver in enumerate(receivers):
+            values = interpolate_finite(receiver.time_ns, quantity(receiver), stream.time_ns, ends_hold=True)
+            out = np.where(in_use == number, values, out)
+        return out
 
     added: dict[str, Any] = {
         # The receiver's own geoid height, added to a height above sea level of the same vehicle, is exact.

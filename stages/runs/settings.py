@@ -114,6 +114,11 @@ class IngestConfig(StageConfig):
     use_positions: bool = Field(
         True, description="false leaves all logged positions out: only control points or known lengths place the map"
     )
+    position_source: Literal["auto", "filter", "receiver"] = Field(
+        "auto",
+        description="What places the photos in the log of an autopilot: its navigation filter, or the fixes of its best "
+        "receiver; auto: the receiver if it has RTK",
+    )
     pose_topic: str | None = Field(
         None, description="Topic of the poses in bags, or of positions and attitudes with a comma; default: the best"
     )

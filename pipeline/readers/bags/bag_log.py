@@ -18,10 +18,15 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.bags.bag_cameras import CameraInfo, calibrate_images, parse_camera_info
 from pipeline.readers.bags.frame_tree import BODY_FRAME, transform_between
+from pipeline.readers.bags.mavros import describe_mavros
 from pipeline.readers.files import BAG_METADATA, MCAP_MAGIC, ROSBAG1_MAGIC, SQLITE_MAGIC, is_url
 from pipeline.readers.flight_log import (
+    DELAY_SIGMA_S,
+    E7_PER_DEG,
     EARLIEST_UTC_NS,
     FEEDBACK_SIGMA_S,
+    FIX_3D,
+    MM_PER_M,
     NS_PER_S,
     AttitudeStream,
     ExposureStream,
@@ -33,6 +38,7 @@ from pipeline.readers.flight_log import (
     PositionStream,
     SweepStream,
     TimeBase,
+    after_first,
     is_unit_quaternion,
     normalize_quaternions,
     segment_numbers,
@@ -211,6 +217,17 @@ def _add_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
     _store(to, "fix", (topic, "", ""), log_ns, message, (*place, float(message.altitude), *sigmas), _frame_id(message))
 
 
+def _add_raw_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
+    """As `_add_fix`, from MAVLink's integers, in which 0 means unknown."""
+    place = int(message.lat) / E7_PER_DEG, int(message.lon) / E7_PER_DEG
+    if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0 and int(message.fix_type) >= FIX_3D):
+        place = math.nan, math.nan
+    # Drivers that do not know the geoid send both heights equal.
+    height_mm = 0 if message.alt_ellipsoid == message.alt else message.alt_ellipsoid
+    lengths_m = (int(value) / MM_PER_M or math.nan for value in (height_mm, message.h_acc, message.v_acc))
+    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, *lengths_m), "")
+
+
 def _add_imu(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
     # A covariance of -1 means that the sensor has no orientation (sensor_msgs/Imu).
     if float(message.orientation_covariance[0]) != -1.0:
@@ -292,6 +309,7 @@ SWEEP_TYPES = ("sensor_msgs/PointCloud2", "foxglove/PointCloud")
 _HANDLERS: dict[str, Callable[[_Streams, str, int, Any], None]] = {
     "sensor_msgs/NavSatFix": _add_fix,
     "foxglove/LocationFix": _add_fix,
+    "mavros_msgs/GPSRAW": _add_raw_fix,
     "sensor_msgs/Imu": _add_imu,
     "geometry_msgs/PoseStamped": _add_pose,
     "geometry_msgs/PoseWithCovarianceStamped": _add_pose,
@@ -408,7 +426,7 @@ class _FlightLogBuilder:
             format_name=bag.kind,
             counts=dict(sorted(bag.message_counts.items())),
             time_base=TimeBase(self._epoch, source="header stamps (clock of the recording computer)", problem=problem),
-            positions=_without_empty(positions),
+            positions=describe_mavros(_without_empty(positions)),
             attitudes=attitudes,
             exposures=_without_empty(self._exposures()),
             poses=_without_empty(poses),
@@ -478,7 +496,7 @@ class _FlightLogBuilder:
 
     def _positions(self, topic: str, stream: _Stream) -> PositionStream:
         fixed = np.isfinite(stream.values[:, 0])
-        warn_left_out(self._losses, ~fixed, len(fixed), topic, "have no fix")
+        warn_left_out(self._losses, ~fixed & after_first(fixed), len(fixed), topic, "have no fix")
         time_ns, index = self._sort(topic, stream, fixed)
         latitude, longitude, altitude, level, up = stream.values[index].T.copy()
         return PositionStream(
@@ -491,6 +509,8 @@ class _FlightLogBuilder:
             sigma_vertical_m=up,
             segment=segment_numbers(np.cumsum(~fixed)[index]),
             frame=stream.facts,
+            # Most drivers stamp a fix, and an image, when it arrives.
+            delay_sigma_s=DELAY_SIGMA_S,
         )
 
     def _valid_poses(self, name: str, stream: _Stream, first: int) -> tuple[Nanoseconds, Floats, Floats]:

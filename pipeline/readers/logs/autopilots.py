@@ -14,6 +14,7 @@ from pipeline.readers.flight_log import (
     NS_PER_MS,
     Nanoseconds,
     PositionStream,
+    find_receivers_in_use,
     interpolate_finite,
     nearest_index,
 )
@@ -102,10 +103,14 @@ def correct_heights(
     if not receivers:
         return [], [replace(stream, ellipsoidal_m=stream.amsl_m + _separation_m(stream)) for stream in filters]
     known = [bool(np.isfinite(stream.ellipsoidal_m).any()) for stream in corrected]
-    best = int(np.argmax(known))
-    logged, right = receivers[best][1], corrected[best]
 
     def follow(stream: PositionStream) -> PositionStream:
+        # Receivers have different geoids.
+        followed = int(np.argmax(np.bincount(find_receivers_in_use(stream, corrected))))
+        best = followed if known[followed] else int(np.argmax(known))
+        logged, right = receivers[best][1], corrected[best]
+        if not np.isfinite(logged.amsl_m).any():
+            return stream
         amsl_m, ellipsoidal_m = (
             stream.amsl_m + interpolate_finite(logged.time_ns, height_m - logged.amsl_m, stream.time_ns, ends_hold=True)
             for height_m in (right.amsl_m, right.ellipsoidal_m)
@@ -114,7 +119,7 @@ def correct_heights(
         own = np.isfinite(_separation_m(stream)) & all(known)
         return replace(stream, amsl_m=amsl_m, ellipsoidal_m=np.where(own, stream.ellipsoidal_m, ellipsoidal_m))
 
-    return corrected, [follow(stream) if np.isfinite(logged.amsl_m).any() else stream for stream in filters]
+    return corrected, [follow(stream) for stream in filters]
 
 
 def _separation_m(stream: PositionStream) -> Floats:

@@ -43,9 +43,10 @@ from pipeline.readers.flight_log import (
 from pipeline.readers.gps_time import utc_ns_from_gps
 from pipeline.readers.logs.autopilots import Autopilot, correct_heights, find_firmware, parse_version
 from pipeline.readers.logs.gimbals import correct_gimbals
+from pipeline.readers.logs.receivers import describe_filter, describe_receiver
 
 _BOOT = ("TimeUS", "TimeMS")
-_RECEIVER = ("TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt")
+_RECEIVER = ("TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt", "U")
 _ACCURACY = ("TimeUS", "TimeMS", "I", "HAcc", "VAcc", "SMS", "AEl", "Und")
 _EVENT = (*_BOOT, "I", "Img")
 # Fields of all firmware versions; each version has only some of them.
@@ -76,6 +77,7 @@ class DataFlashMessages:
     texts: list[str] = field(default_factory=list)  # Messages of the vehicle
     parameters: dict[str, float] = field(default_factory=dict)  # By name
     blocks: dict[str, list[dict[str, Floats]]] = field(default_factory=dict)  # Pieces of the wanted messages, by field
+    is_cut: bool = False  # See `FlightLog`
 
     def pop_columns(self, name: str) -> dict[str, Floats]:
         """Removes and returns the messages of one type: (n,) values by field, NaN where missing."""
@@ -158,7 +160,7 @@ class _BinaryParser:
             data += fresh
             data = data[self._read_block(data, last=not fresh) :]
         if data[:2] in {_HEADER, _HEADER[:1]} and len(data) < _PAGE_BYTES:
-            self._found.losses.append("the file ends in the middle of a record")
+            self._found.is_cut = True
         elif data.strip(b"\0") and data.strip(b"\xff"):
             self._skipped += len(data)
         if self._skipped:
@@ -496,8 +498,9 @@ def read_streams(
     if not (navigation and vehicle):
         backup = split_by_instance(found, "AHR2", ("Roll", "Pitch", "Yaw", "Lat", "Lng"))
     autopilot = Autopilot(found.parameters, parse_version(find_firmware(found.texts)))
-    receivers = [(1 if s.stream.startswith("GPS2") else int(s.columns["I"][0]), _make_positions(s)) for s in seen]
+    receivers = [_make_fixes(stream, autopilot) for stream in seen]
     filters = [_make_positions(s, fused=bool(navigation)) for s in navigation or _drop_invalid_positions(backup)]
+    filters = [describe_filter(stream, autopilot) for stream in filters]
     fixes, filters = correct_heights(receivers, filters, autopilot, found.losses)
     filters = [complete_positions(stream, fixes) for stream in filters]
     # Receivers are preferred to the backup filter, which may use dead reckoning.
@@ -517,6 +520,16 @@ def read_streams(
 def _drop_invalid_positions(streams: Sequence[MessageTable]) -> list[MessageTable]:
     placed = [stream.select(is_valid_position(stream.columns["Lat"], stream.columns["Lng"])) for stream in streams]
     return [stream for stream in placed if len(stream.time_ns)]
+
+
+def _make_fixes(messages: MessageTable, autopilot: Autopilot) -> tuple[int, PositionStream]:
+    """The number of a receiver, from 0, and its fixes at the times of their arrival, which the filter uses too."""
+    number = 1 if messages.stream.startswith("GPS2") else int(messages.columns["I"][0])
+    sample_s = messages.column("sample_s")
+    sample_ns = np.rint(np.nan_to_num(sample_s) * 1e3).astype(np.int64) * NS_PER_MS
+    arrival_ns = np.maximum.accumulate(np.where(np.isnan(sample_s), messages.time_ns, sample_ns))
+    fixes = replace(_make_positions(messages), time_ns=arrival_ns, in_use=messages.column("U"))
+    return number, describe_receiver(fixes, messages.columns["Status"], number, autopilot)
 
 
 def _make_positions(stream: MessageTable, *, fused: bool = False) -> PositionStream:
@@ -651,6 +664,7 @@ def read(location: str) -> FlightLog:
         metadata={"firmware": firmware, "parameters": len(found.parameters)},
         # Only planes have this parameter, whatever their maker calls the firmware.
         fixed_wing="Plane" in firmware or "TECS_CLMB_MAX" in found.parameters,
+        is_cut=found.is_cut,
     )
 
 

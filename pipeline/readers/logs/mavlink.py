@@ -54,6 +54,7 @@ class Telemetry:
     versions: list[int]  # MAVLink versions of the frames: 1, 2 or both
     rows: dict[tuple[str, Sender], MessageRows]  # Wanted messages by name and sender, in file order
     losses: list[str]  # See `FlightLog`
+    is_cut: bool = False  # See `FlightLog`
 
 
 class _Frame(NamedTuple):
@@ -97,7 +98,9 @@ def read_messages(data: bytes | mmap.mmap, wanted: Collection[str]) -> Telemetry
     counts: Counter[int] = Counter()
     versions: set[int] = set()
     losses: list[str] = []
+    end = 0
     for frame in _valid_frames(data, kinds, ardupilotmega.x25crc, losses):
+        end = frame.end
         counts[frame.ident] += 1
         versions.add(frame.version)
         if (size := sizes.get(frame.ident)) is not None:
@@ -109,7 +112,8 @@ def read_messages(data: bytes | mmap.mmap, wanted: Collection[str]) -> Telemetry
             rows += data[frame.payload : min(frame.sum_at, frame.payload + size)].ljust(size, b"\0")
     named = {ident: kinds[ident].msgname if ident in kinds else f"UNKNOWN_{ident}" for ident in counts}
     messages = {(named[ident], who): np.frombuffer(rows, _layout(kinds[ident])) for (ident, who), rows in raw.items()}
-    return Telemetry({named[i]: count for i, count in counts.most_common()}, sorted(versions), messages, losses)
+    by_name = {named[i]: count for i, count in counts.most_common()}
+    return Telemetry(by_name, sorted(versions), messages, losses, is_cut=0 < len(data) - end < _LONGEST)
 
 
 def _valid_frames(data: bytes | mmap.mmap, kinds: dict[int, Any], checksum: Any, losses: list[str]) -> Iterator[_Frame]:
@@ -125,7 +129,7 @@ def _valid_frames(data: bytes | mmap.mmap, kinds: dict[int, Any], checksum: Any,
         found = data[frame.sum_at] | data[frame.sum_at + 1] << 8
         return bool(checksum(data[frame.begin + 1 : frame.sum_at] + seeds[frame.ident]).crc == found)
 
-    at, tail = 0, 0
+    at = 0
     wrong_sums: Counter[str] = Counter()
     gaps: list[tuple[int, int]] = []
     while at < len(data):
@@ -140,14 +144,12 @@ def _valid_frames(data: bytes | mmap.mmap, kinds: dict[int, Any], checksum: Any,
         at = start.start() if start else len(data)
         if frame is not None and at == frame.end and frame.ident in kinds:
             wrong_sums[kinds[frame.ident].msgname] += 1
-        elif start is None and at - lost_at < _LONGEST:
-            tail = at - lost_at
-        else:
+        elif start is not None or at - lost_at >= _LONGEST or not lost_at:
             gaps.append((lost_at, at))
-    losses += _describe_damage(wrong_sums, gaps, tail)
+    losses += _describe_damage(wrong_sums, gaps)
 
 
-def _describe_damage(wrong_sums: Counter[str], gaps: list[tuple[int, int]], tail: int) -> Iterator[str]:
+def _describe_damage(wrong_sums: Counter[str], gaps: list[tuple[int, int]]) -> Iterator[str]:
     if wrong_sums:
         most = ", ".join(f"{name} {count}" for name, count in wrong_sums.most_common(_MAX_LISTED))
         skipped = f"{wrong_sums.total()} messages with a wrong checksum were skipped ({most})"
@@ -155,8 +157,6 @@ def _describe_damage(wrong_sums: Counter[str], gaps: list[tuple[int, int]], tail
     if gaps:
         lost = sum(end - begin for begin, end in gaps)
         yield f"{lost} bytes in {len(gaps)} damaged places were skipped, the first at byte {gaps[0][0]}"
-    if tail:
-        yield f"the file ends in the middle of a record: {tail} bytes left out"
 
 
 def _layout(kind: Any) -> np.dtype[np.void]:

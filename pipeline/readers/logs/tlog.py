@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import mmap
 from contextlib import nullcontext
+from dataclasses import replace
 from typing import Any, Literal
 
 import numpy as np
@@ -26,6 +27,7 @@ from pipeline.readers.flight_log import (
     Nanoseconds,
     PositionStream,
     TimeBase,
+    after_first,
     complete_positions,
     is_unit_quaternion,
     is_valid_position,
@@ -59,6 +61,7 @@ from pipeline.readers.logs.mavlink import (
     log_from_utc,
     read_messages,
 )
+from pipeline.readers.logs.receivers import describe_filter, describe_receiver
 
 _FORMAT_NAME = "MAVLink telemetry"
 _WANTED = (
@@ -108,8 +111,9 @@ def _read_boot(location: str, vehicle: Vehicle) -> FlightLog:
     telemetry, losses = vehicle.telemetry, list(vehicle.losses)
     metadata = _describe_vehicle(telemetry, vehicle)
     autopilot = _read_autopilot(vehicle)
-    receivers = _read_receivers(vehicle, losses)
-    fixes, fused = correct_heights(receivers, _read_filter(vehicle, losses), autopilot, losses)
+    receivers = _read_receivers(vehicle, autopilot, losses)
+    fused = [describe_filter(stream, autopilot) for stream in _read_filter(vehicle, losses)]
+    fixes, fused = correct_heights(receivers, fused, autopilot, losses)
     logged = _read_attitudes(vehicle, losses, metadata)
     captures = list(vehicle.pop_component_messages("CAMERA_IMAGE_CAPTURED", "camera_id"))
     for label, own, rows in captures:
@@ -132,6 +136,7 @@ def _read_boot(location: str, vehicle: Vehicle) -> FlightLog:
         losses=tuple(losses),
         metadata=metadata,
         fixed_wing=vehicle.kind in FIXED_WING_TYPES,
+        is_cut=telemetry.is_cut,
     )
 
 
@@ -168,7 +173,7 @@ _OTHER_CLOCK_NS = 5_000_000_000
 _LEAP_M, _LEAP_M_S = 5.0, 50.0
 
 
-def _read_receivers(vehicle: Vehicle, losses: list[str]) -> list[tuple[int, PositionStream]]:
+def _read_receivers(vehicle: Vehicle, autopilot: Autopilot, losses: list[str]) -> list[tuple[int, PositionStream]]:
     """Number and positions of each receiver, with the heights as logged."""
     receivers = []
     for number, name in enumerate(("GPS_RAW_INT", "GPS2_RAW")):
@@ -176,7 +181,7 @@ def _read_receivers(vehicle: Vehicle, losses: list[str]) -> list[tuple[int, Posi
         if rows is None:
             continue
         fixed = (rows["fix_type"] >= FIX_3D) & _has_position(rows)
-        warn_left_out(losses, ~fixed, len(rows), name, "have no 3D fix")
+        warn_left_out(losses, ~fixed & after_first(fixed), len(rows), name, "have no 3D fix")
         arrival_ns = vehicle.clock.estimate_boot_time(rows)
         logged_ns = _logged_times(rows, vehicle.base)
         own = (logged_ns >= 0) & (np.abs(logged_ns - arrival_ns) <= _OTHER_CLOCK_NS)
@@ -195,6 +200,9 @@ def _read_receivers(vehicle: Vehicle, losses: list[str]) -> list[tuple[int, Posi
                 sigma_vertical_m=_metres_or_nan(rows["v_acc"]),
                 segment=segment_numbers(outages),
             )
+            stream = describe_receiver(stream, rows["fix_type"], number, autopilot)
+            if stream.receiver and np.mean(own[index]) < 0.5:
+                stream = replace(stream, receiver=replace(stream.receiver, is_timed=False))
             receivers.append((number, stream))
     return receivers
 
@@ -205,7 +213,7 @@ def _read_filter(vehicle: Vehicle, losses: list[str]) -> list[PositionStream]:
     if rows is None:
         return []
     good = _has_position(rows)
-    warn_left_out(losses, ~good, len(rows), "GLOBAL_POSITION_INT", "have no position")
+    warn_left_out(losses, ~good & after_first(good), len(rows), "GLOBAL_POSITION_INT", "have no position")
     rows = rows[order_unique(boot_ns(rows), good)]
     if not len(rows):
         return []

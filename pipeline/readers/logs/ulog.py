@@ -10,7 +10,7 @@ import re
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 import numpy as np
@@ -24,6 +24,7 @@ from pipeline.readers.flight_log import (
     FEEDBACK_SIGMA_S,
     FIX_3D,
     MM_PER_M,
+    NS_PER_S,
     NS_PER_US,
     TRIGGER_SIGMA_S,
     AttitudeStream,
@@ -44,9 +45,12 @@ from pipeline.readers.flight_log import (
 )
 from pipeline.readers.logs.autopilots import FIXED_WING_TYPES, Autopilot, captures_are_feedback, correct_heights
 from pipeline.readers.logs.gimbals import correct_gimbals, gimbal_from_captures, yaw_frames
+from pipeline.readers.logs.receivers import describe_filter, describe_receiver
 
 _FUSED = "vehicle_global_position"
 _RECEIVERS = ("sensor_gps", "vehicle_gps_position", "sensor_gnss", "vehicle_gnss")
+# These repeat the fixes that the filter gets: those of the selected receiver, or a blend.
+_SELECTED = ("vehicle_gps_position", "vehicle_gnss")
 _VEHICLE, _GIMBAL = "vehicle_attitude", "gimbal_device_attitude_status"
 _CAPTURE, _TRIGGER = "camera_capture", "camera_trigger"
 _HOME, _AIR = "home_position", "vehicle_air_data"
@@ -87,13 +91,14 @@ def read(location: str) -> FlightLog:
     tables.sort(key=lambda table: table.stream)
     home = _heights(_select(tables, _HOME), "alt", "valid_alt")
     barometer = _heights(_select(tables, _AIR), "baro_alt_meter", "")
-    receivers = [made for table in _select(tables, *_RECEIVERS) if (made := _positions(table, home, losses))]
+    autopilot = Autopilot({key: value for key, value in found.values.items() if not isinstance(value, str)})
+    receivers = list(_read_receivers(_select(tables, *_RECEIVERS), home, autopilot, losses))
     fused = [made for table in _select(tables, _FUSED) if (made := _positions(table, home, losses))]
     # The log for geotagging (SDLOG_MISSION) has position, attitude and UTC only in its captures.
     captures = _select(tables, _CAPTURE)
     if not receivers and not fused:
         fused = [made for table in captures if "lat" in table.columns and (made := _positions(table, home, losses))]
-    autopilot = Autopilot({key: value for key, value in found.values.items() if isinstance(value, int)})
+    fused = [describe_filter(stream, autopilot) for stream in fused]
     receivers, fused = correct_heights(list(enumerate(receivers)), fused, autopilot, losses)
     attitudes = list(_attitudes(tables, losses))
     for table in captures:
@@ -106,18 +111,50 @@ def read(location: str) -> FlightLog:
         format_name="PX4 ULog",
         counts=found.counts,
         time_base=_time_base(_select(tables, *_RECEIVERS), captures),
-        positions=tuple(complete_positions(stream, receivers, barometer) for stream in (*fused, *receivers)),
+        positions=(
+            *(complete_positions(stream, receivers, barometer) for stream in fused),
+            *(complete_positions(stream, barometer=barometer) for stream in receivers),
+        ),
         attitudes=correct_gimbals(attitudes, autopilot, losses),
         exposures=tuple(_exposures(tables, autopilot, losses)),
         losses=tuple(losses),
         metadata={**metadata, "dropouts": len(found.dropout_ms)},
         fixed_wing=autopilot.parameter("MAV_TYPE") in FIXED_WING_TYPES,
+        is_cut=found.is_cut,
     )
 
 
 def _select(tables: Iterable[MessageTable], *names: str) -> list[MessageTable]:
     """All instances of these topics."""
     return [table for name in names for table in tables if table.stream.partition("[")[0] == name]
+
+
+def _read_receivers(
+    tables: Sequence[MessageTable], home: tuple[Nanoseconds, Floats] | None, autopilot: Autopilot, losses: list[str]
+) -> Iterator[PositionStream]:
+    """Source: PX4, VehicleGPSPosition.cpp, and EKF2::UpdateGpsSample."""
+    for table in tables:
+        if (fixes := _positions(table, home, losses)) is None:
+            continue
+        fix_types = table.column("fix_type")[np.searchsorted(table.time_ns, fixes.time_ns)]
+        fixes = describe_receiver(fixes, fix_types, _find_slot(table, tables, autopilot), autopilot)
+        # A time of the sample may already make up for the delay, or for a part of it.
+        earlier_s = float(np.median(table.column("timestamp") * NS_PER_US - table.time_ns)) / NS_PER_S
+        if fixes.receiver and earlier_s > 0.0:
+            rest_s = fixes.receiver.delay_s - earlier_s if "EKF2_GPS_DELAY" in autopilot.parameters else 0.0
+            fixes = replace(fixes, receiver=replace(fixes.receiver, delay_s=max(rest_s, 0.0)))
+        yield replace(fixes, in_use=np.full(len(fixes.time_ns), float(table.stream in _SELECTED)))
+
+
+def _find_slot(table: MessageTable, tables: Sequence[MessageTable], autopilot: Autopilot) -> int:
+    """The number of a receiver in the parameters: by its device, or else by the instance of its own topic."""
+    device = np.median(table.column("device_id"))
+    for slot in range(2):
+        if device and device == autopilot.parameter(f"SENS_GNSS{slot}_ID", f"SENS_GPS{slot}_ID"):
+            return slot
+    of_device = (one for one in tables if one.stream not in _SELECTED and np.median(one.column("device_id")) == device)
+    own = next(of_device, table) if table.stream in _SELECTED else table
+    return int(own.stream.partition("[")[2].rstrip("]") or 0)
 
 
 def _positions(
@@ -281,7 +318,7 @@ _DEEPEST = 8
 _FORMAT = re.compile(rb"([\w/-]+):((?:[\w/-]+(?:\[\d{1,5}\])? \w+;)*[\w/-]+(?:\[\d{1,5}\])? \w+;?)")
 _FIELD = re.compile(r"([\w/-]+)(?:\[(\d+)\])? (\w+)")
 _TOPIC = re.compile(rb"[\w/-]+")
-_KEY = re.compile(rb"(char\[\d+\]|u?int32_t) (\w+)")
+_KEY = re.compile(rb"(char\[\d+\]|u?int32_t|float) (\w+)")
 # Message types that can be recognised reliably after damage.
 _SURE_KINDS = re.compile(rb"[DSFA]")
 # Other types match 5 % of all bytes, so that several in a row are required.
@@ -320,7 +357,7 @@ class _UlogParser:
         self.data, self.location = data, location
         self.end = len(data)
         self.counts: dict[str, int] = {}
-        self.values: dict[str, str | int] = {}
+        self.values: dict[str, str | float] = {}
         self.dropout_ms: list[int] = []
         self.losses: list[str] = []
         self.formats: dict[str, list[tuple[str, int, str]]] = {}
@@ -329,6 +366,7 @@ class _UlogParser:
         self.record_headers: dict[bytes, tuple[_Subscription, int]] = {}
         self.damage: Counter[str] = Counter()
         self.fields_read = 0
+        self.is_cut = False
 
     def run(self) -> None:
         data, known = self.data, self.record_headers
@@ -388,7 +426,11 @@ class _UlogParser:
             if self._is_certain_message(begin):
                 self.damage.update(places=1, bytes=begin - at)
                 return begin
-        self.damage["tail"] = self.end - at
+        head = self.data[at : at + 5]
+        # After fewer bytes than a header has, nothing tells which record began.
+        self.is_cut = len(head) < 5 or (head in self.record_headers and at + self.record_headers[head][1] > self.end)
+        if not self.is_cut:
+            self.damage["tail"] = self.end - at
         return self.end
 
     def _is_certain_message(self, at: int) -> bool:
@@ -464,10 +506,11 @@ class _UlogParser:
     def _keep_value(self, message: bytes) -> None:
         match = _KEY.fullmatch(message, 4, 4 + message[3])
         if match is not None:
-            value, text = message[match.end() :], match[1].startswith(b"char")
-            if text or len(value) == 4:
-                kept = value.decode("utf-8", "replace") if text else int.from_bytes(value, "little", signed=True)
-                self.values[match[2].decode()] = kept
+            name, value = match[2].decode(), message[match.end() :]
+            if match[1].startswith(b"char"):
+                self.values[name] = value.decode("utf-8", "replace")
+            elif len(value) == 4:
+                (self.values[name],) = struct.unpack("<f" if match[1] == b"float" else "<i", value)
 
     def _sum_up(self) -> None:
         for subscription in self.subscriptions:
@@ -476,7 +519,7 @@ class _UlogParser:
         if self.damage["places"]:
             self.losses.append(f"{self.damage['bytes']} bytes in {self.damage['places']} damaged places were skipped")
         if self.damage["tail"]:
-            self.losses.append(f"the file ends in the middle of a record: {self.damage['tail']} bytes left out")
+            self.losses.append(f"the last {self.damage['tail']} bytes are damaged and were skipped")
         if self.dropout_ms:
             lost_s = sum(self.dropout_ms) / 1e3
             self.losses.append(f"the logger lost data {len(self.dropout_ms)} times, {lost_s:.3f} s in total")

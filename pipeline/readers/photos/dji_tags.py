@@ -14,13 +14,12 @@ from pyproj.exceptions import CRSError
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, height_datum_from_crs
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, gimbal_angles, ned_from_frd
+from pipeline.readers.flight_log import RTK_SIGMA_M
 from pipeline.readers.gps_time import LEAP_SECONDS
 from pipeline.readers.photos import makers
 from pipeline.readers.photos.photo_tags import Exif, Xmp, plausible_date, positive_or_none, xmp_number
 
 RTK_SINGLE, RTK_FIXED = 16, 50
-# Only a receiver with corrections has a smaller sigma.
-_RTK_SIGMA_M = 0.2
 # In original photos, EXIF and XMP positions differ only by rounding, about 2e-8 deg.
 _SAME_POSITION_DEG, _SAME_HEIGHT_M = 3e-7, 0.02
 # An editor that rounds EXIF to these steps does not correct it.
@@ -94,7 +93,7 @@ class PositionAccuracy:
     def is_rtk(self) -> bool:
         """Whether the position comes from an RTK or PPK receiver."""
         sigma_m = self.sigma_vertical_m or self.sigma_horizontal_m or math.inf
-        return (self.rtk_flag or 0) >= RTK_SINGLE or sigma_m < _RTK_SIGMA_M
+        return (self.rtk_flag or 0) >= RTK_SINGLE or sigma_m < RTK_SIGMA_M
 
 
 class UnusablePhotoError(ValueError):

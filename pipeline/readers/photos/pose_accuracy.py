@@ -36,6 +36,8 @@ class DroneAccuracy:
     own_attitude_deg: tuple[float, float, float] = (0.25, 0.08, 0.08)  # Independent part
 
 
+# The largest share of a position's sigma that is independent between frames.
+_MOST_OWN = math.sqrt(0.5)
 CONSUMER = DroneAccuracy()
 # Measured on real flights: baselines between neighbours are wrong by 0.21 m horizontally and 0.16 m in height.
 PHANTOM_3 = DroneAccuracy(own_position_m=(0.15, 0.15, 0.12), own_attitude_deg=(0.3, 0.12, 0.1))
@@ -80,8 +82,8 @@ def pose_sigmas(
 ) -> LoggedSigmas:
     """The sigmas of a photo's pose; `fixed_to_aircraft` is that of its `PhotoAttitude`.
 
-    RTK errors are independent between frames. Without RTK, neighbouring frames have nearly the same error. An unknown
-    model with an RTK flag counts as a survey drone. `attitude_deg` are the sigmas that the photo states.
+    With RTK, half of the variance is independent between frames; the rest is multipath, the base and the mount. Without
+    RTK, neighbouring frames have nearly the same error. An unknown model with an RTK flag counts as a survey drone. `attitude_deg` are the sigmas that the photo states.
     """
     has_rtk = (fix.rtk_flag or 0) >= RTK_SINGLE
     known = ACCURACY_BY_MODEL.get(model.strip(), SURVEY if has_rtk else CONSUMER)
@@ -106,6 +108,6 @@ def pose_sigmas(
     return LoggedSigmas(
         (east, north, up),
         attitude_deg,
-        (min(own[0], east), min(own[1], north), min(own[2], up)),
+        (min(own[0], _MOST_OWN * east), min(own[1], _MOST_OWN * north), min(own[2], _MOST_OWN * up)),
         (own_yaw, own_pitch, own_roll),
     )

@@ -115,4 +115,4 @@ def _position_sigmas(log: Flight) -> Floats:
 
 
 def _with_common_sigma(pose: MeasuredPose, sigma_m: Floats) -> MeasuredPose:
-    return replace(pose, common=replace(pose.common, position_m=sigma_m))
+    return replace(pose, common=replace(pose.common, position_m=sigma_m), offsets=None)

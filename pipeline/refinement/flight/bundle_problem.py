@@ -129,6 +129,7 @@ class BundleProblem:
         shared = model_systematic_errors(poses, times, first_m, options, _find_measured(log))
         turn_sigma_rad = options.shutter_turn_share * _attitude_noise_of_rolling(log)
         own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
+        own_m = np.hypot(own_m, _sigmas_without_rtk(poses))
         own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
         rotations, centres = np.stack([pose.rotation for pose in poses]), np.stack([pose.centre for pose in poses])
 
@@ -623,6 +624,13 @@ def _delete_files(tracks: Sequence[TrackState | Path], kept: Sequence[TrackState
     old, needed = ({one for one in some if isinstance(one, Path)} for some in (tracks, kept))
     for file in old - needed:
         file.unlink()
+
+
+def _sigmas_without_rtk(poses: Sequence[MeasuredPose]) -> Floats:
+    """(n, 3) the further errors of the frames of an RTK flight that have lost the fix. The others do not share them."""
+    receiver_m = np.array([pose.receiver_sigma_m for pose in poses])
+    usual_m = np.median(receiver_m, axis=0)
+    return np.where((usual_m < RTK_M) & (receiver_m > RTK_M), receiver_m, 0.0)
 
 
 def _attitude_noise_of_rolling(log: Flight) -> Floats:

@@ -89,7 +89,7 @@ def loosen_priors(log: Flight, together_m: float) -> Flight:
     for name, pose in log.priors.items():
         own = replace(pose.own, position_m=np.maximum(pose.own.position_m, own_m))
         common = PoseSigmas(np.zeros(3), np.maximum(pose.common.gimbal_rad, _ATTITUDE_RAD))
-        priors[name] = replace(pose, own=own, common=common)
+        priors[name] = replace(pose, own=own, common=common, offsets=None)
     return replace(log, prior_poses=priors)
 
 

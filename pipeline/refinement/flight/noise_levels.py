@@ -149,7 +149,8 @@ def _clock_factor(problem: BundleProblem, constants: _Residuals) -> float:
     if CLOCK not in problem.shared.names:
         return 1.0
     square, redundancy = np.array(constants)[:, 0, problem.shared.names.index(CLOCK)]
-    return float(_optional_factors(problem, problem.clock_factor, square, redundancy))
+    factor = float(_optional_factors(problem, problem.clock_factor, square, redundancy))
+    return max(factor, 1.0) if problem.shared.is_delay_certain else factor
 
 
 def _optional_factors(problem: BundleProblem, factors: Floats | float, square: Floats, redundancy: Floats) -> Floats:

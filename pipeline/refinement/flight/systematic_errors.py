@@ -11,7 +11,15 @@ from numpy.typing import ArrayLike
 
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
-from pipeline.geometry.poses import DRIFT_HOLDS_S, DRIFT_M, DRIFT_SHARE, MeasuredPose, split_legs, velocities
+from pipeline.geometry.poses import (
+    DRIFT_HOLDS_S,
+    DRIFT_M,
+    DRIFT_SHARE,
+    LEVER_SIGMA_M,
+    MeasuredPose,
+    split_legs,
+    velocities,
+)
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 
 BORESIGHT = ("boresight_yaw_rad", "boresight_pitch_rad", "boresight_roll_rad")
@@ -20,7 +28,6 @@ LEVER = ("lever_forward_m", "lever_right_m", "lever_down_m")
 POSITION = ("position_east_m", "position_north_m", "position_up_m")
 BAROMETER = "barometer_scale"
 _CLOCK_SIGMA_S = 0.3
-_LEVER_SIGMA_M = 0.1
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
 _ONE_CAUSE = 0.5**0.5
 _KNOT_EVERY_S = DRIFT_HOLDS_S / 2.0
@@ -69,6 +76,7 @@ class SystematicErrors:
     drift_jacobian: Floats = field(default_factory=lambda: np.zeros((0, 6, 0)))  # (n, 6, d) effect of the DRIFTS
     knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
     walk: ReceiverWalk = field(default_factory=lambda: ReceiverWalk(np.zeros((0, 2), np.int64), np.zeros((0, 3))))
+    is_delay_certain: bool = False  # Whether the log is known to have a delay, as that of an autopilot is
 
     @property
     def drift_correlation(self) -> Floats:
@@ -85,6 +93,45 @@ class _Error:
     sigma: ArrayLike  # (a,), or one for all axes
     turns: ArrayLike = 0.0  # (n, 3, a) or (3, a), ENU, rad
     shifts: ArrayLike = 0.0  # (n, 3, a) or (3, a), ENU, m
+
+
+@dataclass(frozen=True, slots=True)
+class _PositionErrors:
+    """Sigmas of the errors that the positions of n frames share, by cause."""
+
+    delay_s: float
+    velocity_m_s: Floats  # (n, 3) by which a delay moves each frame
+    unsteady_m_s: Floats  # (n, 3) its sigmas
+    lever_m: float
+    drift_m: Floats  # (3,) of the receiver's walk
+    offset_m: Floats  # (3,) of its constant error
+    is_stated: bool  # Whether the log has the sigmas of delay and lever arm
+
+
+def _split_position_errors(
+    poses: Sequence[MeasuredPose], time_s: Floats, centre_m: Floats, receiver_m: Floats
+) -> _PositionErrors:
+    """`centre_m` (n, 3) are the best centres, and `receiver_m` (3,) the usual `receiver_sigma_m`."""
+    velocity, unsteady = velocities(centre_m, time_s)
+    drift_m = np.minimum(DRIFT_M, DRIFT_SHARE * receiver_m)
+    rest_m2 = receiver_m**2 - drift_m**2
+    stated = {row: pose.offsets for row, pose in enumerate(poses) if pose.offsets}
+    is_stated = 2 * len(stated) > len(poses)
+    if is_stated:
+        delay_s = float(np.median([offsets.delay_s for offsets in stated.values()]))
+        lever_m = float(np.median([offsets.lever_arm_m for offsets in stated.values()]))
+        # The logged velocity is that at the exposure. It changes only as much as it can during the delay.
+        velocity[[*stated]] = [offsets.velocity_m_s for offsets in stated.values()]
+        unsteady[[*stated]] *= min(1.0, delay_s / _USUAL_STEP_S)
+    else:
+        most_m = _ONE_CAUSE * np.sqrt(np.mean(receiver_m[:2] ** 2))
+        speed = np.sqrt(np.mean(np.sum(velocity**2, axis=1)))
+        delay_s = min(_CLOCK_SIGMA_S, most_m / speed) if speed > 0.0 else 0.0
+        lever_m = min(LEVER_SIGMA_M, most_m)
+        rest_m2 -= np.mean((delay_s * velocity) ** 2, axis=0) + lever_m**2
+    # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
+    offset_m = np.sqrt(np.maximum(rest_m2, (receiver_m / 2.0) ** 2))
+    return _PositionErrors(delay_s, velocity, unsteady, lever_m, drift_m, offset_m, is_stated)
 
 
 def _stack(errors: Sequence[_Error], n: int) -> tuple[list[str], Floats, Floats]:
@@ -110,26 +157,17 @@ def model_systematic_errors(
     `measured` (n, 6) says which values are measurements. The others share no error of the gimbal or the clock.
     """
     centre_m = np.stack([pose.centre for pose in poses])
-    # In velocities from the log, its own noise and jumps would look like a delay of the clock.
-    velocity, unsteady = velocities(centre_m if first_m is None else first_m, time_s)
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
     heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
     takeoff = _number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
 
-    # RTK positions are those of the exposures. Their common sigma is zero, and so are all that follow from it.
     measured = np.broadcast_to(measured, (len(poses), 6))
-    common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.common.position_m] for at in poses]), measured)
+    common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.receiver_sigma_m] for at in poses]), measured)
     common_rad, common_m = common[:3], common[3:]
-    most_m = _ONE_CAUSE * np.sqrt(np.mean(common_m[:2] ** 2))
-    speed = np.sqrt(np.mean(np.sum(velocity**2, axis=1)))
-    clock_s = min(_CLOCK_SIGMA_S, most_m / speed) if speed > 0.0 else 0.0
-    lever_m = min(_LEVER_SIGMA_M, most_m)
-    drift_m = np.minimum(DRIFT_M, DRIFT_SHARE * common_m)
-    rest_m2 = common_m**2 - np.mean((clock_s * velocity) ** 2, axis=0) - lever_m**2 - drift_m**2
+    # In velocities between the logged positions, their own noise and jumps would look like a delay of the clock.
+    of_positions = _split_position_errors(poses, time_s, centre_m if first_m is None else first_m, common_m)
     datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
-    # The offset is what the other causes leave of the log's variance, but has at least half its sigma.
-    offset_m = np.sqrt(np.maximum(rest_m2, (common_m / 2.0) ** 2) + datum_m**2)
     # Tilt and horizon are one cause, the gimbal.
     most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
     tilt_rad, horizon_rad = np.minimum(np.radians([options.tilt_drift_deg, options.horizon_deg]), most_rad)
@@ -140,9 +178,9 @@ def model_systematic_errors(
 
     constants = [
         _Error(BORESIGHT, common_rad, turns=gimbal),
-        _Error([CLOCK], clock_s, shifts=(velocity * measured[:, 3:])[:, :, None]),
-        _Error(LEVER, lever_m, shifts=body),
-        _Error(POSITION, offset_m, shifts=_ENU),
+        _Error([CLOCK], of_positions.delay_s, shifts=(of_positions.velocity_m_s * measured[:, 3:])[:, :, None]),
+        _Error(LEVER, of_positions.lever_m, shifts=body),
+        _Error(POSITION, np.hypot(of_positions.offset_m, datum_m), shifts=_ENU),
         _Error([BAROMETER], options.barometer_scale * heights_m.any(), shifts=_UP * heights_m[:, None, None]),
     ]
     # Only the first poses show how much the compass drifts: see `BundleProblem.yaw_drift_rad`.
@@ -167,8 +205,8 @@ def model_systematic_errors(
         names=tuple(compress(names, used)),
         sigma=sigma[used],
         jacobian=effect[:, :, used],
-        clock_shift_sigma_m=clock_s * unsteady,
-        drift_sigma_m=drift_m,
+        clock_shift_sigma_m=of_positions.delay_s * of_positions.unsteady_m_s,
+        drift_sigma_m=of_positions.drift_m,
         most_drift_m=DRIFT_SHARE * common_m,
         further_sigma=_stack(further, len(poses))[1],
         drift_jacobian=drift_effect,
@@ -177,6 +215,7 @@ def model_systematic_errors(
         knot_index=knot_index,
         knot_weight=knot_weight,
         walk=_model_walk(time_s, takeoff, np.array([DRIFT_HOLDS_S, DRIFT_HOLDS_S, options.height_holds_s])),
+        is_delay_certain=of_positions.is_stated,
     )
 
 

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import Conversion, IngestFacts, UnusedInputs
+from pipeline.engine.progress import say
 from pipeline.engine.stage import Context
 from pipeline.flight import PhotoTags
 from pipeline.geodesy.conversion_record import CONVERSION
@@ -119,6 +120,8 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
     found = replace(found, frames=tables["frames"], cameras=tables["cameras"])
+    for text in placed.sound_clocks:
+        say(f"note: {text}")
     for text in chain(list_problems(found, placed, lines, unread), describe_placement(found, facts)):
         context.warn(text)
     context.record_facts(facts | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed))))

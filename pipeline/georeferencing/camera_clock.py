@@ -62,6 +62,7 @@ _QUARTER_S = 900
 _SAME_EVENT_NS = 5_000_000
 # The times of photos are cut to microseconds.
 _SAME_STAMP_NS = 1_000
+_CHECK_LOG = "check that the log is that of this flight"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +110,7 @@ class ClockMatch:
     residual_s: float | None = None  # root mean square of the residuals; None if the method has none
     anchors: int = 0  # number of events or photos used
     events: ExposureStream | None = None
-    note: str = ""  # a warning about the result
+    note: str = ""  # why the offset is doubtful, and what to do; empty if it is sound
     own_s: float = np.inf  # part of `sigma_s` that is independent between photos; the rest is the offset's error
     evidence: ClockEvidence = ClockEvidence.NONE
     score: float = 0.0  # log-odds against a log that has nothing to do with the photos
@@ -430,7 +431,6 @@ def _match_by_events(
             residual_s=float(np.sqrt(np.mean(fit.residual_s[has] ** 2))),
             anchors=fit.matched,
             events=events,
-            note="" if feedback else f"triggers, not exposures: the shutter delay is unknown ({events.stream})",
             evidence=ClockEvidence.EVENTS,
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
@@ -536,6 +536,9 @@ def _match_by_positions(photos: PhotoTimes, streams: LogStreams) -> ClockMatch |
     fit = fit_offset_to_track(photo_s[tagged], photo_m[:, :2], (shared_ns - base_log) / 1e9, track.position_m[:, :2])
     if isinstance(fit, str):
         return fit
+    remedy = _CHECK_LOG if streams.events else "next time, let the autopilot log the camera's triggers"
+    # Images of a log or video have the positions of their own track, which are not late as tags are.
+    doubt = "" if photos.from_log else f"only the positions in the photos show that, and they may be late: {remedy}"
     return _clock_match_from_offset(
         photos,
         streams,
@@ -543,7 +546,7 @@ def _match_by_positions(photos: PhotoTimes, streams: LogStreams) -> ClockMatch |
         float(np.hypot(fit.sigma_s, photos.tick_s / np.sqrt(12.0))),
         f"positions of {fit.anchors} {photos.what} on {track.stream.stream}",
         fit.offset_s + (base_log - base_photo) / 1e9,
-        f"no camera events: the clock offset comes from positions, with a sigma of {fit.sigma_s:.2f} s",
+        doubt,
         fit.anchors,
     )
 
@@ -603,6 +606,7 @@ def _match_by_stated_offset(
     first_ns, last_ns = streams.utc_from_log(streams.track.time_ns[[0, -1]]).tolist()
     hint = no_overlap_hint(photos.time_ns, first_ns, last_ns, photos.what)
     method = "offset from the user" if stated_s is not None else "offset from another log"
+    doubt = _doubt_unchecked_offset(photos, streams, stated_s, known_s)
     stated_s = known_s if stated_s is None else stated_s
     if stated_s is None and not photos.is_utc:
         return "their own log has no UTC" if photos.from_log else f"the photos have no time zone; {hint}"
@@ -620,8 +624,24 @@ def _match_by_stated_offset(
         own_s = _TRUSTED_SIGMA_S
     sigma_s = float(np.sqrt(own_s**2 + streams.clock.sigma_s**2 + tick_s**2 / 12.0))
     method = method if stated_s is not None else f"times in the files ({photos.records[0].time_source})"
-    unchecked = "the log's camera events do not confirm this offset" if streams.events else "this offset is not checked"
-    return _clock_match_from_offset(photos, streams, at_ns, sigma_s, method, offset_s, "" if header else unchecked)
+    return _clock_match_from_offset(photos, streams, at_ns, sigma_s, method, offset_s, "" if header else doubt)
+
+
+def _doubt_unchecked_offset(
+    photos: PhotoTimes, streams: LogStreams, stated_s: float | None, known_s: float | None
+) -> str:
+    """Why an offset that this log does not show is doubtful, and what to do; empty for exact times."""
+    if stated_s is not None:
+        remedy = "compare ingest.clock_offset_s with a photo of a clock that shows UTC"
+    elif known_s is not None:
+        remedy = "check that the clock was not set between the flights"
+    elif photos.from_marks:
+        return f"the camera events in the log do not confirm that: {_CHECK_LOG}" if streams.events else ""
+    else:
+        remedy = "if it is off, set ingest.clock_offset_s"
+    if streams.events:
+        return f"the camera events in the log do not confirm that: {_CHECK_LOG}, and {remedy}"
+    return f"the log has no camera events to confirm that: {remedy}"
 
 
 def _clock_match_from_offset(

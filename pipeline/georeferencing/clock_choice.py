@@ -9,11 +9,13 @@ from pathlib import PurePath
 
 import numpy as np
 
+from pipeline.engine.progress import pluralize
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.georeferencing.camera_clock import (
     ANY_ZONE_S,
     COVERED_ODDS,
+    ClockEvidence,
     ClockMatch,
     PhotoTimes,
     distances_to_tags,
@@ -39,6 +41,8 @@ _SAME_FLIGHT_M, _SAME_PLACE_M = 30.0, 3.0
 _SAMPLES = 100
 # Log-odds against a clock that was never set or cannot be checked, and against a wrong time zone.
 _UNKNOWN_CLOCK, _WRONG_ZONE = 8.0, 3.0
+# A clock that shows whole seconds counts as right within one of them.
+_NOTABLE_OFFSET_S = 1.0
 
 
 @dataclass(frozen=True, eq=False)
@@ -55,8 +59,13 @@ class ClockCandidate:
         first_ns, last_ns = (0, -1) if track is None else track.time_ns[[0, -1]]
         return np.asarray((self.match.log_ns >= first_ns) & (self.match.log_ns <= last_ns))
 
+    @property
+    def log_name(self) -> str:
+        """The name of the log, without its folder."""
+        return PurePath(self.streams.log.name).name
+
     def __str__(self) -> str:
-        return f"{PurePath(self.streams.log.name).name} at {self.match.offset_s:+.2f} s ({self.match.method})"
+        return f"{self.log_name} at {self.match.offset_s:+.2f} s ({self.match.method})"
 
 
 PairErrors = Callable[[PhotoTimes, Sequence[ClockCandidate]], Floats]
@@ -98,9 +107,7 @@ def choose_clock(
     for k, one in enumerate(close):
         rivals = [j for j, other in enumerate(close) if j != k and _competes(one, other, strong)]
         if rivals and np.all(lead[k, rivals] >= MARGIN):
-            judge = "the times" if np.all(by_times[k] - by_times[rivals] >= MARGIN) else "the photos"
-            reason = f"{one} is used; {close[rivals[0]]} fits {judge} less well"
-            return ClockChoice(_logs_of_flight(one, candidates, logs), reason)
+            return ClockChoice(_logs_of_flight(one, candidates, logs), _describe_runner_up(one, close[rivals[0]]))
     # Between the events of one flight, a vaguer time with an honest sigma is better than none.
     for one in sorted(candidates, key=lambda one: -one.match.evidence):
         is_near = any(abs(one.match.offset_s - c.match.offset_s) < 3.0 * one.match.offset_sigma_s for c in close)
@@ -112,13 +119,51 @@ def choose_clock(
 
 def _describe_rivals(one: ClockCandidate, other: ClockCandidate) -> str:
     """Names two candidates that fit equally well, and says how to choose."""
+    found = f"the photos fit two {'offsets' if one.streams is other.streams else 'logs'}: {one} or {other}"
+    return "; ".join(filter(None, [found, _suggest_choice(one, other)]))
+
+
+def _describe_runner_up(used: ClockCandidate, other: ClockCandidate) -> str:
+    """Names the loser of a close choice, and says how to be sure."""
+    if used.streams is other.streams:
+        found = f"an offset of {other.match.offset_s:+.1f} s also fits, though less well"
+    else:
+        found = f"{other.log_name} also fits, though less well than {used.log_name}"
+    return f"{found}: {_suggest_choice(used, other) or 'check the place of the map against a known point'}"
+
+
+def _suggest_choice(one: ClockCandidate, other: ClockCandidate) -> str:
+    """How the user can choose between two candidates; empty if nothing does."""
     offsets_s = [each.match.offset_s for each in (one, other)]
     fixes = [] if one.streams.log.location == other.streams.log.location else ["give only the log of this flight"]
     has_utc = one.streams.clock is not None and other.streams.clock is not None
     if has_utc and max(map(abs, offsets_s)) < ANY_ZONE_S and not _has_same_offset(one, other):
         fixes.append("choose one with --set ingest.clock_offset_s={:.1f} or {:.1f}".format(*offsets_s))
-    found = f"the photos fit two {'offsets' if one.streams is other.streams else 'logs'}: {one} or {other}"
-    return "; ".join(filter(None, [found, ", or ".join(fixes)]))
+    return ", or ".join(fixes)
+
+
+def describe_clock(clock: str, photos: PhotoTimes, used: ClockCandidate, doubts: Sequence[str] = ()) -> str:
+    """One sentence on the clock of a camera; empty if it is right, and there is no doubt about that."""
+    match, first = used.match, photos.records[0]
+    owner = clock if photos.from_log or photos.from_marks else " ".join(f"camera {first.make} {first.model}".split())
+    if used.streams.clock is None or (photos.from_log and not photos.is_utc):
+        # The offset to the start of a log or a video is no error of a clock.
+        state = f"matched to {used.log_name}"
+    elif abs(match.offset_s) >= _NOTABLE_OFFSET_S:
+        state = f"{abs(match.offset_s):.1f} s {'slow' if match.offset_s > 0.0 else 'fast'}"
+    elif doubts:
+        state = "right"
+    else:
+        return ""
+    if doubts:
+        return f"the clock of the {owner} is taken to be {state}, but {'; and '.join(doubts)}"
+    source = {
+        ClockEvidence.SAME_CLOCK: "the times of the logged poses",
+        ClockEvidence.EVENTS: f"{pluralize(match.anchors, 'camera event')} in the log",
+        ClockEvidence.POSITIONS: f"the positions of {match.anchors} {photos.what}",
+        ClockEvidence.NONE: "the matches between the photos",
+    }[match.evidence]
+    return f"the clock of the {owner} is {state}, by {source}; the {photos.what} get their times in the log"
 
 
 def _log_odds(one: ClockCandidate, expected: tuple[float, float] | None) -> float:

@@ -98,9 +98,6 @@ def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> It
         if streams.log.name not in placed.used:
             why = "no photo got a pose from it" if streams.track else "it has no positions"
             yield f"{streams.log.name} is not used: {why}"
-    for row in placed.clocks:
-        if row["problem"]:
-            yield f"{row['clock_id']}: {row['method']}, {row['offset_s']:+.2f} s: {row['problem']}"
     yield from placed.notes
 
 
@@ -163,13 +160,15 @@ def summary(found: IngestTables, facts: IngestFacts | None = None) -> str:
     marked = sum(record.trust is PositionTrust.MARK for record in found.records)
     logged = sum(record.trust is PositionTrust.NAMED_FILE for record in found.records)
     sources = list(_count_position_sources(found))
-    clocks = [row["offset_s"] for row in found.clocks.to_pylist() if row["source"] == "photos"]
+    # The user's offset, for photos without a log. A clock that was matched to a log has its own sentence.
+    own = (row for row in found.clocks.to_pylist() if row["clock_id"] == "photos" and not row["anchors"])
+    stated_s = next((row["offset_s"] for row in own), 0.0)
     return (
         f"{usable.count(True)} of {len(usable)} photos usable, {pluralize(found.cameras.num_rows, 'camera')}, "
         + _describe_frame(found, facts)
         + (f", {marked} with RTK exposure marks" if marked else "")
         + (f", {logged} with poses from logs" if logged else "")
-        + "".join(f", {offset_s:+.1f} s added to the camera clock" for offset_s in clocks if abs(offset_s) >= 1.0)
+        + (f", {stated_s:+.1f} s added to the camera clock" if abs(stated_s) >= 1.0 else "")
         + (f", positions from {_join_first(sources)}" if sources and not facts.placement else "")
         + (f", {positions} with positions from the photos" if positions else "")
         + (f", {attitudes} with attitudes from the photos" if attitudes else "")

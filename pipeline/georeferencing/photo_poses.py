@@ -26,7 +26,7 @@ from pipeline.georeferencing.camera_clock import (
     photo_times,
 )
 from pipeline.georeferencing.camera_pose import CameraPoses, camera_poses, photo_attitude
-from pipeline.georeferencing.clock_choice import ClockCandidate, PairErrors, choose_clock
+from pipeline.georeferencing.clock_choice import ClockCandidate, PairErrors, choose_clock, describe_clock
 from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
 from pipeline.georeferencing.photo_sets import distance_m
@@ -76,6 +76,7 @@ class GeoreferencedPhotos:
     marks: Mapping[str, ExposureMark] = field(default_factory=dict)  # by location of the photo
     unplaced: set[str] = field(default_factory=set)  # photos whose problem says why no log placed them
     pair_errors: PairErrors | None = None  # Decides between logs or offsets that fit equally well
+    sound_clocks: dict[str, None] = field(default_factory=dict)  # a sentence on each; `notes` has the doubtful ones
 
     @property
     def records(self) -> list[PhotoRecord]:
@@ -192,12 +193,12 @@ class GeoreferencedPhotos:
                 ambiguity = choice.reason
                 break
             best = choice.chosen[0]
-            if choice.reason:
-                self.notes[f"{clock}: {choice.reason}"] = None
-            if not _keeps_clock(known, best):
-                self.notes[f"{clock}: {best} disagrees with {known}. Unless the clock was set, a log is wrong"] = None
+            doubts = [choice.reason] if choice.reason else []
+            if known and not _keeps_clock(known, best):
+                differ = f"{best.log_name} disagrees with {known.log_name} ({known.match.offset_s:+.1f} s)"
+                doubts.append(f"{differ}: unless the clock was set between them, leave out the log of another flight")
             known = best if best.match.anchors and best.streams.clock else known
-            waiting = self._assign_flight(clock, photos, choice.chosen)
+            waiting = self._assign_flight(clock, photos, choice.chosen, doubts)
             logs = [streams for streams in logs if all(streams is not one.streams for one in choice.chosen)]
         refused = [ambiguity] if ambiguity else refused
         if refused and len(waiting) == len(group) and not stamped:
@@ -207,7 +208,9 @@ class GeoreferencedPhotos:
         for record in waiting:
             self._mark_unplaced(record, reason or ("no log covers its time" if self.clocks else ""))
 
-    def _assign_flight(self, clock: str, photos: PhotoTimes, chosen: Sequence[ClockCandidate]) -> list[PhotoRecord]:
+    def _assign_flight(
+        self, clock: str, photos: PhotoTimes, chosen: Sequence[ClockCandidate], doubts: Sequence[str]
+    ) -> list[PhotoRecord]:
         """Takes from each log of one flight what those before it lack; returns the photos that none of them covers."""
         names, located = [record.location for record in photos.records], set[str]()
         for one in chosen:
@@ -224,6 +227,11 @@ class GeoreferencedPhotos:
             if len(self.logs) > 1 + photos.from_log:
                 match = replace(match, method=f"{PurePosixPath(streams.log.name).name}: {match.method}")
             self.clocks.append(_clock_row(clock, streams, match))
+            used = ClockCandidate(streams, match)
+            if all_doubts := [*(doubts if one is chosen[0] else ()), *filter(None, [match.note])]:
+                self.notes[describe_clock(clock, photos, used, all_doubts)] = None
+            elif one is chosen[0] and (sentence := describe_clock(clock, photos, used)):
+                self.sound_clocks[sentence] = None
             if match.events is not None and not photos.from_log and one is chosen[0]:
                 for kind, texts in zip(("photos", "triggers"), find_unmatched_exposures(photos, match), strict=True):
                     self.unmatched_exposures[kind] += texts

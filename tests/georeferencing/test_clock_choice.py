@@ -101,7 +101,8 @@ class TestTwoBatteries:
         ]
         found = placed(records, battery(0, shots()), battery(1, shots()))
         assert_at(found, true_m(shots(), 1))
-        assert re.search(r"1\.BIN .* is used; 0\.BIN .* fits the photos less well", " ".join(found.notes))
+        assert "0.BIN also fits, though less well than 1.BIN: give only the log of this flight" in " ".join(found.notes)
+        assert not placed(records, battery(1, shots())).notes
 
     def test_a_card_with_both_flights_has_one_clock(self) -> None:
         # With a lost photo, each log alone fits the photos of the second flight better.
@@ -119,7 +120,8 @@ class TestTwoBatteries:
         first = scattered(1, 0.5)
         records = photos(np.append(first, shots(12) + APART_S), 37.0)
         found = placed(records, battery(0, first), battery(2, shots(12)))
-        assert re.search(r"2\.BIN .* disagrees with 0\.BIN", " ".join(found.notes))
+        assert "2.BIN disagrees with 0.BIN" in " ".join(found.notes)
+        assert not placed(records, battery(0, first)).notes
 
 
 @pytest.mark.slow

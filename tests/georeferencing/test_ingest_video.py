@@ -304,7 +304,7 @@ def test_the_gimbal_of_a_flight_table_by_the_places_of_the_subtitles(video: Path
     assert clock["method"] == "positions of 15 images on AirData; offset to UTC"
     assert clock["offset_s"] == pytest.approx(BEGIN.timestamp(), abs=0.15)
     assert clock["anchors"] == 15
-    assert "the clock offset comes from positions" in clock["problem"]
+    assert clock["problem"] == ""
 
 
 @pytest.mark.slow

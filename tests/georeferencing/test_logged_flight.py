@@ -60,7 +60,8 @@ def test_a_log_places_photos_without_tags(
     assert max(np.linalg.norm(stills[name] - logged[name]) for name in logged) < 0.015
     # Without a feedback pin, autopilots log trigger commands.
     commands = kind in {"ulg", "tlog"}
-    assert ("the shutter delay is unknown" in said) == commands
+    assert ("triggers" in clocks["photos"]["method"]) == commands
+    assert "clock" not in said
     # PX4 logs the latest attitude of the gimbal, ArduPilot ten per second.
     tolerance_deg = {"ulg": 0.03, "bin": 0.01}.get(kind, 0.002)
     own = {row["frame_id"]: row for row in tagged.rows("frames")}

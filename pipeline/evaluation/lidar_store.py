@@ -13,6 +13,7 @@ from pyproj import CRS
 from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EmptyResultError, ResourceError
+from pipeline.engine.progress import say
 from pipeline.engine.work import Work
 from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
@@ -136,6 +137,8 @@ _MARGIN = 0.1
 _SPACING_PX = 5.0
 # From here on, the publisher of a tile defines its classes (LAS 1.4, table 17).
 _OWN_CLASSES = 64
+# Of the returns. Fewer in such classes are single objects, which hardly change a score or a tie.
+_NOTABLE_SHARE = 0.01
 _CLASS_KEYS = "score.lidar_classes or refine.reference_classes"
 
 
@@ -233,10 +236,7 @@ def store_returns(
     if not len(index) and seen.by_class.sum():
         raise _only_noise_error(local, seen)
     if seen.by_class[_OWN_CLASSES:].any() and not local.tiles[0].classes:
-        work.warn(
-            f"the LiDAR has classes that its publisher defines, and that may be artefacts: {_list_classes(seen)}. "
-            f"All but noise are used; to choose, set {_CLASS_KEYS}, such as [2,6] for ground and buildings"
-        )
+        _name_own_classes(work, seen)
     return ReturnStore(folder, tuple(piece.tile.path.stem for _, piece in items))
 
 
@@ -340,8 +340,21 @@ def _file(folder: Path, number: int) -> Path:
     return folder / f"{number:06d}.f4"
 
 
-def _list_classes(seen: ReturnCounts) -> str:
-    return ", ".join(f"{count:,} of class {number}" for number, count in enumerate(seen.by_class) if count)
+def _list_classes(seen: ReturnCounts, first: int = 0) -> str:
+    counts = enumerate(seen.by_class[first:], first)
+    return ", ".join(f"{count:,} of class {number}" for number, count in counts if count)
+
+
+def _name_own_classes(work: Work, seen: ReturnCounts) -> None:
+    """A note on the classes that the publisher defines; a warning if they have many returns."""
+    text = f"LiDAR returns in classes that the publisher defines are used: {_list_classes(seen, _OWN_CLASSES)}"
+    standard = [str(k) for k in np.flatnonzero(seen.by_class[:_OWN_CLASSES]) if k not in NOISE_CLASSES]
+    if standard:
+        text += f". If they are artefacts, set {_CLASS_KEYS} to {','.join(standard)}"
+    if seen.by_class[_OWN_CLASSES:].sum() >= _NOTABLE_SHARE * seen.by_class.sum():
+        work.warn(text)
+    else:
+        say(f"note: {text}")
 
 
 def _only_noise_error(local: LidarSurvey, seen: ReturnCounts) -> EmptyResultError:

@@ -123,9 +123,25 @@ def test_chosen_classes_are_used_and_those_of_a_publisher_are_named(tmp_path, mo
     assert kept(2, 7) == pytest.approx(rows(points[np.isin(classes, (2, 7))]), abs=1e-4)
     assert not warnings
     assert len(kept()) == 300
-    assert "100 of class 65" in warnings[0]
+    assert "are used: 100 of class 65. " in warnings[0]
+    assert warnings[0].endswith("refine.reference_classes to 2,6")
+    assert kept(2, 6) == pytest.approx(rows(points[:200]), abs=1e-4)
+    assert len(warnings) == 1
     with pytest.raises(EmptyResultError, match="chosen classes"):
         kept(9)
+
+
+@pytest.mark.parametrize(("last", "said"), [(22, ""), (64, "note: LiDAR returns in classes that the publisher")])
+def test_standard_classes_and_a_few_others_give_no_warning(tmp_path, monkeypatch, capsys, last, said):
+    monkeypatch.setattr(Work, "warn", lambda _, text: pytest.fail(text))
+    classes = np.append(np.arange(399) % 23, last)
+    stored(
+        tmp_path / "store",
+        LidarSurvey((read_tile(write(tmp_path / "a.laz", ground(400, 0, 20.0), classes), local=True),)),
+    )
+    printed = capsys.readouterr().err
+    assert printed.startswith(said)
+    assert bool(printed) == bool(said)
 
 
 def test_any_other_class_counts(tmp_path: Path) -> None:

@@ -69,6 +69,7 @@ class PhotoTags:
 
     orientation: int = 1  # The EXIF tag by which a viewer turns the pixels upright
     has_plain_gnss: bool = False  # Whether its height is only EXIF's, with no barometer and no RTK
+    has_constant_attitude: bool = False  # Whether its attitude was dropped, because the camera did not measure it
 
 
 # Enough to compare the heights all over a map.

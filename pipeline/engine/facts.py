@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
+from statistics import median
 from typing import Any, ClassVar, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator
@@ -110,6 +111,32 @@ class OrientationCounts(Facts):
     overlaps: int | None = None
 
 
+class OverruledPoses(Facts):
+    """The photos whose logged attitude or position is not used, and how far off it is; None if that is unknown."""
+
+    attitudes_deg: dict[str, float | None] = Field(default_factory=dict)
+    positions_m: dict[str, float | None] = Field(default_factory=dict)
+
+    def join(self, later: OverruledPoses) -> OverruledPoses:
+        """Those of both stages; each photo counts once."""
+        return OverruledPoses(
+            attitudes_deg=later.attitudes_deg | self.attitudes_deg, positions_m=later.positions_m | self.positions_m
+        )
+
+    def describe(self) -> list[str]:
+        """A short phrase for the attitudes and one for the positions, if there are any."""
+        phrases = []
+        for what, off, unit in (("attitude", self.attitudes_deg, "deg"), ("position", self.positions_m, "m")):
+            if not off:
+                continue
+            photos = next(iter(off)) if len(off) == 1 else f"{len(off)} photos"
+            sizes = [size for size in off.values() if size is not None]
+            some = "" if len(sizes) == len(off) else f"{len(sizes)} of them "
+            how_far = f" ({some}off by about {median(sizes):.0f} {unit})" if sizes else ""
+            phrases.append(f"the logged {what} of {photos}{how_far}")
+        return phrases
+
+
 class Cause(StrEnum):
     """Why a source of control may differ from a map."""
 
@@ -198,7 +225,8 @@ class IngestFacts(StageFacts):
     exposures_without_photo: dict[str, list[str]] | None = None
     conversion: Conversion | None = None  # of a positions file
     scene: MeasuredScene | None = None
-    overruled: Sequence[str] = ()
+    overruled: Sequence[str] = ()  # phrases for `overruled_poses` and for the lenses
+    overruled_poses: OverruledPoses = Field(default_factory=OverruledPoses)
     orientation: OrientationCounts | None = None
     photos_with_notes: int = 0
     placement: ModelPlacement | None = None  # None if the log holds the photos
@@ -396,6 +424,7 @@ class RefineFacts(StageFacts):
     frames_as_logged: Sequence[str] = ()
     pairs_set_aside: dict[str, int] = Field(default_factory=dict)  # by reason
     frames_off_the_log: dict[str, str] = Field(default_factory=dict)  # the reason of each
+    overruled_poses: OverruledPoses = Field(default_factory=OverruledPoses)  # those that lost their weight
     information_divided_by: float = 1.0
     control_points: ControlFit | None = None
     site_grid: SiteGrid | None = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -11,7 +11,7 @@ import numpy as np
 from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.progress import pluralize
+from pipeline.engine.facts import OverruledPoses
 from pipeline.flight import camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
@@ -195,16 +195,23 @@ def _describe_attitude(verdict: LogVerdict, what: str) -> str:
     return f"the logged {what} is off by {verdict.off_deg:.0f} deg" if np.isfinite(verdict.off_deg) else ""
 
 
+def find_overruled(verdicts: Mapping[str, LogVerdict], dropped: Collection[str] = ()) -> OverruledPoses:
+    """The logged values that were wrong; the attitudes of the frames in `dropped` were removed earlier."""
+    attitudes_deg: dict[str, float | None] = {}
+    positions_m: dict[str, float | None] = {}
+    for name, one in verdicts.items():
+        if one.yaw and np.isfinite(one.off_deg):
+            attitudes_deg[name] = round(one.off_deg, 2)
+        elif one.yaw and name in dropped:
+            attitudes_deg[name] = None
+        if one.position and np.isfinite(one.off_m):
+            positions_m[name] = round(one.off_m, 2)
+    return OverruledPoses(attitudes_deg=attitudes_deg, positions_m=positions_m)
+
+
 def list_overruled(verdicts: Mapping[str, LogVerdict]) -> list[str]:
     """Short phrases for the logged values that were wrong."""
-    attitudes = {name: one.off_deg for name, one in verdicts.items() if one.yaw and np.isfinite(one.off_deg)}
-    positions = {name: one.off_m for name, one in verdicts.items() if one.position and np.isfinite(one.off_m)}
-    return [
-        f"the logged {what} of {next(iter(off)) if len(off) == 1 else pluralize(len(off), 'photo')} "
-        f"(off by about {np.median([*off.values()]):.0f} {unit})"
-        for what, off, unit in (("attitude", attitudes, "deg"), ("position", positions, "m"))
-        if off
-    ]
+    return find_overruled(verdicts).describe()
 
 
 def suggest_mount(verdicts: Sequence[LogVerdict], mount: Mount) -> str:

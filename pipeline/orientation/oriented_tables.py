@@ -23,8 +23,8 @@ from pipeline.orientation.log_checks import (
     PositionSource,
     check_positions,
     correct_frame,
+    find_overruled,
     judge_log,
-    list_overruled,
 )
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
@@ -83,7 +83,8 @@ def admit_without_position(frames: pa.Table, records: Sequence[PhotoRecord], *, 
 def read_photo_tags(frames: pa.Table, records: Sequence[PhotoRecord]) -> dict[str, PhotoTags]:
     """By frame; each row of `frames` has its record."""
     names = frames["frame_id"].to_pylist()
-    return {name: PhotoTags(one.orientation, one.has_plain_gnss) for name, one in zip(names, records, strict=True)}
+    tags = (PhotoTags(one.orientation, one.has_plain_gnss, bool(one.constant_attitude)) for one in records)
+    return dict(zip(names, tags, strict=True))
 
 
 def orient_tables(
@@ -133,9 +134,12 @@ def orient_tables(
     for row in (row for row in rows if row["frame_id"] in verdicts):
         correct_frame(row, verdicts[row["frame_id"]], found, origin)
     _leave_out_unoriented(rows, problems, found)
+    poses = find_overruled(verdicts, {name for name, one in (tags or {}).items() if one.has_constant_attitude})
+    if poses.describe():
+        facts["overruled_poses"] = poses.to_json()
     facts |= {
         "scene": combine_pairs([one.distance for one in found.links if one.distance]),
-        "overruled": [*list_overruled(verdicts), *overruled],
+        "overruled": [*poses.describe(), *overruled],
         "orientation": {
             "log_confirmed": found.is_confirmed,
             "frames_oriented": len(verdicts),

@@ -9,7 +9,7 @@ from dataclasses import asdict
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import CheckedSigmas, ParameterKind, RefineFacts, SharedError
+from pipeline.engine.facts import CheckedSigmas, OverruledPoses, ParameterKind, RefineFacts, SharedError
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
@@ -61,6 +61,11 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     if flight is None:
         return facts
     set_aside = {**flight.rejected_pairs, **dict.fromkeys(flight.wrong_pairs, WRONG_PAIR)}
+    attitudes = [name for name, frame in flight.frames.items() if frame.attitude_overruled]
+    positions = [name for name, frame in flight.frames.items() if frame.position_overruled]
+    if attitudes or positions:
+        overruled = OverruledPoses(attitudes_deg=dict.fromkeys(attitudes), positions_m=dict.fromkeys(positions))
+        facts |= RefineFacts(overruled_poses=overruled)
     return facts | RefineFacts(
         shared_errors=_label_parameters(flight.systematic_errors),
         log_noise=dict(flight.noise_factors),

@@ -58,7 +58,7 @@ def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]]) -> list
 
 def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Topic, str]]:
     facts = RunFacts.from_records(records)
-    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, facts.ingest.overruled
+    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, _list_overruled(facts)
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
     found = [(_Topic.VERDICT, text) for text in judgement.sentences]
@@ -73,6 +73,14 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Top
             found.append((_Topic.ADVICE, f"{off or 'Results differ'} more than predicted, so {growth}."))
     found.append((_Topic.GAPS, str(judgement.gaps or "")))
     return [(topic, label_lengths(text, has_unit=facts.ingest.has_unit)) for topic, text in found if text]
+
+
+def _list_overruled(facts: RunFacts) -> list[str]:
+    """Phrases for what the orientation replaced, and for what lost its weight in the adjustment."""
+    replaced = facts.ingest.overruled_poses
+    counted = replaced.describe()
+    others = [phrase for phrase in facts.ingest.overruled if phrase not in counted]
+    return [*replaced.join(facts.refine.overruled_poses).describe(), *others]
 
 
 def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:

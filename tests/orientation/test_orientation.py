@@ -16,7 +16,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.coarse_depth import interpolate_inverse_depths
 from pipeline.simulation.flight import Trajectory
 from stages.commands.app import run as command_line
-from tests.support.files.tag_damages import DAMAGES, write_damaged
+from tests.support.files.tag_damages import DAMAGES, EditedPhoto, write_damaged
 from tests.support.flights import SMALL, epitransfer, outputs
 from tests.support.real_data import optional
 from tests.support.scenes.survey_photos import FRAMES, write_survey
@@ -83,6 +83,16 @@ def test_damaged_tags_give_the_clean_map(survey: Survey, clean: Path, tmp_path: 
     assert difference is not None
     assert difference.points > 100
     assert max(difference.distance_sigmas, difference.height_sigmas) < 1.0, difference
+
+
+@pytest.mark.slow
+def test_attitudes_that_were_not_measured_count_as_overruled(survey: Survey, tmp_path: Path) -> None:
+    (tmp_path / "photos").mkdir()
+    for photo in map(EditedPhoto, sorted(survey[0].iterdir())):
+        photo.change_xmp(r"Gimbal\w+Degree", lambda _: 0.0)
+        photo.save(tmp_path / "photos")
+    assert run(tmp_path / "photos", tmp_path / "run", last="ingest") == 0
+    assert facts(tmp_path / "run", "ingest")["overruled"] == [f"the logged attitude of {FRAMES} photos"]
 
 
 @pytest.mark.slow

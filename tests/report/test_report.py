@@ -703,6 +703,18 @@ def test_the_answer_begins_with_verdict_photos_parts_and_what_was_overruled() ->
     )
 
 
+def test_the_answer_counts_each_overruled_photo_of_both_stages_once() -> None:
+    replaced = {"attitudes_deg": {"a": 20.0, "b": 30.0}}
+    phrases = ["the logged attitude of 2 photos (off by about 25 deg)", "the focal length of A"]
+    weightless = {"attitudes_deg": {"b": None, "c": None}, "positions_m": {"d": None}}
+    records = _mapped([69], overruled_poses=weightless)
+    assert "overruled the logged attitude of 2 photos and the logged position of d;" in describe_accuracy(records)
+    assert (
+        "The photos overruled the logged attitude of 3 photos (2 of them off by about 25 deg), the logged position of "
+        "d and the focal length of A;"
+    ) in describe_accuracy({**records, "ingest": {"facts": {"overruled": phrases, "overruled_poses": replaced}}})
+
+
 @pytest.mark.parametrize(
     ("records", "rules"),
     [

@@ -11,7 +11,7 @@ from pipeline.engine.causes import naming_causes
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import ReferenceFit
 from pipeline.engine.work import Map
-from pipeline.flight import Flight
+from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.groups import label_components
@@ -140,6 +140,7 @@ def refine_flight(
             errors.between(name, name),
             i in touched,
             _describe_deviation(far[i]),
+            *_find_overruled(far[i], log.first_poses.get(name)),
         )
         for i, name in enumerate(names)
     }
@@ -258,6 +259,12 @@ def _estimates(
     free = [True] * len(shared.names) + (~held[: len(lenses.unknown)]).tolist()
     rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), free, strict=True)
     return tuple(EstimatedParameter(*row) for row in rows)
+
+
+def _find_overruled(far: Floats, first: FirstPose | None) -> tuple[bool, bool]:
+    """Whether the logged attitude and position lost their weight. What a first pose replaced is not logged."""
+    _, new_attitude, new_position = first.replaced if first else (False, False, False)
+    return bool(far[0] > FAR_SIGMAS and not new_attitude), bool(far[1] > FAR_SIGMAS and not new_position)
 
 
 def _describe_deviation(far: Floats) -> str:

@@ -69,3 +69,5 @@ class RefinedFrame:
     covariance: Floats  # (6, 6) of rotation (rad) and shift (m), ENU
     refined: bool = False  # Whether matches or control points contributed
     problem: str = ""  # A warning
+    attitude_overruled: bool = False  # Whether its logged attitude lost its weight in the adjustment
+    position_overruled: bool = False

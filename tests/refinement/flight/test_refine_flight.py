@@ -35,6 +35,7 @@ from pipeline.refinement.flight.refined_flight import EstimatedParameter, Refine
 from pipeline.refinement.flight.systematic_errors import level_axes, model_systematic_errors
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.pair.relative_pose import N_REF_CELLS, ref_cells
+from pipeline.refinement.refinement_summary import measure_refinement
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem, ReducedCameraSystem
 from pipeline.refinement.track_kernels import (
     FramePoses,
@@ -43,6 +44,7 @@ from pipeline.refinement.track_kernels import (
     improve_inverse_depths,
     triangulate_inverse_depths,
 )
+from schemas import RELATIVE_POSES
 from tests.support.scenes.pixel_noise import matrices
 from tests.support.scenes.refinement_scenes import (
     CAMERA,
@@ -801,6 +803,8 @@ def test_a_position_that_jumps_is_told_and_recovered(way: str) -> None:
     it = flight(0, 6, way, plant=jump)
     assert list(it.problems()) == ["f02"]
     assert "the logged position does not fit" in it.problems()["f02"]
+    overruled = measure_refinement(RELATIVE_POSES.empty_table(), it.found).overruled_poses
+    assert overruled.describe() == ["the logged position of f02"]
     assert max(it.absolute()) < FIVE_SIGMAS
     assert max(it.relative()) < FIVE_SIGMAS
     shift = off(it.found.frames["f02"].placed, it.truth["f02"])[3:]
@@ -821,6 +825,8 @@ def test_an_attitude_that_jumps_is_told_and_recovered() -> None:
     it = flight(1, 6, plant=jump)
     assert list(it.problems()) == ["f03"]
     assert "the logged attitude does not fit" in it.problems()["f03"]
+    overruled = measure_refinement(RELATIVE_POSES.empty_table(), it.found).overruled_poses
+    assert overruled.describe() == ["the logged attitude of f03"]
     assert max(it.absolute()) < FIVE_SIGMAS
     assert max(it.relative()) < FIVE_SIGMAS
 

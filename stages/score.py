@@ -152,6 +152,10 @@ def _describe_reference(job: ScoringJob) -> str:
     text = "; only in the blocks that refine.reference did not use" if job.held_out_block_m else ""
     if job.shift and not job.shift.residuals:
         text += "; LiDAR shifted by {:+.2f} m east, {:+.2f} m north, {:+.2f} m up".format(*job.shift.translation_m)
+    elif job.shift:
+        text += (
+            f"; all without the map's shift of {np.linalg.norm(job.shift.translation_m):.2f} m at the control points"
+        )
     return text
 
 

@@ -124,10 +124,14 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
     yield _Topic.MAP, f"{how} {verb} typically accurate to {format_length(within_m)} within the map."
     if expected.worst_m is not None:
         yield _Topic.MAP, f"In the worst 5 % of the map, they may be off by {format_length(expected.worst_m)} or more."
+    if has_place or measured:
+        figures = "This figure does" if expected.worst_m is None else "These figures do"
+        yield _Topic.MAP, f"{figures} not include a shift of the whole map."
     if measured:
         side = "high" if measured.shift_m > 0.0 else "low"
         yield _Topic.CHECK, f"The whole map is {format_length(abs(measured.shift_m))} too {side}."
-        yield _Topic.CHECK, f"{_percent(measured.wrong_share)} of the points are off by more than 1 m."
+        share = _percent(measured.wrong_share).lower()
+        yield _Topic.CHECK, f"Without this shift, {share} of the heights are off by more than 1 m."
     tied, shared_m, checked = facts.refine.is_tied, expected.shared_m, facts.refine.checkpoints
     yield from ((_Topic.CHECK, text) for text in _describe_tie(facts))
     if checked:

@@ -46,6 +46,7 @@ _MEANINGS = {
     Verdict.UNUSABLE: "Do not rely on this map.",
 }
 _GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
+_WITHOUT_SHIFT = "without the map's shift"
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,15 +122,17 @@ def headline(numbers: Numbers) -> list[Card]:
         return [*cards, *(at_checkpoints or [Card("unknown", "accuracy", "no independent reference")])]
     own = good["methods"][good["calibration"]["method"]]["all"]
     relative = MISSING if own["abs_rel"] is None else f"{format_number(100.0 * own['abs_rel'], 2)} %"
-    detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels"
+    # With a shift, the reference was moved to the map; `without_control` then has the errors as delivered.
+    shift = f" · {_WITHOUT_SHIFT}" if good.get("without_control") else ""
+    detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels{shift}"
     cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
     at_map = good.get("map")
     cards += at_checkpoints
     if not checked and at_map and at_map["rmse_z_m"] is not None:
-        detail = f"horizontal {format_number(at_map['rmse_h_m'])} m · compared along the viewing rays"
+        detail = f"horizontal {format_number(at_map['rmse_h_m'])} m · compared along the viewing rays{shift}"
         cards.append(Card(f"{format_number(at_map['rmse_z_m'])} m", "vertical RMSE", detail))
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
-    detail = f"expected 68 % · within two sigmas {two}, expected 95 %"
+    detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
     return [*cards, Card(one, "of errors within one sigma", detail)]
 
 
@@ -222,7 +225,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
     if (at := good.get("map")) and at["rmse_z_m"] is not None:
         whole = f", 3D {format_number(at['rmse_3d_m'])} m" if at.get("rmse_3d_m") is not None else ""
         text = f"RMSE horizontal {format_number(at['rmse_h_m'])} m, vertical {format_number(at['rmse_z_m'])} m{whole}"
-        yield "Point positions", text
+        yield "Point positions", f"{text}, {_WITHOUT_SHIFT}" if good.get("without_control") else text
     yield "Checkpoints", _describe_checkpoints(checked) if checked else f"none; ASPRS requires {required_checkpoints()}"
     shares = good["calibration"]
     if shares["within_1_sigma"] is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -15,6 +16,8 @@ from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeferenc
 from pipeline.readers.flight_log import ExposureStream
 from pipeline.readers.photos.dji_tags import PhotoPosition
 from pipeline.readers.photos.photo_records import PhotoRecord
+from tests.support.flights import epitransfer
+from tests.support.real_data import optional
 from tests.support.scenes.logged_strip import DOWN, HOME, along, enu, log, ns, photos, placed, shots
 
 TRIGGERS = ExposureStream("CAM", ns(shots()), np.arange(20), feedback=False, sigma_s=0.05)
@@ -96,3 +99,17 @@ def test_a_close_choice_names_the_setting_that_settles_it() -> None:
     (first,) = re.findall(r"--set ingest\.clock_offset_s=(\S+) or", text)
     assert float(first) == pytest.approx(37.0)
     assert not placed(records, source, clock_offset_s=float(first)).notes
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("log", ["flight.BIN", "flight.tlog"])
+def test_the_clock_of_a_camera_without_a_hot_shoe_is_one_note(shared: Path, tmp_path: Path, log: str) -> None:
+    case = optional(shared / "cases/flights/ardupilot_nadir_grid")
+    inputs = "--photos", case / "photos", "--logs", case / log, "--camera", case / "camera.yaml"
+    done = epitransfer("run", *inputs, "--out", tmp_path / "run", "--jobs", "1", "--to", "ingest")
+    assert done.returncode == 0, done.stderr
+    (line,) = (line for line in done.stderr.splitlines() if "clock" in line.replace(str(tmp_path), ""))
+    found = re.fullmatch(r"note: the clock of the camera .* is (\S+) s slow, by 26 camera events .*", line)
+    assert found
+    # The simulated camera is 37 s slow.
+    assert float(found[1]) == pytest.approx(37.0, abs=0.5)

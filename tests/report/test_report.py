@@ -672,8 +672,9 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     assert describe_accuracy({}) == ""
     told = describe_accuracy(EXPECTED)
     assert (
-        "typically accurate to 0.81 cm within the map. The height of the whole map should be accurate to 39 cm." in told
-    )
+        "typically accurate to 0.81 cm within the map. This figure does not include a shift of the whole map. "
+        "The height of the whole map should be accurate to 39 cm."
+    ) in told
     assert "5.6 % of the points are uncertain" in told
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)
@@ -686,7 +687,17 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     }
     told = describe_accuracy(measured)
     assert "Compared with the reference, heights are typically accurate to 5 cm within the map." in told
-    assert "The whole map is 1.2 m too low. Less than 0.1 % of the points are off by more than 1 m." in told
+    assert "1.2 m too low. Without this shift, less than 0.1 % of the heights are off by more than 1 m." in told
+
+
+@pytest.mark.parametrize("is_shifted", [False, True])
+def test_errors_against_a_shifted_reference_say_so(whole: RunData, is_shifted: bool) -> None:
+    found = report_numbers(whole)
+    good = found["how_good"]
+    shift = {"without_control": good if is_shifted else None, "control_points": {"translation_m": [0.0, 0.0, 1.6]}}
+    found |= {"how_good": good | shift, "checkpoints": None}
+    texts = [card.detail for card in headline(found)[2:]] + [dict(accuracy_lines(found))["Point positions"]]
+    assert ["without the map's shift" in text for text in texts] == [is_shifted] * 4
 
 
 def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:

@@ -49,4 +49,4 @@ def true_times(example: Path) -> dict[str, datetime]:
 def time_errors(frames: pa.Table, truth: dict[str, datetime]) -> Floats:
     """|exposure as placed - truth| of the usable frames, s."""
     rows = frames.filter(frames.column("usable")).select(["frame_id", "time"]).to_pylist()
-    return np.array([abs((row["time"].to_pydatetime() - truth[row["frame_id"]]).total_seconds()) for row in rows])
+    return np.array([abs((row["time"] - truth[row["frame_id"]]).total_seconds()) for row in rows])

@@ -38,6 +38,7 @@ _TURN_RATE = ("turn_east_deg_s", "turn_north_deg_s", "turn_up_deg_s")
 TURN = ("turn_right_deg", "turn_down_deg", "turn_forward_deg")
 _SIGMA_POSITION = ("sigma_east_m", "sigma_north_m", "sigma_up_m")
 _SIGMA_GIMBAL = ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg")
+OFFSET_SIGMAS = ("sigma_delay_s", "own_sigma_delay_s", "sigma_lever_arm_m")
 Value = TypeVar("Value")
 
 
@@ -290,7 +291,7 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     )
     common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
-    delay_s, lever_m = numpy_columns(table, ("sigma_delay_s", "sigma_lever_arm_m")).T.tolist()
+    offsets = numpy_columns(table, OFFSET_SIGMAS)
     velocity = numpy_columns(table, _VELOCITY)
     return {
         frame_id: MeasuredPose(
@@ -299,7 +300,7 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
             PoseSigmas(own[i, :3], own[i, 3:]),
             PoseSigmas(common[i, :3], common[i, 3:]),
             np.nan if times_ns[i] is None else times_ns[i] * 1e-9,
-            offsets=None if np.isnan(delay_s[i]) else LogOffsets(delay_s[i], velocity[i], lever_m[i]),
+            offsets=None if np.isnan(offsets[i, 0]) else LogOffsets(velocity[i], *offsets[i].tolist()),
         )
         for i, frame_id in enumerate(table.column("frame_id").to_pylist())
     }

@@ -88,6 +88,13 @@ FRAMES = TableSchema(
             nullable=True,
         ),
         float64(
+            "own_sigma_delay_s",
+            "s",
+            "One sigma by which that delay differs in each frame. Times the velocity, it is a part of the own sigmas. "
+            "Null like sigma_delay_s.",
+            nullable=True,
+        ),
+        float64(
             "sigma_lever_arm_m",
             "m",
             "One sigma of the lever arm on each axis; a part of the total sigmas. Null like sigma_delay_s.",

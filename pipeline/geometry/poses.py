@@ -42,15 +42,16 @@ class CameraPose:
 
 @dataclass(frozen=True, slots=True)
 class LogOffsets:
-    """Sigmas of two constant errors of a logged position, which move each camera another way."""
+    """Sigmas of the offsets in time and space between a logged position and its camera. They move each another way."""
 
-    delay_s: float  # Between the exposure and the time to which the position belongs
     velocity_m_s: Floats  # (3,) ENU
+    delay_s: float  # Of the constant time between the exposure and the position
+    jitter_s: float  # Of the part of that time that differs from photo to photo
     lever_arm_m: float  # On each axis
 
     @property
     def variance_m2(self) -> Floats:
-        """(3,) of both, along east, north, up."""
+        """(3,) of the two constant ones, along east, north, up."""
         return (self.delay_s * self.velocity_m_s) ** 2 + self.lever_arm_m**2
 
 
@@ -64,7 +65,7 @@ class MeasuredPose(CameraPose):
     # Sigmas of a constant offset to the datum of the map: east, north, up. Only the adjustment of a flight uses them.
     datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
     barometric_m: float = 0.0  # Height above take-off, if `centre` has its height from there; also for the adjustment
-    offsets: LogOffsets | None = None  # The part of `common` that has these causes; None if the log does not say
+    offsets: LogOffsets | None = None  # Parts of `common` and `own`; None if the log says nothing of them
 
     @property
     def receiver_sigma_m(self) -> Floats:

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from pipeline.engine.errors import EpiTransferError, UsageError
 from pipeline.engine.progress import pluralize
+from pipeline.flight import OFFSET_SIGMAS
 from pipeline.geodesy.enu import AUTO_DATUM, EARTH, LOCAL_WORLD, EnuFrame, ecef_from_geodetic
 from pipeline.geodesy.operations import is_wgs84, parse_position_datum
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF, GeoidSetting
@@ -229,8 +230,7 @@ def sigma_columns(record: PhotoRecord, datum: str, stated: LoggedSigmas | None =
         own = replace(own, attitude_deg=record.attitude.sigmas_deg, own_attitude_deg=record.attitude.own_sigmas_deg)
     names = [prefix + name for prefix in ("sigma_", "own_sigma_") for name in _POSE]
     columns = dict(zip(names, chain(*astuple(add_timing_sigmas(own, record.timing))), strict=True))
-    causes = {"sigma_delay_s": record.delay_sigma_s, "sigma_lever_arm_m": record.lever_arm_sigma_m}
-    return columns | {name: sigma for name, sigma in causes.items() if sigma is not None}
+    return columns | dict(zip(OFFSET_SIGMAS, record.offset_sigmas, strict=False))
 
 
 def _cameras_table(records: Sequence[PhotoRecord]) -> tuple[list[str], pa.Table]:

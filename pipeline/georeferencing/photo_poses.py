@@ -330,8 +330,8 @@ class GeoreferencedPhotos:
             else:
                 placed = self._with_geodetic(placed, streams, poses.source, poses.positions, k)
                 is_stated = np.isfinite(delay_s[k]) and k not in poses.without_speed
-                causes = (float(delay_s[k]), lever_m) if is_stated else (None, None)
-                placed = replace(placed, delay_sigma_s=causes[0], lever_arm_sigma_m=causes[1])
+                sigmas = float(delay_s[k]), float(errors.independent_s[k]), lever_m
+                placed = replace(placed, offset_sigmas=sigmas if is_stated else ())
             if aimed[k]:
                 attitude = photo_attitude(poses.rotation[k], poses.source, fixed_to_aircraft=poses.fixed_to_aircraft)
                 placed = replace(placed, attitude=attitude)

@@ -23,6 +23,7 @@ from pipeline.readers.flight_log import (
     NS_PER_S,
     RTK_SIGMA_M,
     AttitudeStream,
+    HeightSource,
     Nanoseconds,
     PositionStream,
     Receiver,
@@ -78,7 +79,9 @@ def choose_positions(
 
     is_rtk = _usual_sigma_m(best, fused, frame) < RTK_SIGMA_M
     fixes = next(moved for one, moved in zip(receivers, at_body, strict=True) if one is best)
-    wants_fixes = preference == "receiver" or (preference == "auto" and is_rtk)
+    # Heights by a range finder follow the ground, so they would flatten it.
+    is_better = is_rtk or fused.height_source is HeightSource.RANGE_FINDER
+    wants_fixes = preference == "receiver" or (preference == "auto" and is_better)
     can_place = _receiver(best).is_timed and find_brackets(fused, fixes.time_ns).known.any()
     if wants_fixes and can_place:
         description = f"{_describe_fixes(best, _stated_delay_s(best, applied_s))}, bridged by {fused.stream}"

@@ -12,7 +12,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses
-from pipeline.flight import camera_pose_row
+from pipeline.flight import OFFSET_SIGMAS, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
@@ -157,7 +157,7 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
         centre = first.centre
         place = (None, None, centre[2]) if origin is None else map(float, origin.geodetic_from_enu(centre))
         row.update(zip(("latitude_deg", "longitude_deg", "height_m"), place, strict=True), above_takeoff_m=None)
-        row.update(sigma_delay_s=None, sigma_lever_arm_m=None)
+        row.update(dict.fromkeys(OFFSET_SIGMAS))
         own_m, shared_m = _POSITION_SHARE * first.distance_m, logged.common.position_m
         if found.loose:
             own_m = _MODEL_SHARE * first.distance_m * np.sqrt(len(found.flight.first_poses))

@@ -7,6 +7,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
+from enum import StrEnum
 from typing import Any, Literal
 
 import numpy as np
@@ -54,6 +55,15 @@ class _OptionalColumns:
                 object.__setattr__(self, column.name, values)
 
 
+class HeightSource(StrEnum):
+    """The sensor whose heights a navigation filter follows."""
+
+    BAROMETER = "the barometer"
+    RECEIVER = "the receiver"
+    RANGE_FINDER = "a range finder"
+    EXTERNAL = "external navigation"
+
+
 @dataclass(frozen=True, slots=True)
 class Receiver:
     """A GNSS receiver of an autopilot."""
@@ -85,7 +95,7 @@ class PositionStream(_OptionalColumns):
     frame: str = ""  # Name of the coordinate frame at these positions in a bag, usually the antenna; or empty
     receiver: Receiver | None = None  # If these are the fixes of an autopilot's receiver
     in_use: Floats = field(default_factory=_no_values)  # 1 where the filter follows that receiver, else 0
-    height_source: str = ""  # The sensor whose heights a filter follows ("the barometer"), if the log says
+    height_source: HeightSource | None = None  # Of a filter, if the log says
     delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if the format says nothing of it
 
 

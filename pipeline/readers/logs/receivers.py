@@ -9,7 +9,7 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray
-from pipeline.readers.flight_log import DELAY_SIGMA_S, PositionStream, Receiver
+from pipeline.readers.flight_log import DELAY_SIGMA_S, HeightSource, PositionStream, Receiver
 from pipeline.readers.logs.autopilots import Autopilot
 
 # The age of a fix at its arrival, s, by ArduPilot's GPS_TYPE: u-blox, the same as a moving base, Septentrio, MSP,
@@ -25,12 +25,10 @@ _ROVER_MODES = frozenset({1, 3})
 # MAVLink's GPS_FIX_TYPE, and the usual sigmas of such a fix, horizontal and vertical.
 _RTK_FIXED, _RTK_SIGMAS_M = 6, (0.02, 0.03)
 
-_BAROMETER, _RANGE_FINDER, _RECEIVER, _BEACONS, _VISION = (
-    "the barometer", "a range finder", "the receiver", "beacons", "external navigation",
-)  # fmt: skip
-_ARDUPILOT_SOURCES = {1: _BAROMETER, 2: _RANGE_FINDER, 3: _RECEIVER, 4: _BEACONS, 6: _VISION}
-_EARLIER_ARDUPILOT_SOURCES = {0: _BAROMETER, 1: _RANGE_FINDER, 2: _RECEIVER, 3: _BEACONS, 4: _VISION}
-_PX4_SOURCES = {0: _BAROMETER, 1: _RECEIVER, 2: _RANGE_FINDER, 3: _VISION}
+_BAROMETER, _RECEIVER, _RANGE_FINDER, _EXTERNAL = HeightSource
+_ARDUPILOT_SOURCES = {1: _BAROMETER, 2: _RANGE_FINDER, 3: _RECEIVER, 4: _EXTERNAL, 6: _EXTERNAL}
+_EARLIER_ARDUPILOT_SOURCES = {0: _BAROMETER, 1: _RANGE_FINDER, 2: _RECEIVER, 3: _EXTERNAL, 4: _EXTERNAL}
+_PX4_SOURCES = {0: _BAROMETER, 1: _RECEIVER, 2: _RANGE_FINDER, 3: _EXTERNAL}
 
 
 def describe_filter(fused: PositionStream, autopilot: Autopilot) -> PositionStream:
@@ -38,7 +36,7 @@ def describe_filter(fused: PositionStream, autopilot: Autopilot) -> PositionStre
     return replace(fused, height_source=_find_height_source(autopilot), delay_sigma_s=DELAY_SIGMA_S)
 
 
-def _find_height_source(autopilot: Autopilot) -> str:
+def _find_height_source(autopilot: Autopilot) -> HeightSource | None:
     filter_number = 2 if autopilot.parameter("AHRS_EKF_TYPE") == 2 else 3
     for name, sources in (
         (f"EK{filter_number}_SRC1_POSZ", _ARDUPILOT_SOURCES),
@@ -47,8 +45,8 @@ def _find_height_source(autopilot: Autopilot) -> str:
         ("EKF2_HGT_MODE", _PX4_SOURCES),
     ):
         if (value := autopilot.parameter(name)) is not None:
-            return sources.get(value, "")
-    return ""
+            return sources.get(value)
+    return None
 
 
 def describe_receiver(fixes: PositionStream, fix_types: AnyArray, number: int, autopilot: Autopilot) -> PositionStream:

@@ -82,10 +82,8 @@ class PhotoRecord:
     local_sigma_m: tuple[float, ...] | None = None  # Of `local_m`, as its log states them; NaN where it does not
     other_lenses: tuple[PhotoRecord, ...] = field(default=(), compare=False)  # Their photos of the same exposure
     orientation: int = 1  # The EXIF tag by which an editor turns the decoded pixels
-    # Sigmas of two constant errors within `timing`, if its log says how large they may be: of the time to which its
-    # position belongs, and of the lever arm on each axis.
-    delay_sigma_s: float | None = None
-    lever_arm_sigma_m: float | None = None
+    # The causes of `timing`, if its log says how large they may be: the sigmas of `LogOffsets`, in their order.
+    offset_sigmas: tuple[float, ...] = ()
 
     @property
     def trust(self) -> dji_tags.PositionTrust:

@@ -133,7 +133,7 @@ def refine_flight(
     errors = model.of_poses(log, near, weights)
     seen = [*(frames for shard in tracks for frames in shard.frames), *problem.control_frames]
     touched = {int(frame) for some in seen for frame in some}
-    far = replace(problem, own_sigma=noise.own_sigma).deviation_sigmas(state)
+    far = replace(problem, own_sigma=noise.own_sigma, jitter_s=noise.jitter_s).deviation_sigmas(state)
     frames = {
         name: RefinedFrame(
             CameraPose(state.placed.rotation[i], state.placed.centre[i]),

@@ -16,6 +16,7 @@ from pipeline.geometry.lens_residual import RESIDUAL_TERMS
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.readers.photos.pose_accuracy import CONSUMER
 from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
 from pipeline.refinement.control.length_observations import LengthEquation, ObservedLength
 from pipeline.refinement.feature_tracks import TrackShard
@@ -23,6 +24,7 @@ from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.surface_ties import SurfaceTies
 from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS, SystematicErrors, model_systematic_errors
+from pipeline.refinement.flight.timing_jitter import measure_steps, split_stated_jitter, whiten_jitter
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
@@ -57,6 +59,7 @@ _LEAST_RAD, _LEAST_M = 1e-6, 1e-4
 _LEAST_DRIFT = np.where(np.isin(DRIFTS, ("height", "place", "start height")), _LEAST_M, _LEAST_RAD)
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
+_STEADIEST = np.array([*np.radians(CONSUMER.own_attitude_deg), *CONSUMER.own_position_m])
 # A held lens parameter has this share of its sigma in the normal equations.
 _HELD = 1e-3
 
@@ -111,6 +114,8 @@ class BundleProblem:
     jumped_m: Floats | float = 0.0  # (n - 1, 3) sum of the jumps up to each step; the walk fades towards it
     clock_factor: float = 1.0  # Sigma of the clock over the usual one
     lengths: Sequence[LengthEquation] = ()
+    jitter_s: Floats | float = 0.0  # (n,) sigma of each frame's own error in time; `own_sigma` is without it
+    least_sigma: Floats | float = 0.0  # (n, 6) below which no estimate of `own_sigma` falls
 
     @classmethod
     def from_flight(
@@ -128,18 +133,21 @@ class BundleProblem:
         times = np.array([time_s[name] for name in names])
         shared = model_systematic_errors(poses, times, first_m, options, _find_measured(log))
         turn_sigma_rad = options.shutter_turn_share * _attitude_noise_of_rolling(log)
-        own_m = np.hypot([pose.own.position_m for pose in poses], shared.clock_shift_sigma_m)
-        own_m = np.hypot(own_m, _sigmas_without_rtk(poses))
+        jitter_s, own_m = np.zeros(len(poses)), np.array([pose.own.position_m for pose in poses])
+        if options.timing_jitter:
+            jitter_s, own_m = split_stated_jitter(poses)
+        own_m = np.hypot(np.hypot(own_m, shared.clock_shift_sigma_m), _sigmas_without_rtk(poses))
         own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
         rotations, centres = np.stack([pose.rotation for pose in poses]), np.stack([pose.centre for pose in poses])
 
         def find_frames(point: GroundControlPoint) -> Ints:
             return np.array([names.index(frame) for frame in point.frames])
 
+        own_sigma = np.hstack([np.maximum(own_rad, _LEAST_RAD), np.maximum(own_m, _LEAST_M)])
         problem = cls(
             CameraPose(rotations, centres),
             np.asarray(np.linalg.pinv(gimbal_error_axes(rotations)), np.float64),
-            np.hstack([np.maximum(own_rad, _LEAST_RAD), np.maximum(own_m, _LEAST_M)]),
+            own_sigma,
             turn_sigma_rad,
             bool(np.any(turn_sigma_rad > 0.0)),
             shared,
@@ -150,6 +158,8 @@ class BundleProblem:
             run=run,
             options=options,
             lengths=[LengthEquation(one, (find_frames(one.ends[0]), find_frames(one.ends[1]))) for one in lengths],
+            jitter_s=jitter_s,
+            least_sigma=options.least_noise_share * np.minimum(own_sigma, _STEADIEST),
         )
         problem = replace(problem, order=problem._elimination_order())
         return problem.with_first_poses(log) if log.first_poses else problem
@@ -165,10 +175,15 @@ class BundleProblem:
             lens[k] = lens_change(self.lenses.cameras[k], pose.camera)
         measured = _find_measured(log)
         problem = replace(self, first=(CameraPose(rotation, centre), lens.ravel() * (self.lenses.sigma > 0.0)))
-        errors, sigma = problem.own_errors(problem.start()) * self.own_sigma, self.own_sigma.copy()
+        errors = replace(problem, jitter_s=0.0).own_errors(problem.start()) * self.own_sigma
+        sigma, jitter_s = self.own_sigma.copy(), self.jitter_s
         by_axis = [errors[rows[measured[rows, axis]], axis] for axis in range(6)]
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
         steps = np.array([np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
+        placed = rows[measured[rows, 3]]
+        if self.options.timing_jitter and (level := measure_steps(errors[placed, 3:5], self.shared.velocity_m_s[placed])):
+            steps[3:5] = level[0]
+            jitter_s = np.maximum(jitter_s, self.options.first_noise_share * level[1])
         noise = self.options.first_noise_share * steps
         common_rad = np.array([pose.common.gimbal_rad for pose in log.priors.values()])
         replaced_rad = np.fmax(common_rad, _LEAST_REPLACED_RAD) * np.sqrt(self.n_frames)
@@ -177,7 +192,7 @@ class BundleProblem:
         yaw_drift_rad = max(
             float(np.std(by_axis[0])) if len(by_axis[0]) and self.options.yaw_drift else 0.0, _LEAST_RAD
         )
-        return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad)
+        return replace(problem, own_sigma=sigma, measured=measured, yaw_drift_rad=yaw_drift_rad, jitter_s=jitter_s)
 
     def with_residual_terms(self, state: AdjustmentState, sigma: Floats) -> tuple[BundleProblem, AdjustmentState]:
         """Problem and state with the residual distortion as further unknowns; `sigma` (c,) is by camera."""
@@ -211,7 +226,10 @@ class BundleProblem:
         return np.hstack([vector_from_rotation(turned), state.placed.centre - self.logged.centre])
 
     def own_errors(self, state: AdjustmentState) -> Floats:
-        """(n, 6) independent errors of the log: yaw, pitch, roll, east, north, up, in sigmas."""
+        """(n, 6) independent errors of the log in sigmas: yaw, pitch, roll, east, north, up.
+
+        With jitter, east and north are replaced by two axes across and along the path.
+        """
         off = self.deviation_from_log(state) - self._systematic_part(state)
         return np.einsum("nij,nj->ni", self._whitening(), off)
 
@@ -467,7 +485,16 @@ class BundleProblem:
         """(n, 6, 6) from rotation and shift of a frame to units of its sigmas."""
         out = np.tile(np.eye(6), (self.n_frames, 1, 1))
         out[:, :3, :3] = self.gimbal_from_enu
-        return out / self.own_sigma[:, :, None]
+        out[:, 3:5, 3:5] = self.whiten_jitter()[0]
+        out[:, :3] /= self.own_sigma[:, :3, None]
+        out[:, :, 3:] /= self.own_sigma[:, None, 3:]
+        return out
+
+    def whiten_jitter(self) -> tuple[Floats, Floats]:
+        """See `timing_jitter.whiten_jitter`."""
+        if not np.any(self.jitter_s):
+            return np.tile(np.eye(2), (self.n_frames, 1, 1)), np.zeros((self.n_frames, 2))
+        return whiten_jitter(self.shared, self.own_sigma[:, 3:5], np.broadcast_to(self.jitter_s, self.n_frames))
 
     def _units(self) -> dict[int, Floats]:
         n, shared = self.n_frames, self.shared

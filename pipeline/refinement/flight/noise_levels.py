@@ -43,16 +43,18 @@ def estimate_noise(
     `step` leads from the state to the minimum, if it is not there.
     """
     of_log, of_constants, of_drift, of_walk, *of_turns = _find_residuals(problem, state, covariances, step)
-    own, drift = _noise_factors(problem, state, of_log), _drift_factors(problem, of_drift)
+    least = np.minimum(problem.least_sigma / problem.own_sigma, 1.0)
+    own = np.maximum(_noise_factors(problem, state, of_log), least)
+    drift = _drift_factors(problem, of_drift)
     walk, jumps = _walk_factors(problem, of_walk)
-    clock = _clock_factor(problem, of_constants)
+    clock, jitter = _clock_factor(problem, of_constants), _jitter_factor(problem, state, of_log)
     turn = _turn_factor(problem, *of_turns) if of_turns else 1.0
     # An error of the clock also moves the frames whose velocity is uncertain.
     sigma, shift_m = problem.own_sigma * own, problem.shared.clock_shift_sigma_m * own[:, 3:]
     later = clock / problem.clock_factor
     sigma[:, 3:] = np.sqrt(sigma[:, 3:] ** 2 + (later**2 - 1.0) * shift_m**2)
     optional = np.maximum([*(walk / problem.walk_factors), later], problem.n_frames > _SMALL_FLIGHT)
-    changes = own, drift / problem.drift_factors, optional, turn
+    changes = own, drift / problem.drift_factors, optional, turn, jitter
     found = replace(
         problem,
         own_sigma=sigma,
@@ -63,6 +65,7 @@ def estimate_noise(
         jump_factors=jumps,
         jumped_m=_sum_jumps(problem, state, step, jumps),
         clock_factor=clock,
+        jitter_s=problem.jitter_s * jitter,
     )
     return found, max(float(np.abs(np.log(some)).max()) for some in changes)
 
@@ -96,12 +99,24 @@ def _follow_step(keys: Ints, rows: Floats, step: Mapping[int, Floats]) -> Floats
 
 def _noise_factors(problem: BundleProblem, state: AdjustmentState, residuals: _Residuals) -> Floats:
     """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK."""
-    # A single wrong position must not count as noise of all.
-    weight = np.repeat(problem.log_weights(state), 3, axis=1) ** 2 * problem.measured
+    weight = _weigh_residuals(problem, state)
+    weight[:, 3:5] *= 1.0 - problem.whiten_jitter()[1]
     kind = np.where(np.median(problem.own_sigma[:, 3:], axis=1) < RTK_M, 5, 3)
     groups = np.column_stack([np.tile([0, 1, 2], (len(kind), 1)), kind, kind, kind + 1])
     square, redundancy = (np.bincount(groups.ravel(), (weight * some).ravel(), 7) + _USUAL_COUNT for some in residuals)
     return np.where(problem.measured, np.sqrt(square / redundancy)[groups], 1.0)
+
+
+def _jitter_factor(problem: BundleProblem, state: AdjustmentState, residuals: _Residuals) -> float:
+    """The factor for `jitter_s`, from its share in each level residual."""
+    weight = _weigh_residuals(problem, state)[:, 3:5] * problem.whiten_jitter()[1]
+    square, redundancy = (np.sum(weight * some[:, 3:5]) + _USUAL_COUNT for some in residuals)
+    return float(np.sqrt(square / redundancy))
+
+
+def _weigh_residuals(problem: BundleProblem, state: AdjustmentState) -> Floats:
+    """(n, 6) weights of the residuals of the log. A single wrong position must not count as noise of all."""
+    return np.repeat(problem.log_weights(state), 3, axis=1) ** 2 * problem.measured
 
 
 def _own_factors(problem: BundleProblem, state: AdjustmentState, variances: Floats) -> Floats:

@@ -55,8 +55,13 @@ class AdjustmentOptions:
 
     # The noise of the log starts at this share of its median step from photo to photo, against the initial poses.
     first_noise_share: float = rule(0.5, off=0.0)
+    # The age of a logged position differs from photo to photo. That noise moves a camera only along its path.
+    timing_jitter: bool = rule(True, off=False)
     # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
     log_noise: bool = rule(True, off=False)
+    # That noise stays above this share of a consumer drone's, unless the log states less. The matches are better than
+    # their weight, so its estimate would fall towards zero, and steps of the gimbal would pass for a shape of the map.
+    least_noise_share: float = rule(1.0, off=0.0)
     # The weight of the matches is divided by at least this factor. Neighbouring matches share errors, and a feature
     # counts in the tracks of several photos.
     least_inflation: float = rule(20.0, off=1.0)

@@ -77,6 +77,8 @@ class SystematicErrors:
     knot_takeoff: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (k,) take-off of each knot
     walk: ReceiverWalk = field(default_factory=lambda: ReceiverWalk(np.zeros((0, 2), np.int64), np.zeros((0, 3))))
     is_delay_certain: bool = False  # Whether the log is known to have a delay, as that of an autopilot is
+    velocity_m_s: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (n, 3) 0 where no position is measured
+    unsteady_m_s: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (n, 3) its sigmas
 
     @property
     def drift_correlation(self) -> Floats:
@@ -167,6 +169,7 @@ def model_systematic_errors(
     common_rad, common_m = common[:3], common[3:]
     # In velocities between the logged positions, their own noise and jumps would look like a delay of the clock.
     of_positions = _split_position_errors(poses, time_s, centre_m if first_m is None else first_m, common_m)
+    velocity = of_positions.velocity_m_s * measured[:, 3:]
     datum_m = np.median([pose.datum_sigma_m for pose in poses], axis=0)
     # Tilt and horizon are one cause, the gimbal.
     most_rad = _ONE_CAUSE**2 * common_rad[1:].min()
@@ -178,7 +181,7 @@ def model_systematic_errors(
 
     constants = [
         _Error(BORESIGHT, common_rad, turns=gimbal),
-        _Error([CLOCK], of_positions.delay_s, shifts=(of_positions.velocity_m_s * measured[:, 3:])[:, :, None]),
+        _Error([CLOCK], of_positions.delay_s, shifts=velocity[:, :, None]),
         _Error(LEVER, of_positions.lever_m, shifts=body),
         _Error(POSITION, np.hypot(of_positions.offset_m, datum_m), shifts=_ENU),
         _Error([BAROMETER], options.barometer_scale * heights_m.any(), shifts=_UP * heights_m[:, None, None]),
@@ -216,6 +219,8 @@ def model_systematic_errors(
         knot_weight=knot_weight,
         walk=_model_walk(time_s, takeoff, np.array([DRIFT_HOLDS_S, DRIFT_HOLDS_S, options.height_holds_s])),
         is_delay_certain=of_positions.is_stated,
+        velocity_m_s=velocity,
+        unsteady_m_s=of_positions.unsteady_m_s * measured[:, 3:],
     )
 
 

@@ -10,14 +10,20 @@ import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
-from pipeline.simulation.flight import SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
+from pipeline.simulation.autopilot import SimulatedAutopilot, SimulatedReceiver
+from pipeline.simulation.dataflash_log import list_parameters
+from pipeline.simulation.flight import SimulatedLog
 
 _SYSTEM, _AUTOPILOT = 1, 1
 _QUADROTOR, _ARDUPILOT, _ARMED, _ACTIVE = 2, 3, 0x80, 4
-_FIX_3D, _SATELLITES = 3, 19
+_FIX_3D, _RTK_FIXED, _SATELLITES = 3, 6, 19
 # Roll and pitch are locked to the horizon; ArduPilot always sends the yaw relative to the vehicle.
 _GIMBAL_FLAGS = 4 | 8 | 32
-_SIGMAS_MM = round(SIGMA_HORIZONTAL_M * 1000), round(SIGMA_VERTICAL_M * 1000)
+_REAL32 = 9
+PROMPT = SimulatedAutopilot(
+    (SimulatedReceiver(delay_s=0.0),), assumed_delay_s=0.0, applied_delay_s=0.0, has_hot_shoe=False, shutter_lag_s=0.0
+)
+"""An autopilot that logs a recording as it is."""
 # Delay of the radio link, and its variation.
 _LATENCY_US, _JITTER_US = 40_000, 12_000
 _SEED = 158
@@ -26,18 +32,19 @@ _SEED = 158
 _TimedMessage = tuple[int, Any]
 
 
-def encode_tlog(recording: SimulatedLog) -> bytes:
+def encode_tlog(recording: SimulatedLog, autopilot: SimulatedAutopilot = PROMPT) -> bytes:
     """Encodes the flight as a telemetry log.
 
-    The vehicle runs ArduPilot without a feedback pin: CAMERA_FEEDBACK is the trigger command, with its time in
+    The vehicle runs ArduPilot. Without a feedback pin, CAMERA_FEEDBACK is the trigger command, with its time in
     microseconds of UTC, the latest known pose, and no completed captures. Other times are milliseconds since boot.
+    Nobody has asked `PROMPT` for its parameters.
 
     Source: https://mavlink.io/en/messages/ardupilotmega.html; MAVProxy, mavproxy.py, log_writer.
     """
     from pymavlink.dialects.v20 import ardupilotmega  # noqa: PLC0415 - heavy
 
     writer = ardupilotmega.MAVLink(None, srcSystem=_SYSTEM, srcComponent=_AUTOPILOT)
-    sent = sorted(_messages(writer, recording), key=lambda item: item[0])
+    sent = sorted(_messages(writer, recording, autopilot), key=lambda item: item[0])
     jitter_us = np.random.default_rng(_SEED).integers(0, _JITTER_US, len(sent))
     arrival_us = np.array([time_us for time_us, _ in sent]) + _LATENCY_US + jitter_us
     # The link keeps the order of messages.
@@ -49,8 +56,32 @@ def encode_tlog(recording: SimulatedLog) -> bytes:
     return b"".join(out)
 
 
-def _messages(writer: Any, recording: SimulatedLog) -> Iterator[_TimedMessage]:
+def _fixes(writer: Any, recording: SimulatedLog, autopilot: SimulatedAutopilot) -> Iterator[_TimedMessage]:
+    here = np.array(recording.gnss_rows)
+    for number, receiver in enumerate(autopilot.receivers):
+        arrived = autopilot.fixes(recording, number)
+        north, east, _ = arrived.velocity_ned_m_s[here].T
+        level_mm, up_mm = _to_integers(np.array(receiver.sigma_m), 1000.0).tolist()
+        fixed = {"eph": 70, "epv": 110, "h_acc": level_mm, "v_acc": up_mm, "satellites_visible": _SATELLITES}
+        fixed |= {"fix_type": _RTK_FIXED if receiver.is_rtk else _FIX_3D}
+        fixed |= {"dgps_numch": 0, "dgps_age": 0} if number else {}
+        encode = writer.gps2_raw_encode if number else writer.gps_raw_int_encode
+        for time_ms, values in _rows(
+            arrived.position_s[here], lat=_to_integers(arrived.latitude_deg[here], 1e7),
+            lon=_to_integers(arrived.longitude_deg[here], 1e7), alt=_to_integers(arrived.amsl_m[here], 1000.0),
+            alt_ellipsoid=_to_integers(arrived.ellipsoidal_m[here], 1000.0),
+            vel=_to_integers(np.hypot(north, east), 100.0), cog=_heading_cdeg(np.arctan2(east, north)),
+        ):  # fmt: skip
+            # ArduPilot writes the time since boot here.
+            yield time_ms * 1000, encode(time_usec=time_ms * 1000, **fixed, **values)
+
+
+def _messages(writer: Any, flown: SimulatedLog, autopilot: SimulatedAutopilot) -> Iterator[_TimedMessage]:
+    recording = autopilot.filtered(flown)
     first, last = int(np.ceil(recording.attitude_s[0])), int(recording.attitude_s[-1])
+    parameters = {} if autopilot is PROMPT else list_parameters(autopilot)
+    for index, (name, value) in enumerate(parameters.items()):
+        yield first * 1_000_000, writer.param_value_encode(name.encode(), value, _REAL32, len(parameters), index)
     for second in range(first, last + 1):
         unix_us = recording.boot_utc_ns // 1000 + second * 1_000_000
         yield second * 1_000_000, writer.heartbeat_encode(_QUADROTOR, _ARDUPILOT, _ARMED, 0, _ACTIVE)
@@ -67,21 +98,7 @@ def _messages(writer: Any, recording: SimulatedLog) -> Iterator[_TimedMessage]:
     ):  # fmt: skip
         yield time_ms * 1000, writer.global_position_int_encode(time_boot_ms=time_ms, **values)
 
-    here = np.array(recording.gnss_rows)
-    accuracies = {"eph": 70, "epv": 110, "h_acc": _SIGMAS_MM[0], "v_acc": _SIGMAS_MM[1]}
-    for time_ms, values in _rows(
-        recording.position_s[here], lat=latitude[here], lon=longitude[here], alt=amsl[here],
-        alt_ellipsoid=_to_integers(recording.ellipsoidal_m[here], 1000.0),
-        vel=_to_integers(np.hypot(velocity[here, 0], velocity[here, 1]), 100.0),
-        cog=_heading_cdeg(np.arctan2(velocity[here, 1], velocity[here, 0])),
-    ):  # fmt: skip
-        # ArduPilot writes the time since boot here.
-        yield (
-            time_ms * 1000,
-            writer.gps_raw_int_encode(
-                time_usec=time_ms * 1000, fix_type=_FIX_3D, satellites_visible=_SATELLITES, **accuracies, **values
-            ),
-        )
+    yield from _fixes(writer, flown, autopilot)
 
     angles = recording.vehicle_rad
     # The angles are small, so their derivatives are close to the body's angular rates.
@@ -106,12 +123,13 @@ def _messages(writer: Any, recording: SimulatedLog) -> Iterator[_TimedMessage]:
 
     position, attitude = latest_samples(recording)
     yaw, pitch, roll = np.degrees(recording.vehicle_rad[attitude]).T
-    exposed_us = np.rint(recording.utc_ns(recording.trigger_s) / 1000.0).astype(np.int64)
+    event_s = recording.trigger_s if autopilot.has_hot_shoe else autopilot.commands_s(recording)
+    exposed_us = np.rint(recording.utc_ns(event_s) / 1000.0).astype(np.int64)
     number = np.arange(len(exposed_us))
     for _, values in _rows(
         recording.trigger_s, time_usec=exposed_us, lat=latitude[position], lng=longitude[position],
         alt_msl=recording.amsl_m[position], alt_rel=recording.above_home_m[position], roll=roll, pitch=pitch,
-        yaw=yaw % 360.0, img_idx=number + 1,
+        yaw=yaw % 360.0, img_idx=number + 1, completed_captures=(number + 1) * autopilot.has_hot_shoe,
     ):  # fmt: skip
         message = writer.camera_feedback_encode(target_system=0, cam_idx=0, foc_len=0.0, flags=0, **values)
         yield int(values["time_usec"] - recording.boot_utc_ns // 1000), message

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import struct
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.rotations import ned_from_frd, quaternion_from_rotation
+from pipeline.readers.flight_log import HeightSource
+from pipeline.simulation.autopilot import SimulatedAutopilot
 from pipeline.simulation.dataflash_log import resample_attitudes
 from pipeline.simulation.flight import SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M, SimulatedLog
-from tests.support.files.simulated_tlog import latest_samples
+from tests.support.files.simulated_tlog import PROMPT, latest_samples
 
 _MAGIC = b"ULog\x01\x12\x35\x01"
 _TYPES = {"u8": "uint64_t", "u4": "uint32_t", "u2": "uint16_t", "u1": "uint8_t", "i4": "int32_t", "i1": "int8_t",
@@ -46,16 +49,16 @@ _TOPICS: dict[str, list[tuple[Any, ...]]] = {
 }  # fmt: skip
 _TOPICS["vehicle_gps_position"] = _TOPICS["sensor_gps"]
 _INFO = (("char[3] sys_name", b"PX4"), ("char[11] ver_hw", b"PX4_FMU_V6C"), ("uint32_t ver_sw_release", 0x010F00FF))
-# A quadcopter without feedback from the hot shoe.
-_PARAMETERS = (("int32_t CAM_CAP_FBACK", 0), ("int32_t MAV_TYPE", 2))
+_QUADCOPTER = 2
+_HEIGHT_SOURCES = {HeightSource.BAROMETER: 0, HeightSource.RECEIVER: 1, HeightSource.RANGE_FINDER: 2}
 # The default profile logs attitudes at 20 Hz, positions at the 5 Hz of the receiver, and sensor_gps at 1 Hz.
 _ATTITUDE_INTERVAL_S, _FIXES_PER_S = 0.05, 5
-_FIX_3D = 3
+_FIX_3D, _RTK_FIXED = 3, 6
 # Delay from the sample to its publication by the filter.
 _PUBLISHED_AFTER_US = 450
 
 
-def encode_ulog(recording: SimulatedLog) -> bytes:
+def encode_ulog(flown: SimulatedLog, autopilot: SimulatedAutopilot = PROMPT) -> bytes:
     """Encodes the flight as a ULog, with times in whole microseconds since boot.
 
     The topics are those of the default profile, which lacks the gimbal. camera_capture repeats each trigger command,
@@ -63,29 +66,46 @@ def encode_ulog(recording: SimulatedLog) -> bytes:
 
     Source: PX4 user guide, "ULog File Format"; uORB messages of PX4 1.15; logged_topics.cpp; CameraFeedback.cpp.
     """
+    recording = autopilot.filtered(flown)
+    commands = replace(recording, trigger_s=autopilot.commands_s(flown))
+    fixes = [_gnss_fixes(flown, autopilot, number) for number in range(len(autopilot.receivers))]
     records = {
         "home_position": _home(recording),
         "vehicle_global_position": _global_positions(recording)[list(recording.gnss_rows)],
-        "sensor_gps": _gnss_fixes(recording)[::_FIXES_PER_S],
-        "vehicle_gps_position": _gnss_fixes(recording),
+        "sensor_gps": fixes[0][::_FIXES_PER_S],
+        "vehicle_gps_position": fixes[autopilot.in_use],
         "vehicle_attitude": _attitudes(resample_attitudes(recording, _ATTITUDE_INTERVAL_S)),
-        "camera_trigger": _events("camera_trigger", recording),
-        "camera_capture": _captures(recording),
+        "camera_trigger": _events("camera_trigger", commands),
+        "camera_capture": _captures(recording if autopilot.has_hot_shoe else commands),
     }
+    topics = [(topic, 0) for topic in records] + [("sensor_gps", number) for number in range(1, len(fixes))]
+    tables = [*records.values(), *(rows[::_FIXES_PER_S] for rows in fixes[1:])]
     first_us = min(int(rows["timestamp"][0]) for rows in records.values() if len(rows))
     head = [_MAGIC + struct.pack("<Q", first_us), _message("B", bytes(40))]
     formats = [_message("F", f"{topic}:{_definition(topic)}".encode()) for topic in records]
-    names = [_message("A", struct.pack("<BH", 0, n) + topic.encode()) for n, topic in enumerate(records)]
+    names = [_message("A", struct.pack("<BH", k, n) + topic.encode()) for n, (topic, k) in enumerate(topics)]
     values = [
         *(_key_value_message("I", *info) for info in _INFO),
-        *(_key_value_message("P", *one) for one in _PARAMETERS),
+        *(_key_value_message("P", *one) for one in _list_parameters(autopilot).items()),
     ]
-    return b"".join([*head, *formats, *values, *names, *_sort_by_time(records)])
+    return b"".join([*head, *formats, *values, *names, *_sort_by_time(tables)])
 
 
-def _sort_by_time(records: dict[str, AnyArray]) -> list[bytes]:
+def _list_parameters(autopilot: SimulatedAutopilot) -> dict[str, float]:
+    """By type and name. PX4 1.15 knows one antenna and one delay."""
+    antenna_m = autopilot.receivers[autopilot.in_use].antenna_m
+    return {
+        "int32_t CAM_CAP_FBACK": int(autopilot.has_hot_shoe),
+        "int32_t MAV_TYPE": _QUADCOPTER,
+        "int32_t EKF2_HGT_REF": _HEIGHT_SOURCES[autopilot.height_source],
+        "float EKF2_GPS_DELAY": 1e3 * autopilot.assumed_delay_s,
+        **{f"float EKF2_GPS_POS_{axis}": value for axis, value in zip("XYZ", antenna_m, strict=True)},
+    }
+
+
+def _sort_by_time(tables: list[AnyArray]) -> list[bytes]:
     data = []
-    for number, rows in enumerate(records.values()):
+    for number, rows in enumerate(tables):
         head = struct.pack("<HBH", rows.dtype.itemsize + 2, ord("D"), number)
         data += [(int(row["timestamp"]), number, head + row.tobytes()) for row in rows]
     return [message for _, _, message in sorted(data)]
@@ -95,8 +115,8 @@ def _message(kind: str, content: bytes) -> bytes:
     return struct.pack("<HB", len(content), ord(kind)) + content
 
 
-def _key_value_message(kind: str, key: str, value: bytes | int) -> bytes:
-    content = value if isinstance(value, bytes) else struct.pack("<I", value)
+def _key_value_message(kind: str, key: str, value: bytes | float) -> bytes:
+    content = value if isinstance(value, bytes) else struct.pack("<f" if key.startswith("float") else "<I", value)
     return _message(kind, bytes([len(key)]) + key.encode() + content)
 
 
@@ -135,15 +155,18 @@ def _global_positions(recording: SimulatedLog) -> AnyArray:
     return rows
 
 
-def _gnss_fixes(recording: SimulatedLog) -> AnyArray:
+def _gnss_fixes(flown: SimulatedLog, autopilot: SimulatedAutopilot, number: int) -> AnyArray:
+    recording, receiver = autopilot.fixes(flown, number), autopilot.receivers[number]
     which = list(recording.gnss_rows)
     rows = _rows("sensor_gps", _microseconds(recording.position_s[which]))
     rows["latitude_deg"], rows["longitude_deg"] = recording.latitude_deg[which], recording.longitude_deg[which]
     rows["altitude_msl_m"], rows["altitude_ellipsoid_m"] = recording.amsl_m[which], recording.ellipsoidal_m[which]
     rows["vel_n_m_s"], rows["vel_e_m_s"], rows["vel_d_m_s"] = recording.velocity_ned_m_s[which].T
-    rows["time_utc_usec"] = (recording.boot_utc_ns // 1000) + rows["timestamp"].astype(np.int64)
-    rows["eph"], rows["epv"] = SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M
-    rows["fix_type"], rows["satellites_used"], rows["vel_ned_valid"] = _FIX_3D, 17, True
+    measured_us = rows["timestamp"].astype(np.int64) - round(1e6 * receiver.delay_s)
+    rows["time_utc_usec"] = recording.boot_utc_ns // 1000 + measured_us
+    rows["eph"], rows["epv"] = receiver.sigma_m
+    rows["fix_type"] = _RTK_FIXED if receiver.is_rtk else _FIX_3D
+    rows["device_id"], rows["satellites_used"], rows["vel_ned_valid"] = number, 17, True
     return rows
 
 

@@ -13,6 +13,7 @@ from pyproj import CRS
 from pipeline.classes.points import Classifier, leave_unclassified, read_classified
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.exports.styles import add_styles
+from pipeline.geodesy.crs_texts import split_height_axis
 from pipeline.points.geoparquet import PointDataset
 from schemas.points import CLASSIFIED_POINTS, GEOMETRY
 
@@ -68,7 +69,7 @@ def write_layer(
             driver="GPKG",
             geometry_name=GEOMETRY,
             geometry_type=kind,
-            crs=crs.to_wkt("WKT2_2019"),
+            crs=split_height_axis(crs).to_wkt("WKT2_2019"),
             # QGIS of Debian 12 warns of later versions.
             dataset_options={"CRS_WKT_EXTENSION": "YES", "VERSION": "1.3"},
             layer_options={"GEOMETRY_NAME": GEOMETRY, "DESCRIPTION": meaning},

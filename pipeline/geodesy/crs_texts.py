@@ -1,4 +1,4 @@
-"""A CRS as text for other programs."""
+"""A CRS in the forms that other programs read."""
 
 from __future__ import annotations
 
@@ -6,6 +6,33 @@ from contextlib import suppress
 
 from pyproj import CRS
 from pyproj.exceptions import CRSError
+
+from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
+from pipeline.geodesy.vertical_datums import OWN_ELLIPSOID
+
+# By the name of this axis, PROJ takes the heights to be above the ellipsoid of the horizontal part.
+_ELLIPSOIDAL_WKT = (
+    f'VERTCRS["ellipsoidal height",VDATUM["{OWN_ELLIPSOID}"],CS[vertical,1],AXIS["ellipsoidal height (h)",up],'
+    'LENGTHUNIT["metre",1]]'
+)
+
+
+def split_height_axis(crs: CRS) -> CRS:
+    """A projected CRS with three axes as a compound one. GeoPandas saves only a CRS with a code or with WKT 1."""
+    if crs.is_compound or not crs.is_projected or len(crs.axis_info) < 3 or "id" in crs.to_json_dict():
+        return crs
+    up = crs.axis_info[2]
+    vertical = with_unit(CRS.from_wkt(_ELLIPSOIDAL_WKT), [0], up.unit_name, up.unit_conversion_factor)
+    return compound_crs(horizontal_part(crs), vertical)
+
+
+def join_height_axis(crs: CRS) -> CRS:
+    """The inverse of `split_height_axis`."""
+    datum = crs.sub_crs_list[1].datum if crs.is_compound else None
+    if datum is None or datum.name != OWN_ELLIPSOID:
+        return crs
+    up = crs.axis_info[2]
+    return with_unit(crs.sub_crs_list[0].to_3d(), [2], up.unit_name, up.unit_conversion_factor)
 
 
 def prj_text(crs: CRS) -> str:

@@ -29,6 +29,8 @@ UNCONVERTIBLE = (*RELATIVE, UNKNOWN, CONTROL)
 # Orthometric datums, and the EPSG code of their vertical CRS in metres.
 VERTICAL_EPSG: dict[str, int] = {"egm96": 5773, "egm2008": 3855, "navd88": 5703}
 DATUMS = (ELLIPSOIDAL, *VERTICAL_EPSG, *RELATIVE, UNKNOWN)
+# The vertical datum of a compound CRS whose heights are above the ellipsoid of its horizontal part.
+OWN_ELLIPSOID = "Ellipsoid"
 _ALIASES = {"ellipsoid": ELLIPSOIDAL, "wgs84": ELLIPSOIDAL, "egm08": "egm2008", "take-off": TAKEOFF}
 # Names of PROJ's vertical datums, in lower case without punctuation. WKT 1 in LiDAR tiles often has no code.
 _DATUM_BY_NAME = {
@@ -39,6 +41,7 @@ _DATUM_BY_NAME = {
     "takeoffpoint": TAKEOFF,
     "localzero": LOCAL,
     "wgs84ellipsoid": ELLIPSOIDAL,
+    OWN_ELLIPSOID.lower(): ELLIPSOIDAL,
     "unknowndatumofthelog": UNKNOWN,
     "datumofthecontrolpoints": CONTROL,
 }

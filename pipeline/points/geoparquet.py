@@ -18,6 +18,7 @@ from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import parquet_files
 from pipeline.engine.verdict import Judgement, verdict_tags
+from pipeline.geodesy.crs_texts import join_height_axis, split_height_axis
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats, covariances_from_columns
 from pipeline.points.stac import TileFile
@@ -105,7 +106,7 @@ class PointsWriter:
         verdict: Judgement | None = None,
     ) -> None:
         plain = _with_units(schema.arrow_schema(), crs)
-        metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs.to_json_dict(), bounds)).encode()}
+        metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs, bounds)).encode()}
         self._schema = plain.with_metadata(metadata | verdict_tags(verdict))
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]
         self._writer = pq.ParquetWriter(
@@ -285,12 +286,12 @@ def _times(table: pa.Table) -> tuple[int, int] | None:
     return (int(times.min()), int(times.max())) if len(times) else None
 
 
-def _geo(projjson: Mapping[str, Any], bounds: tuple[float, ...]) -> dict[str, Any]:
+def _geo(crs: CRS, bounds: tuple[float, ...]) -> dict[str, Any]:
     """The `geo` key of GeoParquet 1.1.0."""
     column = {
         "encoding": "WKB",
         "geometry_types": ["Point Z"],
-        "crs": dict(projjson),
+        "crs": split_height_axis(crs).to_json_dict(),
         "bbox": list(bounds),
         "covering": {"bbox": {field.name: ["bbox", field.name] for field in BBOX}},
     }
@@ -329,7 +330,7 @@ def _latest_times(metadata: pq.FileMetaData) -> list[int]:
 
 def _crs(path: Path, geo: Mapping[str, Any]) -> CRS:
     try:
-        return CRS.from_json_dict(geo["crs"])
+        return join_height_axis(CRS.from_json_dict(geo["crs"]))
     except (KeyError, TypeError, CRSError) as error:
         raise _damaged_error("E-POINTS-04", "the points file has no CRS", path, error) from error
 

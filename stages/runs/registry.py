@@ -101,7 +101,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        22,
+        23,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -114,7 +114,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        8,
+        9,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),

@@ -31,7 +31,7 @@ from pipeline.classes.points import Classifier, leave_unclassified
 from pipeline.engine.verdict import Judgement, verdict_fields
 from pipeline.engine.work import Work
 from pipeline.geodesy.enu import has_unit
-from pipeline.geodesy.units import extra_decimals, has_map_axes
+from pipeline.geodesy.units import extra_decimals, has_map_axes, metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import map_tables
@@ -42,7 +42,9 @@ GroundTest = Callable[[pa.Table], Bools]
 
 SCALE_M = 0.001
 
-# Column of the table, name of the extra bytes, type, description (at most 31 bytes).
+# PDAL knows it by this name, and expects the unit of z.
+_HEIGHT = "HeightAboveGround"
+# Column of the table, name of the extra bytes, type, description (at most 31 bytes). lidR reads only the first nine.
 _EXTRA_DIMENSIONS = (
     ("sigma_x_m", "sigma_x", "f4", "one sigma along x, m"),
     ("sigma_y_m", "sigma_y", "f4", "one sigma along y, m"),
@@ -52,13 +54,12 @@ _EXTRA_DIMENSIONS = (
     ("cov_yz", "cov_yz", "f4", "covariance of y and z, m2"),
     ("sigma_local_m", "sigma_local", "f4", "sigma of z against neighbours"),
     ("quality", "quality", "u1", "1 best to 4 worst"),
+    ("", _HEIGHT, "f4", "above terrain, unit of z"),
     ("n_pairs", "n_pairs", "u2", "pairs that saw the point"),
     ("n_frames", "n_frames", "u2", "frames with a part in it"),
 )
-# PDAL knows it by this name.
-_HEIGHT = "HeightAboveGround"
 _COLOURS = ("red", "green", "blue")
-_COLUMNS = (*(column for column, *_ in _EXTRA_DIMENSIONS), *_COLOURS, "time")
+_COLUMNS = (*(column for column, *_ in _EXTRA_DIMENSIONS if column), *_COLOURS, "time")
 _UNIX_DAY = date(1970, 1, 1)
 _ADJUSTED_GPS_S = 1_000_000_000
 # PROJ reads a vertical part of this datum type (2002) as the third axis of an ellipsoidal CRS.
@@ -86,7 +87,9 @@ def write_las(
         header.vlrs.append(LasZipVlr(coding.record_data()))
         header.set_compressed(True)
     classify = partial(_classify_ground, is_ground) if is_ground else classify
-    pack = partial(_pack_chunk, _header(points), coding.record_data() if compressed else None, classify)
+    pack = partial(
+        _pack_chunk, _header(points), coding.record_data() if compressed else None, classify, _height_unit_m(points)
+    )
     with path.open("wb") as file:
         header.write_to(file)
         # For the place of the table of chunks.
@@ -111,10 +114,10 @@ def _classify_ground(is_ground: GroundTest, table: pa.Table) -> tuple[AnyArray, 
 
 
 def _pack_chunk(
-    header: laspy.LasHeader, coding: bytes | None, classify: Classifier, table: pa.Table
+    header: laspy.LasHeader, coding: bytes | None, classify: Classifier, unit_m: float, table: pa.Table
 ) -> tuple[int, Floats, bytes]:
     """The number of the points, their lowest and highest coordinates (2, 3), and their bytes."""
-    records = _las_points(table, header, classify).array
+    records = _las_points(table, header, classify, unit_m).array
     corners, data = np.array([(records[axis].min(), records[axis].max()) for axis in "XYZ"]).T, records.tobytes()
     if coding:
         data = bytes(lazrs.compress_points(lazrs.LazVlr(coding), data, False))
@@ -160,7 +163,7 @@ def _header(points: PointDataset) -> laspy.LasHeader:
     header.global_encoding.gps_time_type = GpsTimeType.STANDARD
     header.global_encoding.wkt = True
     header.vlrs.append(WktCoordinateSystemVlr(to_wkt1(points.crs)))
-    for _, name, kind, text in (*_EXTRA_DIMENSIONS, ("", _HEIGHT, "f4", "height above the terrain, m")):
+    for _, name, kind, text in _EXTRA_DIMENSIONS:
         header.add_extra_dim(laspy.ExtraBytesParams(name, kind, text if has_unit(points.crs) else text.split(",")[0]))
     # laspy would take their range from the first point of each chunk.
     for described in header.vlrs.get("ExtraBytesVlr")[0].extra_bytes_structs:
@@ -176,17 +179,24 @@ def _verdict_records(verdict: Judgement | None) -> VLRList:
     return VLRList([laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content)])
 
 
-def _las_points(table: pa.Table, header: laspy.LasHeader, classify: Classifier) -> laspy.ScaleAwarePointRecord:
+def _height_unit_m(points: PointDataset) -> float:
+    return float(metres_per_unit(points.crs)[2])
+
+
+def _las_points(
+    table: pa.Table, header: laspy.LasHeader, classify: Classifier, unit_m: float
+) -> laspy.ScaleAwarePointRecord:
+    """The records of a table; `unit_m` is the unit of z."""
     record = laspy.ScaleAwarePointRecord.zeros(table.num_rows, header=header)
     record.x, record.y, record.z = coordinates(table).T
     record.return_number[:] = 1
     record.number_of_returns[:] = 1
-    record.classification, record[_HEIGHT] = classify(table)
+    record.classification, height_m = classify(table)
     for colour in _COLOURS:
         # The specification asks for the full range of 16 bits.
         record[colour] = table.column(colour).to_numpy().astype(np.uint16) * 257
     for column, name, kind, _ in _EXTRA_DIMENSIONS:
-        values = table.column(column).to_numpy()
+        values = height_m / unit_m if name == _HEIGHT else table.column(column).to_numpy()
         record[name] = np.minimum(values, np.iinfo(np.uint16).max).astype(kind) if kind == "u2" else values
     times = table.column("time")
     known = times.is_valid().to_numpy()
@@ -221,7 +231,7 @@ def write_copc(
     times: list[float] = []
     with TemporaryDirectory(dir=path.parent) as scratch:
         for table in points.within(None, _COLUMNS):
-            records = _las_points(table, header, classify).array
+            records = _las_points(table, header, classify, _height_unit_m(points)).array
             times += [records["gps_time"].min(), records["gps_time"].max()]
             for key, some in octree.split(records, depth):
                 _append(Path(scratch, f"{key}.branch"), some)

@@ -5,6 +5,7 @@ import sqlite3
 import subprocess
 import sys
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import geopandas
@@ -20,7 +21,7 @@ from pyproj import CRS, Transformer
 from typer.testing import CliRunner
 
 from pipeline.engine.errors import InputError, ResourceError, UsageError
-from pipeline.exports.las import gps_time, to_wkt1
+from pipeline.exports.las import gps_time, to_wkt1, write_copc, write_las
 from pipeline.geodesy.crs import output_transform
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.points.geoparquet import PointDataset
@@ -102,6 +103,24 @@ class TestLas:
         assert las.header.global_encoding.gps_time_type == laspy.header.GpsTimeType.STANDARD
         seconds = (values(table, "time").astype(np.int64) - 315_964_800 * 10**9) / 1e9 + 18 - 1e9
         assert np.abs(las.gps_time - seconds).max() < 1e-6
+
+    @pytest.mark.parametrize(
+        ("write", "crs", "height"),
+        [
+            (partial(write_las, compressed=True), "EPSG:2284+6360", 39.37),
+            (partial(write_las, compressed=True), "EPSG:2284+5703", 12.0),
+            pytest.param(write_copc, "EPSG:2284+6360", 39.37, marks=pytest.mark.slow),
+        ],
+    )
+    def test_the_height_above_ground_has_the_unit_of_z_and_a_place_that_lidr_reads(self, tmp_path, write, crs, height):
+        def classify(table):
+            return np.ones(len(table), np.uint8), np.full(len(table), 12.0, np.float32)
+
+        write_points(tmp_path / "points", synthetic_columns(20), CRS(crs))
+        write(PointDataset(tmp_path / "points"), tmp_path / "p.laz", classify=classify)
+        las = laspy.read(tmp_path / "p.laz")
+        assert np.asarray(las.HeightAboveGround) == pytest.approx(height)
+        assert list(las.point_format.extra_dimension_names)[8:] == ["HeightAboveGround", "n_pairs", "n_frames"]
 
     def test_wkt_is_version_1(self, points: Path, tmp_path: Path) -> None:
         export_points(PointDataset(points), tmp_path / "p.las")

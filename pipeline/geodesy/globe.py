@@ -10,10 +10,12 @@ from pyproj import CRS
 from pipeline.engine.errors import MissingInformationError
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import AUTO_DATUM, EnuFrame
-from pipeline.geodesy.operations import find_operation, is_wgs84, parse_position_datum
+from pipeline.geodesy.operations import Operation, find_operation, is_in_area, is_wgs84, parse_position_datum
 
 # ITRF2014, which PROJ links with most national datums, and ITRF2020.
 _ITRF_CODES = (7912, 9989)
+# ETRS89, and its realisation ETRF2000, which agrees with the others to about 0.1 m.
+_ETRS89, _ETRF2000 = "EPSG:4258", "EPSG:9067"
 # For positions without an epoch. Plates move by 2 to 7 cm a year.
 _USUAL_EPOCH = 2025.0
 
@@ -41,21 +43,36 @@ def place_on_globe(transform: CrsTransform) -> GlobePlace:
         return GlobePlace(frame)
     dated = replace(frame, epoch=frame.epoch or _USUAL_EPOCH)
     for target in map(CRS.from_epsg, _ITRF_CODES):
-        try:
-            operation = find_operation(dated, target)
-        except MissingInformationError:
-            continue
-        if operation.assumed_datum:
-            continue
-        place = operation.apply(frame.longitude_deg, frame.latitude_deg, frame.height_m, dated.epoch)
-        longitude, latitude, height = map(float, place)
-        shifted = EnuFrame(latitude, longitude, height)
-        shift_m = np.linalg.norm(shifted.origin_in_ecef_m - frame.origin_in_ecef_m)
-        return GlobePlace(
-            shifted,
-            f"note: for the globe, the map is shifted by {shift_m:.2f} m from {frame.datum} to WGS 84 "
-            f"({target.name}, epoch {dated.epoch:.1f})",
-        )
+        if operation := _find_shift(dated, target) or _find_shift_through_etrs89(dated, target):
+            place = operation.apply(frame.longitude_deg, frame.latitude_deg, frame.height_m, dated.epoch)
+            longitude, latitude, height = map(float, place)
+            shifted = EnuFrame(latitude, longitude, height)
+            shift_m = np.linalg.norm(shifted.origin_in_ecef_m - frame.origin_in_ecef_m)
+            return GlobePlace(
+                shifted,
+                f"note: for the globe, the map is shifted by {shift_m:.2f} m from {frame.datum} to WGS 84 "
+                f"({target.name}, epoch {dated.epoch:.1f})",
+            )
     return GlobePlace(
         frame, f"warning: PROJ has no shift from {frame.datum} to WGS 84. On a globe, the map may lie up to 2 m off"
     )
+
+
+def _find_shift(frame: EnuFrame, target: CRS) -> Operation | None:
+    """The operation from the datum of a frame to another, if PROJ knows one."""
+    try:
+        operation = find_operation(frame, target)
+    except MissingInformationError:
+        return None
+    return None if operation.assumed_datum else operation
+
+
+def _find_shift_through_etrs89(frame: EnuFrame, target: CRS) -> Operation | None:
+    """EPSG links most national datums of Europe, such as RGF93, only with ETRS89.
+
+    In the Nordic countries, PROJ needs a grid from there to the ITRF. From ETRF2000 it needs none.
+    """
+    etrs89 = CRS.from_user_input(_ETRS89)
+    first = _find_shift(frame, etrs89) if is_in_area(etrs89.area_of_use, frame) else None
+    second = first and _find_shift(replace(frame, datum=_ETRF2000), target)
+    return first.then(second) if first and second else None

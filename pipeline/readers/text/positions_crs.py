@@ -22,7 +22,7 @@ CRS_FORMS = "EPSG:32617, a PROJ string, or WGS84 UTM 17N"
 _LONGEST_CRS = 1 << 16
 # OpenDroneMap's short form, which PROJ cannot parse.
 _UTM = re.compile(r"WGS\s*84[\s/]+UTM(?:\s+zone)?\s+(0?[1-9]|[1-5]\d|60)\s*([NS])", re.IGNORECASE)
-_LABEL = re.compile(r"[#%\s\"]*(?:(?:coordinate ?system|crs|srs|projection)\s*[:=,;\t]\s*)?", re.IGNORECASE)
+_LABEL = re.compile(r"[#%\s\"']*(?:(?:coordinate ?system|crs|srs|projection)\s*[:=,;\t][\s\"']*)?", re.IGNORECASE)
 _CRS_START = re.compile(r"(EPSG|ESRI)[: ]+\d|\+(proj|init)=|WGS ?84[ /]+UTM|[A-Z_]{3,12}CR?S ?\[", re.IGNORECASE)
 # No flight is longer; such a row has a wrong digit or swapped columns.
 _FARTHEST_M = 500_000.0
@@ -38,8 +38,8 @@ class PositionSettings:
 
 
 def _crs_text(line: str) -> str:
-    """A line without its label, and without the quotes and empty cells that a spreadsheet adds."""
-    return " ".join(_LABEL.sub("", plain_text(line), count=1).split()).rstrip(' ,;"')
+    """A line without its label, and its quotes, and the empty cells that a spreadsheet adds."""
+    return " ".join(_LABEL.sub("", plain_text(line), count=1).split()).rstrip(" ,;\"'")
 
 
 def is_crs_line(line: str) -> bool:

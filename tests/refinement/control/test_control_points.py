@@ -102,6 +102,8 @@ def test_a_list() -> None:
     ("line", "epsg"),
     [
         ("+proj=utm +zone=17 +ellps=WGS84 +datum=WGS84 +units=m +no_defs", 32617),
+        ("'+proj=utm +zone=17 +datum=WGS84 +units=m +no_defs'", 32617),
+        ("crs: 'EPSG:32617'", 32617),
         ("WGS84 UTM 17N", 32617),
         ("wgs84 utm 56s", 32756),
         ("WGS84 UTM 60N", 32660),

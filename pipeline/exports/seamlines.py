@@ -23,6 +23,11 @@ Parts = Mapping[str, shapely.MultiPolygon]
 _NOT_IN_LAYERS = re.compile(r'[<>/\\":;?*|,=`]')
 
 
+def name_layer(frame_id: str) -> str:
+    """The layer of a photo in a drawing."""
+    return _NOT_IN_LAYERS.sub("_", frame_id)
+
+
 def write_seamlines_gpkg(parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
     """Writes a GeoPackage with the layer `seamlines`: one row for each photo."""
     shapes = np.array(list(parts.values()))
@@ -40,5 +45,5 @@ def write_seamlines_gpkg(parts: Parts, crs: CRS, path: Path, verdict: Judgement 
 def write_seamlines_dxf(parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
     """Writes closed lines, on a layer for each photo."""
     lines, owners = shapely.get_parts(shapely.boundary(np.array(list(parts.values()))), return_index=True)
-    layers = np.array([_NOT_IN_LAYERS.sub("_", name) for name in parts])[owners]
+    layers = np.array([name_layer(name) for name in parts])[owners]
     write_drawing(shapely.to_wkb(lines), layers, "LineString", crs, path, verdict)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
@@ -9,6 +10,7 @@ from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import say
+from pipeline.exports.seamlines import name_layer
 from pipeline.measuring.areas import place_outlines
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.mending import PatchOutline
@@ -64,7 +66,11 @@ def _read_text(properties: Mapping[str, Any], key: str) -> str:
 
 def _find_frame(name: str, frame_ids: Collection[str]) -> str | None:
     """It may have the suffix of its file, and any letter case. A drawing numbers the outlines of one layer."""
-    by_key = {frame_id.casefold(): frame_id for frame_id in frame_ids}
+    layers = {frame_id: name_layer(frame_id).casefold() for frame_id in frame_ids}
+    counts = Counter(layers.values())
+    # A layer of the seamlines has no slash. One that two photos share names neither.
+    by_key = {layers[one]: one for one in frame_ids if counts[layers[one]] == 1}
+    by_key |= {frame_id.casefold(): frame_id for frame_id in frame_ids}
     text = name.replace("\\", "/").casefold()
     keys = text, text.removesuffix(PurePosixPath(text).suffix), text.rpartition(" ")[0]
     return name if name in frame_ids else next((by_key[key] for key in keys if key in by_key), None)

@@ -13,10 +13,14 @@ import pytest
 import rasterio
 import shapely
 
+from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
+from pipeline.exports.seamlines import write_seamlines_dxf
+from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho import orthophoto
 from pipeline.rasters.ortho.mending import PatchOutline
 from pipeline.rasters.ortho.sources import MosaicSources
+from stages.runs.patch_inputs import read_patches
 from tests.support.flights import copied, epitransfer, outputs
 from tests.support.scenes.town_photos import CAMERA, FLYING_M, LOCAL, ROTATION, build_town, read, store_photo
 
@@ -124,6 +128,16 @@ def test_a_patch_names_the_photo_and_costs_only_its_tiles(small_run, tmp_path, m
         shutil.rmtree(run / folder)
     epitransfer("orthophoto", run, "--jobs", 1).check_returncode()
     assert outputs(run, products=True) == mended
+
+
+def test_the_layers_of_the_seamlines_name_photos_in_folders(small_run, tmp_path):
+    points, names = PointDataset(small_run / "points"), ["100MEDIA/DJI_0002", "101MEDIA/DJI_0002", "a,b"]
+    x, y, _ = points.middle
+    parts = {name: shapely.MultiPolygon([shapely.box(x + k, y, x + k + 1, y + 1)]) for k, name in enumerate(names)}
+    write_seamlines_dxf(parts, points.crs, tmp_path / "a.dxf")
+    assert [one.frame_id for one in read_patches(tmp_path / "a.dxf", points, names)] == names
+    with pytest.raises(InputError, match="names no photo"):
+        read_patches(tmp_path / "a.dxf", points, [*names, "a;b"])
 
 
 def test_a_wrong_patch_is_refused(small_run, tmp_path):

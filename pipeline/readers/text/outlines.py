@@ -7,19 +7,18 @@ import math
 import re
 import zlib
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import compress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
-from xml.sax import ContentHandler, SAXException
+from xml.sax import SAXException
 from zipfile import BadZipFile, ZipFile
 
 import numpy as np
 import shapely
-from defusedxml.sax import parseString
 from pyproj import CRS
 from shapely.errors import ShapelyError
 from shapely.geometry import shape
@@ -37,7 +36,9 @@ from pipeline.engine.limits import (
 )
 from pipeline.engine.progress import say
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.text.drawings import NOT_CLOSED, Drawing, read_drawing
+from pipeline.readers.text.drawing_geometry import compute_shapes
+from pipeline.readers.text.drawings import NOT_CLOSED, read_drawing
+from pipeline.readers.text.kml_files import select_placemarks
 
 FORMATS = "polygons as GeoJSON, KML, KMZ, DXF, Shapefile or GeoPackage"
 _OVERLAY_FORMATS = "lines, polygons or points as DXF, KML, KMZ, GeoJSON, Shapefile or GeoPackage"
@@ -97,6 +98,13 @@ class _ClosedShape:
 
 
 @dataclass(frozen=True, slots=True)
+class _OtherObjects:
+    """The objects of a file that are hidden, or are no shapes."""
+
+    counts: Mapping[str, int]  # by what they are
+
+
+@dataclass(frozen=True, slots=True)
 class _DxfFile:
     """A drawing, which gives other shapes for outlines than for overlays."""
 
@@ -112,27 +120,34 @@ class _DxfFile:
 
 # Attributes, geometry (None if it is missing or damaged) and CRS.
 _Feature = tuple[Mapping[str, Any], shapely.Geometry | None, CRS | None]
+_Content = _Feature | _DxfFile | _OtherObjects
 
 
 def read_outlines(path: Path) -> tuple[list[Outline], list[SkippedOutline]]:
     """The polygons of all layers, at least one, and the other features. A closed line counts as a polygon."""
     outlines: list[Outline] = []
     skipped: list[SkippedOutline] = []
+    others = Counter[str]()
     where = str(path)
     with _open_features(path, OUTLINES, "E-VOLUME-01", "cannot read the outlines", FORMATS) as features:
         for number, one in enumerate(features, 1):
-            for found in _split_feature(one, number, where) if isinstance(one, tuple) else _dxf_outlines(one, where):
-                if isinstance(found, SkippedOutline):
+            for found in _list_outlines(one, number, where):
+                if isinstance(found, _OtherObjects):
+                    others.update(found.counts)
+                elif isinstance(found, SkippedOutline):
                     skipped.append(found)
                 else:
                     outlines.append(found)
                 check_limit(OUTLINES, len(outlines) + len(skipped), where)
     if not outlines:
+        skipped = [*_describe_others(others), *skipped]
         raise InputError(
             "E-VOLUME-01", "the file has no polygons that can be used", where=where,
             found="; ".join(f"{one.name}: {one.problem}" for one in skipped[:5]) or "no features", expected=FORMATS,
-            hint="draw a polygon around each pile or site, and save the edits of the layer",
+            hint="draw a polygon around each pile or site, make it visible, and save the edits of the layer",
         )  # fmt: skip
+    for described in _describe_others(others):
+        say(f"note: objects of {path.name} that are no outlines: {described.problem}")
     return outlines, skipped
 
 
@@ -140,17 +155,21 @@ def read_lines(path: Path) -> tuple[list[DrawnShape], list[SkippedOutline]]:
     """The lines and points of all layers, at least one, and the other objects. A polygon gives its rings."""
     shapes: list[DrawnShape] = []
     skipped: list[SkippedOutline] = []
+    others = Counter[str]()
     where = str(path)
     with _open_features(path, OVERLAY_OBJECTS, "E-OVERLAY-01", "cannot read the overlay", _OVERLAY_FORMATS) as features:
         for number, one in enumerate(features, 1):
-            for found in [_feature_shape(one)] if isinstance(one, tuple) else _dxf_shapes(one, where):
-                if isinstance(found, SkippedOutline):
+            for found in _list_shapes(one, where):
+                if isinstance(found, _OtherObjects):
+                    others.update(found.counts)
+                elif isinstance(found, SkippedOutline):
                     skipped.append(found)
                 elif lines := _trace_lines(found.geometry):
                     shapes.append(replace(found, geometry=lines))
                 else:
                     skipped.append(SkippedOutline(found.name or str(number), _DAMAGED))
             check_limit(OVERLAY_OBJECTS, len(shapes) + len(skipped), where)
+    skipped += _describe_others(others)
     if not shapes:
         raise InputError(
             "E-OVERLAY-01", "the overlay has nothing to draw", where=where,
@@ -161,9 +180,7 @@ def read_lines(path: Path) -> tuple[list[DrawnShape], list[SkippedOutline]]:
 
 
 @contextmanager
-def _open_features(
-    path: Path, limit: Limit, code: str, failure: str, formats: str
-) -> Iterator[Iterator[_Feature | _DxfFile]]:
+def _open_features(path: Path, limit: Limit, code: str, failure: str, formats: str) -> Iterator[Iterator[_Content]]:
     """What a file holds. Any error of reading within the block becomes an InputError with these texts."""
     try:
         # GDAL warns of open rings and damaged features, which are handled here.
@@ -173,9 +190,23 @@ def _open_features(
         raise InputError(code, failure, where=str(path), found=str(error)[:200], expected=formats) from error
 
 
-def _feature_shape(feature: _Feature) -> DrawnShape:
-    fields, geometry, crs = feature
-    return DrawnShape(_name(fields), geometry, crs)
+def _list_outlines(content: _Content, number: int, where: str) -> Iterable[Outline | SkippedOutline | _OtherObjects]:
+    if isinstance(content, tuple):
+        return _split_feature(content, number, where)
+    return _dxf_outlines(content, where) if isinstance(content, _DxfFile) else [content]
+
+
+def _list_shapes(content: _Content, where: str) -> Iterable[DrawnShape | SkippedOutline | _OtherObjects]:
+    if isinstance(content, tuple):
+        fields, geometry, crs = content
+        return [DrawnShape(_name(fields), geometry, crs)]
+    return _dxf_shapes(content, where) if isinstance(content, _DxfFile) else [content]
+
+
+def _describe_others(counts: Mapping[str, int]) -> list[SkippedOutline]:
+    """One entry for all, if there are any."""
+    text = ", ".join(f"{count} {what}" for what, count in counts.items())
+    return [SkippedOutline("other objects", text[:400])] if counts else []
 
 
 def _trace_lines(geometry: shapely.Geometry | None) -> shapely.Geometry | None:
@@ -215,9 +246,7 @@ def _main_file(path: Path) -> Path:
     return path.with_suffix(".SHP" if path.suffix.isupper() else ".shp")
 
 
-def _features(
-    path: Path, scratch: Path, where: str, limit: Limit, *, unzip: bool = True
-) -> Iterator[_Feature | _DxfFile]:
+def _features(path: Path, scratch: Path, where: str, limit: Limit, *, unzip: bool = True) -> Iterator[_Content]:
     """Tells the format by the content. GDAL gets only ours: some others make it open further files and URLs."""
     with path.open("rb") as file:
         data = file.read(OUTLINE_BYTES.most + 1)
@@ -230,7 +259,10 @@ def _features(
     elif data.startswith((_SHAPEFILE, _GEOPACKAGE)):
         yield from _layer_features(path, limit)
     elif (text := decode_text(data).strip()).startswith("<"):
-        yield from _layer_features(_clean_kml(text, scratch / "clean.kml", where, limit), limit)
+        placemarks, others = select_placemarks(data, where, limit)
+        (scratch / "placemarks.kml").write_bytes(placemarks)
+        yield from _layer_features(scratch / "placemarks.kml", limit)
+        yield _OtherObjects(others)
     elif text.startswith("{"):
         yield from _geojson_features(text, where, limit)
     elif _DXF.match(text):
@@ -256,59 +288,25 @@ def _extract(path: Path, folder: Path, where: str) -> list[Path]:
     return [file for file in files if file.suffix.lower() in main]
 
 
-class _KmlCheck(ContentHandler):
-    """Checks the limits. It ignores namespaces, because Google Earth uses prefixes that it does not declare."""
-
-    def __init__(self, where: str, limit: Limit) -> None:
-        super().__init__()
-        self._where, self._depth, self._placemarks = where, 0, 0
-        self._limit = limit
-
-    def startElement(self, name: str, attrs: object) -> None:  # noqa: N802, ARG002 - of the base class
-        tag = name.rpartition(":")[2]
-        if not self._depth and tag != "kml":
-            raise ValueError(f"XML with <{tag}>, not KML")
-        self._depth += 1
-        self._placemarks += tag == "Placemark"
-        check_limit(NESTING, self._depth, self._where)
-        check_limit(self._limit, self._placemarks, self._where)
-
-    def endElement(self, name: str) -> None:  # noqa: N802, ARG002
-        self._depth -= 1
-
-
-def _clean_kml(text: str, path: Path, where: str, limit: Limit) -> Path:
-    """Checks KML and writes it as UTF-8."""
-    data = re.sub(r"^<\?xml[^>]*>", "", text).encode()
-    parseString(data, _KmlCheck(where, limit))
-    path.write_bytes(data)
-    return path
-
-
-def _dxf_shapes(file: _DxfFile, where: str) -> Iterator[DrawnShape | SkippedOutline]:
+def _dxf_shapes(file: _DxfFile, where: str) -> Iterator[DrawnShape | SkippedOutline | _OtherObjects]:
     """All shapes of a drawing, named after their layers."""
     crs = file.read_crs()
     drawing = read_drawing(file.data, with_lines=True)
     check_limit(OVERLAY_OBJECTS, len(drawing.shapes), where)
-    geometries = _compute_shapes(drawing, range(len(drawing.shapes)), file.scratch / "shapes.dxf", OVERLAY_OBJECTS)
+    drawing, geometries = compute_shapes(drawing, file.scratch, OVERLAY_OBJECTS)
     for number, entity in enumerate(drawing.shapes):
         yield DrawnShape(entity.layer, geometries.get(number), crs, drawing.unit_m)
     for layer, problem in drawing.problems:
         yield SkippedOutline(layer, problem)
-    if drawing.others:
-        yield SkippedOutline("other objects", _list_others(drawing))
+    yield _OtherObjects(drawing.others)
 
 
-def _list_others(drawing: Drawing) -> str:
-    return ", ".join(f"{count} {what}" for what, count in drawing.others.items())[:400]
-
-
-def _dxf_outlines(file: _DxfFile, where: str) -> Iterator[Outline | SkippedOutline]:
+def _dxf_outlines(file: _DxfFile, where: str) -> Iterator[Outline | SkippedOutline | _OtherObjects]:
     """The closed shapes of a drawing, once each, named after their layers."""
     crs = file.read_crs()
     drawing = read_drawing(file.data)
     check_limit(OUTLINES, len(drawing.shapes), where)
-    geometries = _compute_shapes(drawing, range(len(drawing.shapes)), file.scratch / "shapes.dxf", OUTLINES)
+    drawing, geometries = compute_shapes(drawing, file.scratch, OUTLINES)
     problems, closed = list(drawing.problems), []
     for number, entity in enumerate(drawing.shapes):
         check_limit(OUTLINE_CORNERS, shapely.get_num_coordinates(geometries.get(number)) - 1, where)
@@ -328,43 +326,53 @@ def _dxf_outlines(file: _DxfFile, where: str) -> Iterator[Outline | SkippedOutli
         yield Outline(name, one.polygon, crs, drawing.unit_m, properties={"name": name})
     for (layer, problem), count in Counter([*problems, *repeated]).items():
         yield SkippedOutline(layer if count == 1 else f"{layer} ({count} objects)", problem)
-    if others := _list_others(drawing):
-        if closed:
-            say(f"note: objects of {file.path.name} that are no outlines: {others}")
-        else:
-            yield SkippedOutline("other objects", others)
-
-
-def _compute_shapes(drawing: Drawing, numbers: Sequence[int], path: Path, limit: Limit) -> dict[int, shapely.Geometry]:
-    """The geometries of some shapes, by number. One that GDAL cannot read does not stop the others."""
-    found: dict[int, list[shapely.Geometry]] = {}
-    if numbers:
-        path.write_bytes(drawing.write_shapes(numbers))
-        with suppress(RuntimeError):
-            for fields, geometry, _ in list(_layer_features(path, limit)):
-                found.setdefault(int(fields["Layer"]) - 1, []).append(geometry)
-    geometries = {number: shapely.GeometryCollection([*filter(None, some)]) for number, some in found.items()}
-    missing = [number for number in numbers if number not in found]
-    for half in (missing[: len(missing) // 2], missing[len(missing) // 2 :]) if len(numbers) > 1 else ():
-        geometries |= _compute_shapes(drawing, half, path, limit)
-    return geometries
+    yield _OtherObjects(drawing.others)
 
 
 def _drop_repeated(shapes: Sequence[_ClosedShape]) -> tuple[list[_ClosedShape], list[tuple[str, str]]]:
-    """The shapes without copies, and without hatches that only fill another; and layer and reason of each copy."""
+    """The shapes without copies, and layer and reason of each that is dropped.
+
+    A hatch that fills another shape gives it only its islands. The line around an island is no outline, unless another
+    hatch fills it.
+    """
+    joined, dropped = list(shapes), []
     filled = [shapely.Polygon(one.polygon.exterior) for one in shapes]
     areas, tree = shapely.area(filled), shapely.STRtree(filled)
-    is_kept, copies = np.zeros(len(shapes), np.bool_), []
+    is_kept = np.zeros(len(shapes), np.bool_)
+    is_hatched = np.array([one.is_hatch for one in shapes], np.bool_)
+
+    def find_kept(polygon: shapely.Polygon, share: float) -> int | None:
+        tolerance = share * polygon.area
+        near = tree.query(polygon)
+        near = near[is_kept[near] & (np.abs(areas[near] - polygon.area) <= tolerance)]
+        return next((k for k in near if filled[k].symmetric_difference(polygon).area <= tolerance), None)
+
     for number in sorted(range(len(shapes)), key=lambda number: shapes[number].is_hatch):
         one = shapes[number]
-        tolerance = (_SAME_AS_HATCH if one.is_hatch else _SLIVER) * areas[number]
-        near = tree.query(filled[number])
-        near = near[is_kept[near] & (np.abs(areas[near] - areas[number]) <= tolerance)]
-        same = next((k for k in near if filled[k].symmetric_difference(filled[number]).area <= tolerance), None)
+        same = find_kept(filled[number], _SAME_AS_HATCH if one.is_hatch else _SLIVER)
         is_kept[number] = same is None
-        if same is not None and not one.is_hatch:
-            copies.append((one.layer, f"it repeats an outline of the layer {shapes[same].layer}"))
-    return list(compress(shapes, is_kept)), copies
+        if same is not None and one.is_hatch:
+            is_hatched[same] = True
+            joined[same] = replace(joined[same], polygon=_cut_islands(joined[same].polygon, one.polygon))
+        elif same is not None:
+            dropped.append((one.layer, f"it repeats an outline of the layer {shapes[same].layer}"))
+    for one in compress(joined, is_kept.copy()):
+        for ring in one.polygon.interiors:
+            line = find_kept(shapely.Polygon(ring), _SAME_AS_HATCH)
+            if line is not None and not is_hatched[line]:
+                is_kept[line] = False
+                dropped.append(
+                    (shapes[line].layer, f"a hatch makes it an island in an outline of the layer {one.layer}")
+                )
+    return list(compress(joined, is_kept)), dropped
+
+
+def _cut_islands(polygon: shapely.Polygon, hatch: shapely.Polygon) -> shapely.Polygon:
+    """A polygon without the islands of the hatch that fills it."""
+    if not hatch.interiors:
+        return polygon
+    rest = polygon.difference(shapely.MultiPolygon([shapely.Polygon(ring) for ring in hatch.interiors]))
+    return rest if isinstance(rest, shapely.Polygon) and not rest.is_empty else hatch
 
 
 def _layer_features(path: Path, limit: Limit) -> Iterator[_Feature]:

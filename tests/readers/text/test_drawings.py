@@ -4,11 +4,12 @@ import math
 
 import numpy as np
 import pytest
+import shapely
 from pyproj import CRS
 
 from pipeline.engine.errors import InputError
 from pipeline.measuring.areas import place_outlines
-from pipeline.readers.text.outlines import read_outlines
+from pipeline.readers.text.outlines import read_lines, read_outlines
 from tests.support.fuzzing import mutations_wanted, survives
 
 
@@ -20,14 +21,16 @@ def square(layer, x=0.0, y=0.0, side=10.0, more=""):
     return f"0 LWPOLYLINE 8 {layer} {more} 90 4 70 1 {corners(x, y, side)}"
 
 
-def hatch(layer, *rings):
-    paths = " ".join(f"92 3 72 0 73 1 93 4 {ring} 97 0" for ring in rings)
-    return f"0 HATCH 8 {layer} 100 AcDbHatch 2 SOLID 70 1 71 0 91 {len(rings)} {paths} 75 0 76 1 98 0"
+def hatch(layer, *rings, flags=(3, 3, 3), style=0):
+    paths = " ".join(f"92 {flag} 72 0 73 1 93 4 {ring} 97 0" for ring, flag in zip(rings, flags, strict=False))
+    return f"0 HATCH 8 {layer} 100 AcDbHatch 2 SOLID 70 1 71 0 91 {len(rings)} {paths} 75 {style} 76 1 98 0"
 
 
-def write(folder, *entities, header="", layers="", blocks="", encoding="utf-8"):
+def write(folder, *entities, header="", layers="", blocks="", objects="", encoding="utf-8"):
     sections = {"HEADER": header, "TABLES": f"0 TABLE 2 LAYER {layers} 0 ENDTAB", "BLOCKS": blocks}
     sections["ENTITIES"] = " ".join(entities)
+    if objects:
+        sections["OBJECTS"] = objects
     text = " ".join(f"0 SECTION 2 {name} {content} 0 ENDSEC" for name, content in sections.items())
     (folder / "a.dxf").write_bytes("\r\n".join([*text.split(), "0", "EOF", ""]).encode(encoding))
     return folder / "a.dxf"
@@ -65,14 +68,104 @@ def test_other_objects_are_no_outlines_and_are_named(tmp_path, capsys, other):
 
 
 def test_each_shape_counts_once(tmp_path):
-    island = square("rock", 2, 2, 3), hatch("fill", corners(), corners(2, 2, 3))
     insert = "0 INSERT 8 twice 2 Heap 10 100 20 0 41 2 42 2"
-    entities = square("pile"), square("copy"), *island, hatch("alone", corners(30)), insert
+    entities = square("pile"), square("copy"), hatch("fill", corners()), hatch("alone", corners(30)), insert
     path = write(tmp_path, *entities, layers=LAYERS, blocks=BLOCKS)
-    assert areas(path) == {"pile": 100.0, "rock": 9.0, "alone": 100.0, "twice": 400.0}
+    assert areas(path) == {"pile": 100.0, "alone": 100.0, "twice": 400.0}
     assert [(one.name, one.problem) for one in read_outlines(path)[1]] == [
         ("copy", "it repeats an outline of the layer pile")
     ]
+
+
+RINGS = corners(side=20), corners(2, 2), corners(4, 4, 2)
+PILE, POND = square("pile", side=20), square("pond", 2, 2)
+ISLANDS = {
+    "no lines": ([hatch("fill", *RINGS[:2])], {"fill": 300.0}),
+    "both lines": ([PILE, POND, hatch("fill", *RINGS[:2])], {"pile": 300.0}),
+    "outer line": ([hatch("fill", *RINGS[:2]), PILE], {"pile": 300.0}),
+    "inner line": ([POND, hatch("fill", *RINGS[:2])], {"fill": 300.0}),
+    "two hatches": ([PILE, POND, hatch("fill", *RINGS[:2]), hatch("dots", *RINGS[:2])], {"pile": 300.0}),
+    "hatched island": ([PILE, POND, hatch("a", *RINGS[:2]), hatch("b", RINGS[1])], {"pile": 300.0, "pond": 100.0}),
+    "no hatch": ([PILE, POND], {"pile": 400.0, "pond": 100.0}),
+    "box of a text": ([PILE, hatch("fill", *RINGS[:2], flags=(3, 26))], {"pile": 400.0}),
+    "style normal": ([hatch("a", *RINGS, flags=(3, 18, 2))], {"a 1": 300.0, "a 2": 4.0}),
+    "style outer": ([hatch("a", *RINGS, flags=(3, 18, 2), style=1)], {"a": 300.0}),
+    "style ignore": ([hatch("a", *RINGS, flags=(3, 18, 2), style=2)], {"a": 400.0}),
+}
+
+
+@pytest.mark.parametrize("kind", ISLANDS)
+def test_an_outline_has_the_islands_of_its_hatch(tmp_path, kind):
+    entities, expected = ISLANDS[kind]
+    path = write(tmp_path, *entities)
+    assert areas(path) == expected
+    dropped = [one.name for one in read_outlines(path)[1] if "island" in one.problem]
+    assert dropped == (["pond"] if POND in entities and "pond" not in expected else [])
+
+
+IDENTITY = (1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0)
+ROW = f"0 BLOCK 2 row 70 0 10 0 20 0 {square(0)} {hatch(0, corners(20))} {square(0, 40)} 0 ENDBLK"
+# The row lies from x = 100 to 200, and is 20 high.
+CLIPPED_ROW = "0 INSERT 5 A1 8 row 2 row 10 100 20 0 41 2 42 2"
+BLOCK_FROM_WORLD = (0.5, 0, 0, -50, 0, 0.5, 0, 0, 0, 0, 1, 0)
+
+
+def clip(boundary, is_on=1, clip_from_world=IDENTITY):
+    """The objects that XCLIP adds to the insertion A1."""
+    matrices = " ".join(f"40 {value}" for value in (*BLOCK_FROM_WORLD, *clip_from_world))
+    return (
+        "0 DICTIONARY 5 B1 330 A1 100 AcDbDictionary 3 ACAD_FILTER 360 B2 "
+        "0 DICTIONARY 5 B2 102 {ACAD_REACTORS 330 B1 102 } 330 B1 100 AcDbDictionary 3 SPATIAL 360 B3 "
+        f"0 SPATIAL_FILTER 5 B3 330 B2 100 AcDbFilter 100 AcDbSpatialFilter {boundary} 71 {is_on} 72 1 40 9 {matrices}"
+    )
+
+
+@pytest.mark.parametrize(
+    ("objects", "expected", "open_lines"),
+    [
+        (clip("10 90 20 -5 10 130 20 25"), [(100, 0, 120, 20)], 0),
+        (clip(corners(90, -5, 60)), [(100, 0, 120, 20), (140, 0, 150, 20)], 0),
+        (clip("10 130 20 -5 10 190 20 25"), [(140, 0, 160, 20)], 1),
+        (clip("10 0 20 -5 10 40 20 25", 1, (1, 0, 0, -170, *IDENTITY[4:])), [(180, 0, 200, 20)], 0),
+        (clip("10 90 20 -5 10 130 20 25", 0), [(100, 0, 120, 20), (140, 0, 160, 20), (180, 0, 200, 20)], 0),
+    ],
+    ids=["rectangle", "cut hatch", "cut line", "own axes", "turned off"],
+)
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_block_gives_only_what_its_clip_shows(tmp_path, capsys, objects, expected, open_lines, is_nested):
+    blocks = f"{ROW} 0 BLOCK 2 site 70 0 10 0 20 0 {CLIPPED_ROW} 0 ENDBLK"
+    entity = "0 INSERT 8 row 2 site 10 0 20 0" if is_nested else CLIPPED_ROW
+    outlines, skipped = read_outlines(write(tmp_path, entity, blocks=blocks, objects=objects))
+    assert sorted(one.polygon.bounds for one in outlines) == expected
+    assert ["not closed" in one.problem for one in skipped] == [True] * open_lines
+    assert ("outside the clip" in capsys.readouterr().err) == (len(expected) < 3)
+
+
+def test_a_clip_cuts_an_overlay_and_leaves_other_insertions(tmp_path):
+    whole = "0 INSERT 5 A2 8 whole 2 row 10 0 20 50"
+    path = write(tmp_path, CLIPPED_ROW, whole, blocks=ROW, objects=clip("10 90 20 -5 10 110 20 25"))
+    assert {one.name: one.geometry.length for one in read_lines(path)[0]} == {"row": 40.0, "whole": 120.0}
+
+
+def test_a_block_with_an_inverted_clip_is_named_and_left_out(tmp_path):
+    record = "0 DICTIONARY 5 B4 330 B3 0 XRECORD 5 B5 330 B4 100 AcDbXrecord 102 ACAD_INVERTEDCLIP_ROUNDTRIP"
+    path = write(tmp_path, CLIPPED_ROW, square("pile"), blocks=ROW, objects=f"{clip(corners(90))} {record}")
+    assert areas(path) == {"pile": 100.0}
+    assert [(one.name, "inverted" in one.problem) for one in read_outlines(path)[1]] == [("row", True)]
+
+
+def test_a_thickness_does_not_change_a_shape(tmp_path):
+    path = write(tmp_path, "0 CIRCLE 8 silo 39 12 10 50 20 0 40 10", square("pile", more="39 2"))
+    assert areas(path) == pytest.approx({"silo": 100 * math.pi, "pile": 100.0}, rel=2e-3)
+
+
+def test_a_spline_follows_its_end_tangents(tmp_path):
+    """Between two fit points it is a Bezier curve, whose handles have a third of the chord."""
+    spline = "0 SPLINE 8 arch 70 8 71 3 74 2 12 0 22 1 32 0 13 0 23 -5 33 0 11 0 21 0 31 0 11 30 21 0 31 0"
+    (arch,), _ = read_lines(write(tmp_path, spline))
+    t = np.linspace(0.0, 1.0, 200)[:, None]
+    bezier = 3 * (1 - t) ** 2 * t * (0, 10) + 3 * (1 - t) * t**2 * (30, 10) + t**3 * (30, 0)
+    assert shapely.hausdorff_distance(arch.geometry, shapely.LineString(bezier)) < 0.1
 
 
 def test_a_spline_through_fit_points_and_shapes_that_cannot_be_read(tmp_path):
@@ -91,6 +184,11 @@ def test_a_spline_through_fit_points_and_shapes_that_cannot_be_read(tmp_path):
         ("Куча", "ANSI_1251", "cp1251", "Куча"),
         ("砂山", "ANSI_932", "cp932", "砂山"),
         ("Süd", "ansi_1252", "cp1252", "Süd"),
+        ("砂石", "ANSI_936", "gbk", "砂石"),
+        ("砂石", "ANSI_936 9 $ACADVER 1 AC1018", "gbk", "砂石"),
+        ("砂石", "ANSI_936 9 $ACADVER 1 AC1021", "utf-8", "砂石"),
+        ("碎石堆", "ANSI_936 9 $ACADVER 1 AC1021", "gbk", "碎石堆"),
+        ("砂石", "ANSI_936", "utf-8-sig", "砂石"),
         (r"\U+7802\M+18E52", "ANSI_1252", "ascii", "砂山"),
     ],
 )
@@ -132,8 +230,8 @@ def test_a_drawing_without_outlines_says_what_it_has(tmp_path):
 @pytest.mark.fuzz
 def test_damaged_drawings(tmp_path):
     spline = "0 SPLINE 8 s 70 1 11 50 21 0 11 60 21 0 11 55 21 9"
-    entities = square("pile"), *NO_OUTLINES.values(), spline, "0 INSERT 8 a 2 heap 10 99 20 0"
-    path = write(tmp_path, *entities, layers=LAYERS, blocks=BLOCKS)
+    entities = square("pile"), *NO_OUTLINES.values(), spline, "0 INSERT 8 a 2 heap 10 99 20 0", CLIPPED_ROW
+    path = write(tmp_path, *entities, layers=LAYERS, blocks=f"{BLOCKS} {ROW}", objects=clip(corners(110, -5, 40)))
 
     def verify(found):
         assert all(one.polygon.is_valid for one in found[0])

@@ -16,7 +16,7 @@ from pyproj import CRS, Transformer
 from pipeline.engine.errors import InputError
 from pipeline.engine.limits import NESTING, OUTLINE_BYTES, OUTLINE_CORNERS, OUTLINES
 from pipeline.measuring.areas import place_outlines
-from pipeline.readers.text.outlines import read_outlines
+from pipeline.readers.text.outlines import read_lines, read_outlines
 from tests.support.fuzzing import mutations_wanted, survives
 from tests.support.scenes.volume_scenes import placed_areas
 
@@ -125,6 +125,67 @@ def test_ways_to_draw_and_save(tmp_path: Path, kind: str) -> None:
     for encoding in ("utf-8-sig", "utf-16", "cp1252"):
         (tmp_path / "a.txt").write_text(SAME[kind], encoding=encoding)
         assert not problems_beside_the_square(tmp_path / "a.txt")
+
+
+def kml_ring(west: float, side: float) -> str:
+    text = " ".join(f"{x},{y}" for x, y in shapely.box(west, 1, west + side, 1 + side).exterior.coords)
+    return f"<LinearRing><coordinates>{text}</coordinates></LinearRing>"
+
+
+OTHER = f"<Polygon><outerBoundaryIs>{kml_ring(0, 1)}</outerBoundaryIs></Polygon>"
+FRAME = "<LatLonBox><north>2</north><south>1</south><east>2</east><west>1</west></LatLonBox>"
+
+
+@pytest.mark.parametrize(
+    ("other", "said"),
+    [
+        (f"<GroundOverlay><Icon><href>plan.png</href></Icon>{FRAME}</GroundOverlay>", "picture"),
+        ("<PhotoOverlay><Point><coordinates>1,2</coordinates></Point></PhotoOverlay>", "picture"),
+        ("<NetworkLink><Link><href>more.kml</href></Link></NetworkLink>", "link to another file"),
+        (f"<Placemark>{OTHER}<visibility>0</visibility></Placemark>", "hidden placemark"),
+        (
+            f"<Folder><visibility>false</visibility><Folder><Placemark>{OTHER}</Placemark></Folder></Folder>",
+            "hidden placemark",
+        ),
+    ],
+)
+def test_only_visible_placemarks_count(tmp_path: Path, capsys: Any, other: str, said: str) -> None:
+    path = tmp_path / "a.kml"
+    path.write_text(kml().replace("<Document>", f"<Document><visibility>1</visibility>{other}"), encoding="utf-8")
+    assert not problems_beside_the_square(path)
+    assert f"no outlines: 1 {said}" in capsys.readouterr().err
+    shapes, skipped = read_lines(path)
+    assert (len(shapes), [one.problem for one in skipped]) == (1, [f"1 {said}"])
+    path.write_text(f"<kml><Document>{other}</Document></kml>")
+    with pytest.raises(InputError, match=f"1 {said}"):
+        read_outlines(path)
+
+
+def test_holes_in_one_boundary_of_kml(tmp_path: Path) -> None:
+    outer = "<LinearRing><coordinates>0,0 9,0 9,9 0,9 0,0</coordinates></LinearRing>"
+    rings = f"<outerBoundaryIs>{outer}</outerBoundaryIs><innerBoundaryIs>{kml_ring(1, 1)}{kml_ring(4, 2)}"
+    (tmp_path / "a.kml").write_text(f"<kml><Placemark><Polygon>{rings}</innerBoundaryIs></Polygon></Placemark></kml>")
+    assert read_outlines(tmp_path / "a.kml")[0][0].polygon.area == 81 - 1 - 4
+
+
+@pytest.mark.parametrize(
+    ("name", "declared", "encoding"),
+    [
+        ("Куча", "windows-1251", "cp1251"),
+        ("Żwir", "ISO-8859-2", "iso8859-2"),
+        ("砂石", "GB2312", "gbk"),
+        ("砂山①", "Shift_JIS", "cp932"),
+        ("Süd", "ISO-8859-1", "utf-8"),
+        ("Süd", "UTF-8", "cp1252"),
+        ("Süd", "UTF-16", "utf-8"),
+        ("Süd", "hex", "cp1252"),
+        ("Süd", "unheard-of", "cp1252"),
+    ],
+)
+def test_the_declared_encoding_of_kml(tmp_path: Path, name: str, declared: str, encoding: str) -> None:
+    text = kml().replace(NAME, name).replace('"1.0"', f'"1.0" encoding="{declared}"')
+    (tmp_path / "a.kml").write_text(text, encoding=encoding)
+    assert read_outlines(tmp_path / "a.kml")[0][0].name == name
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ import runpy
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import laspy
@@ -13,7 +14,7 @@ import pytest
 
 from pipeline.engine.findings import FINDINGS, Doubt
 from tests.support.flights import epitransfer
-from tests.support.manual import DOCS, list_task_pages
+from tests.support.manual import DOCS, PROJECT, list_task_pages, read_examples
 
 
 @pytest.mark.slow
@@ -102,3 +103,12 @@ def test_make_results_replaces_only_the_text_between_its_marks(tmp_path: Path) -
         old, new = ((root / page).read_text("utf-8") for root in (DOCS / "results", folder))
         assert f"{script['BEGIN'].format(name)}\n\nnew {name}\n\n{script['END'].format(name)}" in new
         assert re.split(r"(?s)<!--.*?<!-- end", new) == re.split(r"(?s)<!--.*?<!-- end", old)
+
+
+def test_the_readme_imports_only_what_its_installation_has() -> None:
+    core = tomllib.loads((PROJECT / "pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
+    installed = {"epitransfer", *(re.split(r"[^\w-]", line)[0] for line in core)}
+    code = "\n".join(text for language, text in read_examples(PROJECT / "README.md") if language == "python")
+    imported = set(re.findall(r"(?m)^(?:import|from) (\w+)", code))
+    assert imported
+    assert imported <= installed

@@ -12,7 +12,6 @@ from typing import TypeVar
 import numpy as np
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from pyproj import CRS
 
 from pipeline.engine.errors import EmptyResultError, memory_hint
 from pipeline.engine.facts import DenseFacts, FuseFacts
@@ -22,7 +21,7 @@ from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, numpy_columns, split_by_pair
 from pipeline.geodesy.conversion_record import check_same_conversion
-from pipeline.geodesy.crs import MetricTransform
+from pipeline.geodesy.crs import FrameTransform, MetricTransform, coordinate_epoch
 from pipeline.geodesy.map_datum import map_geoid
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import remove_working_copies
@@ -74,7 +73,7 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     if not by_tile:
         raise _nothing_found(context)
     times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
-    write = partial(_write_tile, context.output_path("dense") / DENSE_POINTS, job.scratch, job.transform.crs, times)
+    write = partial(_write_tile, context.output_path("dense") / DENSE_POINTS, job.scratch, job.transform, times)
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)
     return _summarize(context, job, plans, yields, rows)
@@ -148,11 +147,15 @@ def _run_step(step: Callable[[DenseJob, ViewPlan], Result], items: Sequence[tupl
 
 
 def _write_tile(
-    folder: Path, scratch: Path, crs: CRS, time_ns: Mapping[str, int | None], tiles: Sequence[Sequence[TileShare]]
+    folder: Path,
+    scratch: Path,
+    transform: FrameTransform,
+    time_ns: Mapping[str, int | None],
+    tiles: Sequence[Sequence[TileShare]],
 ) -> int:
     (shares,) = tiles
     with finished_file(folder / f"{shares[0].tile}.parquet", scratch) as path:
-        return write_tile(path, shares, crs, time_ns)
+        return write_tile(path, shares, transform.crs, time_ns, coordinate_epoch(transform))
 
 
 def _summarize(

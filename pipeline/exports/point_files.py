@@ -54,7 +54,9 @@ def write_parquet(
     points: PointDataset, path: Path, verdict: Judgement | None = None, classify: Classifier = leave_unclassified
 ) -> None:
     """Writes a dataset as one GeoParquet file; joins small row groups."""
-    with PointsWriter(path, points.crs, points.bounds, CLASSIFIED_POINTS, verdict) as writer:
+    with PointsWriter(
+        path, points.crs, points.bounds, CLASSIFIED_POINTS, verdict, epoch=points.epoch, is_portable=True
+    ) as writer:
         waiting: list[pa.Table] = []
         rows = 0
         for table in read_classified(points, classify):

@@ -19,6 +19,7 @@ from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.map_accuracy import spread_places
 from pipeline.fusion.observations import FusionInputs, make_observations, pair_number, write_by_tile
 from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
+from pipeline.geodesy.crs import coordinate_epoch
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera
 from pipeline.geometry.lens_kernels import fill_turned
@@ -82,7 +83,8 @@ def _fuse_tile(
     if not table.num_rows:
         return [], counts
     write_table(folders.observations / f"{tile}.parquet", observations)
-    return write_dataset(folders.points, [in_crs_units(table, scene.transform.crs)], scene.transform.crs), counts
+    crs = scene.transform.crs
+    return write_dataset(folders.points, [in_crs_units(table, crs)], crs, coordinate_epoch(scene.transform)), counts
 
 
 def compile_kernels() -> None:

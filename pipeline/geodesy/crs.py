@@ -12,7 +12,14 @@ from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import MissingInformationError, UsageError
 from pipeline.geodesy.enu import EnuFrame, IdentityTransform
-from pipeline.geodesy.operations import AREA_MARGIN_DEG, Operation, find_operation, has_modern_ellipsoid, is_in_area
+from pipeline.geodesy.operations import (
+    AREA_MARGIN_DEG,
+    Operation,
+    find_epoch,
+    find_operation,
+    has_modern_ellipsoid,
+    is_in_area,
+)
 from pipeline.geodesy.units import (
     axis_directions,
     compound_crs,
@@ -179,6 +186,13 @@ class MetricTransform:
 
 FrameTransform = CrsTransform | IdentityTransform | MetricTransform
 """Transforms points between the local frame and a CRS."""
+
+
+def coordinate_epoch(transform: FrameTransform) -> float | None:
+    """The epoch of the coordinates that a transform gives, if their datum moves, as the ITRF does."""
+    if isinstance(transform, MetricTransform):
+        return coordinate_epoch(transform.native)
+    return find_epoch(transform.frame, horizontal_part(transform.crs)) if isinstance(transform, CrsTransform) else None
 
 
 def _height_datum_and_unit(crs: CRS, stated: str) -> tuple[str, float]:

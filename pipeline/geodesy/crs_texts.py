@@ -21,9 +21,13 @@ def split_height_axis(crs: CRS) -> CRS:
     """A projected CRS with three axes as a compound one. GeoPandas saves only a CRS with a code or with WKT 1."""
     if crs.is_compound or not crs.is_projected or len(crs.axis_info) < 3 or "id" in crs.to_json_dict():
         return crs
-    up = crs.axis_info[2]
+    horizontal, up = horizontal_part(crs), crs.axis_info[2]
     vertical = with_unit(CRS.from_wkt(_ELLIPSOIDAL_WKT), [0], up.unit_name, up.unit_conversion_factor)
-    return compound_crs(horizontal_part(crs), vertical)
+    if up.unit_conversion_factor != 1.0 and (base := horizontal.geodetic_crs) is not None:
+        # Without this geoid of height zero, PROJ adds the metres of a datum shift to heights in feet.
+        model = {"name": "PROJ null", "interpolation_crs": base.to_3d().to_json_dict()}
+        vertical = CRS.from_json_dict(vertical.to_json_dict() | {"geoid_model": model})
+    return compound_crs(horizontal, vertical)
 
 
 def join_height_axis(crs: CRS) -> CRS:

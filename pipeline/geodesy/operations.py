@@ -143,6 +143,17 @@ def _moves(datum: CRS) -> bool:
     return datum.datum is not None and "frame_reference_epoch" in datum.datum.to_json_dict()
 
 
+def find_epoch(site: EnuFrame, target: CRS) -> float | None:
+    """The epoch of a site's coordinates in a CRS; None if it is unknown, or if they stay the same over the years."""
+    if site.epoch is None:
+        return None
+    datum = _geographic(target)
+    # Nothing is shifted to plain WGS 84, so the coordinates keep the datum of the positions.
+    if is_wgs84(datum) and site.datum != AUTO_DATUM:
+        datum = parse_position_datum(site.datum)
+    return site.epoch if _moves(datum) or is_wgs84(datum) else None
+
+
 @lru_cache(maxsize=64)
 def find_operation(site: EnuFrame, target: CRS) -> Operation:
     """The best installed operation from the datum of a site to a CRS that is not compound.

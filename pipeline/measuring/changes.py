@@ -330,7 +330,7 @@ def write_changed_points(
     """
     shape = np.array(changes.change_m.shape)
     slopes = np.nan_to_num(np.array(np.gradient(changes.expected_m)))
-    with PointsWriter(path, after.crs, after.bounds, CHANGES, verdict) as writer:
+    with PointsWriter(path, after.crs, after.bounds, CHANGES, verdict, epoch=after.epoch, is_portable=True) as writer:
         for table in after.within(None, ("sigma_local_m",)):
             xyz, own = coordinates(table), table.column("sigma_local_m").to_numpy()
             x, y = (xyz[:, :2] - changes.offset).T

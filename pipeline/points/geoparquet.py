@@ -83,19 +83,22 @@ def _with_units(schema: pa.Schema, crs: CRS) -> pa.Schema:
     return schema
 
 
-def write_dataset(folder: Path, tiles: Iterable[pa.Table], crs: CRS) -> list[TileFile]:
+def write_dataset(folder: Path, tiles: Iterable[pa.Table], crs: CRS, epoch: float | None = None) -> list[TileFile]:
     """Writes one file per non-empty table of a tile; keeps only one in memory."""
     written = []
     for table in tiles:
         name = table.column("tile")[0].as_py()
-        with PointsWriter(folder / f"{name}.parquet", crs, bounds_of(table)) as writer:
+        with PointsWriter(folder / f"{name}.parquet", crs, bounds_of(table), epoch=epoch) as writer:
             writer.write(table)
         written.append(TileFile(name, table.num_rows, bounds_of(table), _times(table)))
     return written
 
 
 class PointsWriter:
-    """Writes one file, table by table; equal tables give equal bytes. `bounds` are those of all its points."""
+    """Writes one file, table by table; equal tables give equal bytes. `bounds` are those of all its points.
+
+    `epoch` is that of the coordinates in a dynamic CRS. A file that `is_portable` is larger, but fastparquet reads it.
+    """
 
     def __init__(
         self,
@@ -104,18 +107,22 @@ class PointsWriter:
         bounds: tuple[float, ...],
         schema: TableSchema = POINTS,
         verdict: Judgement | None = None,
+        *,
+        epoch: float | None = None,
+        is_portable: bool = False,
     ) -> None:
         plain = _with_units(schema.arrow_schema(), crs)
-        metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs, bounds)).encode()}
+        metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs, bounds, epoch)).encode()}
         self._schema = plain.with_metadata(metadata | verdict_tags(verdict))
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]
+        floats += [f"bbox.{field.name}" for field in BBOX]
         self._writer = pq.ParquetWriter(
             path,
             self._schema,
             compression="zstd",
             compression_level=1,
             use_dictionary=[name for name in _IDENTIFIERS if name in plain.names],
-            use_byte_stream_split=[*floats, *(f"bbox.{field.name}" for field in BBOX)],
+            use_byte_stream_split=False if is_portable else floats,
         )
 
     def __enter__(self) -> Self:
@@ -137,6 +144,7 @@ class PointDataset:
     """
 
     area: Any = None  # the shapely polygons that products of these points are cut to
+    epoch: float | None = None  # of the coordinates in a dynamic CRS, years
     _group: int | None = None  # the only row group that is read of each file
 
     def __init__(self, folder: Path, correlation_m: float = 0.0) -> None:
@@ -160,6 +168,7 @@ class PointDataset:
             latest += _latest_times(metadata)
             if path == self.files[0]:
                 self.crs = _crs(path, geo)
+                self.epoch = geo.get("epoch")
         self.last_time_ns = max(latest, default=None)
         self._set_boxes(np.array(boxes, np.float64))
 
@@ -286,7 +295,7 @@ def _times(table: pa.Table) -> tuple[int, int] | None:
     return (int(times.min()), int(times.max())) if len(times) else None
 
 
-def _geo(crs: CRS, bounds: tuple[float, ...]) -> dict[str, Any]:
+def _geo(crs: CRS, bounds: tuple[float, ...], epoch: float | None) -> dict[str, Any]:
     """The `geo` key of GeoParquet 1.1.0."""
     column = {
         "encoding": "WKB",
@@ -295,6 +304,8 @@ def _geo(crs: CRS, bounds: tuple[float, ...]) -> dict[str, Any]:
         "bbox": list(bounds),
         "covering": {"bbox": {field.name: ["bbox", field.name] for field in BBOX}},
     }
+    if epoch is not None:
+        column["epoch"] = epoch
     return {"version": GEO_VERSION, "primary_column": GEOMETRY, "columns": {GEOMETRY: column}}
 
 

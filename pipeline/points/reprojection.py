@@ -18,6 +18,7 @@ from pipeline.geodesy.crs import (
     CrsTransform,
     FrameTransform,
     MetricTransform,
+    coordinate_epoch,
     crs_height_datum,
     local_output_transform,
     output_transform,
@@ -107,6 +108,7 @@ class ReprojectedPoints(PointView):
         # The Jacobian hardly changes over a flight.
         self._turn = MetricTransform(target).jacobian(middle) @ np.linalg.inv(MetricTransform(source).jacobian(middle))
         super().__init__(points, target.crs)
+        self.epoch = coordinate_epoch(target)
 
     def file_tables(
         self, path: Path, columns: Sequence[str] | None = None, box: Sequence[float] | None = None

@@ -252,15 +252,12 @@ class TestOtherPrograms:
 
     def test_ellipsoidal_and_takeoff_crs_are_read_too(self, tmp_path: Path) -> None:
         frame = EnuFrame(37.5, -78.3, 100.0)
-        for datum in ("ellipsoidal", "takeoff"):
+        for datum, heights in (("ellipsoidal", "ellipsoidal height"), ("takeoff", "height above take-off")):
             crs = output_transform("auto", frame, datum).crs
             write_points(tmp_path / datum, synthetic_columns(50), crs)
             found = geopandas.read_parquet(tmp_path / datum).crs
-            assert (
-                found.to_3d() == crs
-                if datum == "ellipsoidal"
-                else found.sub_crs_list[1].name == "height above take-off"
-            )
+            assert found.sub_crs_list[0].to_epsg() == 32617
+            assert found.sub_crs_list[1].name == heights
 
 
 class TestStac:

@@ -297,7 +297,7 @@ def _times(table: pa.Table) -> tuple[int, int] | None:
 
 def _geo(crs: CRS, bounds: tuple[float, ...], epoch: float | None) -> dict[str, Any]:
     """The `geo` key of GeoParquet 1.1.0."""
-    column = {
+    column: dict[str, Any] = {
         "encoding": "WKB",
         "geometry_types": ["Point Z"],
         "crs": split_height_axis(crs).to_json_dict(),

@@ -332,7 +332,7 @@ def _trace_spline(spline: Entity) -> Entity:
             ends = "periodic" if is_closed and isinstance(start, str) and isinstance(end, str) else (start, end)
             along = np.concatenate([[0.0], np.cumsum(np.linalg.norm(np.diff(points, axis=0), axis=1))])
             along, distinct = np.unique(along, return_index=True)
-            curve = CubicSpline(along, points[distinct], bc_type=ends)  # type: ignore[call-overload]
+            curve = CubicSpline(along, points[distinct], bc_type=ends)  # type: ignore[arg-type]
             steps = np.arange((len(along) - 1) * _SPLINE_STEPS) / _SPLINE_STEPS
             corners = np.vstack([curve(np.interp(steps, np.arange(len(along)), along)), points[-1:]])
     except (ValueError, IndexError):

@@ -1,8 +1,10 @@
 """Opens one exported file with libraries that did not write it. `exported_files` runs it with the Python that has them.
 
 usage: python other_readers.py FILE
+       python other_readers.py --save POINTS...
 
 Prints one JSON object: for each reader, the number of points, lines or cells, and the mean of their z or first band.
+With --save, as `point_readers` runs it, each reader of points saves a copy; it prints the list of these.
 """
 
 from __future__ import annotations
@@ -58,6 +60,34 @@ def read(path: Path) -> Iterator[tuple[str, Any]]:
         yield "colmap-wrapper", [point.xyz[2] for point in points.values()]
 
 
-if __name__ == "__main__":
+def save(path: Path) -> Iterator[Path]:
+    """Lets each reader save a copy of some points, and yields the copies. One without geometry saves only z."""
+
+    def name_copy(reader: str, suffix: str) -> Path:
+        return path.with_name(f"{reader} {path.name}.{suffix}")
+
+    geopandas = import_module("geopandas")
+    frame = geopandas.read_file(path, layer="points") if path.suffix == ".gpkg" else geopandas.read_parquet(path)
+    frame.to_file(copy := name_copy("GeoPandas", "gpkg"))
+    yield copy
+    if path.suffix == ".gpkg":
+        return
+    frame.to_parquet(copy := name_copy("GeoPandas", "parquet"))
+    yield copy
+    files = str(path / "*.parquet" if path.is_dir() else path)
+    import_module("duckdb").read_parquet(files).write_parquet(str(copy := name_copy("DuckDB", "parquet")))
+    yield copy
+    import_module("polars").read_parquet(files).select("z").write_csv(copy := name_copy("Polars", "csv"))
+    yield copy
+    # fastparquet lacks an encoding of the run's own files.
+    for engine in ("pyarrow",) if path.is_dir() else ("pyarrow", "fastparquet"):
+        table = import_module("pandas").read_parquet(path, engine=engine)
+        table["z"].to_csv(copy := name_copy(f"pandas with {engine}", "csv"), index=False)
+        yield copy
+
+
+if __name__ == "__main__" and sys.argv[1] == "--save":
+    print(json.dumps([str(copy) for source in sys.argv[2:] for copy in save(Path(source))]))
+elif __name__ == "__main__":
     found = {f"{name} {version(name)}": (len(z), np.asarray(z, float).mean()) for name, z in read(Path(sys.argv[1]))}
     print(json.dumps(found))

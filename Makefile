@@ -18,7 +18,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-rules bench-accuracy docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -45,6 +45,7 @@ help:
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
 	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/results/rules.md"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
+	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
 	@echo "make results                 write the tables of docs/results/"
 	@echo "make docs                    write the documentation as web pages into docs/site"
 	@echo "make wheels                  check that Windows and macOS have all packages"
@@ -156,6 +157,11 @@ bench-accuracy: $(READY)
 	$(BIN)/python -m benchmarks.simulated.wrong_priors
 	$(BIN)/python -m benchmarks.simulated.gnss_draws "$${OUT:-runs/flights}/draws"
 
+# Takes about a quarter of an hour on one core.
+bench-autopilots: $(READY)
+	$(call claim,runs/autopilots)
+	$(BIN)/python -m benchmarks.simulated.autopilot_sigmas "$${OUT:-runs/autopilots}" --jobs $(JOBS) $(OPTIONS)
+
 # Takes about an hour and a half.
 bench-chain: $(READY)
 	$(call claim,runs/chain)
@@ -188,7 +194,7 @@ bench-truth: $(READY)
 # Takes one to two hours. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
 	$(call claim,runs/rules)
-	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos pairs berlin kitchen lund monstree tower'
+	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs berlin kitchen lund monstree tower'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)

@@ -108,7 +108,7 @@ def _describe_boot(log: FlightLog) -> dict[str, Any]:
         "cameras": [{"stream": c.stream, **_known_fields(c.camera)} for c in log.cameras],
         "transforms": [f"{t.parent} > {t.child}" for t in log.transforms],
         "facts": {name: value for name, value in log.metadata.items() if name != "topics"},
-        "losses": list(log.losses),
+        "losses": list(log.possible_losses),
     }
 
 

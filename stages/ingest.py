@@ -22,7 +22,9 @@ from pipeline.georeferencing.exposure_marks import MarkFile, assign_marks
 from pipeline.georeferencing.ingest_findings import (
     collect_facts,
     describe_placement,
+    describe_position_sources,
     list_problems,
+    list_source_problems,
     photos_with_notes,
     summary,
 )
@@ -120,8 +122,10 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     if lines and (setting := suggest_mount(list(oriented.verdicts.values()), mount)):
         context.warn(f"ingest.mount does not fit the photos and is not used. These angles fit: {setting}")
     found = replace(found, frames=tables["frames"], cameras=tables["cameras"])
-    for text in placed.sound_clocks:
+    for text in chain(placed.sound_clocks, describe_position_sources(placed) if config.use_positions else ()):
         say(f"note: {text}")
+    for text in list_source_problems(lines, config.position_source):
+        context.warn(text)
     for text in chain(list_problems(found, placed, lines, unread), describe_placement(found, facts)):
         context.warn(text)
     context.record_facts(facts | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed))))

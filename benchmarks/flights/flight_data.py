@@ -171,6 +171,11 @@ def convert_copr(read: Callable[[str], str], out: Path) -> None:
     (out / "gcp_list.txt").write_bytes(read("gcp_list.txt").encode())
 
 
+def convert_wheat(read: Callable[[str], str], out: Path) -> None:
+    """Copies the surveyed targets, in EPSG:2056, as targets.txt."""
+    (out / "targets.txt").write_bytes(read("ThermalGCP/ThermalGCP_20210701.txt").encode())
+
+
 def convert_ngi(read: Callable[[str], str], out: Path) -> None:
     """Writes camera.yaml, and poses.csv with omega, phi and kappa in the source's Transverse Mercator grid."""
     (lens,) = yaml.safe_load(read(f"{_NGI}_int_param.yaml")).values()
@@ -264,6 +269,13 @@ FLIGHTS = {
     ),
     "copr": PublicFlight(
         "OpenDroneMap/odm_data_copr", "97cd18478ca1885f5713a11bf98d4bf96308b399", "images", 41, convert_copr
+    ),
+    "wheat": PublicFlight(
+        "TreAgron/ThermalMultiviewExample",
+        "2092a455cb2853864bfae3544a0c2f4467597201",
+        "ThermalData/2",
+        239,
+        convert_wheat,
     ),
     "ngi": PublicFlight(
         "leftfield-geospatial/orthority",

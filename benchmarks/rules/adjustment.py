@@ -16,6 +16,7 @@ from benchmarks.flights.flight_data import CACHE, PROJECT, write_camera
 from benchmarks.flights.hidden_truth import PLAN, Case, judge, list_arguments, list_cases, list_photos, write_photos
 from benchmarks.flights.log_damages import DAMAGES
 from benchmarks.flights.one_strip import score_strip
+from benchmarks.flights.wheat_targets import PARTS, measure_part
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated.gnss_draws import measure_draws
 from benchmarks.support.map_scores import stage_facts
@@ -203,6 +204,7 @@ _TRIALS = {
     "wrong poses": Trial(["h20t-outliers", "chia-outliers"], _measure, _summarize),
     "a focal length 8 % off": Trial(["swindale-5"], _measure_wrong_lens, _summarize),
     "`aos`": Trial(["aos"], _measure_strip),
+    "`wheat` in three parts": Trial([*PARTS][1:], measure_part),
     "all of `river`": Trial(["river"], _measure_flight),
     "control points 15 cm off": Trial(["0.15"], _measure_survey),
 }
@@ -227,6 +229,8 @@ SUITE = Suite(
         "wrong_lens_sigmas": Evidence("not recorded", {"a focal length 8 % off": ["focal length %"]}),
         "first_noise_share": Evidence("not recorded", {"both halves of `swindale`": ["error m", "turn deg"]}),
         "log_noise": Evidence("no limit", {_HALF: _ERROR}),
+        "timing_jitter": Evidence("no limit", {"`seneca`, `lewis`": _ERROR}),
+        "least_noise_share": Evidence("`wheat`", {"`wheat` in three parts": ["error m", "error / stated"]}),
         "least_inflation": Evidence(_OTHER_HALF, {"`h20t`": ["error m", "not converged", "CPU s"]}),
         "most_inflation": Evidence(_OTHER_HALF, {"`swindale` without control": ["error m"]}),
         "wrong_pose_sigmas": Evidence("not recorded", {"wrong poses": ["error m", "worst places m", "turn deg"]}),

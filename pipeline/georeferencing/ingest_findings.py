@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
+from pathlib import PurePosixPath
 
 from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
 from pipeline.engine.progress import format_length, pluralize
@@ -14,6 +15,7 @@ from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos
+from pipeline.georeferencing.position_sources import Preference
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord, group_notes
 
@@ -94,11 +96,28 @@ def photos_with_notes(found: IngestTables, placed: GeoreferencedPhotos) -> list[
 
 def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> Iterator[str]:
     for streams in logs:
-        yield from (f"{streams.log.name}: {text}" for text in streams.log.losses)
+        losses = streams.log.possible_losses if placed.unplaced else streams.log.losses
+        yield from (f"{streams.log.name}: {text}" for text in losses)
         if streams.log.name not in placed.used:
             why = "no photo got a pose from it" if streams.track else "it has no positions"
             yield f"{streams.log.name} is not used: {why}"
     yield from placed.notes
+
+
+def describe_position_sources(placed: GeoreferencedPhotos) -> Iterator[str]:
+    """For each log of an autopilot that has placed photos, the source of its positions."""
+    for streams in placed.logs:
+        if streams.chosen and streams.log.name in placed.used:
+            name = PurePosixPath(streams.log.name).name
+            yield f"the positions of {name} come from {streams.chosen.description}; see ingest.position_source"
+
+
+def list_source_problems(logs: Sequence[LogStreams], preference: Preference) -> Iterator[str]:
+    """Warnings about logs whose positions have another source than the best one, or than the user's."""
+    chosen = [(streams.log.name, streams.chosen) for streams in logs if streams.chosen]
+    yield from (f"{name}: {one.problem}, so {one.stream.stream} is used" for name, one in chosen if one.problem)
+    if preference != "auto" and not chosen:
+        yield "ingest.position_source is not used: no log has the fixes of an autopilot's receiver"
 
 
 def _join_first(texts: Sequence[str]) -> str:

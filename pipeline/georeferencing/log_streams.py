@@ -236,7 +236,9 @@ def select_streams(
         gimbal, lever = gimbal or joints[0], joints[1]
         moving_arm = None if mount.angles_rad or any(mount.lever_arm_m) else placement
     stated, base = mount.body_from_sensor, log.time_base
-    clock = fit_clock(base.anchor_log_ns, base.anchor_utc_ns, late=base.late)
+    # The UTC in a fix is that of its measurement.
+    age_ns = round(1e9 * chosen.clock_delay_s) if chosen and base.late else 0
+    clock = fit_clock(base.anchor_log_ns - age_ns, base.anchor_utc_ns, late=base.late)
     return LogStreams(
         log,
         ClockFit(0, sigma_s=0.001) if base.epoch == "utc" else clock,

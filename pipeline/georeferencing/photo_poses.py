@@ -488,7 +488,7 @@ def _clock_mismatch_error(
             span = f"{format_time_span(first_ns, last_ns)} ({streams.log.time_base.source or 'UTC'})"
             if streams.clock is None:
                 span = f"{(last_ns - first_ns) / 1e9:.1f} s on a clock without UTC"
-            found.append("; ".join([f"{streams.log.name}, {span}", *streams.log.losses]))
+            found.append("; ".join([f"{streams.log.name}, {span}", *streams.log.possible_losses]))
     return MissingInformationError(
         "E-CLOCK-02",
         "the photo times cannot be matched to the log",

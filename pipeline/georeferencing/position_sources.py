@@ -52,6 +52,7 @@ class ChosenPositions:
 
     stream: PositionStream  # Of the origin of the body, at the times at which it was there
     description: str  # Of their source, for the user
+    clock_delay_s: float  # Of the first receiver, whose fixes give the log its UTC
     problem: str = ""  # Why it is not the best source, or not the one that the user asked for
 
 
@@ -67,14 +68,16 @@ def choose_positions(
     if fused is None:
         delay_s = _stated_delay_s(best, 0.0)
         problem = "the log has no positions of the filter" if preference == "filter" else ""
-        return ChosenPositions(_move_to_body(best, delay_s, vehicle, frame), _describe_fixes(best, delay_s), problem)
+        fixes = _move_to_body(best, delay_s, vehicle, frame)
+        return ChosenPositions(fixes, _describe_fixes(best, delay_s), _stated_delay_s(receivers[0], 0.0), problem)
 
     in_use = find_receivers_in_use(fused, receivers)
     followed = receivers[int(np.argmax(np.bincount(in_use)))]
     applied_s = _measure_applied_delay(fused, followed, vehicle, frame)
     # What the filter has not made up for, it trails the vehicle.
     fused = _move_back(fused, _stated_delay_s(followed, applied_s) - applied_s)
-    at_body = [_move_to_body(one, _stated_delay_s(one, applied_s), vehicle, frame) for one in receivers]
+    delays_s = [_stated_delay_s(one, applied_s) for one in receivers]
+    at_body = [_move_to_body(one, delay_s, vehicle, frame) for one, delay_s in zip(receivers, delays_s, strict=True)]
     fused = _widen_sigmas(fused, at_body, in_use, frame)
 
     is_rtk = _usual_sigma_m(best, fused, frame) < RTK_SIGMA_M
@@ -85,10 +88,11 @@ def choose_positions(
     can_place = _receiver(best).is_timed and find_brackets(fused, fixes.time_ns).known.any()
     if wants_fixes and can_place:
         description = f"{_describe_fixes(best, _stated_delay_s(best, applied_s))}, bridged by {fused.stream}"
-        return ChosenPositions(_bridge(fixes, fused, frame), description)
+        return ChosenPositions(_bridge(fixes, fused, frame), description, delays_s[0])
     heights = f" and takes its heights from {fused.height_source}" if fused.height_source else ""
     problem = f"{best.stream} has no fixes with exact times during the flight" if wants_fixes else ""
-    return ChosenPositions(fused, f"the filter {fused.stream}, which follows {followed.stream}{heights}", problem)
+    description = f"the filter {fused.stream}, which follows {followed.stream}{heights}"
+    return ChosenPositions(fused, description, delays_s[0], problem)
 
 
 def _describe_fixes(fixes: PositionStream, delay_s: float) -> str:

@@ -22,6 +22,7 @@ Nanoseconds = npt.NDArray[np.int64]
 Frame = Literal["ned", "heading", "body"]
 
 NS_PER_S, NS_PER_MS, NS_PER_US = 1_000_000_000, 1_000_000, 1_000
+CUT = "the file ends in the middle of a record"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +69,9 @@ class HeightSource(StrEnum):
 class Receiver:
     """A GNSS receiver of an autopilot."""
 
-    delay_s: float = math.nan  # By which its fixes are older than their times, as the firmware has it; NaN if not logged
+    delay_s: float = (
+        math.nan
+    )  # By which its fixes are older than their times, as the firmware has it; NaN if not logged
     antenna_m: tuple[float, ...] = (0.0, 0.0, 0.0)  # From the origin of the body: forward, right, down
     is_timed: bool = True  # False if its times are those of a radio link, and too rough to place a photo
 
@@ -230,6 +233,11 @@ class FlightLog:
         return sorted((replace(self, other_boots=()), *self.other_boots), key=lambda log: log.boot)
 
     @property
+    def possible_losses(self) -> tuple[str, ...]:
+        """The losses, and the cut. It is normal, but an incomplete copy has it too."""
+        return (*self.losses, CUT) if self.is_cut else self.losses
+
+    @property
     def name(self) -> str:
         """The location, with the boot if the file holds several."""
         return f"{self.location} (boot {self.boot})" if self.boot else self.location
@@ -375,7 +383,9 @@ def nearest_index(time_ns: Nanoseconds, wanted_ns: Nanoseconds, within_ns: int =
 
 def find_receivers_in_use(fused: PositionStream, receivers: Sequence[PositionStream]) -> Ints:
     """(n,) index of the receiver that a filter follows at each sample: as logged, or else the one nearest to it."""
-    logged = np.array([interpolate_finite(one.time_ns, one.in_use, fused.time_ns, ends_hold=False) for one in receivers])
+    logged = np.array(
+        [interpolate_finite(one.time_ns, one.in_use, fused.time_ns, ends_hold=False) for one in receivers]
+    )
     nearest = np.argmin([_median_distance_deg(fused, one) for one in receivers]) if len(receivers) > 1 else 0
     is_logged = np.any(logged > 0.0, axis=0)
     return np.where(is_logged, np.argmax(np.nan_to_num(logged), axis=0), nearest).astype(np.int64)

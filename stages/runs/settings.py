@@ -116,8 +116,8 @@ class IngestConfig(StageConfig):
     )
     position_source: Literal["auto", "filter", "receiver"] = Field(
         "auto",
-        description="What places the photos in the log of an autopilot: its navigation filter, or the fixes of its best "
-        "receiver; auto: the receiver if it has RTK, or if the filter takes its heights from a range finder",
+        description="What places the photos in the log of an autopilot: its navigation filter, or the fixes of its "
+        "best receiver; auto: the receiver if it has RTK, or if the filter takes its heights from a range finder",
     )
     pose_topic: str | None = Field(
         None, description="Topic of the poses in bags, or of positions and attitudes with a comma; default: the best"

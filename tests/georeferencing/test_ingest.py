@@ -54,7 +54,8 @@ def test_real_sets(shared: Path, *, folder: str, photos: int, usable: int, datum
 def test_real_rtk_sigmas_and_lens(shared: Path) -> None:
     found = ingest(shared / "data/photos/mirafiori_p4m_rtk")
     row = found.rows("frames")[0]
-    assert row["sigma_east_m"] == row["own_sigma_east_m"] == 0.01053
+    assert row["sigma_east_m"] == 0.01053
+    assert row["own_sigma_east_m"] ** 2 == pytest.approx(0.01053**2 / 2.0)
     assert row["sigma_up_m"] == 0.0205
     assert row["height_m"] == 349.58
     assert found.rows("cameras")[0]["distortion"][0] == -0.42275
@@ -149,7 +150,7 @@ def test_exposure_marks_are_used_where_they_agree(tmp_path: Path) -> None:
     assert row["height_datum"] == "ellipsoidal"
     assert row["pose_source"] == "mrk position, xmp gimbal"
     assert row["time"] == datetime(2024, 6, 1, 6, 12, 1, tzinfo=UTC)
-    assert (row["sigma_north_m"], row["sigma_east_m"], row["own_sigma_up_m"]) == (0.012, 0.011, 0.021)
+    assert (row["sigma_north_m"], row["sigma_east_m"], row["sigma_up_m"]) == (0.012, 0.011, 0.021)
     clocks = {clock["clock_id"]: clock for clock in found.rows("clocks")}
     assert clocks["flight.MRK"]["anchors"] == 3
     assert {track["stream"] for track in found.rows("tracks")} == {"photo", "mrk"}
@@ -237,7 +238,7 @@ def test_tables_do_not_depend_on_the_place_of_the_folder(tmp_path: Path) -> None
         ("FC6310", PositionAccuracy(), "unknown", (1.5, 1.5, 3.0), (0.053, 0.053, 0.053)),
         ("FC6310", PositionAccuracy(), "takeoff", (1.5, 1.5, 0.5), (0.053, 0.053, 0.053)),
         ("FC6310", PositionAccuracy(sigma_horizontal_m=2.1), "unknown", (2.1, 2.1, 3.0), (0.053, 0.053, 0.053)),
-        ("FC6310R", PositionAccuracy(50, 0.01, 0.02, 0.03), "ellipsoidal", (0.01, 0.02, 0.03), (0.01, 0.02, 0.03)),
+        ("FC6310R", PositionAccuracy(50, 0.01, 0.02, 0.03), "ellipsoidal", (0.01, 0.02, 0.03), (0.007, 0.014, 0.021)),
         ("FC6310R", PositionAccuracy(34, 0.5, 0.6, 0.9), "ellipsoidal", (0.5, 0.6, 0.9), (0.053, 0.053, 0.053)),
         ("FC6310R", PositionAccuracy(0, 0.5, 0.6, 0.9), "takeoff", (1.5, 1.5, 0.5), (0.053, 0.053, 0.053)),
         (
@@ -254,7 +255,7 @@ def test_sigmas(
 ) -> None:
     sigmas = pose_sigmas(model, fix, datum)
     assert sigmas.position_m == whole
-    assert sigmas.own_position_m == own
+    assert sigmas.own_position_m == pytest.approx(own, abs=3e-4)
     assert all(a <= b for a, b in zip(sigmas.own_attitude_deg, sigmas.attitude_deg, strict=True))
 
 

@@ -14,7 +14,7 @@ from pipeline.readers.logs.autopilots import Autopilot
 
 # The age of a fix at its arrival, s, by ArduPilot's GPS_TYPE: u-blox, the same as a moving base, Septentrio, MSP,
 # external AHRS, Unicore. For other drivers, the firmware only guesses.
-# Source: ArduPilot, get_lag in AP_GPS_UBLOX.cpp, AP_GPS_SBF.h, AP_GPS_MSP.cpp, AP_GPS_ExternalAHRS.cpp, AP_GPS_NMEA.cpp.
+# Source: ArduPilot, get_lag of each driver in libraries/AP_GPS.
 _DELAY_BY_DRIVER_S: Mapping[int | None, float] = {
     1: 0.12, 2: 0.12, 17: 0.16, 18: 0.16, 10: 0.08, 26: 0.08, 19: 0.11, 21: 0.11, 24: 0.14, 25: 0.14,
 }  # fmt: skip

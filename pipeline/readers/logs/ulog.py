@@ -20,6 +20,7 @@ from pipeline.engine.limits import ULOG_FIELDS, check_limit
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
+    CUT,
     E7_PER_DEG,
     FEEDBACK_SIGMA_S,
     FIX_3D,
@@ -85,7 +86,8 @@ def read(location: str) -> FlightLog:
             found = _UlogParser(data, location)
             found.run()
     if not found.counts:
-        raise _invalid_ulog_error(location, "; ".join(["no records", *found.losses[:1]]), "logged topics")
+        why = [CUT] if found.is_cut else found.losses[:1]
+        raise _invalid_ulog_error(location, "; ".join(["no records", *why]), "logged topics")
     losses = found.losses
     tables = [subscription.table(losses) for subscription in found.subscriptions if subscription.data]
     tables.sort(key=lambda table: table.stream)
@@ -426,9 +428,9 @@ class _UlogParser:
             if self._is_certain_message(begin):
                 self.damage.update(places=1, bytes=begin - at)
                 return begin
-        head = self.data[at : at + 5]
-        # After fewer bytes than a header has, nothing tells which record began.
-        self.is_cut = len(head) < 5 or (head in self.record_headers and at + self.record_headers[head][1] > self.end)
+        head = self.data[at : at + 3]
+        is_message = len(head) < 3 or head[2] in _UNSURE_KINDS or _SURE_KINDS.match(head, 2) is not None
+        self.is_cut = is_message and at + 3 + int.from_bytes(head[:2], "little") > self.end
         if not self.is_cut:
             self.damage["tail"] = self.end - at
         return self.end

@@ -83,7 +83,8 @@ def pose_sigmas(
     """The sigmas of a photo's pose; `fixed_to_aircraft` is that of its `PhotoAttitude`.
 
     With RTK, half of the variance is independent between frames; the rest is multipath, the base and the mount. Without
-    RTK, neighbouring frames have nearly the same error. An unknown model with an RTK flag counts as a survey drone. `attitude_deg` are the sigmas that the photo states.
+    RTK, neighbouring frames have nearly the same error. An unknown model with an RTK flag counts as a survey drone.
+    `attitude_deg` are the sigmas that the photo states.
     """
     has_rtk = (fix.rtk_flag or 0) >= RTK_SINGLE
     known = ACCURACY_BY_MODEL.get(model.strip(), SURVEY if has_rtk else CONSUMER)

@@ -13,7 +13,7 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, lens_change
 from pipeline.geometry.lens_residual import RESIDUAL_TERMS
-from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.georeferencing.control_points import GroundControlPoint
 from pipeline.readers.photos.pose_accuracy import CONSUMER
@@ -181,7 +181,9 @@ class BundleProblem:
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
         steps = np.array([np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
         placed = rows[measured[rows, 3]]
-        if self.options.timing_jitter and (level := measure_steps(errors[placed, 3:5], self.shared.velocity_m_s[placed])):
+        if self.options.timing_jitter and (
+            level := measure_steps(errors[placed, 3:5], self.shared.velocity_m_s[placed])
+        ):
             steps[3:5] = level[0]
             jitter_s = np.maximum(jitter_s, self.options.first_noise_share * level[1])
         noise = self.options.first_noise_share * steps

@@ -1,7 +1,7 @@
 """The noise of logged positions that comes from their times: it moves each camera along its path, and not across.
 
-A tag may hold a fix that is up to a second old, and a shutter opens sooner or later after its trigger. Taken as noise in
-all directions, that would hide how well the positions hold the map across the strips.
+A tag may hold a fix that is up to a second old, and a shutter opens sooner or later after its trigger. Taken as noise
+in all directions, that would hide how well the positions hold the map across the strips.
 """
 
 from __future__ import annotations

@@ -19,6 +19,7 @@ from pipeline.geometry.rotations import ned_from_frd, rotation_from_quaternion
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import dataflash
 from pipeline.readers.logs.dataflash import is_format, read
+from pipeline.simulation.autopilot import equip_example
 from pipeline.simulation.dataflash_log import FIRMWARE, MESSAGES, encode_dataflash
 from pipeline.simulation.flight import (
     SIGMA_HORIZONTAL_M,
@@ -88,7 +89,7 @@ def test_counts_of_a_real_log_are_the_librarys(shared: Path) -> None:
     check(log)
     assert log.counts == counts_of(library(optional(shared / REAL)))
     # The vehicle was cut off while it wrote: the library's index counts that ATT, its iteration does not.
-    assert log.losses == ("the file ends in the middle of a record",)
+    assert (log.losses, log.possible_losses) == ((), ("the file ends in the middle of a record",))
     assert log.metadata == {"firmware": "ArduCopter V3.2.1 (36b405fb)", "parameters": 417}
 
 
@@ -164,20 +165,21 @@ def test_the_library_reads_what_the_simulation_writes(simulated: Path, recording
     assert log.counts == counts_of(messages)
     assert set(log.counts) == set(MESSAGES)
     assert log.losses == ()
-    assert log.metadata == {"firmware": FIRMWARE, "parameters": 5}
+    assert log.metadata == {"firmware": FIRMWARE, "parameters": 10}
     cam, pos = messages["CAM"], messages["POS"]
     assert [m.Img for m in cam] == list(range(1, len(recording.trigger_s) + 1))
     # CAM's own place is that of the latest POS when it is written, not of its time.
     written = [max((p for p in pos if p.TimeUS <= m.TimeUS + 8000), key=lambda p: p.TimeUS) for m in cam]
     assert [(m.Lat, m.Lng) for m in cam] == [(p.Lat, p.Lng) for p in written]
     reader = DFReader_binary(str(simulated))
-    # The library's own clock: GPS week and GPS's time of writing, 0.12 s after the sample.
-    assert abs(reader.clock.timebase + 0.12 - recording.boot_utc_ns / 1e9) < 0.001
+    # The library's own clock: GPS week and GPS's time of writing, 0.12 + 0.026 s after the sample.
+    assert abs(reader.clock.timebase + 0.146 - recording.boot_utc_ns / 1e9) < 0.001
     reader.close()
 
 
 def test_positions_are_the_recordings(simulated: Path, recording: SimulatedLog) -> None:
-    log = read(str(simulated))
+    log, autopilot = read(str(simulated)), equip_example(recording)
+    arrived, recording = autopilot.fixes(recording, 0), autopilot.filtered(recording)
     pos, gps = stream(log, "POS"), stream(log, "GPS")
     assert (log.positions[0].stream, pos.fused, gps.fused) == ("POS", True, False)
     assert np.array_equal(pos.time_ns, np.rint(recording.position_s * 1e6) * 1e3)
@@ -189,39 +191,41 @@ def test_positions_are_the_recordings(simulated: Path, recording: SimulatedLog) 
     assert np.allclose(pos.ellipsoidal_m, recording.ellipsoidal_m, rtol=0, atol=0.0101)
     assert np.allclose(pos.sigma_horizontal_m, SIGMA_HORIZONTAL_M, rtol=0, atol=1e-9)
     which = list(recording.gnss_rows)
-    assert np.array_equal(gps.time_ns, np.rint(recording.position_s[which] * 1e6) * 1e3 + 120_000_000)
-    assert np.allclose(gps.ellipsoidal_m, recording.ellipsoidal_m[which], rtol=0, atol=0.0051)
-    assert np.allclose(gps.latitude_deg, recording.latitude_deg[which], rtol=0, atol=0.51e-7)
+    assert np.array_equal(gps.time_ns, np.rint(recording.position_s[which] * 1e6) * 1e3)
+    assert np.allclose(gps.ellipsoidal_m, arrived.ellipsoidal_m[which], rtol=0, atol=0.0051)
+    assert np.allclose(gps.latitude_deg, arrived.latitude_deg[which], rtol=0, atol=0.51e-7)
     assert set(pos.segment.tolist()) == set(gps.segment.tolist()) == {0}
 
 
 def test_attitudes_are_the_recordings(simulated: Path, recording: SimulatedLog) -> None:
     log = read(str(simulated))
-    for name, of, expected, tolerance_deg in (
-        ("ATT", "vehicle", recording.vehicle_rad, 0.01),
-        ("MNT", "gimbal", recording.gimbal_rad, 1e-4),
+    ned_from_body = ned_from_frd(*recording.vehicle_rad[::5].T)
+    for name, of, frame, ned_from_frame, expected in (
+        ("ATT", "vehicle", "ned", np.eye(3), recording.vehicle_rad),
+        ("MNT", "gimbal", "body", ned_from_body, recording.gimbal_rad),
     ):
         turned = stream(log, name)
-        assert (turned.subject, turned.frame) == (of, "ned")
+        assert (turned.subject, turned.frame) == (of, frame)
         # The MNT that is written with each CAM, under the exposure's time but with later angles, is not among them.
         assert np.array_equal(turned.time_ns, np.rint(recording.attitude_s[::5] * 1e6) * 1e3)
-        between = np.swapaxes(ned_from_frd(*expected[::5].T), -1, -2) @ rotation_from_quaternion(turned.q_wxyz)
+        found = ned_from_frame @ rotation_from_quaternion(turned.q_wxyz)
+        between = np.swapaxes(ned_from_frd(*expected[::5].T), -1, -2) @ found
         angle = np.degrees(np.arccos(np.clip((np.trace(between, axis1=-2, axis2=-1) - 1.0) / 2.0, -1.0, 1.0)))
-        assert angle.max() < tolerance_deg
+        assert angle.max() < 1e-4
 
 
 def test_events_and_time_are_the_recordings(simulated: Path, recording: SimulatedLog) -> None:
     log = read(str(simulated))
     cam, trig = log.exposures
-    assert (trig.feedback, set(cam.time_ns - trig.time_ns)) == (False, {30_000_000})
+    assert (trig.feedback, set(cam.time_ns - trig.time_ns)) == (False, {120_000_000})
     assert np.array_equal(cam.time_ns, np.rint(recording.trigger_s * 1e6) * 1e3)
     assert np.array_equal(cam.sequence_number, np.arange(1, len(recording.trigger_s) + 1))
     assert (cam.stream, cam.feedback, cam.sigma_s) == ("CAM", True, 0.001)
     base = log.time_base
     assert (base.epoch, base.late, base.source, base.problem) == ("boot", True, "GPS (GPA.SMS)", "")
     assert len(base.anchor_log_ns) == len(recording.gnss_rows)
-    # GMS and SMS are whole milliseconds.
-    assert np.abs(base.anchor_utc_ns - base.anchor_log_ns - recording.boot_utc_ns).max() <= 1_000_000
+    # GMS and SMS are whole milliseconds, and a fix arrives 0.12 s late.
+    assert np.abs(base.anchor_utc_ns + 120_000_000 - base.anchor_log_ns - recording.boot_utc_ns).max() <= 1_000_000
 
 
 # What firmware and receivers do
@@ -444,7 +448,8 @@ def test_padding_after_the_last_message_is_no_loss(tmp_path: Path) -> None:
     data = log_of({"ATT": (ATT, attitudes(5))})
     for padding in (b"\0" * 300, b"\xff" * 300):
         assert read_bytes(tmp_path, data + padding).losses == ()
-    assert read_bytes(tmp_path, data[:-4]).losses == ("the file ends in the middle of a record",)
+    cut = read_bytes(tmp_path, data[:-4])
+    assert (cut.losses, cut.is_cut) == ((), True)
     assert read_bytes(tmp_path, b"noise" + data).losses == (f"5 of {len(data) + 5} bytes are damaged and were skipped",)
 
 

@@ -74,7 +74,6 @@ def test_a_real_flight_restarts_once(shared: Path) -> None:
             "1314 messages with a wrong checksum were skipped (RESOURCE_REQUEST 1314): damaged, or from another "
             "MAVLink dialect"
         ),
-        "the file ends in the middle of a record: 19 bytes left out",
     )
     assert [len(boot.positions[0].time_ns) for boot in log.boots] == [491, 2193]
     fused = log.positions[0]
@@ -461,7 +460,7 @@ def test_damage_costs_what_it_hits(recording: SimulatedLog, tmp_path: Path) -> N
     log = read(str(path))
     assert whole - 2 <= sum(log.counts.values()) < whole
     assert "bytes in 1 damaged places were skipped, the first at byte " in log.losses[0]
-    assert log.losses[1] == "the file ends in the middle of a record: 30 bytes left out"
+    assert (len(log.losses), log.is_cut) == (1, True)
 
 
 def read_frames(data: bytes) -> Telemetry:

@@ -196,13 +196,15 @@ def test_a_cut_in_the_definitions_leaves_nothing(written: Path, tmp_path: Path) 
 def test_a_hole_costs_only_what_was_in_it(written: Path, tmp_path: Path) -> None:
     """The library alone loses all behind a hole that took no sync mark with it, or says nothing."""
     data = bytearray(written.read_bytes())
-    data[40_000:41_000] = bytes(1000)
+    # From the end of a record, so that none is read with zeros in place of its values.
+    at = data.index(struct.pack("<HBH", 51, ord("D"), 4), 40_000)
+    data[at : at + 1000] = bytes(1000)
     log = read_bytes(tmp_path, bytes(data))
     lost = sum(read(str(written)).counts.values()) - sum(log.counts.values())
     assert 12 <= lost <= 22
     (loss,) = log.losses
     assert "in 1 damaged places were skipped" in loss
-    # The hole begins and ends inside records, which have under 100 bytes.
+    # The hole ends inside a record, and these have under 100 bytes.
     assert 900 <= int(loss.split()[0]) <= 1100
 
 

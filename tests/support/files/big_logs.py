@@ -101,7 +101,7 @@ def _rows(name: str, time_us: Ints, rng: np.random.Generator) -> AnyArray:
     place = {"Lat": 48.0, "Lng": 11.0, "Alt": 520.0}
     columns = {
         "GPS": {**place, "Status": 3, "GMS": gps_ms, "GWk": _WEEK, "NSats": 17},
-        "GPA": {"HAcc": 0.4, "VAcc": 0.6, "SMS": time_us // 1000 - 100, "Und": -46.0},
+        "GPA": {"HAcc": 0.4, "VAcc": 0.6, "SMS": time_us // 1000 - 100, "AEl": 566.0},
         "POS": {**place, "RelHomeAlt": 60.0},
         "ATT": {"Roll": 1.0, "Pitch": -4.0, "Yaw": 2.0},
         "MNT": {"Pitch": -80.0, "YawB": 1.0, "YawE": 3.0},

@@ -58,7 +58,7 @@ def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]]) -> list
 
 def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Topic, str]]:
     facts = RunFacts.from_records(records)
-    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, facts.ingest.overruled
+    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, _list_overruled(facts)
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
     found = [(_Topic.VERDICT, text) for text in judgement.sentences]
@@ -73,6 +73,14 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Top
             found.append((_Topic.ADVICE, f"{off or 'Results differ'} more than predicted, so {growth}."))
     found.append((_Topic.GAPS, str(judgement.gaps or "")))
     return [(topic, label_lengths(text, has_unit=facts.ingest.has_unit)) for topic, text in found if text]
+
+
+def _list_overruled(facts: RunFacts) -> list[str]:
+    """Phrases for what the orientation replaced, and for what lost its weight in the adjustment."""
+    replaced = facts.ingest.overruled_poses
+    counted = replaced.describe()
+    others = [phrase for phrase in facts.ingest.overruled if phrase not in counted]
+    return [*replaced.join(facts.refine.overruled_poses).describe(), *others]
 
 
 def describe_coverage(records: Mapping[str, Mapping[str, Any]]) -> str:
@@ -116,10 +124,14 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
     yield _Topic.MAP, f"{how} {verb} typically accurate to {format_length(within_m)} within the map."
     if expected.worst_m is not None:
         yield _Topic.MAP, f"In the worst 5 % of the map, they may be off by {format_length(expected.worst_m)} or more."
+    if has_place or measured:
+        figures = "This figure does" if expected.worst_m is None else "These figures do"
+        yield _Topic.MAP, f"{figures} not include a shift of the whole map."
     if measured:
         side = "high" if measured.shift_m > 0.0 else "low"
         yield _Topic.CHECK, f"The whole map is {format_length(abs(measured.shift_m))} too {side}."
-        yield _Topic.CHECK, f"{_percent(measured.wrong_share)} of the points are off by more than 1 m."
+        share = _percent(measured.wrong_share).lower()
+        yield _Topic.CHECK, f"Without this shift, {share} of the heights are off by more than 1 m."
     tied, shared_m, checked = facts.refine.is_tied, expected.shared_m, facts.refine.checkpoints
     yield from ((_Topic.CHECK, text) for text in _describe_tie(facts))
     if checked:

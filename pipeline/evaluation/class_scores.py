@@ -19,11 +19,17 @@ from pipeline.evaluation.cloud_comparison import (
     is_outside_column,
     voxel_indices,
 )
+from pipeline.evaluation.metrics import describe_errors
 from pipeline.evaluation.reference import NearbyReturns
-from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.geometry.arrays import AnyArray
 
-_GROUPS = {"ground": (PointClass.GROUND,), "buildings": (PointClass.BUILDING,), "vegetation": VEGETATION}
+# Model key points (before LAS 1.4), roads and ignored ground are ground too.
+_GROUND = (PointClass.GROUND, 8, 11, 20)
+_GROUPS = {"ground": _GROUND, "buildings": (PointClass.BUILDING,), "vegetation": VEGETATION}
 _KNOWN = [one for group in _GROUPS.values() for one in group]
+# Only these can contradict a class of ours. Unclassified and overlapping returns may be anything, and we give no point
+# the class of a bridge or a wire.
+_COMPARED = [*_KNOWN, PointClass.WATER]
 # One point of each cube counts, so that places with many points weigh no more than others.
 _CUBE_M = 0.5
 _MOST_PER_SHARD = 20_000
@@ -31,7 +37,6 @@ _MOST_PER_SHARD = 20_000
 _REACH_M = 10.0
 # Vegetation explains the errors if their mean square falls below this share without it, on at least so many points.
 _LEFT_SHARE, _LEAST_POINTS = 0.5, 30
-_SIGMAS_PER_MEDIAN = 1.4826
 
 
 def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample | None:
@@ -77,31 +82,28 @@ def class_metrics(parts: Sequence[RandomSample], *, has_own_classes: bool) -> di
     bare_m = error_m[~is_plant]
     explains = len(bare_m) >= _LEAST_POINTS and np.mean(bare_m**2) < _LEFT_SHARE * np.mean(error_m**2)
     return {
-        **{name: _describe_errors(error_m[rows]) for name, rows in groups.items()},
+        **{name: describe_errors(error_m[rows]) for name, rows in groups.items()},
         "vegetation_explains": bool(explains),
         "confusion": _count_confusion(theirs, ours) if has_own_classes else None,
     }
 
 
-def _describe_errors(error_m: Floats) -> dict[str, Any]:
-    if not len(error_m):
-        return {"n": 0, "median_m": None, "sigma_m": None, "rms_m": None}
-    median_m = float(np.median(error_m))
-    return {
-        "n": len(error_m),
-        "median_m": median_m,
-        "sigma_m": _SIGMAS_PER_MEDIAN * float(np.median(np.abs(error_m - median_m))),
-        "rms_m": float(np.sqrt(np.mean(error_m**2))),
-    }
-
-
 def _count_confusion(theirs: AnyArray, ours: AnyArray) -> dict[str, Any]:
-    """A row for each class of the LiDAR, and a column for each class of the points, in the same order."""
+    """A row for each class of the LiDAR, and a column for each class of the points, in the same order.
+
+    The agreement is that of the points whose return the publisher has classified; None without any.
+    """
     codes = np.union1d(theirs, ours)
     counts = np.zeros((len(codes), len(codes)), np.int64)
     np.add.at(counts, (np.searchsorted(codes, theirs), np.searchsorted(codes, ours)), 1)
-    agreement = float(np.trace(counts) / counts.sum())
-    return {"classes": codes.astype(int).tolist(), "counts": counts.tolist(), "agreement": agreement}
+    is_compared = np.isin(theirs, _COMPARED)
+    agrees = np.where(np.isin(theirs, _GROUND), PointClass.GROUND, theirs) == ours
+    return {
+        "classes": codes.astype(int).tolist(),
+        "counts": counts.tolist(),
+        "compared_share": float(np.mean(is_compared)),
+        "agreement": float(np.mean(agrees[is_compared])) if is_compared.any() else None,
+    }
 
 
 def summarize_classes(metrics: dict[str, Any] | None) -> str:
@@ -113,6 +115,7 @@ def summarize_classes(metrics: dict[str, Any] | None) -> str:
     if metrics["vegetation_explains"]:
         whole_m, bare_m = metrics["all"]["rms_m"], metrics["without_plants"]["rms_m"]
         parts.append(f"vegetation explains most of the error: {whole_m:.2f} m with it, {bare_m:.2f} m without")
-    if metrics["confusion"]:
-        parts.append(f"{metrics['confusion']['agreement']:.0%} of the classes agree")
+    if (confusion := metrics["confusion"]) and confusion["agreement"] is not None:
+        where = " where the LiDAR has one" if confusion.get("compared_share", 1.0) < 1.0 else ""
+        parts.append(f"{confusion['agreement']:.0%} of the classes agree{where}")
     return "".join(f"; {part}" for part in parts)

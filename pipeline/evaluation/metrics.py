@@ -7,10 +7,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 from statistics import NormalDist
+from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 
 DELTA_BASE = 1.25
 METRIC_NAMES = ("abs_rel", "sq_rel", "rmse", "rmse_log", "mae", "delta1", "delta2", "delta3")
@@ -202,8 +203,24 @@ def position_error_sums(depth_m: Floats, reference_m: Floats, rays_in_enu: Float
     return np.array([len(depth_m), math.fsum(squares[:, 2]), math.fsum(squares[:, :2].ravel())])
 
 
+def describe_errors(error_m: Floats) -> dict[str, Any]:
+    """Number, median, robust sigma about it, and RMS of errors (n,), m; None without any."""
+    if not len(error_m):
+        return {"n": 0, "median_m": None, "sigma_m": None, "rms_m": None}
+    median_m = float(np.median(error_m))
+    return {
+        "n": len(error_m),
+        "median_m": median_m,
+        "sigma_m": SIGMA_PER_MAD * float(np.median(np.abs(error_m - median_m))),
+        "rms_m": float(np.sqrt(np.mean(error_m**2))),
+    }
+
+
 def position_metrics(sums: Floats) -> dict[str, float | int | None]:
-    """RMS errors, m, from `position_error_sums`."""
+    """RMS errors along the viewing rays, m, from `position_error_sums`.
+
+    `rmse_h_m` is the level part of the errors of the depths. It is not the error of the map's position.
+    """
     n, vertical, horizontal = sums.tolist()
     rms = [math.sqrt(total / n) if n else None for total in (vertical, horizontal, vertical + horizontal)]
     return {"n": int(n), "rmse_z_m": rms[0], "rmse_h_m": rms[1], "rmse_3d_m": rms[2]}

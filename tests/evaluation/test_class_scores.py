@@ -48,8 +48,18 @@ def test_the_confusion_matrix_has_a_row_for_each_class_of_the_lidar():
     assert score(np.zeros(4), ours=[2, 3, 6, 6])["confusion"] == {
         "classes": [2, 3, 5, 6],
         "counts": [[100, 100, 0, 0], [0, 0, 0, 0], [0, 0, 0, 100], [0, 0, 0, 100]],
+        "compared_share": 1.0,
         "agreement": 0.5,
     }
+
+
+def test_classes_are_compared_only_where_the_publisher_has_classified():
+    # A road is ground; the field is overlap, and the wood unclassified.
+    found = score(np.zeros(4), theirs=np.array([11, 12, 6, 1]))
+    assert (found["confusion"]["agreement"], found["confusion"]["compared_share"]) == (1.0, 0.5)
+    assert found["ground"]["n"] == 100
+    assert summarize_classes(found).endswith("100% of the classes agree where the LiDAR has one")
+    assert score(np.zeros(4), ours=[2, 2, 5, 5], theirs=np.array([20, 1, 6, 1]))["confusion"]["agreement"] == 0.5
 
 
 def test_either_side_may_lack_classes():

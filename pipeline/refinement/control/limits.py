@@ -12,3 +12,11 @@ LEVEL_PER_VERTICAL = 3.0
 """Airborne LiDAR is about three times as accurate in height as across."""
 MOST_SCALE_ERROR = 0.15
 """No log gives a flight a scale that is further off."""
+MOST_STRETCH = 0.1
+"""Of the relief, by a wrong focal length."""
+EAVES_M = 0.5
+"""Sigma of how far roofs reach beyond their walls."""
+LEAST_UNCHANGED = 0.5
+"""The share of the even ground that must fit a surface."""
+LEAST_OPEN = 0.1
+"""The share of all covered points that must fit a surface."""

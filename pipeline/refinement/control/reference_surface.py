@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 from scipy.spatial import cKDTree
@@ -11,10 +11,16 @@ from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group, sum_by_group
 from pipeline.geometry.planes import HeightPlanes, fit_heights, fit_normals
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
-from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, OUTLIER_SIGMAS
+from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, MOST_STRETCH, OUTLIER_SIGMAS
 from pipeline.refinement.control.roof_edges import find_roof_edges
 from pipeline.refinement.control.surface_errors import weigh_distances
-from pipeline.refinement.control.surface_shift import SAMPLE_POINTS, fit_bend, quadratic_terms, search_shift
+from pipeline.refinement.control.surface_shift import (
+    SAMPLE_POINTS,
+    find_rival_shifts,
+    fit_bend,
+    quadratic_terms,
+    search_shift,
+)
 
 LOOSE_M = (0.6, 0.3, 0.15, 0.05)
 """The horizontal sigma of the points in each round of a fit."""
@@ -35,7 +41,6 @@ _TILT = 0.1  # a plane with less tilt counts as level, or as upright
 _THIN = 5.0  # the returns of a wall are at least five times as wide as thick
 _STOREY_M = 2.0  # a roof is at least this far above the ground
 _EDGE_SHARE = 0.2  # sigma of the place of an edge, as a share of the spacing of the returns
-_MOST_STRETCH = 0.1  # of the relief, by a wrong focal length
 _ANY_SHIFT_M = 2.0  # sigma of the horizontal shift before the relief shows it
 
 
@@ -60,6 +65,10 @@ class SurfaceComparison:
     noise_m: Floats = field(default_factory=lambda: np.zeros(0))
     # (n,) whether a point lies on a wall that the survey shows only by the edge of its roof; it is not `even`
     under_edge: Bools = field(default_factory=lambda: np.zeros(0, np.bool_))
+    # (n,) of the level parts of `upward`, by the noise of the returns
+    slope_sigma: Floats = field(default_factory=lambda: np.zeros(0))
+    # (n,) whether the survey has ground or a roof there, whatever the map shows
+    over_plane: Bools = field(default_factory=lambda: np.zeros(0, np.bool_))
 
     @property
     def on_wall(self) -> Bools:
@@ -102,7 +111,7 @@ class ReferenceSurface:
         surface_m = self._find_heights(points[:, :2], near[:, :_CURVED], planes)
         above_m, covered = points[:, 2] - surface_m, reach_m < self._reach_m
         even = covered & (planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST)
-        relief_m, slope = self._find_relief(points, planes, fit_heights(near), even)
+        relief_m, slope, slope_sigma = self._find_relief(points, planes, fit_heights(near), even)
         upward = np.column_stack([-slope, np.ones(len(points))])
         own_m2 = np.einsum("ni,nij,nj->n", upward, covariance, upward) + planes.scatter**2 / _INDEPENDENT
         sigma_m = np.sqrt(own_m2 + self.sigma_m**2)
@@ -120,13 +129,16 @@ class ReferenceSurface:
             OUTLIER_SIGMAS * np.hypot(factor * some, loose_m * np.hypot(*slope.T))
             for some in (sigma_m, np.sqrt(self.sigma_m**2 + own_m2 / _INDEPENDENT))
         )
-        even &= np.median(np.abs(around_m - middle_m[:, None]), axis=1) < of_one_m
+        over_plane = even
+        even = over_plane & (np.median(np.abs(around_m - middle_m[:, None]), axis=1) < of_one_m)
         same = (np.abs(off_m) < of_one_m) & (np.abs(middle_m) < of_middle_m)
         noise_m = points[:, 2] - trend_m - relief_m
         found = SurfaceComparison(above_m, upward, trend_m, sigma_m, covered, even, even & same, factor, noise_m, none)
+        found = replace(found, slope_sigma=slope_sigma, over_plane=over_plane)
         levelled = points - np.outer(trend_m, (0.0, 0.0, 1.0))
         self._add_walls(found, levelled, covariance, loose_m)
         self._add_edges(found, levelled, covariance, near)
+        found.slope_sigma[found.on_wall] = _TILT
         return found
 
     def _add_walls(self, found: SurfaceComparison, points: Floats, covariance: Floats, loose_m: float) -> None:
@@ -178,15 +190,28 @@ class ReferenceSurface:
             sigma_m[some] = weigh_distances(off_m[some], own_m[some], group, stated_m)
         return sigma_m
 
+    def search(self, points: Floats) -> Floats | None:
+        """As `search_shift`; None if the survey covers too few of the points (n, 3)."""
+        covered = self._select_covered(points)
+        if len(covered) < FEWEST_POINTS:
+            return None
+        return search_shift(covered, self._tree, self._returns[:, 2], self.sigma_m)
+
+    def find_rivals(self, points: Floats) -> Floats:
+        """As `find_rival_shifts`, for points (n, 3) that lie on the surface."""
+        return find_rival_shifts(self._select_covered(points), self._tree, self._returns[:, 2], self.sigma_m)
+
+    def _select_covered(self, points: Floats) -> Floats:
+        return points[np.asarray(self._tree.query(points[:, :2])[0]) < self._reach_m]
+
     def find_shift(self, points: Floats, covariance: Floats) -> tuple[Floats, Floats] | None:
         """The shift (3,) that brings points onto the surface, and its covariance; None if too few lie on it.
 
         The map may be tilted, bent and stretched. Where the relief does not show a horizontal shift, it stays small.
         """
-        covered = np.asarray(self._tree.query(points[:, :2])[0]) < self._reach_m
-        if covered.sum() < FEWEST_POINTS:
+        if (searched := self.search(points)) is None:
             return None
-        shift_m, least_m = search_shift(points[covered], self._tree, self._returns[:, 2], self.sigma_m)
+        shift_m, least_m = searched
         prior = np.append(np.full(2, 1.0 / (_ANY_SHIFT_M**2 + least_m @ least_m)), 0.0)
         for loose_m in LOOSE_M:
             found = self.compare(points + shift_m, covariance, loose_m=loose_m)
@@ -199,7 +224,7 @@ class ReferenceSurface:
             design = np.hstack([upward, upward[:, 2:] * (bends - np.average(bends, 0, weight * upward[:, 2]))])
             normal, gradient = design.T @ (design * weight[:, None]), design.T @ (weight * found.above_m[rows])
             normal[:3, :3] += np.diag(prior)
-            normal[-1, -1] += _MOST_STRETCH**-2.0
+            normal[-1, -1] += MOST_STRETCH**-2.0
             gradient[:3] += prior * (shift_m - least_m)
             inverse = np.linalg.pinv(normal, hermitian=True)
             shift_m = shift_m - (inverse @ gradient)[:3]
@@ -228,10 +253,11 @@ class ReferenceSurface:
 
     def _find_relief(
         self, points: Floats, near: HeightPlanes, wide: HeightPlanes, even: Bools
-    ) -> tuple[Floats, Floats]:
+    ) -> tuple[Floats, Floats, Floats]:
         """Heights (n,) and slopes (n, 2) without the errors of the survey, which would seem to fix size and position.
 
         They are those of the main plane of the site, unless the returns around a place clearly differ from it.
+        Also returns the sigmas (n,) that the slopes still have.
         """
         xy, noise_m = points[:, :2], np.maximum(near.scatter, self._noise_m)
 
@@ -243,7 +269,7 @@ class ReferenceSurface:
         height_m = np.where(is_wide, wide.height_at(xy), near.height_at(xy))
         slope = np.where(is_wide[:, None], wide.slope, near.slope)
         if even.sum() < FEWEST_POINTS:
-            return height_m, slope
+            return height_m, slope, np.zeros(len(xy))
         terms = np.column_stack([xy - xy[even].mean(axis=0), np.ones(len(xy))])
         main = fit_most(terms[even], height_m[even], geman_mcclure, _ROUNDS)
         has_main_height = np.abs(height_m - terms @ main) < OUTLIER_SIGMAS * self.sigma_m
@@ -252,8 +278,13 @@ class ReferenceSurface:
         is_main = count_sigmas(of_block - main[:2], wide.moments * planes[:, None, None]) < OUTLIER_SIGMAS
         of_block = np.where((is_main | (planes == 0))[:, None], main[:2], of_block)
         moments = np.where(is_wide[:, None, None], wide.moments, near.moments)
-        slope = np.where((count_sigmas(slope - of_block, moments) < MISTAKE_SIGMAS)[:, None], of_block, slope)
-        return np.where(has_main_height, terms @ main, height_m), slope
+        has_block_slope = count_sigmas(slope - of_block, moments) < MISTAKE_SIGMAS
+        slope = np.where(has_block_slope[:, None], of_block, slope)
+        own_weight, wide_weight = (np.trace(some, axis1=1, axis2=2) / 2.0 for some in (moments, wide.moments))
+        weight = np.where(has_block_slope, wide_weight * np.maximum(planes, 1.0), own_weight)
+        slope_sigma = noise_m / np.sqrt(np.maximum(weight, self._noise_m**2))
+        slope_sigma[has_block_slope & (is_main | (planes == 0))] = 0.0
+        return np.where(has_main_height, terms @ main, height_m), slope, slope_sigma
 
     def _average_slopes(self, places: Floats, slope: Floats, used: Bools) -> tuple[Floats, Floats]:
         """The mean (n, 2) of the used slopes in the block and storey of each place, and how many planes (n,) it has."""
@@ -273,6 +304,6 @@ def _fit_trend(points: Floats, surface_m: Floats, above_m: Floats, used: Bools) 
     # No stretch explains the points of walls under eaves, and there may be more of them than on the roofs.
     off_m = np.abs(above_m - fit_bend(x, y, above_m, used)[0])
     usual_m = OUTLIER_SIGMAS * SIGMA_PER_MAD * np.median(off_m[used])
-    stretch = fit_bend(x, y, above_m, used & (off_m <= _MOST_STRETCH * np.abs(relief_m) + usual_m), [relief_m])[1]
-    stretched_m = np.clip(stretch, -_MOST_STRETCH, _MOST_STRETCH) * relief_m
+    stretch = fit_bend(x, y, above_m, used & (off_m <= MOST_STRETCH * np.abs(relief_m) + usual_m), [relief_m])[1]
+    stretched_m = np.clip(stretch, -MOST_STRETCH, MOST_STRETCH) * relief_m
     return stretched_m + fit_bend(x, y, above_m - stretched_m, used)[0]

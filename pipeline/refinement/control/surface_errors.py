@@ -66,14 +66,22 @@ def _estimate_shared_variances(mean_m: Floats, noise_m2: Floats, own_m2: Floats,
     return np.asarray(factors @ parts + (mean_m / OUTLIER_SIGMAS) ** 2 * (squares == OUTLIER_SIGMAS**2), np.float64)
 
 
+def similarity_terms(around: Floats, upward: Floats) -> Floats:
+    """(n, 7) derivatives of distances from a surface by a shift, a rotation vector and the scale of a map.
+
+    `around` (n, 3) are the points from the middle of the map, and `upward` (n, 3) the derivatives by the points.
+    """
+    return np.column_stack([upward, np.cross(around, upward), np.sum(upward * around, axis=1)])
+
+
 def fit_similarity(points: Floats, upward: Floats, residuals: Floats, by_others: Floats) -> SimilarityErrors:
     """The shift, rotation and scale of a map that explain the distances (n,) of its points (n, 3) from a surface.
 
     Distances are in sigmas. `upward` (n, 3) are their derivatives by the points, and `by_others` (n, k) those by
     further errors of one sigma.
     """
-    around = points - points.mean(axis=0)
-    design = np.column_stack([upward, np.cross(around, upward), by_others, np.sum(upward * around, axis=1)])
+    terms = similarity_terms(points - points.mean(axis=0), upward)
+    design = np.column_stack([terms[:, :-1], by_others, terms[:, -1]])
     prior = np.append(np.full(3, FREE_M**-2.0), np.ones(design.shape[1] - 3))
     covariance = np.linalg.inv(design.T @ design + np.diag(prior))
     found = covariance @ design.T @ residuals

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import numpy as np
+from scipy.ndimage import label
 from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import Bools, Floats
@@ -16,6 +18,8 @@ SEARCH_M = 12.0
 SAMPLE_POINTS = 1500
 """The number of points that stand for a whole surface."""
 _STEP_M = 1.0  # between the shifts that are tried
+_RIVAL_POINTS = 500  # are enough to show a pattern that covers a site
+_RIVAL_SHARE = 0.75  # of the cost of one step; half a step costs less
 _ROUNDS = 20  # of the robust fit of a bend
 
 
@@ -24,16 +28,37 @@ def search_shift(points: Floats, tree: cKDTree, heights: Floats, sigma_m: float)
 
     The surface has `heights` (m,) at the places of `tree`.
     """
+    shifts, cost = _try_shifts(points, tree, heights, sigma_m)
+    worse = cost - cost[best := np.argmin(cost.sum(axis=1))]
+    as_good = shifts[worse.mean(axis=1) <= MISTAKE_SIGMAS * worse.std(axis=1) / np.sqrt(cost.shape[1])]
+    return np.array([shifts[best], as_good[np.argmin(np.linalg.norm(as_good, axis=1))]])
+
+
+def find_rival_shifts(points: Floats, tree: cKDTree, heights: Floats, sigma_m: float) -> Floats:
+    """(r, 3) other places where points fit that lie on a surface now, as on rows of trees or of solar panels."""
+    shifts, cost = _try_shifts(points[:: 1 + len(points) // _RIVAL_POINTS], tree, heights, sigma_m)
+    length_m = np.linalg.norm(shifts, axis=1)
+    here = np.argmin(length_m)
+    worse = cost - cost[here]
+    mean = worse.mean(axis=1)
+    # Another place may lie between the shifts that are tried, so it need only fit better than one step from here.
+    step = np.argmax(np.where(length_m == _STEP_M, mean, -np.inf))
+    if mean[step] <= OUTLIER_SIGMAS * worse[step].std() / np.sqrt(cost.shape[1]):
+        return np.zeros((0, 3))
+    is_low = (mean < mean[step]).reshape(math.isqrt(len(shifts)), -1)
+    hollow = np.asarray(label(is_low, np.ones((3, 3)))[0]).ravel()
+    return shifts[(hollow != hollow[here]) & (mean < _RIVAL_SHARE * mean[step])]
+
+
+def _try_shifts(points: Floats, tree: cKDTree, heights: Floats, sigma_m: float) -> tuple[Floats, Floats]:
+    """The shifts (s, 3) of a square grid, and the robust cost (s, p) of some of the points after each."""
     points, steps = points[:: 1 + len(points) // SAMPLE_POINTS], np.arange(-SEARCH_M, SEARCH_M + _STEP_M, _STEP_M)
     shifts = np.stack(np.meshgrid(steps, steps, 0.0), axis=-1).reshape(-1, 3)
     terms = np.column_stack(quadratic_terms(*points.T[:2]))
     above_m = points[:, 2] - heights[tree.query(points[:, :2] + shifts[:, None, :2])[1]]
     off_m = np.array([some - terms @ fit_most(terms, some, huber, 4) for some in above_m])
     scale_m = OUTLIER_SIGMAS * max(float(np.median(np.abs(off_m), axis=1).min()), sigma_m)
-    cost = np.log1p((off_m / scale_m) ** 2)
-    worse = cost - cost[best := np.argmin(cost.sum(axis=1))]
-    as_good = shifts[worse.mean(axis=1) <= MISTAKE_SIGMAS * worse.std(axis=1) / np.sqrt(len(points))]
-    return np.array([shifts[best], as_good[np.argmin(np.linalg.norm(as_good, axis=1))]])
+    return shifts, np.log1p((off_m / scale_m) ** 2)
 
 
 def fit_bend(

@@ -11,7 +11,14 @@ from pipeline.engine.facts import ReferenceFit, SimilarityErrors
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.refinement.control.datum_shift import measure_gap
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS as FEWEST_CONTROL_POINTS
-from pipeline.refinement.control.limits import FREE_M, LEVEL_PER_VERTICAL, OUTLIER_SIGMAS
+from pipeline.refinement.control.limits import (
+    EAVES_M,
+    FREE_M,
+    LEAST_OPEN,
+    LEAST_UNCHANGED,
+    LEVEL_PER_VERTICAL,
+    OUTLIER_SIGMAS,
+)
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
     LOOSE_M,
@@ -29,15 +36,13 @@ KEY = "refine.reference"
 _AXES = ("east", "north", "up")
 # The constant errors of the ties, with their sigmas: how far roofs reach beyond their walls, and the share of the
 # relief that a patch as wide as a hill would lose.
-_OF_TIES = {"eaves_m": 0.5, "smoothing": 1.0}
+_OF_TIES = {"eaves_m": EAVES_M, "smoothing": 1.0}
 _HILL_SHARE = 0.5  # width of a hill that the tie can use, as a share of the distance of the scene
 _SAME_M = 0.001  # sigma of the log's datum across, where it is taken for that of the reference
 _BETTER = 2.0  # that datum is free across if the relief fixes the position twice as well as the log
 _SHIFT_POINTS = 5000  # are enough for the first shift
 _DONE = 0.1  # largest last step of a round, in sigmas of the log
 _MOST_FACTOR = 2.0  # points that fit may scatter twice as much as expected
-_LEAST_UNCHANGED = 0.5  # share of the even ground that must fit
-_LEAST_OPEN = 0.1  # share of all covered points that must fit
 _MOST_APART = 0.01  # between control points and reference in one datum, as a share of the distance of the scene
 
 
@@ -108,7 +113,7 @@ class ReferenceControl:
         found = self.surface.compare(points, covariance, most_factor=_MOST_FACTOR)
         # A trend is now a misfit too: the photos did not allow that bend.
         fits = found.unchanged & (np.abs(found.above_m) < OUTLIER_SIGMAS * found.factor * found.sigma_m)
-        if fits.sum() < max(_LEAST_UNCHANGED * found.even.sum(), _LEAST_OPEN * found.covered.sum(), FEWEST_POINTS):
+        if fits.sum() < max(LEAST_UNCHANGED * found.even.sum(), LEAST_OPEN * found.covered.sum(), FEWEST_POINTS):
             raise _misfit_error(replace(found, unchanged=fits))
         tied = problem.ties.seen.frames if problem.ties else np.zeros((0, 2), np.int64)
         held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= FEWEST_CONTROL_POINTS
@@ -184,7 +189,7 @@ def _misfit_error(found: SurfaceComparison) -> InputError | EmptyResultError:
             found=f"returns at {covered} of {len(found.covered):,} points of the map",
             hint="give the tiles of this site, and check their CRS",
         )  # fmt: skip
-    if even < FEWEST_POINTS or fits >= _LEAST_UNCHANGED * even:
+    if even < FEWEST_POINTS or fits >= LEAST_UNCHANGED * even:
         return EmptyResultError(
             "E-REFERENCE-02", "the map and the reference have too little open ground in common", where=KEY,
             found=f"ground or roofs at {even} of {covered:,} points; the rest is rough, as trees are",
@@ -193,6 +198,6 @@ def _misfit_error(found: SurfaceComparison) -> InputError | EmptyResultError:
     return InputError(
         "E-REFERENCE-03", "the map does not fit the reference: the site has changed, or it shows another place",
         where=KEY, found=f"{fits / even:.0%} of the ground and roofs have the same shape in both",
-        expected=f"at least {_LEAST_UNCHANGED:.0%}, after a shift of up to {SEARCH_M:g} m",
+        expected=f"at least {LEAST_UNCHANGED:.0%}, after a shift of up to {SEARCH_M:g} m",
         hint="check the date and the CRS of the reference; if the site has changed, cut the changed part out of it",
     )  # fmt: skip

@@ -389,6 +389,22 @@ class ReferenceFit(Facts):
     check: SimilarityErrors | None = None  # in these blocks, with their walls
 
 
+class TileState(StrEnum):
+    """What became of a file of a reference."""
+
+    USED = "used"
+    OUTSIDE = "outside the map"
+    UNUSABLE = "unusable"
+
+
+class TileUse(Facts):
+    """A file of a reference."""
+
+    file: str  # relative to the folder that holds all of them
+    state: str  # a `TileState`
+    reason: str | None = None  # why it is unusable
+
+
 class CheckpointErrors(Facts):
     """The errors at the checkpoints; see `checkpoint_metrics`."""
 
@@ -429,6 +445,8 @@ class RefineFacts(StageFacts):
     control_points: ControlFit | None = None
     site_grid: SiteGrid | None = None
     reference: ReferenceFit | None = None
+    reference_tiles: Sequence[TileUse] = ()
+    unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the reference; in no key of a later stage
     distances: LengthFit | None = None
     checkpoints: CheckpointErrors | None = None
     checkpoint_places_m: dict[str, list[float]] = Field(default_factory=dict)  # as surveyed, ENU
@@ -588,6 +606,48 @@ class HeightErrors(Facts):
     wrong_share: float = 0.0
 
 
+class Estimate(Facts):
+    """A measured value."""
+
+    value: float
+    sigma: float
+
+
+class ErrorSpread(Facts):
+    """See `describe_errors`."""
+
+    n: int = 0
+    median_m: float | None = None
+    sigma_m: float | None = None
+    rms_m: float | None = None
+
+
+class RemainingErrors(Facts):
+    """The distances of a registered map from the reference."""
+
+    heights: ErrorSpread  # of ground and roofs
+    walls: ErrorSpread
+
+
+class MapRegistration(Facts):
+    """The delivered map minus the reference; see `measure_map_errors`. None is not determined."""
+
+    east_m: Estimate | None = None  # the shift, at `middle_m`
+    north_m: Estimate | None = None
+    up_m: Estimate | None = None
+    turn_deg: Estimate | None = None  # anticlockwise, seen from above
+    tilt_deg: Estimate | None = None
+    scale_percent: Estimate | None = None  # of the plan; positive if the map is too large
+    high_side_deg: float | None = None  # azimuth of the side that the tilt lifts
+    horizontal_m: Estimate | None = None  # how far shift, turn and scale move the median point
+    by_turn_m: Estimate | None = None  # the same for each alone
+    by_tilt_m: Estimate | None = None  # in height
+    by_scale_m: Estimate | None = None
+    middle_m: Sequence[float] | None = None  # ENU
+    remaining: RemainingErrors | None = None
+    problem: str | None = None  # why the map is not registered
+
+
 class BaselineModel(Facts):
     """A `FoundModel`."""
 
@@ -613,9 +673,13 @@ class ScoreFacts(StageFacts):
     frames_that_see_no_truth: Sequence[str] = ()
     heights: HeightErrors | None = None
     within_2_sigma: float | None = None  # the share of the errors of the depths
+    registration: MapRegistration | None = None
+    reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
+    scored_share: float | None = None  # of the points
+    unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 
 
-_MEASURED_ERRORS = ("heights", "within_2_sigma")
+_MEASURED_ERRORS = ("heights", "within_2_sigma", "registration", "scored_share")
 OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
 
 

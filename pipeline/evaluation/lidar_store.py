@@ -131,6 +131,8 @@ _RECORD = np.dtype("<f4")
 # East, north, up and class.
 _FIELDS = 4
 _INDEX = np.dtype([("column", "<i4"), ("row", "<i4"), ("piece", "<i4"), ("start", "<i8"), ("count", "<i8")])
+# A return this near to a point, in the plan, may be among those that it is compared with.
+_AT_POINT_M = 1.0
 _BLOCK = 65_536
 _MARGIN = 0.1
 # Spacing of the returns that is dense enough, in pixels of the nearest camera.
@@ -148,6 +150,23 @@ class ReturnStore:
 
     folder: Path
     tile_names: tuple[str, ...] = ()  # file name without suffix, by piece
+    paths: tuple[Path, ...] = ()  # by piece
+    rejected: frozenset[Path] = frozenset()  # the tiles of which no return near the cameras has a class that is used
+
+    def list_tiles(self, points_in_enu_m: Floats | None = None) -> set[Path]:
+        """The tiles with returns at some of the points (n, 3); without points, those with any returns."""
+        index = np.load(self.folder / "index.npy")
+        if points_in_enu_m is None:
+            return {self.paths[piece] for piece in index["piece"]}
+        found, tree = set[Path](), cKDTree(points_in_enu_m[:, :2])
+        for entry in index:
+            if (path := self.paths[entry["piece"]]) not in found:
+                # The cells of a raster may be wide.
+                reach_m = max(_AT_POINT_M, _CELL_M / np.sqrt(entry["count"]))
+                away_m = tree.query(self._read(entry)[:2].T, distance_upper_bound=reach_m)[0]
+                if np.isfinite(away_m).any():
+                    found.add(path)
+        return found
 
     def of_tile(self, name: str) -> Floats:
         """The returns (m, 3) of one file, ENU m."""
@@ -237,7 +256,9 @@ def store_returns(
         raise _only_noise_error(local, seen)
     if seen.by_class[_OWN_CLASSES:].any() and not local.tiles[0].classes:
         _name_own_classes(work, seen)
-    return ReturnStore(folder, tuple(piece.tile.path.stem for _, piece in items))
+    paths = tuple(piece.tile.path for _, piece in items)
+    rejected = frozenset(seen.tiles - {paths[piece] for piece in index["piece"]})
+    return ReturnStore(folder, tuple(path.stem for path in paths), paths, rejected)
 
 
 def write_returns(job: _StoreJob, items: Sequence[tuple[int, TilePiece]]) -> tuple[AnyArray, ReturnCounts]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import accumulate, pairwise
 from pathlib import Path
 
@@ -48,6 +48,8 @@ from pipeline.geometry.poses import CameraPose
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import read_depth_image
 from pipeline.readers.lidar.height_rasters import read_height_tile
+from pipeline.readers.lidar.tile_sets import read_tile_set
+from pipeline.readers.lidar.tiles import LidarTile
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,7 +280,7 @@ def check_lidar(
         return
     run_checks(
         lambda: None if is_local(facts) else check_datums([MapDatum.from_facts(facts).frame_heights]),
-        lambda: [read_height_tile(path, height_datum, local=is_local(facts), crs=crs) for path in find_tiles(lidar)],
+        lambda: _read_local_tiles(lidar, height_datum, crs, local=is_local(facts)),
         lambda: find_remote_tiles(lidar),
     )
 
@@ -293,8 +295,15 @@ def check_lidar_transforms(
     """As `check_lidar`; also checks that the tiles can be converted to the local frame, which may need a geoid."""
     check_lidar(lidar, height_datum, facts, crs)
     if lidar is not None and (origin := IngestFacts.of(facts).origin):
-        tiles = tuple(read_height_tile(path, height_datum, crs=crs) for path in find_tiles(lidar))
+        tiles = _read_local_tiles(lidar, height_datum, crs, local=False)
         LidarSurvey(tiles, frame_at(origin), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
+
+
+def _read_local_tiles(
+    lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None, *, local: bool
+) -> tuple[LidarTile, ...]:
+    read = partial(read_height_tile, height_datum=height_datum, local=local, crs=crs)
+    return read_tile_set(find_tiles(lidar), read, lidar).tiles
 
 
 def is_local(facts: IngestFacts | Json) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -16,13 +16,25 @@ from pipeline.geodesy.map_datum import MapDatum, frame_at
 from pipeline.geodesy.site_grid import in_map_grid, is_site_grid
 from pipeline.geodesy.vertical_datums import CONTROL
 from pipeline.readers.lidar.height_rasters import read_height_tile
+from pipeline.readers.lidar.tile_sets import TileSet, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile
 
 
 def read_reference_tiles(paths: Iterable[Path], height_datum: str | None, crs: str | None) -> tuple[LidarTile, ...]:
-    """The headers. Heights without a known datum stay as they are, like those of such control points."""
-    with name_reference_keys():
-        return tuple(read_height_tile(path, height_datum or CONTROL, crs=crs) for path in paths)
+    """The headers of the usable tiles; see `read_reference_set`."""
+    return read_reference_set(paths, height_datum, crs).tiles
+
+
+def read_reference_set(
+    paths: Iterable[Path], height_datum: str | None, crs: str | None, given: str | Sequence[str] | None = None
+) -> TileSet:
+    """As `read_tile_set`. Heights without a known datum stay as they are, like those of such control points."""
+
+    def read(path: Path) -> LidarTile:
+        with name_reference_keys():
+            return read_height_tile(path, height_datum or CONTROL, crs=crs)
+
+    return read_tile_set(paths, read, given)
 
 
 def with_map_grid(tiles: tuple[LidarTile, ...], facts: IngestFacts) -> tuple[LidarTile, ...]:

@@ -495,14 +495,14 @@ def find_reference_files(named: str | Sequence[str]) -> list[Path | str]:
 
 
 def find_tiles(tiles: str | Sequence[str]) -> tuple[Path, ...]:
-    """Absolute paths of LiDAR tiles on this machine, without duplicates."""
+    """Absolute paths of LiDAR tiles on this machine, without duplicates; a folder includes its subfolders."""
     found: dict[Path, None] = {}
     for text in as_list(tiles):
         if is_url(text):
             continue
         path = Path(text).expanduser()
         if path.is_dir():
-            matches = sorted(map(Path, _prefer_tiles([*map(str, path.iterdir())])))
+            matches = sorted(map(Path, _prefer_tiles(find_files(str(path), (*TILE_SUFFIXES, *RASTER_SUFFIXES)))))
         elif path.is_file():
             matches = [path]
         else:

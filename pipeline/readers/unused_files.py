@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import zipfile
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path, PurePosixPath
@@ -20,6 +21,7 @@ from pipeline.readers.files import (
     IMAGE_SUFFIXES,
     LOG_SUFFIXES,
     MARK_SUFFIXES,
+    RASTER_SUFFIXES,
     TILE_SUFFIXES,
     VIDEO_SUFFIXES,
     find_files,
@@ -39,6 +41,8 @@ _OTHER_PHOTOS = (
 )  # fmt: skip
 _SIDECARS = (".xmp", ".lrf", ".lrv", ".thm", ".scr", ".aae", ".aux.xml", ".ovr")
 _RAW_GNSS = re.compile(r"(\.(obs|nav|rtk|rtb|ubx|sbf|\d\d[onp])|(ppkraw|eventlog)\.bin)$")
+_ARCHIVES = (".zip", ".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
+_OTHER_CLOUDS = (".zlas", ".e57", ".ply", ".pcd", ".pts", ".ptx")
 _HEAD_BYTES = 16_384
 # Of each reason; a card may have thousands of raw files.
 _MOST_NAMES = 100
@@ -61,6 +65,9 @@ class Reason(StrEnum):
     VIDEO = "a video or its subtitles; to map it, give it with --videos"
     GNSS = "raw GNSS data; process it with a PPK program, and give the result with --logs"
     TILE = "a point cloud; to tie the map to it, set refine.reference"
+    ARCHIVE = "an archive; to use its tiles, unpack it"
+    CLOUD_FORMAT = "a point cloud in a format that is not read; convert it to LAS or LAZ"
+    RASTER = "a raster beside LiDAR tiles; to use it, name the file itself"
     RUN = "a run folder"
     HIDDEN = "hidden"
     UNKNOWN = "not in a format that is read"
@@ -70,26 +77,43 @@ class Reason(StrEnum):
 # These look as if they were meant to count.
 _SUSPECT = frozenset({
     Reason.LOG, Reason.CONTROL, Reason.SURVEY, Reason.LENGTHS, Reason.CALIBRATION, Reason.MASK, Reason.MARKS,
-    Reason.PHOTO_FORMAT, Reason.LINK,
+    Reason.PHOTO_FORMAT, Reason.LINK, Reason.ARCHIVE, Reason.CLOUD_FORMAT,
 })  # fmt: skip
 _TABLES = {TableKind.CONTROL: Reason.CONTROL, TableKind.SURVEY: Reason.SURVEY, TableKind.LENGTHS: Reason.LENGTHS}
+# An input folder, something unused below it, and the reason if its place gives one.
+_Entry = tuple[str, str, Reason | None]
 
 
 def list_unused_files(inputs: Iterable[str], used: Collection[str]) -> list[UnusedInputs]:
     """The files below those `inputs` that are folders, without the files and folders that are `used`; by reason."""
+    stems = {without_suffix(_plain(one)).lower() for one in used}
+    entries = _list_unused_entries(inputs, used)
+    videos = {without_suffix(_plain(one)).lower() for _, one, _ in entries if one.lower().endswith(VIDEO_SUFFIXES)}
+    return _group_by_reason(entries, lambda location: _find_reason(location, stems, videos))
+
+
+def list_unused_tiles(inputs: Iterable[str], used: Collection[str]) -> list[UnusedInputs]:
+    """As `list_unused_files`, for folders of LiDAR tiles or rasters of heights."""
+    names = {_bare_name(one) for one in used}
+    return _group_by_reason(_list_unused_entries(inputs, used), lambda location: _find_tile_reason(location, names))
+
+
+def _list_unused_entries(inputs: Iterable[str], used: Collection[str]) -> list[_Entry]:
     taken = set(map(_plain, used))
-    stems = {without_suffix(one).lower() for one in taken}
-    found: dict[Reason, list[str]] = defaultdict(list)
+    entries: list[_Entry] = []
     for folder in inputs:
-        if _plain(folder) in taken:
-            continue
-        entries = list(_list_entries(folder, taken))
-        videos = {without_suffix(_plain(one)).lower() for one, _ in entries if one.lower().endswith(VIDEO_SUFFIXES)}
-        for location, known in entries:
+        if _plain(folder) not in taken:
+            found = list(_list_entries(folder, taken))
+            entries += [(folder, location, known) for location, known in found]
             # Folders may lie in each other.
-            taken.add(_plain(location))
-            reason = known or _find_reason(location, stems, videos)
-            found[reason].append(printable_location(relative_to(location, folder)))
+            taken.update(_plain(location) for location, _ in found)
+    return entries
+
+
+def _group_by_reason(entries: Iterable[_Entry], find_reason: Callable[[str], Reason]) -> list[UnusedInputs]:
+    found: dict[Reason, list[str]] = defaultdict(list)
+    for folder, location, known in entries:
+        found[known or find_reason(location)].append(printable_location(relative_to(location, folder)))
     return [_collect(reason, found[reason]) for reason in Reason if reason in found]
 
 
@@ -164,6 +188,30 @@ def _find_reason(location: str, used_stems: Collection[str], videos: Collection[
     with suppress(EpiTransferError, ImportError):
         return _find_reason_by_content(location, name)
     return Reason.UNKNOWN
+
+
+def _find_tile_reason(location: str, used_names: Collection[str]) -> Reason:
+    name = location.lower()
+    if name.endswith(RASTER_SUFFIXES):
+        return Reason.RASTER
+    if not name.endswith((*_ARCHIVES, *_OTHER_CLOUDS)):
+        return Reason.UNKNOWN
+    inside = [location]
+    if name.endswith(".zip") and not is_url(location):
+        with suppress(OSError, ValueError, NotImplementedError, zipfile.BadZipFile), zipfile.ZipFile(location) as file:
+            tiles = [one for one in file.namelist() if one.lower().endswith(TILE_SUFFIXES)]
+            inside = tiles or [one for one in file.namelist() if one.lower().endswith((*RASTER_SUFFIXES, *_ARCHIVES))]
+    if all(_bare_name(one) in used_names for one in inside):
+        return Reason.COPY if inside else Reason.UNKNOWN
+    return Reason.ARCHIVE if name.endswith(_ARCHIVES) else Reason.CLOUD_FORMAT
+
+
+def _bare_name(location: str) -> str:
+    """The name of a file without its folder and the suffixes of tiles and archives."""
+    name = PurePosixPath(location.replace(os.sep, "/")).name.lower()
+    while name.endswith((*TILE_SUFFIXES, *RASTER_SUFFIXES, *_ARCHIVES, *_OTHER_CLOUDS)):
+        name = name.rpartition(".")[0]
+    return name
 
 
 def _find_reason_by_content(location: str, name: str) -> Reason:

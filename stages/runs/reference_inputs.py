@@ -11,6 +11,7 @@ from pyproj import CRS
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import Conversion, IngestFacts, PairFacts, RefineFacts, require
 from pipeline.engine.stage import Context
+from pipeline.evaluation.coverage import TileAccount
 from pipeline.evaluation.lidar_store import LidarSurvey, store_returns
 from pipeline.flight import Flight
 from pipeline.geodesy.conversion_record import record_conversion
@@ -19,11 +20,12 @@ from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid, with_map_d
 from pipeline.geodesy.vertical_datums import CONTROL, GeoidSetting
 from pipeline.georeferencing.reference_tiles import (
     name_reference_keys,
-    read_reference_tiles,
+    read_reference_set,
     reference_datum,
     with_map_grid,
 )
 from pipeline.readers.files import find_reference_files
+from pipeline.readers.lidar.tile_sets import check_extents
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
@@ -38,8 +40,10 @@ def check_reference(config: RefineConfig, facts: IngestFacts, geoid: GeoidSettin
     """Raises the errors that the headers of local files show; `facts` have the datum that the map will get."""
     files = find_reference_files(require(config.reference))
     if all(isinstance(file, Path) for file in files):
-        tiles = read_reference_tiles(map(Path, files), config.reference_height_datum, config.reference_crs)
-        _place_tiles(tiles, facts, geoid).transforms()
+        found = read_reference_set(
+            map(Path, files), config.reference_height_datum, config.reference_crs, config.reference
+        )
+        _place_tiles(found.tiles, facts, geoid).transforms()
 
 
 def _place_tiles(tiles: tuple[LidarTile, ...], facts: IngestFacts, geoid: GeoidSetting) -> LidarSurvey:
@@ -49,10 +53,8 @@ def _place_tiles(tiles: tuple[LidarTile, ...], facts: IngestFacts, geoid: GeoidS
 
 def load_reference_surface(context: Context, config: RefineConfig, log: Flight) -> ReferenceSurface:
     """The surface near a flight. It gives the map its datum, unless control points have done so."""
-    files = find_reference_files(require(config.reference))
-    paths = [file for file in files if isinstance(file, Path)]
-    paths += map(Path, copy_remote_files(context, [file for file in files if isinstance(file, str)]))
-    tiles = read_reference_tiles(paths, config.reference_height_datum, config.reference_crs)
+    account = _read_tiles(context, config)
+    tiles = account.found.tiles
     facts, geoid = context.facts_of(IngestFacts), context.setting("ingest.geoid")
     of_control = RefineFacts.of(context.recorded_facts).map_datum
     datum = of_control or reference_datum(tiles[0], facts, geoid)
@@ -78,7 +80,22 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
         store = store_returns(context, replace(survey, tiles=near), centres, reach_m, folder, focal_px)
     if len(returns := store.near_cameras(centres, reach_m)) < FEWEST_POINTS:
         raise _other_place_error(survey, reach_m)
+    context.record_facts(RefineFacts(reference_tiles=account.list_tiles(store), unused_inputs=account.unused))
     return ReferenceSurface(returns, config.reference_sigma_m, distance_m)
+
+
+def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
+    """The files of the reference; warns of those that cannot be used."""
+    files = find_reference_files(require(config.reference))
+    remote = [file for file in files if isinstance(file, str)]
+    urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
+    paths = [*(file for file in files if isinstance(file, Path)), *urls]
+    found = read_reference_set(paths, config.reference_height_datum, config.reference_crs, config.reference)
+    with name_reference_keys():
+        account = TileAccount.of(check_extents(found, config.reference), config.reference, urls)
+    for text in account.list_warnings():
+        context.warn(text.replace("score.lidar", "refine.reference"))
+    return account
 
 
 def _other_place_error(survey: LidarSurvey, reach_m: float) -> EmptyResultError:

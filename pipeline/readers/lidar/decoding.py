@@ -5,9 +5,9 @@ from __future__ import annotations
 import multiprocessing
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures.process import BrokenProcessPool
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -26,6 +26,7 @@ from pipeline.readers.lidar.tiles import (
     damaged_tile_error,
     read_chunk_table,
     read_covariances,
+    read_header,
 )
 
 # Number of returns in a piece, and decoded at once. Multiples of 50,000, the usual size of LAZ chunks, because parts of
@@ -39,6 +40,10 @@ _FIELDS = (
     | laspy.DecompressionSelection.FLAGS
 )
 _CLASSES = 256
+# The extent in a header is tested on the returns of one such chunk, taken from so many all over the tile.
+_USUAL_CHUNK, _TESTED_CHUNKS = 50_000, 5
+# Writers round the extent, by a step of the coordinates and up to this share of it.
+_EXTENT_SLACK = 0.01
 
 MeetsBox = Callable[[Floats, Floats], bool]
 """Whether a box, given by its lower and upper corner (2+,) in the tile's CRS, may contain useful returns."""
@@ -60,11 +65,13 @@ class ReturnCounts:
 
     by_class: Ints = field(default_factory=lambda: np.zeros(_CLASSES, np.int64))  # (256,)
     withheld: int = 0
+    tiles: set[Path] = field(default_factory=set)  # those that have any
 
     def add(self, other: ReturnCounts) -> None:
         """Adds the counts of another piece."""
         self.by_class += other.by_class
         self.withheld += other.withheld
+        self.tiles |= other.tiles
 
 
 def split_tile(tile: LidarTile, meets: MeetsBox) -> Iterator[TilePiece]:
@@ -98,7 +105,10 @@ def read_classified_piece(
     """As `read_piece`, with the class as a fourth row."""
     with convert_tile_errors(piece.tile.path):
         for chunk in _decode_piece(piece, chunk_returns):
+            before = seen.by_class.sum()
             points = _filter_returns(chunk, holds, seen, piece.tile.classes)
+            if seen.by_class.sum() > before:
+                seen.tiles.add(piece.tile.path)
             if points.shape[1]:
                 yield points
 
@@ -111,6 +121,32 @@ def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
     with convert_tile_errors(tile.path):
         piece = _make_piece(tile, chunks, 0, count)
         return read_covariances(next(_decode_piece(piece, count, laspy.DecompressionSelection.all())))
+
+
+def find_true_extent(tile: LidarTile) -> LidarTile:
+    """The tile as it is, if some of its returns lie within its extent; otherwise with the extent of all of them."""
+    chunks, last = read_chunk_table(tile.path), (tile.point_count - 1) // _USUAL_CHUNK
+    firsts = _USUAL_CHUNK * np.unique(np.linspace(0, last, _TESTED_CHUNKS).astype(np.int64))
+    each = _USUAL_CHUNK // len(firsts)
+    some = [_make_piece(tile, chunks, first, min(each, tile.point_count - first)) for first in firsts.tolist()]
+    lower, upper = _measure_extent(some)
+    slack = _EXTENT_SLACK * (upper - lower) + read_header(tile.path).scales
+    if np.all(lower >= np.subtract(tile.minimum, slack)) and np.all(upper <= np.add(tile.maximum, slack)):
+        return tile
+    lower, upper = _measure_extent([_make_piece(tile, chunks, 0, tile.point_count)])
+    return replace(tile, minimum=tuple(lower.tolist()), maximum=tuple(upper.tolist()))
+
+
+def _measure_extent(pieces: Sequence[TilePiece]) -> tuple[Floats, Floats]:
+    """The lower and upper corner (3,) of the returns in some pieces of a tile."""
+    path, corners = pieces[0].tile.path, []
+    with convert_tile_errors(path):
+        for chunk in (chunk for piece in pieces for chunk in _decode_piece(piece, CHUNK_RETURNS)):
+            xyz = np.array([chunk.x, chunk.y, chunk.z], np.float64)
+            corners += [xyz.min(axis=1), xyz.max(axis=1)]
+    if not np.isfinite(corners).all():
+        raise damaged_tile_error(path, "coordinates that are no numbers")
+    return np.min(corners, axis=0), np.max(corners, axis=0)
 
 
 def _decode_piece(

@@ -292,6 +292,8 @@ _VLR, _EVLR = struct.Struct("<2x16sHH32x"), struct.Struct("<2x16sHQ32x")
 _COMPRESSION, _COMPRESSED = 0xC0, 0x80
 # Real tiles have several bytes per return. Damaged ones may state billions of returns.
 _MOST_RETURNS_PER_BYTE = 64
+# Bytes after the returns that are none of them: padding, or the waveforms of these formats.
+_MOST_PADDING, _WAVEFORM_FORMATS = 4096, (4, 5, 9, 10)
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,6 +333,10 @@ def _parse_public_header(file: BinaryIO, path: Path) -> _PublicHeader:
     points_end = points_at + (0 if compressed else count * record)
     if points_end > size:
         raise damaged_tile_error(path, f"{size:,} bytes instead of {points_end:,} according to the header")
+    spare = (evlrs_at if evlrs else size) - points_end
+    # A writer that was stopped leaves the count that it began with. A table of chunks tests any other count.
+    if spare > _MOST_PADDING and not (compressed and count) and kind & ~_COMPRESSION not in _WAVEFORM_FORMATS:
+        raise damaged_tile_error(path, f"{spare:,} more bytes than the {count:,} returns in the header need")
     if count > _MOST_RETURNS_PER_BYTE * size:
         raise damaged_tile_error(path, f"{count:,} returns in {size:,} bytes")
     records: dict[tuple[str, int], bytes] = {}

@@ -17,10 +17,12 @@ from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.class_scores import summarize_classes
 from pipeline.evaluation.cloud_comparison import FusedPointIndex
+from pipeline.evaluation.coverage import TileAccount, measure_coverage, summarize_coverage
 from pipeline.evaluation.depth_samples import MapSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference, check_lidar_transforms
 from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
+from pipeline.evaluation.registration import USUAL_LIDAR_M
 from pipeline.evaluation.scoring import (
     Scores,
     ScoringJob,
@@ -32,23 +34,27 @@ from pipeline.evaluation.scoring import (
     summarize_scores,
     to_json,
 )
+from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
 from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
+from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from stages.runs.loading import load_flight
 from stages.runs.results import has_dense_points
 from stages.runs.score_inputs import (
     check_heights,
     evaluate_control_points,
-    find_lidar_shift,
     load_cloud_scoring,
     load_dense_samples,
     load_depth_images,
     load_frame_views,
     load_lidar_reference,
     load_match_samples,
+    read_tiles,
 )
+from stages.runs.score_registration import register_run
 from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the LiDAR around them. Slow frames get small shards, so that progress is shown.
@@ -57,8 +63,6 @@ _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 4, 20, 8, 2
 _BEHIND_IMAGES, _BEHIND_SCANS = 0.5, 0.05
 # A shard holds all points within range of its frames.
 _DENSE_PER_TILE = 100_000
-# Sigma of the heights of airborne LiDAR.
-_USUAL_LIDAR_M = 0.05
 
 
 def run(config: ScoreConfig, context: Context) -> str:
@@ -78,6 +82,7 @@ def run(config: ScoreConfig, context: Context) -> str:
         datum, sigma_m = config.control_height_datum, config.control_sigma_m
         shift, at_control, checkpoints = evaluate_control_points(context, config.control_points, datum, sigma_m)
     reference: LidarReference | DepthImages
+    account = read_tiles(context, config.lidar, config.lidar_height_datum, config.lidar_crs) if config.lidar else None
     if config.depth_images is not None:
         kind, tiles = "depth images", None
         reference = load_depth_images(context, config.depth_images, config.depth_units_per_m, config.max_range_m)
@@ -86,12 +91,14 @@ def run(config: ScoreConfig, context: Context) -> str:
         margin_m = float(np.linalg.norm(shift.translation_m)) if shift else 2.0 * SEARCH_M * config.find_shift
         reference, tiles = load_lidar_reference(
             context, config.lidar, config.lidar_height_datum, views, config.max_range_m, margin_m, config.lidar_crs,
-            config.lidar_classes,
+            config.lidar_classes, account,
         )  # fmt: skip
-        if config.find_shift:
-            shift = find_lidar_shift(context, reference, tiles, views, config.lidar_sigma_m or _USUAL_LIDAR_M)
-            sigma = np.sqrt(np.diag(shift.covariance))
-            at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
+    lidar_sigma_m = config.lidar_sigma_m or USUAL_LIDAR_M
+    registered = register_run(context, reference, tiles, views, lidar_sigma_m, _find_held_out_block(context, tiles))
+    if config.find_shift:
+        shift = registered.find_shift()
+        sigma = np.sqrt(np.diag(shift.covariance))
+        at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
     job = _scoring_job(config, context, reference, tiles, shift)
     shard = min(max(len(views) // _SHARDS, _FEWEST_PER_SHARD), _MOST_PER_SHARD)
     if config.baselines or config.correspondence == "dense":
@@ -124,8 +131,10 @@ def run(config: ScoreConfig, context: Context) -> str:
             "error": reference_metrics(job.accuracy, found[0].frames),
             **({"held_out_block_m": job.held_out_block_m} if job.held_out_block_m else {}),
         },
+        "registration": registered.errors.to_json(),
         **at_control,
     }
+    metrics["coverage"] = _measure_coverage(context, job, metrics, account, registered.points)
     if shift is not None:
         metrics["without_control"] = {**run_metrics(job, found[1]), "checkpoints": checkpoints}
     facts = ScoreFacts(
@@ -137,6 +146,9 @@ def run(config: ScoreConfig, context: Context) -> str:
         # The last scores are those of the points as delivered, without the shift by control points.
         heights=HeightErrors.of(height_accuracy(found[-1].frames)),
         within_2_sigma=metrics["calibration"]["within_2_sigma"],
+        registration=registered.errors,
+        reference_sigma_m=[LEVEL_PER_VERTICAL * lidar_sigma_m, lidar_sigma_m],
+        scored_share=metrics["coverage"]["scored_share"] if job.cloud else None,
     )
     context.record_facts(facts)
     context.record_item_counts(len(views), 0)
@@ -145,7 +157,24 @@ def run(config: ScoreConfig, context: Context) -> str:
         metrics["dense"] = _score_dense(context, job, shard)
         summary += f"; depth maps: {summarize_scores(metrics['dense'])}"
     (folder / "metrics.json").write_text(to_json(metrics), encoding="utf-8")
-    return summary + summarize_classes(metrics.get("dense", metrics)["by_class"]) + _describe_reference(job)
+    summary += summarize_classes(metrics.get("dense", metrics)["by_class"])
+    return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(job)}"
+
+
+def _measure_coverage(
+    context: Context, job: ScoringJob, metrics: Mapping[str, Any], account: TileAccount | None, points: Floats | None
+) -> dict[str, Any]:
+    """`points` (n, 3) stand for the map."""
+    tiles = []
+    if account and isinstance(job.reference, LidarReference):
+        tiles = account.list_tiles(job.reference.returns, points)
+    n_points = PointDataset(context.input_path("points")).rows if job.cloud else None
+    return measure_coverage(metrics, n_points, tiles)
+
+
+def _find_held_out_block(context: Context, tiles: LidarSurvey | None) -> float | None:
+    """The width of the blocks that the tie to a reference did not use; None without a tie."""
+    return tie.block_m if tiles and (tie := context.facts_of(RefineFacts).reference) else None
 
 
 def _describe_reference(job: ScoringJob) -> str:
@@ -206,7 +235,7 @@ def _scoring_job(
         shift,
         load_cloud_scoring(context, tiles, config.max_range_m, config.lidar_sigma_m),
         accuracy.with_stated(config.registration_sigma_px, config.lidar_sigma_m),
-        tie.block_m if tiles and (tie := context.facts_of(RefineFacts).reference) else None,
+        _find_held_out_block(context, tiles),
     )
 
 

@@ -25,6 +25,7 @@ MOVED = {
     "pipeline.engine.tile_work": "pipeline._released.work",
     "pipeline.engine.verdict:find_focal_lengths": "pipeline._released.findings",
     "pipeline.evaluation.checkpoints:evaluate_control_points": "stages.runs.score_inputs",
+    "pipeline.evaluation.checkpoints:find_reference_shift": "pipeline._released.reference_shift",
     "pipeline.evaluation.cloud_comparison:CloudScoring.load": "stages.runs.score_inputs:load_cloud_scoring",
     "pipeline.evaluation.depth_samples:DenseSampleSource.load": "stages.runs.score_inputs:load_dense_samples",
     "pipeline.evaluation.depth_samples:DepthOptions.load": "stages.runs.score_inputs:load_depth_options",

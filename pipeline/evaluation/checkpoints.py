@@ -22,7 +22,6 @@ from pipeline.refinement.control.gcp_solver import (
     gcp_statistics,
     warn_of_shift,
 )
-from pipeline.refinement.control.reference_surface import ReferenceSurface
 
 ASPRS_MIN_CHECKPOINTS = 30
 # Two lists may give slightly different coordinates for the same point.
@@ -71,17 +70,17 @@ def fit_reference_shift(points: Sequence[GroundControlPoint], flight: Flight, wh
     return ReferenceShift(shift, covariance, control_m, tuple(residuals), tuple(errors), without, tuple(warnings))
 
 
-def find_reference_shift(surface: ReferenceSurface, points: Floats, covariance: Floats) -> ReferenceShift:
-    """The constant shift that brings the ground and roofs of a reference to points (n, 3) with covariances."""
-    if (found := surface.find_shift(points, covariance)) is None:
+def shift_reference(found: tuple[Floats, Floats] | None, spacing_m: float) -> ReferenceShift:
+    """The shift (3,) of a map with its covariance, as that of a reference whose returns have this spacing."""
+    if found is None:
         raise EmptyResultError(
             "E-SCORE-09", "no shift of the LiDAR was found", where="score.find_shift",
             expected="open ground or roofs that both the map and the LiDAR show",
             hint="check that the tiles show this site, or use score.control_points",
         )  # fmt: skip
     # An edge lies anywhere between two returns, and all points on it share that error.
-    of_edges = np.diag([1.0, 1.0, 0.0]) * surface.spacing_m**2 / 12.0
-    return ReferenceShift(-found[0], found[1] + of_edges, np.zeros((0, 3)), (), (), (), ())
+    of_edges = np.diag([1.0, 1.0, 0.0]) * spacing_m**2 / 12.0
+    return ReferenceShift(found[0], found[1] + of_edges, np.zeros((0, 3)), (), (), (), ())
 
 
 def control_metrics(

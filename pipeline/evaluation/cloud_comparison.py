@@ -184,12 +184,14 @@ class PointCloud:
     correlated: bool  # whether neighbouring points share errors, for example from poses
     frame_id: AnyArray | None = None  # (n,) frame with the best view of each fused point; None for LiDAR returns
     labels: AnyArray | None = None  # (n, 2) the class of each fused point, and 1 if it is green
+    sigma_local_m: Floats | None = None  # (n,) of the height of each fused point, without what neighbours share
 
     def select(self, rows: AnyArray) -> PointCloud:
         """Some of the points."""
         frame_id = None if self.frame_id is None else self.frame_id[rows]
         labels = None if self.labels is None else self.labels[rows]
-        return PointCloud(self.p_in_enu_m[rows], self.covariance[rows], self.correlated, frame_id, labels)
+        local_m = None if self.sigma_local_m is None else self.sigma_local_m[rows]
+        return PointCloud(self.p_in_enu_m[rows], self.covariance[rows], self.correlated, frame_id, labels, local_m)
 
     def best_seen_from(self, frame_id: str, centre_in_enu_m: Floats, max_range_m: float) -> Bools:
         """(n,) whether a frame has the best view of a point, and its camera is within the range."""
@@ -472,12 +474,14 @@ class FusedPointIndex:
                 table = pa.Table.from_batches(batches, scan.projected_schema)
             if table.num_rows:
                 is_green = measure_greenness(table) > CLASS_OPTIONS.least_greenness
-                points.append((*_in_enu(table, transform), np.column_stack([self.classify(table)[0], is_green])))
+                labels = np.column_stack([self.classify(table)[0], is_green])
+                local_m = numpy_column(table, "sigma_local_m" if "sigma_local_m" in described else "sigma_z_m")
+                points.append((*_in_enu(table, transform), labels, local_m))
         if not points:
             return PointCloud(np.zeros((0, 3)), np.zeros((0, 3, 3)), True, np.zeros(0, object))
-        p, covariance, names, labels = (np.concatenate(part) for part in zip(*points, strict=True))
+        p, covariance, names, labels, local_m = (np.concatenate(part) for part in zip(*points, strict=True))
         close = np.asarray(cKDTree(centres_in_enu_m[:, :2]).query(p[:, :2])[0]) <= reach_m
-        return PointCloud(p, covariance, True, names, labels).select(close)
+        return PointCloud(p, covariance, True, names, labels, local_m).select(close)
 
 
 def _in_enu(table: pa.Table, transform: FrameTransform) -> tuple[Floats, Floats, AnyArray]:

@@ -171,7 +171,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        16,
+        17,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -197,7 +197,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        22,
+        23,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

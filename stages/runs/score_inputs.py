@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from scipy.spatial import KDTree
 
 from pipeline.depth.estimation import DepthLimits
-from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, ScoreFacts
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
-from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, find_reference_shift, fit_reference_shift
+from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex, return_covariance
+from pipeline.evaluation.coverage import TileAccount
 from pipeline.evaluation.depth_samples import DenseSampleSource, DepthOptions, MatchSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import (
@@ -40,14 +40,13 @@ from pipeline.georeferencing.reference_tiles import with_map_grid
 from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
 from pipeline.matching.networks.weights import find_matcher_weights
-from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import find_depth_images
 from pipeline.readers.lidar.height_rasters import read_height_tile
+from pipeline.readers.lidar.tile_sets import check_extents, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile, has_other_crs, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control.reference_surface import ReferenceSurface
 from stages.runs.loading import (
     find_control_points,
     load_control_conversion,
@@ -56,10 +55,8 @@ from stages.runs.loading import (
     resolve_farthest,
     resolve_nearest,
 )
+from stages.runs.score_registration import register_run
 from stages.runs.surfaces import open_classes
-
-# More points do not find a shift any better.
-_SHIFT_POINTS = 20_000
 
 
 def load_frame_views(context: Context, wanted: set[str]) -> list[FrameView]:
@@ -146,9 +143,18 @@ def load_lidar_reference(
     margin_m: float,
     crs: str | None = None,
     classes: tuple[int, ...] = (),
+    account: TileAccount | None = None,
 ) -> tuple[LidarReference, LidarSurvey]:
-    """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight."""
-    survey = _load_survey(context, lidar, height_datum, crs)
+    """The reference from LiDAR tiles, or without `lidar` from the sweeps of the run, and the tiles near the flight.
+
+    `account` is that of `read_tiles`, if the caller has it.
+    """
+    if lidar is None:
+        survey = _load_sweeps(context)
+    else:
+        tiles = (account or read_tiles(context, lidar, height_datum, crs)).found.tiles
+        datum = flight_height_datum(context)
+        survey = LidarSurvey(tiles) if datum is None else place_tiles(context, tiles, datum)
     survey = replace(survey, tiles=tuple(replace(tile, classes=classes) for tile in survey.tiles))
     reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m)
     facts = ScoreFacts(
@@ -161,24 +167,31 @@ def load_lidar_reference(
     return reference, near
 
 
-def _load_survey(
-    context: Context, lidar: str | tuple[str, ...] | None, height_datum: str | None, crs: str | None
-) -> LidarSurvey:
-    """Reads the headers of the tiles; without `lidar`, those of the run's own sweeps."""
-    if lidar is None:
-        found = sorted(context.input_path("sweeps").rglob("*.laz"))
-        if not found:
-            raise missing_reference_error()
-        return LidarSurvey(tuple(read_tile(path, local=True) for path in found))
-    datum = flight_height_datum(context)
-    copies = map(Path, copy_remote_files(context, find_remote_tiles(lidar)))
-    paths = (*find_tiles(lidar), *copies)
-    tiles = tuple(read_height_tile(path, height_datum, local=datum is None, crs=crs) for path in paths)
+def _load_sweeps(context: Context) -> LidarSurvey:
+    found = sorted(context.input_path("sweeps").rglob("*.laz"))
+    if not found:
+        raise missing_reference_error()
+    return LidarSurvey(tuple(read_tile(path, local=True) for path in found))
+
+
+def read_tiles(
+    context: Context, lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None
+) -> TileAccount:
+    """The headers of the tiles; warns of the files that cannot be used."""
+    datum, remote = flight_height_datum(context), find_remote_tiles(lidar)
+    urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
+    read = partial(read_height_tile, height_datum=height_datum, local=datum is None, crs=crs)
+    found = check_extents(read_tile_set((*find_tiles(lidar), *urls), read, lidar), lidar)
+    account = TileAccount.of(found, lidar, urls)
+    for text in account.list_warnings():
+        context.warn(text)
+    if account.unused:
+        context.record_facts(ScoreFacts(unused_inputs=account.unused))
     if crs and datum is None:
         context.warn("score.lidar_crs is not used: the run has only local coordinates")
-    elif crs and (others := [tile.path.name for tile in tiles if has_other_crs(tile, crs)]):
+    elif crs and (others := [tile.path.name for tile in found.tiles if has_other_crs(tile, crs)]):
         context.warn(f"score.lidar_crs is not used for {len(others)} tiles that name another CRS, such as {others[0]}")
-    return LidarSurvey(tiles) if datum is None else place_tiles(context, tiles, datum)
+    return account
 
 
 def place_tiles(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
@@ -212,21 +225,7 @@ def find_lidar_shift(
     context: Context, reference: LidarReference, survey: LidarSurvey, views: Sequence[FrameView], sigma_m: float
 ) -> ReferenceShift:
     """The shift of the tiles to the points of a run; `sigma_m` is that of their heights."""
-    if not (folder := context.input_path("points")).exists() or not survey.from_above:
-        raise UsageError(
-            "E-SCORE-10", "score.find_shift needs the points of a flight with GNSS positions", where="score.find_shift",
-            hint="run `epitransfer fuse RUN` first, or remove this setting",
-        )  # fmt: skip
-    centres = np.array([view.pose.centre for view in views])
-    index = FusedPointIndex.from_folder(folder, survey)
-    points = index.thin(1 + _SHIFT_POINTS // len(index.files)).near_cameras(centres, reference.max_range_m).p_in_enu_m
-    returns = reference.returns.near_cameras(centres, reference.max_range_m + reference.margin_m)
-    distance_m = float(np.median(KDTree(centres).query(points)[0]))
-    # The covariances of the points are mostly what they share, which is the shift.
-    tiles = PointDataset(folder).within(None, ["sigma_local_m"])
-    own_m = np.median(np.concatenate([tile.column("sigma_local_m").to_numpy() for tile in tiles]))
-    own = np.broadcast_to(own_m**2 * np.eye(3), (len(points), 3, 3))
-    return find_reference_shift(ReferenceSurface(returns, sigma_m, distance_m), points, own)
+    return register_run(context, reference, survey, views, sigma_m, None).find_shift()
 
 
 def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path) -> None:

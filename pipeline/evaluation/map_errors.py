@@ -1,0 +1,77 @@
+"""What a registration says about a map: the entry `registration` of metrics.json."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import numpy as np
+
+from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
+from pipeline.evaluation.metrics import describe_errors
+from pipeline.evaluation.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
+from pipeline.geometry.arrays import Floats
+from pipeline.refinement.control.surface_errors import similarity_terms
+
+# A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
+# Plain GNSS does about as well, and planes and edges are found no farther away.
+_DETERMINED_SHARE = 0.02
+_DEG_PER_RAD, _PERCENT = math.degrees(1.0), 100.0
+
+
+def measure_map_errors(found: Registration, distance_m: float) -> MapRegistration:
+    """The parameters that are determined, and by how much they move the median point."""
+    value, sigma = found.similarity.copy(), np.sqrt(np.diag(found.covariance))
+    radius_m = float(np.sqrt(np.mean(np.sum(found.around_m[:, :2] ** 2, axis=1))))
+    limit = _DETERMINED_SHARE * distance_m / np.where(np.arange(len(sigma)) <= UP, 1.0, radius_m)
+    if sigma[SCALE] >= limit[SCALE]:
+        # Without a scale, the height is known only where it was compared, and not above that, among the trees.
+        at_ground = np.eye(len(value))[UP] + found.ground_m * np.eye(len(value))[SCALE]
+        value[UP], sigma[UP] = at_ground @ value, math.sqrt(at_ground @ found.covariance @ at_ground)
+    is_known = sigma < limit
+
+    def estimate(parameter: int, unit: float = 1.0) -> Estimate | None:
+        return Estimate(value=unit * value[parameter], sigma=unit * sigma[parameter]) if is_known[parameter] else None
+
+    def move(parameters: Sequence[int], axes: Sequence[int]) -> Estimate | None:
+        return _measure_movement(found, parameters, axes) if is_known[[*parameters]].all() else None
+
+    tilts, level = [ABOUT_EAST, ABOUT_NORTH], [EAST, NORTH]
+    tilt, high_side_deg = None, None
+    if is_known[tilts].all():
+        tilt = Estimate(value=_DEG_PER_RAD * math.hypot(*value[tilts]), sigma=_DEG_PER_RAD * math.hypot(*sigma[tilts]))
+        high_side_deg = math.degrees(math.atan2(-value[ABOUT_NORTH], value[ABOUT_EAST])) % 360.0
+    return MapRegistration(
+        east_m=estimate(EAST),
+        north_m=estimate(NORTH),
+        up_m=estimate(UP),
+        turn_deg=estimate(TURN, _DEG_PER_RAD),
+        tilt_deg=tilt,
+        scale_percent=estimate(SCALE, _PERCENT),
+        high_side_deg=high_side_deg,
+        horizontal_m=move([*level, TURN, SCALE], level),
+        by_turn_m=move([TURN], level),
+        by_tilt_m=move(tilts, [UP]),
+        by_scale_m=move([SCALE], level),
+        middle_m=found.middle_m.tolist(),
+        remaining=RemainingErrors.of(
+            {"heights": describe_errors(found.heights_left_m), "walls": describe_errors(found.walls_left_m)}
+        ),
+        problem=None,
+    )
+
+
+def leave_unregistered(problem: str) -> MapRegistration:
+    """The record of a map of which nothing is determined, with all of its keys."""
+    return MapRegistration.of(dict.fromkeys(MapRegistration.model_fields) | {"problem": problem})
+
+
+def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequence[int]) -> Estimate:
+    """How far some parameters move the median point along some axes, m; the sigma is the RMS error of that vector."""
+    gains: Floats = np.stack(
+        [similarity_terms(found.around_m, np.broadcast_to(axis, found.around_m.shape)) for axis in np.eye(3)[[*axes]]],
+        axis=1,
+    )[:, :, parameters]
+    moved_m = np.linalg.norm(gains @ found.similarity[[*parameters]], axis=1)
+    variance = np.einsum("nai,ij,naj->n", gains, found.covariance[np.ix_(parameters, parameters)], gains)
+    return Estimate(value=float(np.median(moved_m)), sigma=float(np.sqrt(np.median(variance))))

@@ -1,0 +1,213 @@
+"""Registers a map to a survey from above by its ground, slopes, walls and roof edges (point-to-plane ICP with scale).
+
+The planes, edges and weights are those of the tie to a reference. The tie moves the poses; this only measures.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.linalg import eigh
+from scipy.spatial.transform import Rotation
+
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats
+from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.refinement.control.limits import (
+    EAVES_M,
+    FREE_M,
+    LEAST_OPEN,
+    LEAST_UNCHANGED,
+    MOST_SCALE_ERROR,
+    MOST_STRETCH,
+    OUTLIER_SIGMAS,
+)
+from pipeline.refinement.control.reference_surface import FEWEST_POINTS, LOOSE_M, ReferenceSurface, SurfaceComparison
+from pipeline.refinement.control.surface_errors import similarity_terms
+from pipeline.refinement.control.surface_shift import SEARCH_M, quadratic_terms
+
+EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
+"""The parameters of a similarity: a shift in m, a rotation vector in rad, and the error of the scale as a share."""
+
+USUAL_LIDAR_M = 0.05
+"""Sigma of the heights of airborne LiDAR."""
+
+_PARAMETERS = 7
+_IN_PLAN, _IN_HEIGHT = [EAST, NORTH, TURN, SCALE], [UP, ABOUT_EAST, ABOUT_NORTH]
+# What the surface does not show may be this large: the sigmas of the parameters before the fit.
+_UNKNOWN = np.array([SEARCH_M, SEARCH_M, FREE_M, 0.1, 0.1, 0.1, MOST_SCALE_ERROR])
+# While planes and edges are searched, what they do not show moves the points by no more than about this.
+_HELD_M = 2.0
+# In a large map, the far parts come within reach of their planes one round after the other; at each `LOOSE_M`.
+_MOST_ROUNDS = 3
+# A movement is not seen if the noise of the slopes explains a larger share of what resists it.
+_MOST_NOISE = 0.3
+_FREE_SIGMAS = 1e4
+_PLANE_ROUNDS = 10
+# Sigma of the doming of a map before the fit.
+_DOMING_M = 2.0
+# The height of a point on a flatter ray tells little about the error of its depth.
+_FLATTEST_SINE = 0.2
+# This share of the scatter of the heights is a bias of matches and planes, which no number of points averages out.
+# Measured on rendered sites.
+_BIAS_SHARE = 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class Registration:
+    """The similarity from a survey to a map, about the middle of the map, and what it leaves. All is in ENU."""
+
+    middle_m: Floats  # (3,) the mean of the points
+    around_m: Floats  # (n, 3) the points, from there
+    ground_m: float  # the mean height of those on ground and roofs, from there
+    similarity: Floats  # (7,) see `EAST`
+    covariance: Floats  # (7, 7); what the survey does not show has a huge sigma
+    shift_m: Floats  # (3,) as in `similarity`, but small along what the survey does not show
+    shift_covariance: Floats  # (3, 3)
+    heights_left_m: Floats  # (h,) of the points on ground and roofs, above the survey
+    walls_left_m: Floats  # (w,) of the points on walls, before those of the survey
+
+
+def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
+    """(n, 3, 3) the errors that points do not share, along their rays (n, 3), from those of their heights (n,)."""
+    rays = sights / np.linalg.norm(sights, axis=1, keepdims=True)
+    along_m = rays * (sigma_local_m / np.maximum(np.abs(rays[:, 2]), _FLATTEST_SINE))[:, None]
+    return np.asarray(along_m[:, :, None] * along_m[:, None], np.float64)
+
+
+def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
+    """Registers points (n, 3), whose own errors have covariances (n, 3, 3); None if too few fit the surface."""
+    if (searched := surface.search(points)) is None:
+        return None
+    middle_m = points.mean(axis=0)
+    around_m = points - middle_m
+    radius_m = float(np.sqrt(np.mean(np.sum(around_m[:, :2] ** 2, axis=1))))
+    metres_per_unit = np.array([1.0, 1.0, 1.0, radius_m, radius_m, radius_m, radius_m])
+    held_sigma = _UNKNOWN.copy()
+    held_sigma[_IN_PLAN] = _HELD_M / metres_per_unit[_IN_PLAN]
+    held, expected = np.pad(-searched, ((0, 0), (0, _PARAMETERS - 3)))
+    for loose_m in LOOSE_M:
+        for _ in range(_MOST_ROUNDS):
+            before = held
+            moved = middle_m + _undo_similarity(before, around_m)
+            found = surface.compare(moved, covariance, loose_m=loose_m)
+            if found.unchanged.sum() < FEWEST_POINTS:
+                return None
+            design, residuals = _linearise(surface, moved, found, middle_m - before[:3])
+            held, of_held = _solve(design, residuals, before, expected, held_sigma)
+            # Points come and go at the edges, so the steps never get much smaller than their sigmas.
+            beyond = np.abs(held - before) - np.sqrt(np.diag(of_held))
+            if is_settled := np.max(beyond * metres_per_unit) < loose_m:
+                break
+    fewest = max(LEAST_UNCHANGED * found.even.sum(), LEAST_OPEN * found.covered.sum())
+    if not is_settled or found.unchanged.sum() < fewest:
+        return None
+    is_level = found.even & ~found.on_wall
+    left_m = found.above_m - similarity_terms(moved - middle_m + before[:3], found.upward) @ (held - before)
+    if found.under_edge.any():
+        # The eaves of the roofs are no error of the map.
+        left_m -= found.under_edge * np.median(left_m[found.under_edge])
+    if not _has_same_relief(moved, found, surface.sigma_m):
+        design = np.hstack([design, design[:, _IN_PLAN] * _UNKNOWN[_IN_PLAN]])
+        held, of_held = _solve(design, residuals, before, expected, held_sigma)
+    similarity, of_similarity = _solve(design, residuals, before, expected, _UNKNOWN)
+    bias_m = _BIAS_SHARE * SIGMA_PER_MAD * np.median(np.abs(left_m[is_level]))
+    of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
+    of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
+    of_similarity[:3, :3] += of_rivals
+    return Registration(
+        middle_m=middle_m,
+        around_m=around_m,
+        ground_m=float(np.mean(around_m[found.unchanged & is_level, 2])),
+        similarity=similarity,
+        covariance=of_similarity,
+        shift_m=held[:3],
+        shift_covariance=of_held[:3, :3] + of_rivals,
+        heights_left_m=left_m[is_level],
+        walls_left_m=left_m[found.on_wall],
+    )
+
+
+def _has_same_relief(points: Floats, found: SurfaceComparison, sigma_m: float) -> bool:
+    """Whether most of what rises from the plane of the site fits. Flat ground fits anywhere, and so does one house."""
+    is_level = found.unchanged & ~found.on_wall
+    terms = np.column_stack(quadratic_terms(*points[:, :2].T)[:3])[is_level]
+    relief_m = _measure_relief(points, found)[is_level]
+    off_m = relief_m - terms @ fit_most(terms, relief_m, geman_mcclure, _PLANE_ROUNDS)
+    fitting = np.sum(np.abs(off_m) > OUTLIER_SIGMAS * sigma_m) + found.on_wall.sum()
+    changed = np.sum(found.over_plane & ~found.unchanged & ~found.on_wall)
+    return bool(fitting >= LEAST_UNCHANGED * (fitting + changed))
+
+
+def _measure_relief(points: Floats, found: SurfaceComparison) -> Floats:
+    """(n,) the heights of points (n, 3) without their noise, which would pass for a relief that fixes the scale."""
+    return np.where(found.on_wall, points[:, 2], points[:, 2] - found.trend_m - found.noise_m)
+
+
+def _spread_of_rivals(rivals_m: Floats, upward: Floats) -> Floats:
+    """(3, 3) the covariance that other places (r, 3) that fit add to the shift, on ground with gradients (n, 3)."""
+    rise_m = rivals_m @ -upward.mean(axis=0)
+    aside_m = np.column_stack([rivals_m[:, :2], rise_m])
+    return aside_m.T @ aside_m / max(len(aside_m), 1)
+
+
+def _undo_similarity(similarity: Floats, around_m: Floats) -> Floats:
+    """(n, 3) where the points of a map lie in the survey, both from the middle of the map."""
+    turned = Rotation.from_rotvec(-similarity[ABOUT_EAST:SCALE]).apply(around_m)
+    return np.asarray(turned / (1.0 + similarity[SCALE]) - similarity[:3], np.float64)
+
+
+def _linearise(
+    surface: ReferenceSurface, points: Floats, found: SurfaceComparison, middle_m: Floats
+) -> tuple[Floats, Floats]:
+    """The derivatives (m, 7 + k) of the distances that are used, and these distances (m,), in sigmas.
+
+    The last k columns are errors of one sigma that are no similarity: eaves, a stretch of the relief, doming,
+    and whatever only the noise of the slopes seems to show.
+    """
+    rows = np.flatnonzero(found.unchanged | found.under_edge)
+    is_level = found.even & ~found.on_wall
+    relief_m = _measure_relief(points, found)
+    around_m = np.column_stack([points[:, :2], relief_m]) - middle_m
+    terms = np.column_stack(quadratic_terms(*points[:, :2].T))
+    shapes_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_M * terms[:, 3:]])
+    shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
+    design = np.column_stack(
+        [similarity_terms(around_m, found.upward), EAVES_M * found.under_edge, found.upward[:, 2:] * shapes_m]
+    )
+    sigma_m = surface.weigh(points, found, rows)
+    design = design[rows] / sigma_m[:, None]
+    noise = found.slope_sigma[rows] / sigma_m
+    by_noise = np.vstack([similarity_terms(around_m[rows], np.outer(noise, axis)) for axis in np.eye(3)[:2]])
+    return np.hstack([design, _find_blind_columns(design, by_noise)]), found.above_m[rows] / sigma_m
+
+
+def _find_blind_columns(design: Floats, by_noise: Floats) -> Floats:
+    """(m, b) the effects of the movements that only the errors of the slopes resist, as along a ridge or one wall.
+
+    As free unknowns, they take what these errors seem to tell. `by_noise` (2 m, 7) is their part in the design.
+    """
+    normal = design.T @ design + np.diag(_weigh_priors(_UNKNOWN, design.shape[1]))
+    of_noise = np.zeros_like(normal)
+    of_noise[:_PARAMETERS, :_PARAMETERS] = by_noise.T @ by_noise
+    noise_share, movements = eigh(of_noise, normal)
+    return np.asarray(_FREE_SIGMAS * design @ movements[:, noise_share > _MOST_NOISE], np.float64)
+
+
+def _weigh_priors(sigma: Floats, unknowns: int) -> Floats:
+    """The weights of a similarity with these sigmas (7,), and of further unknowns of one sigma."""
+    return np.append(sigma**-2.0, np.ones(unknowns - _PARAMETERS))
+
+
+def _remove_plane(heights: Floats, plane_terms: Floats, used: Bools) -> Floats:
+    """(n, k) heights without their plane through the used rows, which belongs to the shift and the tilt."""
+    return heights - plane_terms @ np.linalg.lstsq(plane_terms[used], heights[used])[0]
+
+
+def _solve(design: Floats, residuals: Floats, now: Floats, expected: Floats, sigma: Floats) -> tuple[Floats, Floats]:
+    """The similarity (7,) after a step from `now`, and its covariance; `expected` with `sigma` is its prior."""
+    weight = _weigh_priors(sigma, design.shape[1])
+    gradient = design.T @ residuals
+    gradient[:_PARAMETERS] += (expected - now) / sigma**2
+    covariance = np.linalg.inv(design.T @ design + np.diag(weight)).astype(np.float64)
+    return now + (covariance @ gradient)[:_PARAMETERS], covariance[:_PARAMETERS, :_PARAMETERS]

@@ -1,0 +1,111 @@
+"""The registration of a map to a survey, on generated ground with planted errors."""
+
+import numpy as np
+import pytest
+
+from pipeline.evaluation.map_errors import measure_map_errors
+from pipeline.evaluation.registration import find_own_covariances, register_map
+from pipeline.refinement.control.reference_surface import ReferenceSurface
+from tests.support.scenes.registration_scenes import (
+    DISTANCE_M,
+    NOISE_M,
+    draw_map,
+    draw_returns,
+    flat,
+    hills,
+    ridges,
+    town,
+)
+from tests.support.truth.planted_similarity import PARAMETERS, measure_similarity, plant_similarity
+
+PLANTED = {
+    "east_m": 2.3, "north_m": -1.4, "up_m": 3.0, "turn_deg": 0.6, "tilt_deg": 0.4, "high_side_deg": 60.0,
+    "scale_percent": -0.8,
+}  # fmt: skip
+LARGEST_SIGMAS = dict(zip(PARAMETERS, (0.1, 0.1, 0.03, 0.2, 0.06, 0.3), strict=True))
+IN_PLAN = {"east_m", "north_m", "turn_deg", "scale_percent"}
+slow = pytest.mark.slow
+
+
+def register(ground, planted=PLANTED, change=None):
+    """What is found, and how far the planted errors move the median point aside."""
+    rng = np.random.default_rng(5)
+    surface, true = ReferenceSurface(draw_returns(ground, rng), 0.05, DISTANCE_M), draw_map(ground, rng)
+    points = plant_similarity(change(true) if change else true, planted)
+    fit = register_map(surface, points, np.tile(NOISE_M**2 * np.eye(3), (len(points), 1, 1)))
+    return measure_map_errors(fit, DISTANCE_M), np.median(np.hypot(*(points - true).T[:2]))
+
+
+def list_open(found):
+    return {name for name in PARAMETERS if getattr(found, name) is None}
+
+
+def assert_right(found, planted=PLANTED):
+    for name in set(PARAMETERS) - list_open(found):
+        assert abs(getattr(found, name).value - planted[name]) < 2.5 * getattr(found, name).sigma, name
+
+
+@pytest.mark.parametrize("ground", [town, pytest.param(hills, marks=slow)])
+def test_planted_errors_are_found_by_roof_edges_and_by_slopes(ground):
+    found, moved_m = register(ground)
+    assert_right(found)
+    assert all(getattr(found, name).sigma < largest for name, largest in LARGEST_SIGMAS.items())
+    assert found.high_side_deg == pytest.approx(60.0, abs=10.0)
+    assert found.horizontal_m.value == pytest.approx(moved_m, rel=0.05)
+    # The noise of a point, and that of its patch.
+    assert found.remaining.heights.sigma_m == pytest.approx(np.sqrt(2.0) * NOISE_M, rel=0.25)
+    assert (found.remaining.walls.n > 50) == (ground is town)
+
+
+@slow
+@pytest.mark.parametrize(("ground", "unseen"), [(flat, IN_PLAN), (ridges, {"north_m"})])
+def test_what_the_ground_does_not_show_is_not_determined(ground, unseen):
+    found, _ = register(ground)
+    assert (list_open(found), found.horizontal_m) == (unseen, None)
+    assert_right(found)
+
+
+@slow
+def test_rows_that_repeat_give_no_shift():
+    planted = PLANTED | {"east_m": 3.0, "turn_deg": 0.1, "scale_percent": 0.1}
+    found, _ = register(lambda xy: 0.5 * np.sin(xy[:, 0] * np.pi / 2.0), planted)
+    assert {"east_m", "north_m"} <= list_open(found)
+    assert_right(found, planted)
+
+
+@slow
+def test_a_map_beyond_the_search_is_not_placed_by_one_house_that_fits_another():
+    planted = PLANTED | {"east_m": 25.0}
+    found, _ = register(town, planted)
+    assert list_open(found) == IN_PLAN
+    assert_right(found, planted)
+
+
+@slow
+def test_a_stretched_and_domed_relief_is_no_scale_but_remains():
+    def deform(points):
+        dome_m = 0.4 * np.sum(points[:, :2] ** 2, axis=1) / 40.0**2
+        return points * (1.0, 1.0, 1.04) + np.outer(dome_m - dome_m.mean(), (0.0, 0.0, 1.0))
+
+    found, _ = register(hills, change=deform)
+    assert not list_open(found)
+    assert_right(found)
+    assert found.remaining.heights.rms_m == pytest.approx(0.19, abs=0.03)
+
+
+def test_a_survey_elsewhere_registers_nothing():
+    rng = np.random.default_rng(0)
+    surface = ReferenceSurface(draw_returns(flat, rng, count=2000) + np.array([500.0, 0.0, 0.0]), 0.05, DISTANCE_M)
+    assert register_map(surface, draw_map(flat, rng), np.tile(np.eye(3), (1200, 1, 1))) is None
+
+
+def test_the_own_error_of_a_point_lies_along_its_ray():
+    covariance = find_own_covariances(np.array([[40.0, 0.0, -30.0]]), np.array([0.03]))
+    assert covariance[0] == pytest.approx(np.outer((0.04, 0.0, -0.03), (0.04, 0.0, -0.03)))
+
+
+def test_the_oracle_of_the_benchmark_finds_what_is_planted():
+    true = draw_map(lambda xy: hills(xy) + 0.1 * xy[:, 0], np.random.default_rng(0))
+    points = plant_similarity(true, PLANTED)
+    found = measure_similarity(points, true, points.mean(axis=0))
+    assert [found[name] for name in PARAMETERS] == pytest.approx([PLANTED[name] for name in PARAMETERS], abs=0.005)

@@ -113,6 +113,10 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
         Doubt.ONE_STRIP: (line, whole),
         Doubt.SMALL_FLIGHT: (some_photos("few", survey[4:12]), whole),
         Doubt.LARGE_ERROR: ({"ingest.photos": unlevelled}, whole),
+        Doubt.MISPLACED: (
+            {"score.lidar": tile("aside", returns + np.array([8.0, 0.0, 0.0]))},
+            {"score.lidar": tile("true", returns)},
+        ),
         Doubt.SIGMAS: (
             {"score.lidar": tile("high", returns + 3.0 * up)},
             {"score.lidar": tile("true", returns)},

@@ -9,9 +9,10 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
-from pipeline.engine.facts import ControlFit, ModelPlacement, PlacedBy, RunFacts, SurveyError
+from pipeline.engine.facts import ControlFit, Estimate, ModelPlacement, PlacedBy, RunFacts, SurveyError, require
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.registration_words import SHIFTS, describe_parameters
 
 _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too large; good flights stay below 0.3 px
 _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
@@ -64,6 +65,7 @@ class Doubt(StrEnum):
     REFERENCE = "reference hardly fits"
     CHECKPOINTS = "checkpoints are off"
     LENGTHS = "known lengths are off"
+    MISPLACED = "map is off the reference"
     SIGMAS = "sigmas too small"
 
 
@@ -221,6 +223,42 @@ def _small_sigmas(facts: RunFacts) -> str | None:
     if (share := facts.score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
         return None
     return f"only {100.0 * share:.0f} % of the errors against the reference are within two sigmas (expected: 95 %)"
+
+
+def _misplaced(facts: RunFacts) -> str | None:
+    """Each part of the registration against the predicted sigmas. A reference may be shifted, but is not turned."""
+    found, expected = facts.score.registration, facts.fuse.accuracy
+    if found is None or expected is None:
+        return None
+
+    def is_off(error: Estimate | None, predicted_m: float | None, of_reference_m: float = 0.0) -> bool:
+        if error is None or predicted_m is None:
+            return False
+        sigma_m = math.hypot(predicted_m, error.sigma, of_reference_m)
+        return abs(error.value) > max(_DOUBTFUL_SURVEY_SIGMAS * sigma_m, _MARK_ERROR * _distance_m(facts))
+
+    level_m = expected.horizontal_m
+    across_m, up_m = facts.score.reference_sigma_m
+    # How far each moves the points, what was predicted for that, and what the reference adds.
+    parts = {
+        "east_m": (found.east_m, level_m, across_m),
+        "north_m": (found.north_m, level_m, across_m),
+        "up_m": (found.up_m, expected.shared_m, up_m),
+        "turn_deg": (found.by_turn_m, level_m, 0.0),
+        "tilt_deg": (found.by_tilt_m, expected.within_m, 0.0),
+        "scale_percent": (found.by_scale_m, level_m, 0.0),
+    }
+    texts = []
+    # Several parts may add up.
+    if is_off(found.horizontal_m, level_m, across_m):
+        off_m = require(found.horizontal_m).value
+        texts.append(f"{format_length(off_m)} off horizontally (predicted: {format_length(require(level_m))})")
+    for name, text in describe_parameters(found).items():
+        moved, predicted_m, of_reference_m = parts[name]
+        if is_off(moved, predicted_m, of_reference_m):
+            effect = "" if name in SHIFTS else f", which moves a typical point by {format_length(require(moved).value)}"
+            texts.append(f"{text}{effect} (predicted: {format_length(require(predicted_m))})")
+    return f"it is {'; and '.join(texts)}" if texts else None
 
 
 def _distance_m(facts: RunFacts) -> float:
@@ -456,6 +494,12 @@ FINDINGS = {
         "Add photos with more overlap, or control points.",
         lambda facts: _large_error(facts, _LARGE_ERROR, "may be"),
         lambda facts: _large_error(facts, _USELESS_ERROR, "are"),
+    ),
+    Doubt.MISPLACED: Finding(
+        "Against an independent survey, the map is shifted, turned, tilted or scaled by more than predicted.",
+        "Check the CRS and the height datum of score.lidar. If these are right, rely on the measured errors, not on "
+        "the predicted ones.",
+        _misplaced,
     ),
     Doubt.SIGMAS: Finding(
         "The measured errors are larger than the predicted ones.",

@@ -9,11 +9,12 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-from pipeline.engine.facts import CheckpointErrors, MapAccuracy, PlacedBy, RunFacts, SimilarityErrors
+from pipeline.engine.facts import CheckpointErrors, MapAccuracy, PlacedBy, RunFacts, ScoreFacts, SimilarityErrors
 from pipeline.engine.findings import find_loose_placement
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import is_unusable, judge_run
 
 # An error of the whole map above this many times the usual one is worth a remark.
@@ -127,11 +128,7 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
     if has_place or measured:
         figures = "This figure does" if expected.worst_m is None else "These figures do"
         yield _Topic.MAP, f"{figures} not include a shift of the whole map."
-    if measured:
-        side = "high" if measured.shift_m > 0.0 else "low"
-        yield _Topic.CHECK, f"The whole map is {format_length(abs(measured.shift_m))} too {side}."
-        share = _percent(measured.wrong_share).lower()
-        yield _Topic.CHECK, f"Without this shift, {share} of the heights are off by more than 1 m."
+    yield from ((_Topic.CHECK, text) for text in _describe_score(facts.score))
     tied, shared_m, checked = facts.refine.is_tied, expected.shared_m, facts.refine.checkpoints
     yield from ((_Topic.CHECK, text) for text in _describe_tie(facts))
     if checked:
@@ -147,9 +144,23 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
         )
     elif not measured and shared_m > MUCH * within_m:
         yield _Topic.PLACE, f"The height of the whole map should be accurate to {format_length(shared_m)}."
+    registered = facts.score.registration
     if has_place and not checked and expected.horizontal_m is not None:
-        yield _Topic.PLACE, f"Horizontal positions should be accurate to {format_length(expected.horizontal_m)}."
+        verb = "were predicted to be" if registered and registered.horizontal_m else "should be"
+        yield _Topic.PLACE, f"Horizontal positions {verb} accurate to {format_length(expected.horizontal_m)}."
     yield from _advice(facts, expected, within_m)
+
+
+def _describe_score(score: ScoreFacts) -> Iterator[str]:
+    registered = score.registration
+    if score.heights:
+        side = "high" if score.heights.shift_m > 0.0 else "low"
+        yield f"The whole map is {format_length(abs(score.heights.shift_m))} too {side}."
+        share = _percent(score.heights.wrong_share).lower()
+        yield f"Without this shift, {share} of the heights are off by more than 1 m."
+    if registered and score.scored_share is not None:
+        yield from describe_registration(registered)
+        yield f"{_percent(score.scored_share)} of the points were compared."
 
 
 def _advice(facts: RunFacts, expected: MapAccuracy, within_m: float) -> Iterator[tuple[_Topic, str]]:

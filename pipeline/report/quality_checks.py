@@ -81,7 +81,9 @@ def _independent_checks(run: RunData, numbers: Numbers) -> Iterator[QualityIssue
             text += " The LiDAR scans of the bag can check them: epitransfer score RUN."
         yield QualityIssue("nothing independent", CAUTION, text)
     elif not n:
-        text = "No independent checkpoints. LiDAR shows errors of the depths, but not a shift of the whole map."
+        text = "No independent checkpoints."
+        if not (good.get("registration") or {}).get("horizontal_m"):
+            text += " The reference shows errors of the depths, but not where the whole map lies."
         yield QualityIssue("checkpoints", CAUTION, text)
     elif n < required_checkpoints():
         text = f"{pluralize(n, 'checkpoint')}, but ASPRS requires {required_checkpoints()} for an accuracy statement."

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import pyarrow.compute as pc
 
+from pipeline.engine.facts import MapRegistration, TileState
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_duration, format_length, pluralize
+from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
@@ -47,6 +50,7 @@ _MEANINGS = {
 }
 _GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
 _WITHOUT_SHIFT = "without the map's shift"
+_MOST_TILES = 8  # metrics.json names all
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,8 +133,11 @@ def headline(numbers: Numbers) -> list[Card]:
     at_map = good.get("map")
     cards += at_checkpoints
     if not checked and at_map and at_map["rmse_z_m"] is not None:
-        detail = f"horizontal {format_number(at_map['rmse_h_m'])} m · compared along the viewing rays{shift}"
+        detail = f"compared along the viewing rays{shift}"
         cards.append(Card(f"{format_number(at_map['rmse_z_m'])} m", "vertical RMSE", detail))
+    if not checked and (level := (good.get("registration") or {}).get("horizontal_m")):
+        detail = f"± {format_number(level['sigma'], 2)} m · of the median point, by registration to the reference"
+        cards.append(Card(f"{format_number(level['value'], 2)} m", "horizontal error", detail))
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
     return [*cards, Card(one, "of errors within one sigma", detail)]
@@ -212,6 +219,7 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         kind = {"tiles": "LiDAR tiles", "sweeps": "LiDAR of the same flight"}.get(truth["kind"], truth["kind"])
         met += ", only in blocks that did not tie the map" if truth.get("held_out_block_m") else ""
         yield "Reference", f"{kind}, where visible within {truth['max_range_m']:g} m of the camera; {met}"
+    yield from _coverage_lines(good)
     for name in _trained_methods(good):
         method = good["methods"][name]
         relative, metres = (
@@ -225,13 +233,32 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
     if (at := good.get("map")) and at["rmse_z_m"] is not None:
         whole = f", 3D {format_number(at['rmse_3d_m'])} m" if at.get("rmse_3d_m") is not None else ""
         text = f"RMSE horizontal {format_number(at['rmse_h_m'])} m, vertical {format_number(at['rmse_z_m'])} m{whole}"
-        yield "Point positions", f"{text}, {_WITHOUT_SHIFT}" if good.get("without_control") else text
+        yield "Errors along the viewing rays", f"{text}, {_WITHOUT_SHIFT}" if good.get("without_control") else text
+    yield from _registration_lines(good)
     yield "Checkpoints", _describe_checkpoints(checked) if checked else f"none; ASPRS requires {required_checkpoints()}"
     shares = good["calibration"]
     if shares["within_1_sigma"] is not None:
         one, two = format_percent(shares["within_1_sigma"]), format_percent(shares["within_2_sigma"])
         text = f"{one} within one sigma (expected 68 %), {two} within two (expected 95 %)"
         yield "Errors against predicted sigmas", text
+
+
+def _registration_lines(good: Mapping[str, Any]) -> Iterator[Line]:
+    """Earlier versions made no registration."""
+    if good.get("registration"):
+        yield "Map against the reference", " ".join(describe_registration(MapRegistration.of(good["registration"])))
+
+
+def _coverage_lines(good: Mapping[str, Any]) -> Iterator[Line]:
+    if not (coverage := good.get("coverage")):
+        return
+    yield "Compared", f"{format_percent(coverage['scored_share'])} of the {coverage['share_of']}"
+    files = defaultdict(list)
+    for tile in coverage["tiles"]:
+        files[tile["state"], tile["reason"] or ""].append(tile["file"])
+    for (state, reason), names in sorted(files.items(), key=lambda item: [*TileState].index(item[0][0])):
+        more = f" and {len(names) - _MOST_TILES} more" if len(names) > _MOST_TILES else ""
+        yield f"Tiles {state}", ", ".join(names[:_MOST_TILES]) + more + (f": {reason}" if reason else "")
 
 
 def _describe_checkpoints(checked: Mapping[str, Any]) -> str:

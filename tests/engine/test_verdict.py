@@ -56,6 +56,15 @@ def _checkpoints(*up_m: float, sigma_m: float = 3.0) -> dict[str, Any]:
     return {"checkpoints": {"n": len(points), "rmse_h_m": 0.0, "rmse_v_m": 1.0, "points": points}}
 
 
+def _registered(name: str, value: float, sigma: float = 0.0, moved: str = "") -> dict[str, Any]:
+    """An RTK map with one error; `moved` names its effect on the points, which has the same number."""
+    found = {key: {"value": value, "sigma": sigma} for key in (name, moved) if key}
+    return {
+        "fuse": {"accuracy": _ACCURACY | {"horizontal_m": 0.05, "shared_m": 0.12}},
+        "score": {"registration": found, "reference_sigma_m": [0.12, 0.05]},
+    }
+
+
 def _placed(by: str, **more: Any) -> dict[str, Any]:
     return {"placement": {"by": by, **more}} | ({} if by in ("positions", "control points") else {"origin": None})
 
@@ -137,6 +146,18 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.7}}}, "check", ["large error"]),
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 8.1}}}, "unusable", ["large error"]),
         ({"score": {"heights": {"sigma_m": 1.7}}}, "check", ["large error"]),
+        (_registered("east_m", -0.38), "good", []),
+        (_registered("east_m", -0.40), "check", ["map is off the reference"]),
+        (_registered("north_m", 0.40, 0.05), "good", []),
+        (_registered("horizontal_m", 0.38), "good", []),
+        (_registered("horizontal_m", 0.40), "check", ["map is off the reference"]),
+        (_registered("up_m", 0.38), "good", []),
+        (_registered("up_m", 0.40), "check", ["map is off the reference"]),
+        (_registered("turn_deg", 0.14, moved="by_turn_m"), "good", []),
+        (_registered("turn_deg", 0.16, moved="by_turn_m"), "check", ["map is off the reference"]),
+        (_registered("scale_percent", 0.16, moved="by_scale_m"), "check", ["map is off the reference"]),
+        (_registered("tilt_deg", 0.59, moved="by_tilt_m"), "good", []),
+        (_registered("tilt_deg", 0.61, moved="by_tilt_m"), "check", ["map is off the reference"]),
         ({"score": {"within_2_sigma": 0.91}}, "good", []),
         ({"score": {"within_2_sigma": 0.9}}, "check", ["sigmas too small"]),
         ({"refine": _control(0.0, 0.19, 0.0, 0.0)}, "good", []),

@@ -696,7 +696,9 @@ def test_errors_against_a_shifted_reference_say_so(whole: RunData, is_shifted: b
     good = found["how_good"]
     shift = {"without_control": good if is_shifted else None, "control_points": {"translation_m": [0.0, 0.0, 1.6]}}
     found |= {"how_good": good | shift, "checkpoints": None}
-    texts = [card.detail for card in headline(found)[2:]] + [dict(accuracy_lines(found))["Point positions"]]
+    texts = [card.detail for card in headline(found)[2:]] + [
+        dict(accuracy_lines(found))["Errors along the viewing rays"]
+    ]
     assert ["without the map's shift" in text for text in texts] == [is_shifted] * 4
 
 

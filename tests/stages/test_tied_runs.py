@@ -22,7 +22,8 @@ from tests.support.files.lidar_files import write_tile
 from tests.support.flights import copied, epitransfer
 from tests.support.truth.flight_truth import facts
 from tests.support.truth.map_difference import pair_points
-from tests.support.truth.true_points import point_errors
+from tests.support.truth.planted_similarity import measure_similarity, plant_similarity
+from tests.support.truth.true_points import list_true_points, point_errors
 
 LOCAL = 'LOCAL_CS["Pit <b>",LOCAL_DATUM["Site",0],UNIT["{}",{}],AXIS["Easting",EAST],AXIS["Northing",NORTH]]'
 
@@ -133,9 +134,47 @@ def test_score_finds_the_shift_of_the_map(run, small_flight, small_run, returns,
     off_m = found["found_shift"]["translation_m"] + moved - np.median(point_errors(small_flight, run)[0], axis=0)
     sigma_m = np.array(found["found_shift"]["sigma_m"])
     assert np.all((np.abs(off_m) < 3.0 * sigma_m) & (sigma_m < (0.3, 0.3, 0.05)))
+    registered_m = [found["registration"][name]["value"] for name in ("east_m", "north_m", "up_m")]
+    # Only their priors differ.
+    assert np.all(np.abs(np.subtract(registered_m, found["found_shift"]["translation_m"])) < 0.2 * sigma_m)
     assert (
         found["methods"]["epitransfer"]["all"]["abs_rel"] < 1.5 * surveyed["methods"]["epitransfer"]["all"]["abs_rel"]
     )
+
+
+@pytest.mark.slow
+def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, returns, tmp_path):
+    held = f"refine.control_points={small_flight / 'gcp_list.txt'}", "refine.control_height_datum=navd88"
+    tile = write_tile(tmp_path / "turned.laz", plant_similarity(returns, {"turn_deg": -5.0}))
+    done = without_surveyed_points(small_flight, run, *held, f"score.lidar={tile}")
+    assert done.returncode == 0, done.stderr
+    metrics = json.loads((run / "scores" / "metrics.json").read_text())
+    table, true = list_true_points(small_flight, run)
+    points = table[["x", "y", "z"]].to_numpy()
+    is_right = np.linalg.norm(points - true, axis=1) < 3.0
+    own_deg = measure_similarity(points[is_right], true[is_right], points.mean(axis=0))["turn_deg"]
+    turn = metrics["registration"]["turn_deg"]
+    assert abs(turn["value"] - own_deg - 5.0) < 2.5 * turn["sigma"] < 1.5
+    assert metrics["coverage"]["tiles"] == [{"file": "turned.laz", "state": "used", "reason": None}]
+    assert re.search(r"Map is off the reference: it is [\d.]+ m off horizontally", done.stdout)
+    assert f"The map is turned anticlockwise by {turn['value']:.3f}" in done.stdout
+    page = (run / "report" / "index.html").read_text(encoding="utf-8")
+    assert all(words in page for words in ("Map against the reference", "Tiles used", "horizontal error"))
+
+
+@pytest.mark.slow
+def test_a_reference_accounts_for_the_files_in_its_folder(run, returns, tmp_path):
+    (folder := tmp_path / "tiles").mkdir()
+    write_tile(folder / "site.laz", returns)
+    write_tile(folder / "far.laz", returns[:100] + np.array([5000.0, 0.0, 0.0]))
+    write_tile(folder / "bare.laz", returns[:100], crs=None)
+    (folder / "more.7z").write_bytes(b"7z")
+    done = again(run, f"refine.reference={folder}")
+    assert done.returncode == 0, done.stderr
+    states = {tile["file"]: tile["state"] for tile in facts(run, "refine")["reference_tiles"]}
+    assert states == {"site.laz": "used", "far.laz": "outside the map", "bare.laz": "unusable", "more.7z": "unusable"}
+    assert re.search(r"1 tile not used \(bare\.laz\).*--set refine\.reference_crs=", done.stderr)
+    assert "1 file not used (more.7z)" in done.stderr
 
 
 @pytest.mark.parametrize("north_deg", [0.0, 23.0, 90.0, -135.0, 180.0])

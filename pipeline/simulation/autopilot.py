@@ -82,7 +82,7 @@ def _delay(recording: SimulatedLog, offset_m: Floats, delay_s: float) -> Simulat
         return recording
     time_s = recording.position_s
     place = recording.latitude_deg, recording.longitude_deg, recording.ellipsoidal_m
-    frame = EnuFrame(*(float(values[0]) for values in place))
+    frame = EnuFrame(float(place[0][0]), float(place[1][0]), float(place[2][0]))
     earlier_m = CubicSpline(time_s, frame.enu_from_geodetic(*place) + offset_m)(time_s - delay_s)
     latitude_deg, longitude_deg, ellipsoidal_m = frame.geodetic_from_enu(earlier_m)
     raised_m = ellipsoidal_m - recording.ellipsoidal_m

@@ -152,6 +152,31 @@ def test_mavros_copies_the_sigma_of_rtk_to_the_barometer(flight, recording, tmp_
     assert any("another geoid" in text for text in streams.log.losses)
 
 
+def test_the_second_receiver_of_mavros_places_the_photos(flight, recording, tmp_path):
+    autopilot = equip(PLAIN, replace(RTK, antenna_m=(0.0, 0.0, 0.0)), in_use=1, applied_delay_s=0.12)
+    fused, rows = autopilot.filtered(recording), []
+    receivers = [(autopilot.fixes(recording, 0), 3, 1200, 1800), (autopilot.fixes(recording, 1), 6, 20, 30)]
+    for k in recording.gnss_rows:
+        time_ns = int(recording.utc_ns(recording.position_s[k]))
+        message = bag_files.fix(time_ns, fused.latitude_deg[k])
+        message.longitude, message.altitude = fused.longitude_deg[k], fused.ellipsoidal_m[k]
+        rows.append(("/mavros/global_position/global", time_ns, message))
+        for port, (fixes, fix_type, level_mm, up_mm) in enumerate(receivers, 1):
+            message = bag_files.ros(
+                "mavros_msgs/GPSRAW", header=bag_files.header(time_ns), fix_type=fix_type, h_acc=level_mm, v_acc=up_mm,
+                lat=round(1e7 * fixes.latitude_deg[k]), lon=round(1e7 * fixes.longitude_deg[k]),
+                alt=round(1e3 * fixes.amsl_m[k]), alt_ellipsoid=round(1e3 * fixes.ellipsoidal_m[k]),
+            )  # fmt: skip
+            rows.append((f"/mavros/gpsstatus/gps{port}/raw", time_ns, message))
+    log = read_log(str(bag_files.write_mcap(tmp_path / "bag.mcap", rows)))
+    streams, _ = select_topics(log, select_streams, None, None, has_images=False)
+    off_m, level_m, up_m = measure(flight, streams, recording.boot_utc_ns)
+    assert np.abs(off_m).max() < 0.04
+    assert (level_m, up_m) == (pytest.approx(0.02), pytest.approx(0.03))
+    assert "gps2/raw" in streams.chosen.description
+    assert streams.log.losses == ()
+
+
 @pytest.mark.parametrize("kind", FORMATS)
 def test_a_cut_last_record_is_no_loss(recording, tmp_path, kind):
     (path := tmp_path / f"cut.{kind}").write_bytes(ENCODERS[kind](recording, equip(RTK))[:-7])

@@ -359,7 +359,7 @@ class _UlogParser:
         self.data, self.location = data, location
         self.end = len(data)
         self.counts: dict[str, int] = {}
-        self.values: dict[str, str | float] = {}
+        self.values: dict[str, str | int | float] = {}
         self.dropout_ms: list[int] = []
         self.losses: list[str] = []
         self.formats: dict[str, list[tuple[str, int, str]]] = {}

@@ -15,9 +15,19 @@ from rosbags.rosbag1 import Writer as Writer1
 from rosbags.rosbag2 import StoragePlugin
 from rosbags.rosbag2 import Writer as Writer2
 from rosbags.rosbag2.enums import CompressionFormat, CompressionMode
-from rosbags.typesys import Stores, get_typestore
+from rosbags.typesys import Stores, get_types_from_msg, get_typestore
 
 ROS1, ROS2 = get_typestore(Stores.ROS1_NOETIC), get_typestore(Stores.ROS2_HUMBLE)
+# The fields of MAVROS's message that place a fix.
+_RAW_FIX = """std_msgs/Header header
+uint8 fix_type
+int32 lat
+int32 lon
+int32 alt
+int32 alt_ellipsoid
+uint32 h_acc
+uint32 v_acc"""
+ROS2.register(get_types_from_msg(_RAW_FIX, "mavros_msgs/msg/GPSRAW"))
 NS = 1_000_000_000
 # Log times come this much after the stamps.
 DELAY_NS = 7_000_000

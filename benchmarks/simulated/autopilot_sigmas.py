@@ -51,14 +51,13 @@ def _list_cases(seed: int) -> Iterator[_Case]:
 def _map_case(out: Path, case: _Case) -> dict[str, object]:
     flight, photos = CopterFlight.fly(case.layout, case.site), out / f"{case.layout}-{case.site}"
     with FileLock(photos.with_suffix(".lock")):
-        if not (photos / "camera.yaml").exists():
+        if len([*photos.glob("*.JPG")]) < len(flight.exposure_s):
             shutil.rmtree(photos, ignore_errors=True)
             flight.write_photos(photos)
     folder = out / str(case.seed)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
-    sources = ["--photos", photos / "photos", "--camera", photos / "camera.yaml"]
-    sources += case.equipment.write_log(flight, folder, case.seed)
+    sources = ["--photos", photos, *case.equipment.write_inputs(flight, folder, case.seed)]
     with threadpool_limits(1):
         code = run_command(["run", *sources, "--out", folder / "run", "--to", "fuse"], folder / "log")
     row = {"seed": case.seed, "layout": case.layout, **asdict(case.equipment), "exit": code}

@@ -14,9 +14,8 @@ pytestmark = pytest.mark.slow
 def test_an_orbit_with_late_rtk_fixes_on_the_second_port(tmp_path):
     """The fixes are 80 ms later than the firmware assumes. That is 0.4 m, and would turn the map by 0.8 deg."""
     flight = CopterFlight.fly("orbit", 0)
-    flight.write_photos(tmp_path)
-    sources = ["--photos", tmp_path / "photos", "--camera", tmp_path / "camera.yaml"]
-    sources += Equipment(port=1, delay_s=0.2).write_log(flight, tmp_path, 0)
+    flight.write_photos(tmp_path / "photos")
+    sources = ["--photos", tmp_path / "photos", *Equipment(port=1, delay_s=0.2).write_inputs(flight, tmp_path, 0)]
     done = epitransfer("run", *sources, "--out", tmp_path / "run", "--to", "fuse", "--jobs", "1")
     assert "note: the positions of flight.BIN come from the fixes of GPS[1]" in done.stderr
     assert "warning" not in done.stderr

@@ -17,6 +17,7 @@ from scipy.ndimage import gaussian_filter1d
 
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, ned_from_frd
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.flight_log import HeightSource
@@ -25,7 +26,7 @@ from pipeline.simulation.dataflash_log import encode_dataflash, resample_attitud
 from pipeline.simulation.example import CLOCK_ERROR_S, camera_yaml
 from pipeline.simulation.flight import FIRST_EXPOSURE, SimulatedLog, frame_id
 from pipeline.simulation.photos import save_untagged_photo
-from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays, file_calibration
+from pipeline.simulation.renderer import CAMERA, Renderer, Shader, add_sensor_noise, camera_rays
 from pipeline.simulation.site import ORIGIN, UNDULATION_M, Site, enu_from_flight_axes
 from tests.support.files.simulated_tlog import encode_tlog
 from tests.support.files.simulated_ulog import encode_ulog
@@ -109,14 +110,13 @@ class CopterFlight:
         return rotation, CubicSpline(self.time_s, self.centre_m)(self.exposure_s)
 
     def write_photos(self, folder: Path) -> None:
-        """Writes photos/ and camera.yaml, whose lens is a little wrong."""
-        (folder / "photos").mkdir(parents=True)
-        renderer, lens = Renderer(LENS, camera_rays(LENS), Shader.from_site(self.site)), file_calibration(LENS)
+        """Renders the photos into a new folder."""
+        folder.mkdir(parents=True)
+        renderer = Renderer(LENS, camera_rays(LENS), Shader.from_site(self.site))
         for k, (rotation, centre_m) in enumerate(zip(*self.poses, strict=True)):
             image = add_sensor_noise(renderer.render(rotation, centre_m)[0], np.random.default_rng(k))
             shown = FIRST_EXPOSURE + timedelta(seconds=self.exposure_s[k] + CLOCK_ERROR_S)
-            save_untagged_photo(folder / "photos" / f"{frame_id(k)}.JPG", image, lens, shown)
-        (folder / "camera.yaml").write_text(camera_yaml(lens), encoding="utf-8")
+            save_untagged_photo(folder / f"{frame_id(k)}.JPG", image, LENS, shown)
 
     def record(self, rng: np.random.Generator, lever_arm_m: Floats) -> SimulatedLog:
         """The true path of the body's origin, and attitudes with the errors of a compass and a filter."""
@@ -153,6 +153,14 @@ class CopterFlight:
         return off_m, sigma_m
 
 
+def _draw_calibration(rng: np.random.Generator) -> Camera:
+    """The lens with the errors of a calibration: 0.2 % of the focal length, 1 px of the centre, 0.3 px in a corner."""
+    zoom, (right_px, down_px) = rng.normal(1.0, 0.002), rng.normal(0.0, 1.0, 2)
+    distortion = np.add(LENS.distortion, rng.normal() * np.array([0.003, -0.002, 0.0001, -0.00005, 0.0]))
+    centre = {"cx": LENS.cx + right_px, "cy": LENS.cy + down_px}
+    return replace(LENS, fx=zoom * LENS.fx, fy=zoom * LENS.fy, **centre, distortion=tuple(distortion.tolist()))
+
+
 def pitch_of_mount(layout: str) -> float:
     """As the user states it, deg."""
     return -50.0 if layout == "orbit" else -90.0
@@ -170,8 +178,8 @@ class Equipment:
     has_hot_shoe: bool = True
     is_lever_arm_measured: bool = True  # To 1.5 cm; otherwise the user states none
 
-    def write_log(self, flight: CopterFlight, folder: Path, seed: int) -> list[str | Path]:
-        """Draws the errors and writes the log; returns the arguments of `run` for it."""
+    def write_inputs(self, flight: CopterFlight, folder: Path, seed: int) -> list[str | Path]:
+        """Draws the errors, and writes the log and the calibration; returns the arguments of `run` for them."""
         rng = np.random.default_rng([seed, 11])
         lever_arm_m = rng.normal(0.0, 0.1, 3)
         recording, autopilot = flight.record(rng, lever_arm_m), self._equip(flight, rng)
@@ -182,7 +190,8 @@ class Equipment:
         (log := folder / f"flight.{self.log_format}").write_bytes(encode(recording, autopilot))
         stated_m = (lever_arm_m + rng.normal(0.0, 0.015, 3)) * self.is_lever_arm_measured
         mount = f"{{pitch_deg={pitch_of_mount(flight.layout)}, lever_arm_m={stated_m.round(3).tolist()}}}"
-        return ["--logs", log, "--set", f"ingest.mount={mount}"]
+        (camera := folder / "camera.yaml").write_text(camera_yaml(_draw_calibration(rng)), encoding="utf-8")
+        return ["--logs", log, "--camera", camera, "--set", f"ingest.mount={mount}"]
 
     def _equip(self, flight: CopterFlight, rng: np.random.Generator) -> SimulatedAutopilot:
         receivers = [self._draw_receiver(flight, rng, is_rtk=self.has_rtk)]

@@ -404,7 +404,8 @@ def complete_positions(
 ) -> PositionStream:
     """Adds the heights and sigmas that the messages of a navigation filter lack.
 
-    Each comes from the receiver that the filter follows; `barometer` is the times and heights of the barometer.
+    Each comes from the receiver that the filter follows. If that does not report the geoid, another one may.
+    `barometer` is the times and heights of the barometer.
     """
     receivers = [receiver for receiver in receivers if len(receiver.time_ns)]
     in_use = find_receivers_in_use(stream, receivers) if receivers and len(stream.time_ns) else -1
@@ -416,9 +417,13 @@ def complete_positions(
             out = np.where(in_use == number, values, out)
         return out
 
+    # The receiver's own geoid height, added to a height above sea level of the same vehicle, is exact.
+    geoid_m = borrow(_geoid_separation_m)
+    for other in receivers:
+        told_m = interpolate_finite(other.time_ns, _geoid_separation_m(other), stream.time_ns, ends_hold=True)
+        geoid_m = np.where(np.isnan(geoid_m), told_m, geoid_m)
     added: dict[str, Any] = {
-        # The receiver's own geoid height, added to a height above sea level of the same vehicle, is exact.
-        "ellipsoidal_m": stream.amsl_m + borrow(_geoid_separation_m),
+        "ellipsoidal_m": stream.amsl_m + geoid_m,
         "sigma_horizontal_m": borrow(lambda receiver: receiver.sigma_horizontal_m),
         "sigma_vertical_m": borrow(lambda receiver: receiver.sigma_vertical_m),
     }

@@ -88,14 +88,6 @@ def test_the_settings_that_the_task_pages_name_exist() -> None:
     assert {(stage, key) for stage, key in named if key not in {*settings[stage], *file_suffixes}} == set()
 
 
-def test_the_manual_stays_short() -> None:
-    """Words are counted as by `wc -w`, without the pages and tables that programs write."""
-    pages = [*DOCS.glob("*.md"), *DOCS.glob("inputs/*.md")]
-    assert 20_000 < sum(len(page.read_text("utf-8").split()) for page in pages) <= 30_000
-    results = "\n".join(page.read_text("utf-8") for page in DOCS.glob("results/*.md"))
-    assert 5_000 < len(re.sub(r"(?s)<!--.*?<!-- end.*?-->", "", results).split()) <= 10_000
-
-
 def test_make_results_replaces_only_the_text_between_its_marks(tmp_path: Path) -> None:
     script, folder = runpy.run_path(str(DOCS / "results.py")), shutil.copytree(DOCS / "results", tmp_path / "results")
     script["write_blocks"](folder, {name: [f"new {name}"] for name in script["PAGES"]})

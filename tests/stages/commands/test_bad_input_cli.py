@@ -180,10 +180,13 @@ def test_a_damaged_tile_is_named(
     tiles = shutil.copytree(small_flight / "lidar", tmp_path / "lidar")
     tile = min(tiles.glob("*.laz"))
     tile.write_bytes(tile.read_bytes()[:2000])
-    code, _, err = spoken("score", run, "--jobs", 1, "--set", f"score.lidar={tiles}")
+    code, _, err = spoken("score", run, "--jobs", 1, "--set", f"score.lidar={tile}")
     assert code == 3
     assert str(tile) in err
     assert outputs(run) == before, "the last good scores stay"
+    code, _, err = spoken("score", run, "--jobs", 1, "--set", f"score.lidar={tiles}")
+    assert code == 0, "the other tiles of a folder are still used"
+    assert any(line.startswith("warning") and tile.name in line for line in err.splitlines())
 
 
 # --- where it is written to ---

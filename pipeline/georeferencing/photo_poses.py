@@ -334,7 +334,8 @@ class GeoreferencedPhotos:
                 placed = replace(placed, offset_sigmas=sigmas if is_stated else ())
             if aimed[k]:
                 attitude = photo_attitude(poses.rotation[k], poses.source, fixed_to_aircraft=poses.fixed_to_aircraft)
-                placed = replace(placed, attitude=attitude)
+                # The sigmas in the tags are those of the attitude in the tags.
+                placed = replace(placed, attitude=attitude, attitude_sigmas_deg=None)
             if placed.attitude is None:
                 # Another log, or the photos, may still give the attitude.
                 placed = replace(placed, pose_problem=reason)

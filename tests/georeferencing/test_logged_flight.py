@@ -75,6 +75,15 @@ def test_a_log_places_photos_without_tags(
 
 
 @pytest.mark.slow
+def test_the_attitude_of_a_log_does_not_get_the_sigmas_of_the_tags(
+    logs: dict[str, Path], small_flight: Path, tagged: Recorder
+) -> None:
+    """Otherwise the mount would count as exact, and one strip would roll by its error with a sigma of 0.1 deg."""
+    assert max(row["sigma_roll_deg"] for row in tagged.rows("frames")) < 0.1
+    found = ingest(small_flight / "bare", logs=str(logs["bin"]), camera=str(small_flight / "camera.yaml"))
+    assert min(row["sigma_roll_deg"] for row in found.rows("frames")) >= 1.0
+
+
 def test_three_logs_of_one_flight_are_no_rivals(logs: dict[str, Path], small_flight: Path) -> None:
     names = [str(logs[kind]) for kind in ("tlog", "ulg", "bin")]
     found = ingest(small_flight / "bare", logs=names, camera=str(small_flight / "camera.yaml"))

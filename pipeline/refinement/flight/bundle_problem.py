@@ -133,9 +133,7 @@ class BundleProblem:
         times = np.array([time_s[name] for name in names])
         shared = model_systematic_errors(poses, times, first_m, options, _find_measured(log))
         turn_sigma_rad = options.shutter_turn_share * _attitude_noise_of_rolling(log)
-        jitter_s, own_m = np.zeros(len(poses)), np.array([pose.own.position_m for pose in poses])
-        if options.timing_jitter:
-            jitter_s, own_m = split_stated_jitter(poses)
+        jitter_s, own_m = split_stated_jitter(poses)
         own_m = np.hypot(np.hypot(own_m, shared.clock_shift_sigma_m), _sigmas_without_rtk(poses))
         own_rad = np.stack([pose.own.gimbal_rad for pose in poses])
         rotations, centres = np.stack([pose.rotation for pose in poses]), np.stack([pose.centre for pose in poses])
@@ -181,9 +179,7 @@ class BundleProblem:
         # Below one sigma: the start has errors of its own, and the later rounds raise a noise level quickly.
         steps = np.array([np.median(np.abs(np.diff(some))) if len(some) > 3 else 0.0 for some in by_axis])
         placed = rows[measured[rows, 3]]
-        if self.options.timing_jitter and (
-            level := measure_steps(errors[placed, 3:5], self.shared.velocity_m_s[placed])
-        ):
+        if level := measure_steps(errors[placed, 3:5], self.shared.velocity_m_s[placed], self.options.jitter_steps):
             steps[3:5] = level[0]
             jitter_s = np.maximum(jitter_s, self.options.first_noise_share * level[1])
         noise = self.options.first_noise_share * steps

@@ -56,7 +56,8 @@ class AdjustmentOptions:
     # The noise of the log starts at this share of its median step from photo to photo, against the initial poses.
     first_noise_share: float = rule(0.5, off=0.0)
     # The age of a logged position differs from photo to photo. That noise moves a camera only along its path.
-    timing_jitter: bool = rule(True, off=False)
+    # Unless the log states it, this many steps between photos must show it: their median is then accurate to a fifth.
+    jitter_steps: float = rule(30.0, off=np.inf)
     # The residuals of the log give the sigmas of its noise and of its drifts. Real logs differ tenfold.
     log_noise: bool = rule(True, off=False)
     # That noise stays above this share of a consumer drone's, unless the log states less. The matches are better than

@@ -27,15 +27,15 @@ def split_stated_jitter(poses: Sequence[MeasuredPose]) -> tuple[Floats, Floats]:
     return jitter_s, np.sqrt(np.maximum(own_m**2 - level_m**2, 0.0))
 
 
-def measure_steps(errors_m: Floats, velocity_m_s: Floats) -> tuple[float, float] | None:
+def measure_steps(errors_m: Floats, velocity_m_s: Floats, fewest: float) -> tuple[float, float] | None:
     """The median step between the level errors (n, 2) of a log across the path, m, and what jitter adds along it, s.
 
-    None if the camera hardly moves.
+    None if the camera mostly stands, or moves in fewer steps than `fewest`.
     """
     steps_m, mean_m_s = np.diff(errors_m, axis=0), (velocity_m_s[1:, :2] + velocity_m_s[:-1, :2]) / 2.0
     speed = np.linalg.norm(mean_m_s, axis=1)
     moves = speed > _LEAST_SPEED_M_S
-    if 2 * np.count_nonzero(moves) <= len(moves) or np.count_nonzero(moves) < 3:
+    if 2 * np.count_nonzero(moves) <= len(moves) or np.count_nonzero(moves) < fewest:
         return None
     forward = mean_m_s[moves] / speed[moves, None]
     along_m = np.median(np.abs(np.sum(steps_m[moves] * forward, axis=1)))

@@ -10,6 +10,7 @@ from pipeline.readers.photos.dji_tags import PositionAccuracy
 from pipeline.readers.photos.pose_accuracy import pose_sigmas
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.systematic_errors import CLOCK, LEVER, POSITION, model_systematic_errors
+from pipeline.refinement.flight.timing_jitter import measure_steps
 from tests.support.scenes import refinement_scenes as scenes
 
 FRAMES, RTK_M, DELAY_S = 12, 0.014, 0.06
@@ -66,10 +67,19 @@ def test_a_delay_moves_opposite_strips_opposite_ways():
 def test_jitter_leaves_the_positions_their_accuracy_across_the_strip():
     poses = log_with_rtk(VELOCITY, np.random.default_rng(2).normal(0.0, 0.3, FRAMES), jitter_s=0.3)
     _, off_m, covariance = adjust(poses)
-    _, _, without = adjust(poses, replace(DEFAULT_OPTIONS, timing_jitter=False))
+    _, _, without = adjust({name: replace(pose, offsets=None) for name, pose in poses.items()})
     sigma_m = np.sqrt(RIGHT @ covariance @ RIGHT).max()
     assert np.abs(off_m @ RIGHT).max() < 2.0 * sigma_m
     assert sigma_m < 0.5 * np.sqrt(RIGHT @ without @ RIGHT).max()
+
+
+def test_the_steps_of_a_long_log_show_its_jitter():
+    rng, velocity = np.random.default_rng(3), np.tile(6.0 * FORWARD, (400, 1))
+    errors_m = (velocity * rng.normal(0.0, 0.3, (400, 1)) + rng.normal(0.0, 0.1, (400, 3)))[:, :2]
+    # The median size of a difference between two normal errors, in their sigmas.
+    median = 0.6745 * np.sqrt(2.0)
+    assert measure_steps(errors_m, velocity, 30) == pytest.approx((median * 0.1, median * 0.3), rel=0.15)
+    assert measure_steps(errors_m[:24], velocity[:24], 30) is None
 
 
 def test_frames_that_have_lost_the_rtk_fix_do_not_pull_the_others():

@@ -229,7 +229,7 @@ SUITE = Suite(
         "wrong_lens_sigmas": Evidence("not recorded", {"a focal length 8 % off": ["focal length %"]}),
         "first_noise_share": Evidence("not recorded", {"both halves of `swindale`": ["error m", "turn deg"]}),
         "log_noise": Evidence("no limit", {_HALF: _ERROR}),
-        "jitter_steps": Evidence(_ALL, {"`wheat` in three parts": ["error m", "error / stated"]}),
+        "jitter_steps": Evidence(_ALL, {"`swindale` without control": ["error m"]}),
         "least_noise_share": Evidence("`wheat`", {"`wheat` in three parts": ["error m", "error / stated"]}),
         "least_inflation": Evidence(_OTHER_HALF, {"`h20t`": ["error m", "not converged", "CPU s"]}),
         "most_inflation": Evidence(_OTHER_HALF, {"`swindale` without control": ["error m"]}),

@@ -115,7 +115,7 @@ class ClockMatch:
     evidence: ClockEvidence = ClockEvidence.NONE
     score: float = 0.0  # log-odds against a log that has nothing to do with the photos
     is_ambiguous: bool = False  # whether the same events fit another offset too
-    lag_sigma_s: float = 0.0  # of the shutter's constant delay after `log_ns`, which is not in `sigma_s`
+    lag_sigma_s: Floats | float = 0.0  # (n,) of the shutter's constant delay after `log_ns`, which is not in `sigma_s`
 
 
 def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
@@ -436,7 +436,7 @@ def _match_by_events(
             # Most cards have the photos of all events; any part of them is about as likely as another.
             score=fit.score - 2.0 * np.log1p(len(event_s) - fit.matched),
             is_ambiguous=len(fits) > 1,
-            lag_sigma_s=0.0 if feedback else SHUTTER_LAG_SIGMA_S,
+            lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
 
     return [describe(fit) for fit in fits if fit.matched]

@@ -67,7 +67,7 @@ class _TimeErrors:
 
     sigma_s: Floats
     own_s: float = np.inf
-    lag_sigma_s: float = 0.0
+    lag_sigma_s: Floats | float = 0.0
 
     @property
     def independent_s(self) -> Floats:
@@ -260,7 +260,8 @@ class GeoreferencedPhotos:
             rows = np.flatnonzero(lacking).tolist()
             records = [(self.by_location[names[k]] if names[k] in located else photos.records[k]) for k in rows]
             source, reasons = np.where(match.event >= 0, "log event", "log clock"), [match.reason[k] for k in rows]
-            errors = _TimeErrors(match.sigma_s[rows], match.own_s, match.lag_sigma_s)
+            lag_sigma_s = np.broadcast_to(match.lag_sigma_s, match.sigma_s.shape)
+            errors = _TimeErrors(match.sigma_s[rows], match.own_s, lag_sigma_s[rows])
             located |= self._assign_poses(records, streams, match.log_ns[rows], errors, source[rows], reasons, located)
         return [self.by_location[name] for name in names if name not in located and name not in self.unplaced]
 

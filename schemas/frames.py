@@ -84,7 +84,7 @@ FRAMES = TableSchema(
             "sigma_delay_s",
             "s",
             "One sigma of the constant delay between exposure and logged position. Times the velocity, it is a part of "
-            "the total sigmas. Null if the source says nothing of it.",
+            "the total sigmas. Null if the source does not state it.",
             nullable=True,
         ),
         float64(

@@ -27,7 +27,8 @@ def measure_map_errors(found: Registration, distance_m: float) -> MapRegistratio
     if sigma[SCALE] >= limit[SCALE]:
         # Without a scale, the height is known only where it was compared, and not above that, among the trees.
         at_ground = np.eye(len(value))[UP] + found.ground_m * np.eye(len(value))[SCALE]
-        value[UP], sigma[UP] = at_ground @ value, math.sqrt(at_ground @ found.covariance @ at_ground)
+        value[UP] = at_ground @ value
+        sigma[UP] = math.sqrt(at_ground @ found.covariance @ at_ground)
     is_known = sigma < limit
 
     def estimate(parameter: int, unit: float = 1.0) -> Estimate | None:

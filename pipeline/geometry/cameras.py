@@ -101,9 +101,14 @@ class Camera:
 
     def resize(self, width: int, height: int) -> Camera:
         """The camera of the resized image."""
-        sx, sy = width / self.width, height / self.height
-        cx, cy = (self.cx + 0.5) * sx - 0.5, (self.cy + 0.5) * sy - 0.5
-        return replace(self, width=width, height=height, fx=self.fx * sx, fy=self.fy * sy, cx=cx, cy=cy)
+        scaled = self.scale_matrix(width / self.width, height / self.height)
+        return replace(scaled, width=width, height=height)
+
+    def scale_matrix(self, across: float, down: float) -> Camera:
+        """The camera with the matrix of an enlarged image, and its own image size."""
+        cx = (self.cx + 0.5) * across - 0.5
+        cy = (self.cy + 0.5) * down - 0.5
+        return replace(self, fx=self.fx * across, fy=self.fy * down, cx=cx, cy=cy)
 
 
 @cache

@@ -65,7 +65,7 @@ class MeasuredPose(CameraPose):
     # Sigmas of a constant offset to the datum of the map: east, north, up. Only the adjustment of a flight uses them.
     datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
     barometric_m: float = 0.0  # Height above take-off, if `centre` has its height from there; also for the adjustment
-    offsets: LogOffsets | None = None  # Parts of `common` and `own`; None if the log says nothing of them
+    offsets: LogOffsets | None = None  # Parts of `common` and `own`; None if the log does not state them
 
     @property
     def receiver_sigma_m(self) -> Floats:

@@ -80,7 +80,7 @@ def check_matrix(stated: StatedCamera, source: str, image_size: tuple[int, int] 
             return MatrixCheck(f"{fault}: the matrix is taken as that of {what}", unscaled)
 
     for scale in (*_SIMPLE_RATIOS, *(1.0 / ratio for ratio in _SIMPLE_RATIOS)):
-        scaled = _scale_matrix(sensor, scale, scale)
+        scaled = sensor.scale_matrix(scale, scale)
         if _offset(scaled) <= _NEAR:
             size = f"{sensor.width / scale:.0f} x {sensor.height / scale:.0f} px"
             note = f"{fault}: the matrix is taken as that of images of about {size}; check the image size"
@@ -121,16 +121,10 @@ def _other_readings(stated: StatedCamera) -> Iterator[tuple[str, StatedCamera]]:
     """The calibration, if its matrix already includes the binning, the region of interest, or both."""
     matrices = {"the region of interest": stated.sensor}
     if stated.binning != (1, 1):
-        unbinned = _scale_matrix(stated.sensor, *stated.binning)
+        unbinned = stated.sensor.scale_matrix(*stated.binning)
         yield "the binned images", replace(stated, sensor=unbinned)
         matrices["the binned region of interest"] = unbinned
     if stated.region is not None and any(stated.region[:2]):
         left, top = stated.region[:2]
         for what, camera in matrices.items():
             yield what, replace(stated, sensor=replace(camera, cx=camera.cx + left, cy=camera.cy + top))
-
-
-def _scale_matrix(camera: Camera, across: float, down: float) -> Camera:
-    """The camera with the matrix of an enlarged image, and its own image size."""
-    cx, cy = (camera.cx + 0.5) * across - 0.5, (camera.cy + 0.5) * down - 0.5
-    return replace(camera, fx=camera.fx * across, fy=camera.fy * down, cx=cx, cy=cy)

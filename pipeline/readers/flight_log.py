@@ -69,9 +69,7 @@ class HeightSource(StrEnum):
 class Receiver:
     """A GNSS receiver of an autopilot."""
 
-    delay_s: float = (
-        math.nan
-    )  # By which its fixes are older than their times, as the firmware has it; NaN if not logged
+    delay_s: float = math.nan  # By which the firmware takes its fixes to be older than their times; NaN if not logged
     antenna_m: tuple[float, ...] = (0.0, 0.0, 0.0)  # From the origin of the body: forward, right, down
     is_timed: bool = True  # False if its times are those of a radio link, and too rough to place a photo
 
@@ -99,7 +97,7 @@ class PositionStream(_OptionalColumns):
     receiver: Receiver | None = None  # If these are the fixes of an autopilot's receiver
     in_use: Floats = field(default_factory=_no_values)  # 1 where the filter follows that receiver, else 0
     height_source: HeightSource | None = None  # Of a filter, if the log says
-    delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if the format says nothing of it
+    delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if it is unknown for the format
 
 
 @dataclass(frozen=True, slots=True)
@@ -418,10 +416,11 @@ def complete_positions(
         return out
 
     # The receiver's own geoid height, added to a height above sea level of the same vehicle, is exact.
-    geoid_m = borrow(_geoid_separation_m)
-    for other in receivers:
-        told_m = interpolate_finite(other.time_ns, _geoid_separation_m(other), stream.time_ns, ends_hold=True)
-        geoid_m = np.where(np.isnan(geoid_m), told_m, geoid_m)
+    geoid_m = np.full(len(stream.time_ns), np.nan)
+    for number, receiver in enumerate(receivers):
+        told_m = interpolate_finite(receiver.time_ns, _geoid_separation_m(receiver), stream.time_ns, ends_hold=True)
+        is_followed = (in_use == number) & ~np.isnan(told_m)
+        geoid_m = np.where(is_followed | np.isnan(geoid_m), told_m, geoid_m)
     added: dict[str, Any] = {
         "ellipsoidal_m": stream.amsl_m + geoid_m,
         "sigma_horizontal_m": borrow(lambda receiver: receiver.sigma_horizontal_m),

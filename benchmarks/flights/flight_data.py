@@ -186,6 +186,11 @@ def convert_ngi(read: Callable[[str], str], out: Path) -> None:
     (out / "poses.csv").write_text(f"# {crs}\n" + read(f"{_NGI}_xyz_opk.csv"), encoding="utf-8")
 
 
+def convert_solar(_: Callable[[str], str], out: Path) -> None:
+    """Writes camera.yaml with the lens of the data sheet: 13 mm over pixels of 17 micrometres."""
+    write_camera(out, 640, 512, [765.0, 0.0, 319.5, 0.0, 765.0, 255.5, 0.0, 0.0, 1.0])
+
+
 def write_camera(
     out: Path, width: int, height: int, matrix: list[float], distortion: Sequence[float] = (0.0,) * 5
 ) -> None:
@@ -314,7 +319,44 @@ FLIGHTS = {
         name_suffix=".color",
         names=tuple(f"frame-{number:06d}.color.jpg" for number in range(0, 300, 10)),
     ),
+    "orbit": PublicFlight(
+        "jpilartescongo/cosc6326_cv", "e69122036c9ef6b1d964684cde1dedc1a6a01de7", "", 49, pattern="*DJI_*"
+    ),
+    "solar": PublicFlight(
+        "artusiep/PhotoVoltaicPanelsDetection",
+        "c9197f62c2de375c677ef3435363c64749cfacfb",
+        "data/thermal",
+        12,
+        convert_solar,
+        names=tuple(f"TEMP_DJI_5_R ({number}).JPG" for number in range(517, 540, 2)),
+    ),
+    "substation": PublicFlight(
+        "thiagosantws/UAV_Thermal_Scout",
+        "57f5063489a9eaa279f7583c55d3b0b21dd0919f",
+        "images",
+        60,
+        names=tuple(f"DJI_{number:04d}_T.JPG" for number in range(1, 61)),
+    ),
 }
+
+# Laser scans with the classes of their publishers, IGN France and the Dutch AHN: repository, commit and files.
+TILES = (
+    (
+        "IGNF/ign-pdal-tools",
+        "ccb4819f4c4a8070f0a93fb1e0c43023d261ed3c",
+        [f"test/data/test_data_770{x}_6277{y}_LA93_IGN69.laz" for x in (50, 55, 60) for y in (55, 60)],
+    ),
+    (
+        "IGNF/lidar-prod",
+        "2cb12d9ef5ac9f3a3ed08e8776453e167cd4f251",
+        ["tests/files/870000_6618000.subset.postCompletion.laz"],
+    ),
+    (
+        "tudelft3d/3dfier",
+        "238782d14e4cac442275fc72256e01c4f3f9a623",
+        [f"example_data/ahn3/ahn3_cropped_{number}.laz" for number in (1, 2)],
+    ),
+)
 
 
 # Pairs with measured depths, by Middlebury College and ETH Zurich, for research: the folders with the files of each.
@@ -334,8 +376,8 @@ def flight_name(text: str) -> str:
     return text
 
 
-def _flight_or_pairs(text: str) -> str:
-    return text if text == "pairs" else flight_name(text)
+def _flight_or_collection(text: str) -> str:
+    return text if text in ("pairs", "tiles") else flight_name(text)
 
 
 def _git(clone: Path, *arguments: str) -> bytes:
@@ -437,11 +479,27 @@ def lay_out_pairs(out: Path, clones: Path | None = None, server: str = _SERVER) 
     return True
 
 
+def lay_out_tiles(out: Path, clones: Path | None = None, server: str = _SERVER) -> bool:
+    """Writes the TILES into one folder, all or none; returns False if they are already there."""
+    if out.exists():
+        return False
+    out.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
+        new = Path(scratch, "tiles")
+        new.mkdir()
+        for repository, commit, files in TILES:
+            clone = _clone(repository, commit, clones, server, scratch)
+            for file in files:
+                (new / PurePosixPath(file).name).write_bytes(_git(clone, "show", f"{commit}:{file}"))
+        new.rename(out)
+    return True
+
+
 def main() -> int:
     """Lays out the chosen flights; one that fails does not stop the others."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "flights", nargs="*", type=_flight_or_pairs, help="default: all flights; `pairs` are with truth"
+        "flights", nargs="*", type=_flight_or_collection, help="default: all flights; also `pairs` and `tiles`"
     )
     parser.add_argument("--cache", type=Path, default=CACHE, help="default: flights/, where the workflows look")
     parser.add_argument("--clones", type=Path, help="folder with clones named OWNER/NAME or NAME; replaces downloads")
@@ -454,6 +512,9 @@ def main() -> int:
             if name == "pairs":
                 if lay_out_pairs(options.cache / name, options.clones):
                     print(f"{name}: {len(PAIRS)} pairs in {options.cache / name}", flush=True)
+            elif name == "tiles":
+                if lay_out_tiles(options.cache / name, options.clones):
+                    print(f"{name}: laser scans in {options.cache / name}", flush=True)
             elif lay_out(FLIGHTS[name], options.cache / name, options.clones):
                 print(f"{name}: {FLIGHTS[name].photos} photos in {options.cache / name}", flush=True)
         except FlightDataError as error:

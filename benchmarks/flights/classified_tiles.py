@@ -82,12 +82,9 @@ def classify_site(site: str, folder: Path, options: ClassOptions = CLASS_OPTIONS
         return table, classes.classify(table)[0]
 
 
-def score_site(site: str, table: pa.Table, found: Ints, *, is_tuning: bool) -> dict[str, float]:
-    """The F1 scores of the tiles on which the limits were set, or of the others; NaN for a class that they lack."""
-    tiles = np.flatnonzero(np.array([*SITES[site].values()]) == is_tuning)
-    rows = np.isin(table["n_frames"].to_numpy(), tiles)
-    true = table["n_pairs"].to_numpy()[rows]
-    return {name: _score_f1(np.isin(true, codes), np.isin(found[rows], codes)) for name, codes in _SCORED.items()}
+def score_classes(true: Ints, found: Ints) -> dict[str, float]:
+    """The F1 score of each group of classes; NaN if the truth lacks it."""
+    return {name: _score_f1(np.isin(true, codes), np.isin(found, codes)) for name, codes in _SCORED.items()}
 
 
 def _score_f1(is_true: Bools, is_found: Bools) -> float:
@@ -95,16 +92,20 @@ def _score_f1(is_true: Bools, is_found: Bools) -> float:
 
 
 def main() -> None:
-    """Prints a row for each site and half."""
+    """Prints two rows for each site and half: of all returns, and of those that the publisher has classified."""
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    print("| F1 | limits set on it |", " | ".join(_SCORED), "|\n" + "|---" * 5 + "|")
+    print("| F1 | limits set on it | returns |", " | ".join(_SCORED), "|\n" + "|---" * 6 + "|")
     for site, tiles in SITES.items():
         table, found = classify_site(site, Path(sys.argv[1], site))
-        for is_tuning in sorted({*tiles.values()}):
-            scores = score_site(site, table, found, is_tuning=is_tuning).values()
-            cells = ("" if np.isnan(score) else f"{score:.3f}" for score in scores)
-            print(f"| {site} | {'yes' if is_tuning else 'no'} | {' | '.join(cells)} |", flush=True)
+        true = table["n_pairs"].to_numpy()
+        is_tuning = np.array([*tiles.values()])[table["n_frames"].to_numpy()]
+        for half, in_half in (("yes", is_tuning), ("no", ~is_tuning)):
+            for returns, rows in (("all", in_half), ("classified", in_half & (true != PointClass.OTHER))):
+                if rows.any():
+                    scores = score_classes(true[rows], found[rows]).values()
+                    cells = ("" if np.isnan(score) else f"{score:.3f}" for score in scores)
+                    print(f"| {site} | {half} | {returns} | {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":

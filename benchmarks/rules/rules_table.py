@@ -25,7 +25,7 @@ import numpy as np  # noqa: E402 - after the threads are limited
 from benchmarks.rules.suite import Figures, Suite, Trial  # noqa: E402
 from pipeline.engine.rules import list_rules, turn_off  # noqa: E402
 
-SUITES = ("orientation", "adjustment", "dense")
+SUITES = ("orientation", "adjustment", "dense", "classes")
 MANUAL = Path(__file__).resolve().parents[2] / "docs" / "results" / "rules.md"
 
 

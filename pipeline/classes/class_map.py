@@ -13,7 +13,7 @@ import shapely
 from pyproj import CRS
 
 from pipeline.classes.codes import NO_CLASS, PointClass
-from pipeline.classes.cover import find_cover
+from pipeline.classes.cover import judge_cover
 from pipeline.classes.features import CellFeatures, measure_greenness
 from pipeline.classes.options import CLASS_OPTIONS, ClassOptions
 from pipeline.engine.work import Work
@@ -35,6 +35,7 @@ _LAYERS = {
     "cover": np.uint8,
     "ceiling_m": np.float16,
     "height_m": np.float16,
+    "is_leafy": np.bool_,
     "is_water": np.bool_,
 }
 
@@ -49,6 +50,7 @@ class ClassMap:
     | `cover`     | the class of its points that are not on the ground            |
     | `ceiling_m` | the height above the terrain from which on a point is noise   |
     | `height_m`  | the height of the surface above the terrain                   |
+    | `is_leafy`  | whether its green points are plants                           |
     | `is_water`  | whether the user has outlined it as water                     |
     """
 
@@ -87,7 +89,7 @@ class ClassMap:
         cell = rows.clip(0, grid.rows - 1).astype(np.int64), columns.clip(0, grid.columns - 1).astype(np.int64)
         cover = self._open("cover")[cell]
         is_green = measure_greenness(table) > options.least_greenness
-        cover[(cover == PointClass.OTHER) & is_green] = PointClass.HIGH_VEGETATION
+        cover[self._open("is_leafy")[cell] & is_green] = PointClass.HIGH_VEGETATION
         classes = _grade_vegetation(cover, height_m, options)
         sigma_m = table.column("sigma_local_m").to_numpy()
         classes[height_m < _find_least_height(sigma_m, options)] = PointClass.OTHER
@@ -148,16 +150,17 @@ def _classify_tile(surface: Surface, site: ClassMap, water: shapely.Geometry | N
 
 
 def _classify_cells(cells: CellFeatures, options: ClassOptions) -> dict[str, AnyArray]:
-    cover = find_cover(cells, options)
-    classes = _grade_vegetation(cover, cells.height_m, options)
+    cover = judge_cover(cells, options)
+    classes = _grade_vegetation(cover.of_cells, cells.height_m, options)
     is_level = cells.height_m < _find_least_height(cells.sigma_height_m, options)
     # A thicket has large sigmas too, but also points or a crown.
-    is_level &= (cover != PointClass.HIGH_VEGETATION) | (cells.is_gap & ~cells.is_crown)
+    is_level &= (cover.of_cells != PointClass.HIGH_VEGETATION) | (cells.is_gap & ~cells.is_crown)
     classes[is_level | (cells.height_m < GROUND_M)] = PointClass.GROUND
     classes[~cells.is_known] = NO_CLASS
     return {
         "classes": classes,
-        "cover": cover,
+        "cover": cover.of_points,
+        "is_leafy": cover.is_leafy,
         "ceiling_m": _find_ceiling(cells, options),
         "height_m": cells.height_m,
     }

@@ -1,9 +1,11 @@
 """Decides what covers the ground in each cell.
 
-Roofs are found by region growing from smooth faces. All else that is high is judged by its colour and its size.
+Roofs are found by region growing from smooth faces. Plants need evidence: green, scatter, or rays that pass through.
 """
 
 from __future__ import annotations
+
+from dataclasses import dataclass
 
 import cv2
 import numpy as np
@@ -24,32 +26,70 @@ _GREEN_SHARE = 0.01
 _ENCLOSED_SHARE = 0.9
 
 
+@dataclass(frozen=True, slots=True)
+class Cover:
+    """What is above the ground in each cell (rows, columns). All vegetation counts as high."""
+
+    of_cells: AnyArray  # The class that is seen from above
+    of_points: AnyArray  # The class of its points, unless the cell is leafy and they are green
+    is_leafy: Bools  # Green things stand here, among others: a hedge along a wall, or a shrub in its pot
+
+
+@dataclass(frozen=True, slots=True)
+class _Shapes:
+    """What the planes around each cell (rows, columns) show. Among too few points, all is false or NaN."""
+
+    scatter_m: Floats
+    is_smooth: Bools
+    is_steep: Bools
+    is_plane: Bools  # Smooth within the wider radius too
+
+
 def find_cover(cells: CellFeatures, options: ClassOptions) -> AnyArray:
-    """(rows, columns) the class of what is above the ground. All vegetation counts as high."""
+    """(rows, columns) the class that is seen above the ground. All vegetation counts as high."""
+    return judge_cover(cells, options).of_cells
+
+
+def judge_cover(cells: CellFeatures, options: ClassOptions) -> Cover:
+    """Finds the buildings first, then the trees, then the small plants."""
     is_raised = cells.is_known & (cells.height_m > GROUND_M)
     is_green = _average(cells.greenness, is_raised, 1) > options.least_greenness
-    is_building = _complete_roofs(cells, _find_faces(cells, is_green, options), is_green, options)
-    is_plant = _find_plants(cells, is_raised & ~is_building, is_green, options)
-    cover = np.select([is_building, is_plant], [PointClass.BUILDING, PointClass.HIGH_VEGETATION], PointClass.OTHER)
-    # Walls and the rims of crowns have points in the cells beside them.
-    distance, nearest = ndimage.distance_transform_edt(cover == PointClass.OTHER, return_indices=True)
-    is_beside = ~is_raised & (distance <= _count_cells(cells, options.edge_m))
-    return np.where(is_beside, cover[*nearest], cover).astype(np.uint8)
+    shapes = _measure_shapes(cells, options)
+    is_roof = _complete_roofs(cells, _find_faces(cells, shapes, is_green, options), is_green, options)
+    edge = _count_cells(cells, options.edge_m)
+    is_by_wall = ndimage.distance_transform_edt(~is_roof) <= edge if is_roof.any() else is_roof
+    is_leafy = _find_leaves(cells, shapes, is_green & ~is_roof, options)
+    is_tree = _find_trees(cells, shapes, is_raised & ~is_by_wall, is_leafy, options)
+    # Between walls, a cluttered terrace looks like a tree. There, only the colour counts.
+    patch, _ = _label(is_raised & ~is_by_wall & (cells.height_m > options.lowest_roof_m), cells)
+    is_tree &= (_share_of_rim(patch, is_by_wall) <= options.least_roof_around)[patch]
+    # A crown may touch a wall, and its rim has points in the cells beside it.
+    is_tree = _grow(is_tree, np.where(is_by_wall, is_raised & ~is_roof, ~is_raised), edge)
+    # Cars and bins stand beside walls too.
+    is_wall = is_by_wall & ~is_tree & (~is_raised | (cells.height_m > options.lowest_roof_m))
+    classes = [PointClass.BUILDING, PointClass.HIGH_VEGETATION]
+    of_cells = np.select([is_roof, is_tree | is_leafy], classes, PointClass.OTHER)
+    of_points = np.select([is_roof | is_wall, is_tree], classes, PointClass.OTHER)
+    return Cover(of_cells.astype(np.uint8), of_points.astype(np.uint8), is_leafy)
 
 
-def _find_faces(cells: CellFeatures, is_green: Bools, options: ClassOptions) -> Bools:
-    """The cells that are sure to be roofs."""
+def _measure_shapes(cells: CellFeatures, options: ClassOptions) -> _Shapes:
     radius = _count_cells(cells, options.plane_radius_m)
+    scatter_m, slope = _fit_planes(cells, radius)
+    wide_scatter_m, _ = _fit_planes(cells, max(_count_cells(cells, options.green_plane_radius_m), radius))
+    sigma_m = _average(cells.sigma_m, cells.is_known & (cells.height_m > GROUND_M), radius)
+    # The depth maps differ more on leaves, which must not excuse their scatter.
+    limit_m = np.hypot(options.roof_scatter_m, options.scatter_sigmas * np.minimum(sigma_m, cells.median_sigma_m))
+    return _Shapes(scatter_m, scatter_m < limit_m, slope >= options.steepest_roof, wide_scatter_m < limit_m)
+
+
+def _find_faces(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: ClassOptions) -> Bools:
+    """The cells that are sure to be roofs."""
     is_high = cells.is_known & (
         np.minimum(cells.height_m, _average(cells.top_m, cells.is_known, 1)) > options.lowest_roof_m
     )
-    scatter_m, slope = _fit_planes(cells, radius)
-    sigma_m = _average(cells.sigma_m, is_high, radius)
-    # The depth maps differ more on leaves, which must not excuse their scatter.
-    limit_m = np.hypot(options.roof_scatter_m, options.scatter_sigmas * np.minimum(sigma_m, cells.median_sigma_m))
-    face, area_m2 = _label(is_high & (scatter_m < limit_m) & (slope < options.steepest_roof), cells)
-    is_plane = _fit_planes(cells, max(_count_cells(cells, options.green_plane_radius_m), radius))[0] < limit_m
-    is_leaves = (_share(face, is_green) > 0.5) & (_share(face, is_plane) < options.green_plane_share)
+    face, area_m2 = _label(is_high & shapes.is_smooth & ~shapes.is_steep, cells)
+    is_leaves = (_share(face, is_green) > 0.5) & (_share(face, shapes.is_plane) < options.green_plane_share)
     is_face = ((area_m2 > options.least_face_m2) & ~is_leaves)[face]
     # Sparse points show no faces. Then the colour decides, unless the camera shows no green at all.
     shows_green = np.sum(cells.greenness > options.least_greenness) > _GREEN_SHARE * np.isfinite(cells.up_m).sum()
@@ -77,13 +117,24 @@ def _complete_roofs(cells: CellFeatures, faces: Bools, is_green: Bools, options:
     return ((area_m2 > options.least_building_m2) & (_share(block, wide) > 0.0))[block]
 
 
-def _find_plants(cells: CellFeatures, is_free: Bools, is_green: Bools, options: ClassOptions) -> Bools:
-    """Among the raised cells that are no building: what is green, a crown, or too large for anything else."""
+def _find_leaves(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: ClassOptions) -> Bools:
+    """The green cells without turf on a terrace, paint, and the lawn that matching draws up a bench."""
+    is_terrace = cv2.dilate(shapes.is_plane.view(np.uint8), disc(_count_cells(cells, options.terrace_rim_m))) > 0
+    is_mottled = is_green & ~is_terrace & (cells.contrast >= options.leaf_contrast)
+    return _open(is_mottled, _count_cells(cells, 0.5 * options.narrowest_plant_m))
+
+
+def _find_trees(cells: CellFeatures, shapes: _Shapes, is_free: Bools, is_leafy: Bools, options: ClassOptions) -> Bools:
+    """Among the raised cells off the walls: what is as large as a tree, and is green, rough or lets rays through."""
+    radius = _count_cells(cells, 0.5 * options.narrowest_tree_m)
     is_high = is_free & (cells.height_m > options.lowest_tree_m)
     closed = cv2.morphologyEx(is_high.view(np.uint8), cv2.MORPH_CLOSE, disc(_count_cells(cells, options.twig_gap_m)))
-    is_large = _open(closed > 0, _count_cells(cells, 0.5 * options.narrowest_tree_m))
-    plants = is_free & (is_green | cells.is_crown | is_large)
-    return _grow(plants, is_free, _count_cells(cells, options.edge_m))
+    # Ridges, dormers and balconies are rough too, but smooth faces lie between them.
+    is_twigs = (shapes.scatter_m > options.twig_scatter_m).astype(np.float32)
+    twig_share = _average(is_twigs, is_high & np.isfinite(shapes.scatter_m), radius)
+    has_evidence = is_leafy | cells.is_crown | (twig_share >= options.least_twig_share)
+    cores = is_free & (_open((closed > 0) & has_evidence, radius) | cells.is_crown)
+    return _grow(cores, is_free & (is_leafy | ~shapes.is_smooth), _count_cells(cells, options.edge_m))
 
 
 def _fit_planes(cells: CellFeatures, radius: int) -> tuple[Floats, Floats]:

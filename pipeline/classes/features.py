@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import cv2
 import numpy as np
 import pyarrow as pa
 
@@ -42,6 +43,7 @@ class CellFeatures:
     up_m: Floats  # z of the CRS, times its unit
     sigma_m: Singles  # local, of one of its points
     greenness: Singles
+    contrast: Singles | float = np.inf  # scatter of the brightness of the greenish points around, as a share
 
     @classmethod
     def measure(cls, surface: Surface, terrain: TerrainModel, window: Grid) -> CellFeatures:
@@ -50,7 +52,9 @@ class CellFeatures:
         cells = surface.read(window)
         ground_m = read_layer(terrain.grid, terrain.height, window) * np.float32(units[2])
         parts = _read_points(surface.points, window)
-        up_m, east_m, north_m, sigma_m, *colours = average_cells(window, parts, 7, Layer.HIGHEST, GROUND_M)[2]
+        means = average_cells(window, parts, 9, Layer.HIGHEST, GROUND_M)[2]
+        up_m, east_m, north_m, sigma_m, bright, bright2, *colours = means
+        greenness = _excess_green(*colours)
         crown_m, sigma_crown_m = surface.overview.read_crowns(window)
         return cls(
             cell_m=float(window.cell * units[0]),
@@ -65,8 +69,16 @@ class CellFeatures:
             north_m=north_m,
             up_m=up_m,
             sigma_m=sigma_m.astype(np.float32),
-            greenness=_excess_green(*colours),
+            greenness=greenness,
+            contrast=_measure_contrast(bright, bright2, greenness > 0.0),
         )
+
+
+def _measure_contrast(mean: Floats, mean_square: Floats, among: Bools) -> Singles:
+    """The standard deviation in 3 x 3 cells, from the moments of a logarithm in each; 0 where none of them counts."""
+    count, total, squares = (cv2.blur(np.where(among, one, 0.0), (3, 3)) for one in (1.0, mean, mean_square))
+    count = np.maximum(count, 1e-6)
+    return np.asarray(np.sqrt(np.maximum(squares / count - (total / count) ** 2, 0.0)), np.float32)
 
 
 def _find_median_sigma(terrain: TerrainModel) -> float:
@@ -96,7 +108,8 @@ def _read_points(points: PointDataset, window: Grid) -> Iterator[tuple[Ints, Any
         cell, inside = window.cell_numbers(xyz)
         east_m, north_m, up_m = ((xyz - corner) * units).T
         sigma_m, *colours = (table.column(name).to_numpy() for name in ("sigma_local_m", *COLOURS))
-        values = np.array([up_m, east_m, north_m, sigma_m, *colours]).compress(inside, axis=1)
+        bright = np.log(np.sum(colours, axis=0, dtype=np.float64) + _DARK)
+        values = np.array([up_m, east_m, north_m, sigma_m, bright, bright**2, *colours]).compress(inside, axis=1)
         yield cell, values[3], values
 
 

@@ -46,6 +46,16 @@ class ClassOptions:
     lowest_tree_m: float = rule(2.75, off=inf)
     # and wider than a mast or a wall.
     narrowest_tree_m: float = rule(2.0, off=0.0)
+    # Twigs scatter by more about their plane; a plain roof that matched badly, by less.
+    twig_scatter_m: float = rule(0.12, off=0.0)
+    # They do so in at least this share of a crown that is not green.
+    least_twig_share: float = rule(0.85, off=0.0)
+    # The brightness of leaves scatters by this share. Turf and paint are plainer.
+    leaf_contrast: float = rule(0.07, off=0.0)
+    # Narrower green is the lawn behind a bench or a sign.
+    narrowest_plant_m: float = rule(1.0, off=0.0)
+    # Green is no plant up to this distance from a wide plane, such as a lawn on a terrace.
+    terrace_rim_m: float = rule(1.25, off=0.0)
     # The ground shows through a bare crown, in gaps of this radius.
     twig_gap_m: float = rule(0.5, off=0.0)
     # The points of a wall or a crown lie up to this far beside its cells.

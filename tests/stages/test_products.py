@@ -72,7 +72,7 @@ def test_exports_of_finished_products_decode_no_photo_and_compute_nothing(small_
         (model, "survey_site"),
         (surface, "_compute_tile"),
         (terrain, "find_ground"),
-        (class_map, "find_cover"),
+        (class_map, "judge_cover"),
     ):
         monkeypatch.setattr(module, name, lambda *_, name=name: pytest.fail(name))
     before = outputs(small_run, products=True)

@@ -55,7 +55,8 @@ def make_village(copies: int = 1) -> tuple[Floats, Ints, Ints]:
         share = np.linalg.norm(xy - middle, axis=1) / radius_m
         inside = share < 1.0
         z[inside] += height_m * (1.0 - 0.3 * share[inside] ** 2) * rng.uniform(0.8, 1.0, inside.sum())
-        colours[inside], classes[inside] = colour, code
+        # Leaves lie in light and shade.
+        colours[inside], classes[inside] = np.outer(rng.uniform(0.6, 1.2, inside.sum()), colour), code
     xyz = np.column_stack([xy, z + rng.normal(0.0, NOISE_M, len(z))])
     wrong = np.flatnonzero((xy[:, 0] > 40.0) & (xy[:, 1] > 40.0))[::1013]
     xyz[wrong, 2] += np.resize([6.0, -4.0], len(wrong))

@@ -8,7 +8,7 @@ from pyproj import CRS
 from pyproj.exceptions import CRSError
 
 from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
-from pipeline.geodesy.vertical_datums import OWN_ELLIPSOID
+from pipeline.geodesy.vertical_datums import OWN_ELLIPSOID, has_own_ellipsoid
 
 # By the name of this axis, PROJ takes the heights to be above the ellipsoid of the horizontal part.
 _ELLIPSOIDAL_WKT = (
@@ -24,16 +24,30 @@ def split_height_axis(crs: CRS) -> CRS:
     horizontal, up = horizontal_part(crs), crs.axis_info[2]
     vertical = with_unit(CRS.from_wkt(_ELLIPSOIDAL_WKT), [0], up.unit_name, up.unit_conversion_factor)
     if up.unit_conversion_factor != 1.0 and (base := horizontal.geodetic_crs) is not None:
-        # Without this geoid of height zero, PROJ adds the metres of a datum shift to heights in feet.
-        model = {"name": "PROJ null", "interpolation_crs": base.to_3d().to_json_dict()}
-        vertical = CRS.from_json_dict(vertical.to_json_dict() | {"geoid_model": model})
+        vertical = _bind_to_ellipsoid(vertical, base.to_3d())
     return compound_crs(horizontal, vertical)
+
+
+def _bind_to_ellipsoid(vertical: CRS, geographic: CRS) -> CRS:
+    """Adds a geoid of height zero. Without it, PROJ adds the metres of a datum shift to heights in feet.
+
+    GDAL and GeoPandas pass a CRS on as WKT 1, which keeps the grid of a bound CRS, but no geoid model.
+    """
+    source, target = vertical.to_json_dict(), geographic.to_json_dict()
+    grid = {"name": "Geoid (height correction) model file", "value": "null", "id": {"authority": "EPSG", "code": 8666}}
+    transformation = {
+        "name": f"{vertical.name} to {geographic.name} ellipsoidal height",
+        "method": {"name": "GravityRelatedHeight to Geographic3D"},
+        "parameters": [grid],
+    }
+    return CRS.from_json_dict(
+        {"type": "BoundCRS", "source_crs": source, "target_crs": target, "transformation": transformation}
+    )
 
 
 def join_height_axis(crs: CRS) -> CRS:
     """The inverse of `split_height_axis`."""
-    datum = crs.sub_crs_list[1].datum if crs.is_compound else None
-    if datum is None or datum.name != OWN_ELLIPSOID:
+    if not crs.is_compound or not has_own_ellipsoid(crs.sub_crs_list[1]):
         return crs
     up = crs.axis_info[2]
     return with_unit(crs.sub_crs_list[0].to_3d(), [2], up.unit_name, up.unit_conversion_factor)

@@ -114,6 +114,8 @@ def label_heights(datum: str, unit: str = "metre", metres_per_unit: float = 1.0)
 
 def height_datum_from_crs(vertical: CRS) -> str:
     """The height datum of a vertical CRS in any unit: one of `DATUMS`, or else a code ("EPSG:7837") or name."""
+    if has_own_ellipsoid(vertical):
+        return ELLIPSOIDAL
     name = vertical.datum.name if vertical.datum is not None else vertical.name
     code = vertical.to_epsg() if _is_up_in(vertical, 1.0) else _code_in_unit(name, 1.0)
     for datum, epsg in VERTICAL_EPSG.items():
@@ -123,6 +125,12 @@ def height_datum_from_crs(vertical: CRS) -> str:
     # A GeoTIFF keeps only the name of such heights, and not that of their datum.
     labelled = next((datum for datum, names in _LABELS.items() if names[0] == vertical.name), vertical.name)
     return _DATUM_BY_NAME.get(plain, f"EPSG:{code}" if code is not None else labelled)
+
+
+def has_own_ellipsoid(vertical: CRS) -> bool:
+    """Whether the heights of a vertical CRS, which may be bound to a grid, are above `OWN_ELLIPSOID`."""
+    datum = (vertical.source_crs or vertical).datum
+    return datum is not None and datum.name == OWN_ELLIPSOID
 
 
 def _is_up_in(vertical: CRS, metres_per_unit: float) -> bool:

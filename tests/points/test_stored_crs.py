@@ -55,9 +55,13 @@ def test_proj_takes_the_stored_heights_as_ellipsoidal(tmp_path, code, place):
     """The shift from NAD83(2011) to the ITRF changes such a height by more than a metre."""
     crs = add_vertical_datum(CRS(code), "ellipsoidal")
     write_points(tmp_path / "points", synthetic_columns(5), crs)
-    stored = geopandas.read_parquet(tmp_path / "points").crs
-    found, expected = (Transformer.from_crs(one, 7789).transform(*place) for one in (stored, crs))
-    assert found == pytest.approx(expected, abs=1e-3)
+    export_points(PointDataset(tmp_path / "points"), tmp_path / "a.gpkg")
+    frame = geopandas.read_parquet(tmp_path / "points")
+    frame.to_file(tmp_path / "copy.gpkg")
+    exported = geopandas.read_file(tmp_path / "a.gpkg", layer="points")
+    expected = Transformer.from_crs(crs, 7789).transform(*place)
+    for stored in (frame, exported, geopandas.read_file(tmp_path / "copy.gpkg")):
+        assert Transformer.from_crs(stored.crs, 7789).transform(*place) == pytest.approx(expected, abs=1e-3)
 
 
 def test_a_crs_with_three_axes_from_an_earlier_version(tmp_path):

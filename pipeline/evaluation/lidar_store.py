@@ -367,15 +367,16 @@ def _list_classes(seen: ReturnCounts, first: int = 0) -> str:
 
 
 def _name_own_classes(work: Work, seen: ReturnCounts) -> None:
-    """A note on the classes that the publisher defines; a warning if they have many returns."""
+    """A note on the classes that the publisher defines; a warning with a hint if they have many returns."""
     text = f"LiDAR returns in classes that the publisher defines are used: {_list_classes(seen, _OWN_CLASSES)}"
+    if seen.by_class[_OWN_CLASSES:].sum() < _NOTABLE_SHARE * seen.by_class.sum():
+        # No hint: without the returns of a pole, its points would count as errors of the ground.
+        say(f"note: {text}")
+        return
     standard = [str(k) for k in np.flatnonzero(seen.by_class[:_OWN_CLASSES]) if k not in NOISE_CLASSES]
     if standard:
-        text += f". If they are artefacts, set {_CLASS_KEYS} to {','.join(standard)}"
-    if seen.by_class[_OWN_CLASSES:].sum() >= _NOTABLE_SHARE * seen.by_class.sum():
-        work.warn(text)
-    else:
-        say(f"note: {text}")
+        text += f". Keep them if the photos show these objects. If not, set {_CLASS_KEYS} to {','.join(standard)}"
+    work.warn(text)
 
 
 def _only_noise_error(local: LidarSurvey, seen: ReturnCounts) -> EmptyResultError:

@@ -142,6 +142,7 @@ def test_standard_classes_and_a_few_others_give_no_warning(tmp_path, monkeypatch
     printed = capsys.readouterr().err
     assert printed.startswith(said)
     assert bool(printed) == bool(said)
+    assert "lidar_classes" not in printed
 
 
 def test_any_other_class_counts(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Shifts, turns, tilts and scales that are planted in the maps of rendered sites, as `score` finds them.
 
-The sites are those of `tied_sites`. The truth has the map's own error too. The limits were set on the seeds 0 to 3.
+The sites are those of `tied_sites`. The truth has the map's own error too. The limits were set on the seeds 0 to 3;
+the bias of the mean height also on 100 to 109.
 """
 
 from __future__ import annotations

@@ -48,9 +48,9 @@ _PLANE_ROUNDS = 10
 _DOMING_M = 2.0
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
-# This share of the scatter of the heights is a bias of matches and planes, which no number of points averages out.
-# Measured on rendered sites.
-_BIAS_SHARE = 0.25
+# These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
+# It differs across a map, so it tilts the map more than it lifts it. Measured on rendered sites.
+_LIFT_SHARE, _TILT_SHARE = 0.08, 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,8 @@ def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) 
         design = np.hstack([design, design[:, _IN_PLAN] * _UNKNOWN[_IN_PLAN]])
         held, of_held = _solve(design, residuals, before, expected, held_sigma)
     similarity, of_similarity = _solve(design, residuals, before, expected, _UNKNOWN)
-    bias_m = _BIAS_SHARE * SIGMA_PER_MAD * np.median(np.abs(left_m[is_level]))
+    scatter_m = SIGMA_PER_MAD * np.median(np.abs(left_m[is_level]))
+    bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals

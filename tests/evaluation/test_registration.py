@@ -57,6 +57,14 @@ def test_planted_errors_are_found_by_roof_edges_and_by_slopes(ground):
     assert (found.remaining.walls.n > 50) == (ground is town)
 
 
+def test_the_sigma_of_the_height_is_near_that_of_a_mean():
+    """The map has 1200 points in 144 patches. Each point and each patch has an error of its own."""
+    found, _ = register(hills)
+    of_mean_m = NOISE_M * np.sqrt(1 / 1200 + 1 / 144)
+    # The registration cannot know that neighbouring patches share nothing.
+    assert of_mean_m < found.up_m.sigma < 2.5 * of_mean_m
+
+
 @slow
 @pytest.mark.parametrize(("ground", "unseen"), [(flat, IN_PLAN), (ridges, {"north_m"})])
 def test_what_the_ground_does_not_show_is_not_determined(ground, unseen):

@@ -263,6 +263,7 @@ MOVED = {
     "pipeline.readers.tlog": "pipeline.readers.logs.tlog",
     "pipeline.readers.trajectory": "pipeline.readers.logs.trajectory",
     "pipeline.readers.typed_text": "pipeline.readers.text.typed_text",
+    "pipeline.readers.text.drawings": "pipeline._released.drawings",
     "pipeline.readers.typed_text:decode_text": "pipeline.engine.text_encodings",
     "pipeline.readers.typed_text:wide_encoding": "pipeline.engine.text_encodings",
     "pipeline.readers.ulog": "pipeline.readers.logs.ulog",

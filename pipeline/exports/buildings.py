@@ -10,7 +10,7 @@ import shapely
 from pyproj import CRS
 
 from pipeline.engine.verdict import Judgement
-from pipeline.exports.contours import write_drawing
+from pipeline.exports.contours import list_rings, write_drawing
 from pipeline.exports.geopackage import UNDATED, write_layer
 from pipeline.geodesy.units import horizontal_part
 
@@ -22,9 +22,10 @@ def write_buildings_gpkg(footprints: pa.Table, crs: CRS, path: Path, verdict: Ju
 
 
 def write_buildings_dxf(footprints: pa.Table, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
-    """Writes closed 3D lines on the layer BUILDING, at the height of the ground."""
-    rings, owners = shapely.get_rings(shapely.from_wkb(footprints.column("geometry").to_numpy()), return_index=True)
+    """Writes closed 3D lines on the layers BUILDING and BUILDING_HOLE, at the height of the ground."""
+    polygons = shapely.from_wkb(footprints.column("geometry").to_numpy())
+    rings, layers, owners = list_rings(polygons, np.full(len(polygons), "BUILDING"))
     corners, ring = shapely.get_coordinates(rings, return_index=True)
     ground = footprints.column("ground_z").to_numpy()[owners[ring]]
     lines = shapely.linestrings(np.column_stack([corners, ground]), indices=ring) if len(rings) else rings
-    write_drawing(shapely.to_wkb(lines), np.full(len(lines), "BUILDING"), "LineString Z", crs, path, verdict)
+    write_drawing(shapely.to_wkb(lines), layers, "LineString Z", crs, path, verdict)

@@ -8,13 +8,15 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 import numpy as np
+import shapely
 from pyproj import CRS
 
 from pipeline.engine.verdict import Judgement, verdict_lines
 from pipeline.exports.geopackage import UNDATED, write_layer
 from pipeline.geodesy.units import horizontal_part, unit_symbols
-from pipeline.geometry.arrays import AnyArray
+from pipeline.geometry.arrays import AnyArray, Ints
 from pipeline.rasters.contours import Contours
+from pipeline.readers.text.outlines import HOLE_SUFFIX
 
 _GEOMETRY_TYPE = "LineString Z"
 # GDAL would call any other unit inches. The option needs the GDAL of pyogrio 0.12.
@@ -55,6 +57,13 @@ def write_drawing(
         raise OSError("a part of the drawing is missing; is the disk full?")
     if verdict:
         _prepend_comments(path, verdict_lines(verdict))
+
+
+def list_rings(polygons: AnyArray, layers: AnyArray) -> tuple[AnyArray, AnyArray, Ints]:
+    """The rings (r,) of polygons (n,) on layers (n,), the layer of each, and its polygon. Holes get their own layer."""
+    rings, owners = shapely.get_rings(polygons, return_index=True)
+    is_hole = np.diff(owners, prepend=-1) == 0
+    return rings, np.char.add(layers[owners], np.where(is_hole, HOLE_SUFFIX, "")), owners
 
 
 def _prepend_comments(path: Path, comments: Sequence[str]) -> None:

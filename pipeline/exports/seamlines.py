@@ -12,7 +12,7 @@ import shapely
 from pyproj import CRS
 
 from pipeline.engine.verdict import Judgement
-from pipeline.exports.contours import write_drawing
+from pipeline.exports.contours import list_rings, write_drawing
 from pipeline.exports.geopackage import UNDATED, write_layer
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
 
@@ -43,7 +43,8 @@ def write_seamlines_gpkg(parts: Parts, crs: CRS, path: Path, verdict: Judgement 
 
 
 def write_seamlines_dxf(parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
-    """Writes closed lines, on a layer for each photo."""
-    lines, owners = shapely.get_parts(shapely.boundary(np.array(list(parts.values()))), return_index=True)
-    layers = np.array([name_layer(name) for name in parts])[owners]
-    write_drawing(shapely.to_wkb(lines), layers, "LineString", crs, path, verdict)
+    """Writes closed lines, on a layer for each photo, and another for its holes."""
+    polygons, photos = shapely.get_parts(np.array(list(parts.values())), return_index=True)
+    rings, layers, _ = list_rings(polygons, np.array([name_layer(name) for name in parts], np.str_)[photos])
+    # WKB has no rings, and writes them as lines.
+    write_drawing(shapely.to_wkb(rings), layers, "LineString", crs, path, verdict)

@@ -108,7 +108,12 @@ def test_the_seamlines_cover_the_orthophoto_once(small_run, tmp_path):
     assert parts.area_m2.sum() == pytest.approx(area_m2, rel=0.01)
     assert parts.union_all().area == pytest.approx(parts.area_m2.sum())
     assert {*parts.index} <= {*pq.read_table(small_run / "frames.parquet")["frame_id"].to_pylist()}
-    assert {*export_seamlines(small_run, tmp_path / "a.dxf").Layer} == {*parts.index}
+    with_holes = {f"{photo}_HOLE" for photo, one in parts.explode().geometry.items() if one.interiors}
+    assert {*export_seamlines(small_run, tmp_path / "a.dxf").Layer} == {*parts.index, *with_holes}
+    patches = read_patches(tmp_path / "a.dxf", PointDataset(small_run / "points"), [*parts.index])
+    for photo, part in parts.geometry.items():
+        again = shapely.union_all([one.polygon for one in patches if one.frame_id == photo])
+        assert again.symmetric_difference(part).area < 1e-3
 
 
 def test_a_patch_names_the_photo_and_costs_only_its_tiles(small_run, tmp_path, monkeypatch):

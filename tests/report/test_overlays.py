@@ -109,7 +109,7 @@ def test_a_line_that_only_touches_the_area_is_left_out(tmp_path, points, kerb):
 @pytest.mark.parametrize(
     ("name", "text", "code", "words"),
     [
-        ("a.dxf", "AC1027", "E-OVERLAY-01", "save the drawing as ASCII DXF"),
+        ("a.dxf", "AC1027", "E-OVERLAY-01", "save the drawing as DXF"),
         ("a.dxf", "0\nSECTION\n2\nENTITIES\n0\nLINE\n8\n0", "E-OVERLAY-01", "cut off"),
         ("a.kml", "<kml><Placemark>", "E-OVERLAY-01", "cannot read the overlay"),
         ("a.geojson", '{"type": "FeatureCollection", "features": []}', "E-OVERLAY-01", "nothing to draw"),

@@ -36,17 +36,18 @@ from pipeline.engine.limits import (
 )
 from pipeline.engine.progress import say
 from pipeline.engine.text_encodings import decode_text
-from pipeline.readers.text.drawing_geometry import compute_shapes
-from pipeline.readers.text.drawings import NOT_CLOSED, read_drawing
 from pipeline.readers.text.kml_files import select_placemarks
 
 FORMATS = "polygons as GeoJSON, KML, KMZ, DXF, Shapefile or GeoPackage"
+HOLE_SUFFIX = "_HOLE"
+"""A line has no holes. So in a drawing, the holes of the outlines on a layer lie on one with this suffix."""
 _OVERLAY_FORMATS = "lines, polygons or points as DXF, KML, KMZ, GeoJSON, Shapefile or GeoPackage"
 _DAMAGED = "its geometry is empty or damaged"
+_NOT_CLOSED = "it is a line that is not closed, not a polygon"
 _NAME_FIELDS = ("label", "title", "id")
 _SHAPEFILE_PARTS = (".shp", ".shx", ".dbf", ".prj", ".cpg")
 _SHAPEFILE, _GEOPACKAGE, _ZIP = b"\x00\x00\x27\x0a", b"SQLite format 3", b"PK"
-_DXF = re.compile(r"(999 *\n.*\n *)*0\s+SECTION")
+_DXF = re.compile(r"(999 *\n.*\n *)*0\s+SECTION|AutoCAD Binary DXF")
 _MALFORMED = (ValueError, TypeError, LookupError, AttributeError, OverflowError, ShapelyError)
 # GDAL and PROJ raise kinds of RuntimeError; pyogrio an UnboundLocalError for a .prj file that is not UTF-8.
 _UNREADABLE = (*_MALFORMED, OSError, RuntimeError, UnboundLocalError, EOFError, SAXException, BadZipFile, zlib.error)
@@ -110,7 +111,6 @@ class _DxfFile:
 
     path: Path
     data: bytes
-    scratch: Path
 
     def read_crs(self) -> CRS | None:
         """That of a .prj file beside it."""
@@ -266,9 +266,9 @@ def _features(path: Path, scratch: Path, where: str, limit: Limit, *, unzip: boo
     elif text.startswith("{"):
         yield from _geojson_features(text, where, limit)
     elif _DXF.match(text):
-        yield _DxfFile(path, data, scratch)
-    elif text.startswith(("AC10", "AutoCAD Binary DXF")):
-        raise ValueError("a DWG or a binary DXF; save the drawing as ASCII DXF")
+        yield _DxfFile(path, data)
+    elif text.startswith("AC10"):
+        raise ValueError("a DWG; save the drawing as DXF")
     else:
         raise ValueError("another format" if text else "an empty file")
 
@@ -290,35 +290,37 @@ def _extract(path: Path, folder: Path, where: str) -> list[Path]:
 
 def _dxf_shapes(file: _DxfFile, where: str) -> Iterator[DrawnShape | SkippedOutline | _OtherObjects]:
     """All shapes of a drawing, named after their layers."""
+    from pipeline.readers.text.dxf.shapes import ShapeReader  # noqa: PLC0415 - ezdxf is slow to import
+
     crs = file.read_crs()
-    drawing = read_drawing(file.data, with_lines=True)
-    check_limit(OVERLAY_OBJECTS, len(drawing.shapes), where)
-    drawing, geometries = compute_shapes(drawing, file.scratch, OVERLAY_OBJECTS)
-    for number, entity in enumerate(drawing.shapes):
-        yield DrawnShape(entity.layer, geometries.get(number), crs, drawing.unit_m)
-    for layer, problem in drawing.problems:
-        yield SkippedOutline(layer, problem)
+    drawing = ShapeReader(file.data, where, OVERLAY_OBJECTS, with_lines=True)
+    for layer, geometry in drawing.read_shapes():
+        yield DrawnShape(layer, geometry, crs, drawing.unit_m)
+    yield from (SkippedOutline(layer, _DAMAGED) for layer in drawing.damaged)
+    yield from (SkippedOutline(layer, problem) for layer, problem in drawing.problems)
     yield _OtherObjects(drawing.others)
 
 
 def _dxf_outlines(file: _DxfFile, where: str) -> Iterator[Outline | SkippedOutline | _OtherObjects]:
     """The closed shapes of a drawing, once each, named after their layers."""
+    from pipeline.readers.text.dxf.shapes import ShapeReader  # noqa: PLC0415 - ezdxf is slow to import
+
     crs = file.read_crs()
-    drawing = read_drawing(file.data)
-    check_limit(OUTLINES, len(drawing.shapes), where)
-    drawing, geometries = compute_shapes(drawing, file.scratch, OUTLINES)
-    problems, closed = list(drawing.problems), []
-    for number, entity in enumerate(drawing.shapes):
-        check_limit(OUTLINE_CORNERS, shapely.get_num_coordinates(geometries.get(number)) - 1, where)
-        for part in _parts(geometries.get(number)):
+    drawing = ShapeReader(file.data, where, OUTLINES)
+    problems, closed = [], []
+    for layer, geometry in drawing.read_shapes():
+        check_limit(OUTLINE_CORNERS, shapely.get_num_coordinates(geometry) - 1, where)
+        for part in _parts(geometry):
             found = _polygon_or_problem(part)
             if isinstance(found, str):
-                problems.append((entity.layer, found))
+                problems.append((layer, found))
             else:
-                # GDAL gives lines for all but hatches.
-                closed.append(_ClosedShape(entity.layer, found, is_hatch=isinstance(part, shapely.Polygon)))
+                closed.append(_ClosedShape(layer, found, is_hatch=isinstance(part, shapely.Polygon)))
             check_limit(OUTLINES, len(closed), where)
-    closed, repeated = _drop_repeated(closed)
+    problems += [(layer, _NOT_CLOSED) for layer in drawing.open_lines]
+    problems += [(layer, _DAMAGED) for layer in drawing.damaged]
+    problems += drawing.problems
+    closed, repeated = _drop_repeated(_cut_holes(closed))
     in_layer, counted = Counter(one.layer for one in closed), Counter[str]()
     for one in closed:
         counted[one.layer] += 1
@@ -327,6 +329,24 @@ def _dxf_outlines(file: _DxfFile, where: str) -> Iterator[Outline | SkippedOutli
     for (layer, problem), count in Counter([*problems, *repeated]).items():
         yield SkippedOutline(layer if count == 1 else f"{layer} ({count} objects)", problem)
     yield _OtherObjects(drawing.others)
+
+
+def _cut_holes(shapes: Sequence[_ClosedShape]) -> list[_ClosedShape]:
+    """Cuts each shape on a layer with `HOLE_SUFFIX` out of the smallest outline around it on the layer without."""
+    tree = shapely.STRtree([one.polygon for one in shapes])
+    holes: dict[int, list[int]] = {}
+    for number, hole in enumerate(shapes):
+        around = tree.query(hole.polygon, "within") if hole.layer.endswith(HOLE_SUFFIX) else ()
+        if owners := [k for k in around if shapes[k].layer + HOLE_SUFFIX == hole.layer]:
+            holes.setdefault(min(owners, key=lambda k: shapes[k].polygon.area), []).append(number)
+    cut = dict(enumerate(shapes))
+    for owner, numbers in holes.items():
+        rest = shapes[owner].polygon.difference(shapely.union_all([shapes[k].polygon for k in numbers]))
+        if isinstance(rest, shapely.Polygon) and not rest.is_empty and {owner, *numbers} <= cut.keys():
+            cut[owner] = replace(shapes[owner], polygon=rest)
+            for number in numbers:
+                del cut[number]
+    return list(cut.values())
 
 
 def _drop_repeated(shapes: Sequence[_ClosedShape]) -> tuple[list[_ClosedShape], list[tuple[str, str]]]:
@@ -356,7 +376,7 @@ def _drop_repeated(shapes: Sequence[_ClosedShape]) -> tuple[list[_ClosedShape], 
             joined[same] = replace(joined[same], polygon=_cut_islands(joined[same].polygon, one.polygon))
         elif same is not None:
             dropped.append((one.layer, f"it repeats an outline of the layer {shapes[same].layer}"))
-    for one in compress(joined, is_kept.copy()):
+    for one in compress(joined, is_kept & is_hatched):
         for ring in one.polygon.interiors:
             line = find_kept(shapely.Polygon(ring), _SAME_AS_HATCH)
             if line is not None and not is_hatched[line]:
@@ -444,7 +464,7 @@ def _polygon_or_problem(geometry: shapely.Geometry | None) -> shapely.Polygon | 
         return "it is a point, not a polygon"
     if isinstance(geometry, shapely.LineString):
         if not geometry.is_closed or len(corners) < 4:
-            return NOT_CLOSED
+            return _NOT_CLOSED
         geometry = shapely.Polygon(corners)
     if geometry.is_valid:
         return geometry

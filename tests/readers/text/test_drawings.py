@@ -1,11 +1,17 @@
 """DXF files as CAD programs save them."""
 
 import math
+import os
+import struct
+import subprocess
+import sys
 
 import numpy as np
+import pyogrio
 import pytest
 import shapely
 from pyproj import CRS
+from scipy.interpolate import BSpline
 
 from pipeline.engine.errors import InputError
 from pipeline.measuring.areas import place_outlines
@@ -106,17 +112,19 @@ def test_an_outline_has_the_islands_of_its_hatch(tmp_path, kind):
 IDENTITY = (1, 0, 0, 0, 0, 1, 0, 0, 0, 0, 1, 0)
 ROW = f"0 BLOCK 2 row 70 0 10 0 20 0 {square(0)} {hatch(0, corners(20))} {square(0, 40)} 0 ENDBLK"
 # The row lies from x = 100 to 200, and is 20 high.
-CLIPPED_ROW = "0 INSERT 5 A1 8 row 2 row 10 100 20 0 41 2 42 2"
+CLIPPED_ROW = "0 INSERT 5 A1 102 {ACAD_XDICTIONARY 360 B1 102 } 8 row 2 row 10 100 20 0 41 2 42 2"
 BLOCK_FROM_WORLD = (0.5, 0, 0, -50, 0, 0.5, 0, 0, 0, 0, 1, 0)
 
 
-def clip(boundary, is_on=1, clip_from_world=IDENTITY):
+def clip(boundary, is_on=1, clip_from_world=IDENTITY, links=""):
     """The objects that XCLIP adds to the insertion A1."""
     matrices = " ".join(f"40 {value}" for value in (*BLOCK_FROM_WORLD, *clip_from_world))
     return (
+        "0 DICTIONARY 5 C 330 0 100 AcDbDictionary "
         "0 DICTIONARY 5 B1 330 A1 100 AcDbDictionary 3 ACAD_FILTER 360 B2 "
         "0 DICTIONARY 5 B2 102 {ACAD_REACTORS 330 B1 102 } 330 B1 100 AcDbDictionary 3 SPATIAL 360 B3 "
-        f"0 SPATIAL_FILTER 5 B3 330 B2 100 AcDbFilter 100 AcDbSpatialFilter {boundary} 71 {is_on} 72 1 40 9 {matrices}"
+        f"0 SPATIAL_FILTER 5 B3 {links} 330 B2 100 AcDbFilter "
+        f"100 AcDbSpatialFilter {boundary} 71 {is_on} 72 1 40 9 {matrices}"
     )
 
 
@@ -133,7 +141,7 @@ def clip(boundary, is_on=1, clip_from_world=IDENTITY):
 )
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_a_block_gives_only_what_its_clip_shows(tmp_path, capsys, objects, expected, open_lines, is_nested):
-    blocks = f"{ROW} 0 BLOCK 2 site 70 0 10 0 20 0 {CLIPPED_ROW} 0 ENDBLK"
+    blocks = f"{ROW} 0 BLOCK 2 site 70 0 10 0 20 0 {CLIPPED_ROW} 0 ENDBLK" if is_nested else ROW
     entity = "0 INSERT 8 row 2 site 10 0 20 0" if is_nested else CLIPPED_ROW
     outlines, skipped = read_outlines(write(tmp_path, entity, blocks=blocks, objects=objects))
     assert sorted(one.polygon.bounds for one in outlines) == expected
@@ -148,8 +156,12 @@ def test_a_clip_cuts_an_overlay_and_leaves_other_insertions(tmp_path):
 
 
 def test_a_block_with_an_inverted_clip_is_named_and_left_out(tmp_path):
-    record = "0 DICTIONARY 5 B4 330 B3 0 XRECORD 5 B5 330 B4 100 AcDbXrecord 102 ACAD_INVERTEDCLIP_ROUNDTRIP"
-    path = write(tmp_path, CLIPPED_ROW, square("pile"), blocks=ROW, objects=f"{clip(corners(90))} {record}")
+    objects = (
+        f"{clip(corners(90), links='102 {ACAD_XDICTIONARY 360 B4 102 }')} "
+        "0 DICTIONARY 5 B4 330 B3 100 AcDbDictionary 3 ACAD_XREC_ROUNDTRIP 360 B5 "
+        "0 XRECORD 5 B5 330 B4 100 AcDbXrecord 280 1 102 ACAD_INVERTEDCLIP_ROUNDTRIP 10 0 20 0"
+    )
+    path = write(tmp_path, CLIPPED_ROW, square("pile"), blocks=ROW, objects=objects)
     assert areas(path) == {"pile": 100.0}
     assert [(one.name, "inverted" in one.problem) for one in read_outlines(path)[1]] == [("row", True)]
 
@@ -161,8 +173,8 @@ def test_a_thickness_does_not_change_a_shape(tmp_path):
 
 def test_a_spline_follows_its_end_tangents(tmp_path):
     """Between two fit points it is a Bezier curve, whose handles have a third of the chord."""
-    spline = "0 SPLINE 8 arch 70 8 71 3 74 2 12 0 22 1 32 0 13 0 23 -5 33 0 11 0 21 0 31 0 11 30 21 0 31 0"
-    (arch,), _ = read_lines(write(tmp_path, spline))
+    curve = "0 SPLINE 8 arch 70 8 71 3 74 2 12 0 22 1 32 0 13 0 23 -5 33 0 11 0 21 0 31 0 11 30 21 0 31 0"
+    (arch,), _ = read_lines(write(tmp_path, curve))
     t = np.linspace(0.0, 1.0, 200)[:, None]
     bezier = 3 * (1 - t) ** 2 * t * (0, 10) + 3 * (1 - t) * t**2 * (30, 10) + t**3 * (30, 0)
     assert shapely.hausdorff_distance(arch.geometry, shapely.LineString(bezier)) < 0.1
@@ -226,11 +238,136 @@ def test_a_drawing_without_outlines_says_what_it_has(tmp_path):
         read_outlines(path)
 
 
+X, Y = 738_700, 4_153_800
+BULGED = f"90 3 70 1 10 {X} 20 {Y} 42 0.4 10 {X + 20} 20 {Y} 10 {X + 20} 20 {Y + 10} 42 -0.2"
+MIRRORED = "210 0 220 0 230 -1"
+CONTROL = [(X, Y), (X + 20, Y), (X + 25, Y + 20), (X, Y + 10)]
+OVAL = "0 BLOCK 2 oval 70 0 10 3 20 1 0 LWPOLYLINE 8 0 90 2 70 1 10 0 20 0 42 1 10 10 20 0 42 0.5 0 ENDBLK"
+
+
+def spline(points, knots, flags, degree=3, weights=()):
+    values = [*(f"40 {one}" for one in knots), *(f"41 {one}" for one in weights)]
+    values += [f"10 {x} 20 {y} 30 0" for x, y in points]
+    return f"0 SPLINE 8 a 70 {flags} 71 {degree} 72 {len(knots)} 73 {len(points)} {' '.join(values)}"
+
+
+def polyline(flags, *vertices):
+    listed = " ".join(f"0 VERTEX 8 a 10 {x} 20 {y} 30 {z} 70 {kind}" for x, y, z, kind in vertices)
+    return f"0 POLYLINE 8 a 66 1 70 {flags} {listed} 0 SEQEND"
+
+
+CURVES = {
+    "arcs": f"0 LWPOLYLINE 8 a {BULGED}",
+    "mirrored arcs": f"0 LWPOLYLINE 8 a {BULGED} {MIRRORED}",
+    "mirrored circle": f"0 CIRCLE 8 a 10 {X} 20 {Y} 30 5 40 10 {MIRRORED}",
+    "ellipse": f"0 ELLIPSE 8 a 10 {X} 20 {Y} 30 0 11 12 21 5 31 0 40 0.5 41 0 42 {2 * math.pi}",
+    "3D polyline": polyline(9, *((x, y, x - X, 32) for x, y in CONTROL)),
+    "smoothed polyline": polyline(5, (X - 50, Y, 0, 16), *((x, y, 0, 8) for x, y in CONTROL)),
+    "spline": spline([*CONTROL, CONTROL[0]], (0, 0, 0, 0, 1, 2, 2, 2, 2), 9),
+    "hatch of edges": (
+        f"0 HATCH 8 a 100 AcDbHatch 2 SOLID 70 1 71 0 91 1 92 1 93 2 72 1 10 {X - 10} 20 {Y} 11 {X + 10} 21 {Y} "
+        f"72 2 10 {X} 20 {Y} 40 10 50 0 51 180 73 1 97 0 75 0 76 1 98 0"
+    ),
+    "stretched block": f"0 INSERT 8 a 2 oval 10 {X} 20 {Y} 41 2 42 -3 50 30",
+    "mirrored block": f"0 INSERT 8 a 2 oval 10 {X} 20 {Y} 50 30 {MIRRORED}",
+    "grid of blocks": f"0 INSERT 8 a 2 oval 10 {X} 20 {Y} 50 30 70 3 71 2 44 20 45 15",
+}
+
+
+@pytest.mark.parametrize("kind", CURVES)
+def test_curves_lie_where_gdal_has_them(tmp_path, kind):
+    path = write(tmp_path, CURVES[kind], blocks=OVAL)
+    theirs = shapely.get_parts(shapely.from_wkb(pyogrio.raw.read(path, force_2d=True)[2]))
+    expected = shapely.MultiPolygon([shapely.Polygon(shapely.get_coordinates(one)) for one in theirs])
+    outlines, skipped = read_outlines(path)
+    assert (len(outlines), skipped) == (len(theirs), [])
+    found = shapely.MultiPolygon([one.polygon for one in outlines])
+    assert found.symmetric_difference(expected).area < 0.005 * expected.area
+
+
+@pytest.mark.parametrize(
+    ("points", "knots", "degree", "weights"),
+    [
+        ([*CONTROL, *CONTROL[:3]], range(11), 3, [1.0] * 7),
+        ([*CONTROL, CONTROL[0]], (0, 0, 0, 1, 1, 2, 2, 2), 2, [1.0, 0.5, 1.0, 3.0, 1.0]),
+    ],
+    ids=["periodic", "weighted"],
+)
+def test_a_spline_lies_where_scipy_has_it(tmp_path, points, knots, degree, weights):
+    """GDAL makes the first cross itself, and has too few chords for the second."""
+    homogeneous = np.column_stack([points, np.ones(len(points))]) * np.c_[weights]
+    curve = BSpline(knots, homogeneous, degree)(np.linspace(knots[degree], knots[len(points)], 1001))
+    (outline,), _ = read_outlines(write(tmp_path, spline(points, knots, 13, degree, weights)))
+    assert shapely.hausdorff_distance(outline.polygon.exterior, shapely.LineString(curve[:, :2] / curve[:, 2:])) < 0.01
+
+
+def test_a_binary_drawing(tmp_path):
+    def text(code, value):
+        return struct.pack("<h", code) + value.encode() + b"\0"
+
+    header = text(0, "SECTION") + text(2, "HEADER") + text(9, "$ACADVER") + text(1, "AC1027")
+    header += text(9, "$INSUNITS") + struct.pack("<hh", 70, 2) + text(0, "ENDSEC")
+    circle = text(0, "CIRCLE") + text(8, "Süd") + struct.pack("<hdhdhd", 10, X, 20, Y, 40, 10.0)
+    entities = text(0, "SECTION") + text(2, "ENTITIES") + circle + text(0, "ENDSEC") + text(0, "EOF")
+    data, path = b"AutoCAD Binary DXF\r\n\x1a\0" + header + entities, tmp_path / "a.dxf"
+    path.write_bytes(data)
+    (outline,), _ = read_outlines(path)
+    assert (outline.name, outline.unit_m) == ("Süd", 0.3048)
+    assert outline.polygon.bounds == pytest.approx((X - 10, Y - 10, X + 10, Y + 10), abs=1e-3)
+    path.write_bytes(data[:-20])
+    with pytest.raises(InputError, match="damaged drawing"):
+        read_outlines(path)
+
+
+@pytest.mark.parametrize(
+    "damaged",
+    [
+        square("bad", 20.5).replace("20.5", "20,5"),
+        square("bad", 20).replace("10 30.0", "10 nan", 1),
+        "0 HATCH 8 bad 2 SOLID",
+        "0 INSERT 8 bad 2 loop 10 0 20 0",
+    ],
+    ids=["decimal comma", "not a number", "no boundary", "block in itself"],
+)
+def test_a_damaged_shape_is_named_and_stops_no_other(tmp_path, damaged):
+    loop = "0 BLOCK 2 loop 70 0 10 0 20 0 0 INSERT 8 bad 2 loop 10 0 20 0 0 ENDBLK"
+    path = write(tmp_path, damaged, square("pile"), blocks=loop, header="9 $EXTMIN 10 -1.#IND 20 0")
+    outlines, skipped = read_outlines(path)
+    assert [one.name for one in outlines] == ["pile"]
+    assert [(one.name, "damaged" in one.problem) for one in skipped] == [("bad", True)]
+
+
+def test_a_huge_grid_of_blocks_is_refused(tmp_path):
+    with pytest.raises(InputError, match="E-LIMIT-01"):
+        read_outlines(write(tmp_path, "0 INSERT 8 a 2 oval 10 0 20 0 70 30000 71 30000 44 20 45 20", blocks=OVAL))
+
+
+def test_only_a_line_inside_an_outline_of_its_layer_is_a_hole(tmp_path):
+    entities = square("a", side=20), square("a_HOLE", 2, 2), square("a_HOLE", 50), square("b_HOLE", 14, 14, 2)
+    assert areas(write(tmp_path, *entities)) == {"a": 300.0, "a_HOLE": 100.0, "b_HOLE": 4.0}
+
+
+@pytest.mark.slow
+def test_ezdxf_is_loaded_late_and_leaves_no_trace(tmp_path):
+    path = write(tmp_path, square("a", more="5 A1"), "0 CIRCLE 5 A2 10 0 20 0 40 1", "0 CIRCLE 5 A2 10 9 20 0 40 1")
+    code = (
+        "import os, pathlib, sys; from pipeline.readers.text.outlines import read_outlines;"
+        "assert 'ezdxf' not in sys.modules; read_outlines(pathlib.Path(sys.argv[1]));"
+        "assert 'XDG_CACHE_HOME' not in os.environ"
+    )
+    (home := tmp_path / "home").mkdir()
+    environment = {name: value for name, value in os.environ.items() if name != "XDG_CACHE_HOME"}
+    environment |= {"HOME": str(home), "USERPROFILE": str(home)}
+    done = subprocess.run([sys.executable, "-c", code, path], capture_output=True, env=environment, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
+    assert not [*home.iterdir()]
+
+
 @pytest.mark.slow
 @pytest.mark.fuzz
 def test_damaged_drawings(tmp_path):
-    spline = "0 SPLINE 8 s 70 1 11 50 21 0 11 60 21 0 11 55 21 9"
-    entities = square("pile"), *NO_OUTLINES.values(), spline, "0 INSERT 8 a 2 heap 10 99 20 0", CLIPPED_ROW
+    curve = "0 SPLINE 8 s 70 1 11 50 21 0 11 60 21 0 11 55 21 9"
+    entities = square("pile"), *NO_OUTLINES.values(), curve, "0 INSERT 8 a 2 heap 10 99 20 0", CLIPPED_ROW
     path = write(tmp_path, *entities, layers=LAYERS, blocks=f"{BLOCKS} {ROW}", objects=clip(corners(110, -5, 40)))
 
     def verify(found):

@@ -103,7 +103,7 @@ def test_closed_lines_of_a_drawing_are_outlines_named_after_their_layers(tmp_pat
     (tmp_path / "a.prj").write_text(CRS(2284).to_wkt("WKT1_ESRI"))
     assert read_outlines(tmp_path / "a.dxf")[0][0].crs.to_epsg() == 2284
     (tmp_path / "a.dwg").write_bytes(b"AC1032" + bytes(range(200)))
-    with pytest.raises(InputError, match="ASCII DXF"):
+    with pytest.raises(InputError, match="save the drawing as DXF"):
         read_outlines(tmp_path / "a.dwg")
 
 

@@ -337,6 +337,17 @@ def test_a_damaged_shape_is_named_and_stops_no_other(tmp_path, damaged):
     assert [(one.name, "damaged" in one.problem) for one in skipped] == [("bad", True)]
 
 
+def test_flaws_that_change_no_shape(tmp_path):
+    path = write(tmp_path, "0 CIRCLE 5 none 8 silo 10 0 20 0 40 10", layers="0 VPORT 100 AcDbSymbolTableRecord 2 a")
+    assert areas(path) == pytest.approx({"silo": 100 * math.pi}, rel=1e-3)
+
+
+def test_straight_spans_of_a_spline_have_no_corners(tmp_path):
+    points = [*CONTROL, CONTROL[0]]
+    (outline,), _ = read_outlines(write(tmp_path, spline(points, (0, 0, 1, 2, 3, 4, 4), 9, degree=1)))
+    assert shapely.get_coordinates(outline.polygon) == pytest.approx(np.array(points), abs=1e-6, rel=0)
+
+
 def test_a_huge_grid_of_blocks_is_refused(tmp_path):
     with pytest.raises(InputError, match="E-LIMIT-01"):
         read_outlines(write(tmp_path, "0 INSERT 8 a 2 oval 10 0 20 0 70 30000 71 30000 44 20 45 20", blocks=OVAL))
@@ -349,7 +360,7 @@ def test_only_a_line_inside_an_outline_of_its_layer_is_a_hole(tmp_path):
 
 @pytest.mark.slow
 def test_ezdxf_is_loaded_late_and_leaves_no_trace(tmp_path):
-    path = write(tmp_path, square("a", more="5 A1"), "0 CIRCLE 5 A2 10 0 20 0 40 1", "0 CIRCLE 5 A2 10 9 20 0 40 1")
+    path = write(tmp_path, "0 CIRCLE 5 A2 10 0 20 0 40 1", "0 CIRCLE 5 A2 10 9 20 0 40 1")
     code = (
         "import os, pathlib, sys; from pipeline.readers.text.outlines import read_outlines;"
         "assert 'ezdxf' not in sys.modules; read_outlines(pathlib.Path(sys.argv[1]));"

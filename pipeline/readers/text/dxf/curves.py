@@ -18,6 +18,8 @@ from pipeline.geometry.arrays import Floats
 
 # A drawing may have any unit, so a chord may miss its curve by a share of the object's size.
 _CHORD_SHARE = 1e-4
+# A spline needs no corner that is nearer than this share of its size to a straight line.
+_STRAIGHT_SHARE = 1e-5
 # The fewest chords of a piece of a curve, which is a quarter of a circle at most; and of a whole spline.
 _PIECE_CHORDS, _SPLINE_CHORDS = 16, 256
 # Ends meet if they are nearer than this share of their coordinates: 0.5 mm in UTM.
@@ -65,7 +67,11 @@ def _trace_spline(spline: Spline) -> Floats:
     knots = np.unique(curve.knots()[curve.degree : curve.count + 1])
     spans = len(knots) - 1
     steps = np.linspace(0, spans, spans * max(_PIECE_CHORDS, _SPLINE_CHORDS // spans) + 1)
-    return _as_array(curve.points(np.interp(steps, np.arange(len(knots)), knots)))
+    corners = _as_array(curve.points(np.interp(steps, np.arange(len(knots)), knots)))
+    # Along a straight span or in a cusp, the chords would cross each other by their rounding.
+    tolerance = _STRAIGHT_SHARE * np.ptp(corners, axis=0).max()
+    line = shapely.simplify(shapely.LineString(corners), tolerance, preserve_topology=False)
+    return shapely.get_coordinates(line, include_z=True)
 
 
 def _close_spline(spline: Spline) -> BSpline:

@@ -18,7 +18,7 @@ from ezdxf.entities import factory
 from ezdxf.lldxf.const import DXF2018, DXFError
 from ezdxf.lldxf.encoding import decode_dxf_unicode, decode_mif_to_unicode
 from ezdxf.lldxf.extendedtags import ExtendedTags
-from ezdxf.lldxf.repair import tag_reorder_layer
+from ezdxf.lldxf.repair import filter_invalid_handles, tag_reorder_layer
 from ezdxf.lldxf.tagger import ascii_tags_loader, binary_tags_loader, tag_compiler
 from ezdxf.lldxf.tags import Tags, group_tags
 from ezdxf.lldxf.types import DXFTag
@@ -44,6 +44,8 @@ _ENTITY = "AcDbEntity"
 # Scripts leave out these subclass markers, and ezdxf needs them.
 _SUBCLASSES = {"LWPOLYLINE": "AcDbPolyline", "SPLINE": "AcDbSpline", "HATCH": "AcDbHatch"}
 _STRUCTURE = frozenset({"SECTION", "ENDSEC", "TABLE", "ENDTAB", "EOF"})
+# Styles, views and the texts of insertions change no shape, but a flaw in them would stop ezdxf.
+_UNUSED = frozenset({"APPID", "ATTRIB", "DIMSTYLE", "LTYPE", "STYLE", "UCS", "VIEW", "VPORT"})
 # Without one of these, other objects would be misread.
 _ESSENTIAL = frozenset({"LAYER", "BLOCK", "ENDBLK", "VERTEX", "SEQEND", "DICTIONARY"})
 _AUTOCAD_2007 = 1021
@@ -69,7 +71,7 @@ def load_document(data: bytes) -> Drawing:
 
 def read_records(data: bytes) -> Iterable[Tags]:
     """The tags of each object, beginning with its type. Raises one of `EZDXF_ERRORS`."""
-    return group_tags(tag_reorder_layer(_read_tags(data)))
+    return group_tags(filter_invalid_handles(tag_reorder_layer(_read_tags(data))))
 
 
 def _read_tags(data: bytes) -> Iterator[DXFTag]:
@@ -124,8 +126,7 @@ def _repair_records(records: Iterable[Tags]) -> Iterator[list[DXFTag]]:
             yield _find_unit(record)
         elif kind in _STRUCTURE:
             yield record
-        # The texts of an insertion.
-        elif kind != "ATTRIB":
+        elif kind not in _UNUSED:
             yield _parse_object(_add_subclasses(record))
     yield [_END]
 

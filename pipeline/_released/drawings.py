@@ -105,7 +105,7 @@ def read_drawing(data: bytes, *, with_lines: bool = False) -> Drawing:
 def _read_entities(data: bytes) -> Iterator[Entity]:
     try:
         for (_, kind), *tags in read_records(data):
-            yield Entity(kind, [(code, str(value).strip()) for code, value in tags])
+            yield Entity(kind, [(code, str(value)) for code, value in tags])
     except EZDXF_ERRORS as error:
         raise ValueError(str(error)) from error
 

@@ -149,6 +149,12 @@ def test_a_block_gives_only_what_its_clip_shows(tmp_path, capsys, objects, expec
     assert ("outside the clip" in capsys.readouterr().err) == (len(expected) < 3)
 
 
+def test_spaces_at_the_ends_of_lines_lose_no_clip(tmp_path):
+    path = write(tmp_path, CLIPPED_ROW, blocks=ROW, objects=clip("10 90 20 -5 10 130 20 25"))
+    path.write_bytes(path.read_bytes().replace(b"\r\n", b"  \r\n"))
+    assert areas(path) == {"row": 400.0}
+
+
 def test_a_clip_cuts_an_overlay_and_leaves_other_insertions(tmp_path):
     whole = "0 INSERT 5 A2 8 whole 2 row 10 0 20 50"
     path = write(tmp_path, CLIPPED_ROW, whole, blocks=ROW, objects=clip("10 90 20 -5 10 110 20 25"))

@@ -84,8 +84,12 @@ def _read_tags(data: bytes) -> Iterator[DXFTag]:
             yield DXFTag(_TYPE, last)
             if last == _END.value:
                 return
+        elif tag.code in (_NAME, _LAYER):
+            yield DXFTag(tag.code, _read_name(tag.value))
+        elif isinstance(tag.value, str):
+            yield DXFTag(tag.code, tag.value.strip())
         else:
-            yield DXFTag(tag.code, _read_name(tag.value)) if tag.code in (_NAME, _LAYER) else tag
+            yield tag
     if last != _END_OF_SECTION.value:
         raise ValueError("it is cut off; save or copy it again")
 
@@ -134,7 +138,7 @@ def _repair_records(records: Iterable[Tags]) -> Iterator[list[DXFTag]]:
 def _find_unit(header: Tags) -> list[DXFTag]:
     """The tags of $INSUNITS, if it has these. No other variable is needed, so none can stop the reading."""
     for name, value in pairwise(header):
-        if name.code == _VARIABLE and name.value.strip() == "$INSUNITS":
+        if name.code == _VARIABLE and name.value == "$INSUNITS":
             return _parse_numbers([DXFTag(_VARIABLE, "$INSUNITS"), DXFTag(_INTEGER, value.value)])
     return []
 
@@ -159,7 +163,7 @@ def _parse_object(record: list[DXFTag]) -> list[DXFTag]:
         factory.load(ExtendedTags(parsed))
     except EZDXF_ERRORS as error:
         if kind in _ESSENTIAL:
-            values = " ".join(str(tag.value).strip() for tag in record[1:])
+            values = " ".join(str(tag.value) for tag in record[1:])
             raise ValueError(f"a {kind} cannot be read: {values}") from error
         handle = [tag for tag in record if tag.code == _HANDLE][:1]
         return _parse_numbers([DXFTag(_TYPE, DAMAGED + kind), *handle, *_list_appearance(record)])

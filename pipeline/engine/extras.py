@@ -37,7 +37,7 @@ EXTRAS: Mapping[str, Extra] = {
     "pdf": Extra("reports as PDF", ("typst",)),
     "s3": Extra("photos, logs and tiles in S3 storage", ("s3fs",)),
     "video": Extra("videos", ("av",)),
-    "webmap": Extra("web maps", ("dash_model_viewer", "typst")),
+    "webmap": Extra("web maps", ("dash_model_viewer", "pydeck", "typst")),
 }
 
 

@@ -9,8 +9,7 @@ import pickle
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable
 from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
@@ -34,6 +33,7 @@ from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import extra_decimals, has_map_axes, metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.octree import NodeKey, Octree, append_records
 from pipeline.points.selection import map_tables
 from pipeline.readers.gps_time import GPS_EPOCH, LEAP_DAYS
 
@@ -206,8 +206,6 @@ def _las_points(
     return record
 
 
-# Cells along an edge of a node of the octree; each holds one point, and the others go to the next level.
-_NODE_CELLS, _DEEPEST = 64, 14
 # The octree is built in branches of about `_BRANCH_POINTS`. None is smaller than a cell of the root.
 _BRANCH_POINTS, _DEEPEST_BRANCH = 250_000, 6
 
@@ -227,14 +225,14 @@ def write_copc(
     header, low = _header(points), np.array(points.bounds[:3])
     depth = int(np.clip(np.ceil(0.5 * np.log2(points.rows / _BRANCH_POINTS)), 0, _DEEPEST_BRANCH))
     step = header.scales[0]
-    octree = _Octree((low - header.offsets) / step, float(np.max(points.bounds[3:] - low) / step) + 1.0, depth)
+    octree = Octree((low - header.offsets) / step, float(np.max(points.bounds[3:] - low) / step) + 1.0, depth)
     times: list[float] = []
     with TemporaryDirectory(dir=path.parent) as scratch:
         for table in points.within(None, _COLUMNS):
             records = _las_points(table, header, classify, _height_unit_m(points)).array
             times += [records["gps_time"].min(), records["gps_time"].max()]
-            for key, some in octree.split(records, depth):
-                _append(Path(scratch, f"{key}.branch"), some)
+            for key, some in octree.branches(records):
+                append_records(Path(scratch, f"{key}.branch"), some)
         _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
     _complete_file(path, points.rows, times, _verdict_records(verdict))
 
@@ -250,7 +248,7 @@ def _run_apart(job: Callable[[], None]) -> None:
         raise OSError(f"the COPC writer stopped ({reason}); is the disk full?")
 
 
-def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Path) -> None:
+def _write_octree(points: PointDataset, path: Path, octree: Octree, scratch: Path) -> None:
     """Writes the file; see copc.io, "COPC Specification 1.0"."""
     import copclib  # type: ignore[import-untyped]  # noqa: PLC0415 - rarely needed
 
@@ -274,13 +272,13 @@ def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Pa
     middle = low + 0.5 * edge_m
     info = config.copc_info
     info.center_x, info.center_y, info.center_z = middle.tolist()
-    info.halfsize, info.spacing = 0.5 * edge_m, edge_m / _NODE_CELLS
+    info.halfsize, info.spacing = 0.5 * edge_m, edge_m / 2**octree.node_bits
     writer, layout = copclib.FileWriter("octree.laz", config), header.point_format.dtype()
-    shared: dict[_NodeKey, Path] = {}
+    shared: dict[NodeKey, Path] = {}
     for branch in sorted(scratch.glob("*.branch")):
         for key, some in octree.nodes(np.fromfile(branch, layout)):
             if key[0] < octree.branch_depth:
-                _append(shared.setdefault(key, scratch / f"{key}.node"), some)
+                append_records(shared.setdefault(key, scratch / f"{key}.node"), some)
             else:
                 writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(some.view(np.int8)))
         branch.unlink()
@@ -288,45 +286,6 @@ def _write_octree(points: PointDataset, path: Path, octree: _Octree, scratch: Pa
         writer.AddNode(copclib.VoxelKey(*key), copclib.VectorChar(np.fromfile(file, np.int8)))
     writer.Close()
     (scratch / "octree.laz").replace(path)
-
-
-def _append(path: Path, records: AnyArray) -> None:
-    with path.open("ab") as stream:
-        stream.write(records.tobytes())
-
-
-# Depth, x, y, z.
-_NodeKey = tuple[int, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class _Octree:
-    """A cube, in the integer coordinates of LAS records."""
-
-    corner: Floats  # (3,)
-    edge: float
-    branch_depth: int
-
-    def nodes(self, records: AnyArray) -> Iterator[tuple[_NodeKey, AnyArray]]:
-        """Spreads records over the nodes of all levels."""
-        for depth in range(_DEEPEST + 1):
-            taken = np.full(len(records), depth == _DEEPEST)
-            taken[np.unique(self._cells(records, _NODE_CELLS << depth), return_index=True)[1]] = True
-            yield from self.split(records.compress(taken), depth)
-            if taken.all():
-                return
-            records = records.compress(~taken)
-
-    def split(self, records: AnyArray, depth: int) -> Iterator[tuple[_NodeKey, AnyArray]]:
-        """The records in each node of one level."""
-        cells = self._cells(records, 1 << depth)
-        order = np.argsort(cells, kind="stable")
-        for rows in np.split(order, np.flatnonzero(np.diff(cells[order])) + 1):
-            yield (depth, *map(int, np.unravel_index(cells[rows[0]], (1 << depth,) * 3))), records.take(rows)
-
-    def _cells(self, records: AnyArray, count: int) -> Ints:
-        shares = ((records[axis] - low) / self.edge for axis, low in zip("XYZ", self.corner, strict=True))
-        return np.ravel_multi_index([(share * count).astype(np.int64) for share in shares], (count,) * 3, mode="clip")
 
 
 def _complete_file(path: Path, count: int, times: list[float], records: VLRList) -> None:

@@ -227,22 +227,22 @@ class WebLayers:
         with path.open("rb") as file:
             parts: Iterator[bytes] = iter(partial(file.read, _BYTES_PER_SCRIPT), b"")
             count = math.ceil(path.stat().st_size / _BYTES_PER_SCRIPT)
-            packed = self.work.map_each(_compress, parts, "parts of the model", total=count)
-            return [self._place_script(f"{key}_{number}", part) for number, part in enumerate(packed)]
+            packed = self.work.map_each(compress_data, parts, "parts of the model", total=count)
+            return [self.place_script(f"{key}_{number}", part) for number, part in enumerate(packed)]
 
     def _write_tile(self, name: str, tile: Grid, bands: AnyArray) -> Entry:
         # A page that is one file should be small, and measures no volume with these numbers.
         bands = bands if self.folder else np.round(bands * _STEPS_PER_M) / _STEPS_PER_M
-        return self._place_tile(name, tile, _compress(bands.astype("<f4").tobytes()))
+        return self._place_tile(name, tile, compress_data(bands.astype("<f4").tobytes()))
 
     def _place_tile(self, name: str, tile: Grid, packed: bytes) -> Entry:
-        return {"name": self._place_script(name, packed), "box": tile.box, "rows": tile.rows, "columns": tile.columns}
+        return {"name": self.place_script(name, packed), "box": tile.box, "rows": tile.rows, "columns": tile.columns}
 
     def _write_script(self, name: str, data: bytes) -> str:
-        return self._place_script(name, _compress(data))
+        return self.place_script(name, compress_data(data))
 
-    def _place_script(self, name: str, packed: bytes) -> str:
-        """A page on a disk may read no file, but it may run a script."""
+    def place_script(self, name: str, packed: bytes) -> str:
+        """Compressed data as a script: a page on a disk may read no file, but it may run a script."""
         name, text = self.prefix + name, base64.b64encode(packed)
         if self.folder:
             (self.folder / f"{name}.js").write_bytes(b'received("%s", "%s");\n' % (name.encode(), text))
@@ -255,7 +255,8 @@ class WebLayers:
         return Pyramid(self.grid).write(require(self.folder), names, cell, draw, self.work)
 
 
-def _compress(data: bytes) -> bytes:
+def compress_data(data: bytes) -> bytes:
+    """For `WebLayers.place_script`."""
     # Level 1 is hardly faster, and a third larger.
     return zlib_ng.compress(data, 2)
 
@@ -293,7 +294,7 @@ def _draw_inside(draw: _DrawLayer, area: shapely.Geometry | None, tile: Grid) ->
 def _pack_values(read: _Read, area: shapely.Geometry | None, window: Grid) -> bytes | None:
     values = np.where(cells_inside(window, area), read(window), np.nan)
     rounded = np.round(values * _STEPS_PER_VALUE) / _STEPS_PER_VALUE
-    return _compress(rounded.astype("<f4").tobytes()) if np.isfinite(values).any() else None
+    return compress_data(rounded.astype("<f4").tobytes()) if np.isfinite(values).any() else None
 
 
 def _draw_surface(
@@ -323,7 +324,7 @@ def _pack_window(
         measured = cells.is_measured & inside
         if (known | measured).any():
             layers = _pack_cells(cells, known, measured).astype("<f4")
-            packed.append((tile, _compress(layers.tobytes()), layers[:2, known | measured][:, ::step].copy()))
+            packed.append((tile, compress_data(layers.tobytes()), layers[:2, known | measured][:, ::step].copy()))
     return packed
 
 
@@ -358,6 +359,11 @@ def _with_alpha(colours: AnyArray, shown: Bools) -> AnyArray:
 def describe_legend(layer: MapLayer, shown: Callable[[float], float] = float) -> Entry:
     """The name and the legend of a layer; `shown` converts the values at its ends."""
     limits, scale = layer.colour_scale
-    stops = scale[np.linspace(0, 255, 16).astype(int)].tolist()
-    legend = {"quantity": layer.quantity, "limits": [*map(shown, limits)], "stops": stops, "unit_m": layer.unit_m}
+    legend = describe_scale(layer.quantity, [*map(shown, limits)], scale, layer.unit_m)
     return {"name": layer.name, "legend": legend, "caption": layer.caption}
+
+
+def describe_scale(quantity: str, limits: Sequence[float], scale: Bytes, unit_m: float | None) -> Entry:
+    """A legend with the colours (256, 3) from the first of its limits to the last."""
+    stops = scale[np.linspace(0, 255, 16).astype(int)].tolist()
+    return {"quantity": quantity, "limits": list(limits), "stops": stops, "unit_m": unit_m}

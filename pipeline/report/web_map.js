@@ -115,13 +115,16 @@
       const number = Math.max(view.flight.layers.findIndex((one) => one.name === shownLayer().name), 0);
       view.pictures.forEach((one, i) => (i === number ? one.addTo(view.map) : one.remove()));
     }
-    const shown = [shownLayer(), changes && isPressed("changes") && changes];
+    showLegend([shownLayer(), changes && isPressed("changes") && changes]);
+  }
+
+  function showLegend(shown) {
     byId("legend").replaceChildren(...shown.filter((one) => one?.legend).flatMap(({ legend, caption }) => {
       const { quantity, factor } = Units.convertLegend(legend);
       const bar = create("div", ...legend.limits.map((value) => create("span", format(value * factor))));
       bar.style.borderImageSource = `linear-gradient(to right, ${legend.stops.map((rgb) => `rgb(${rgb})`)})`;
       return [create("p", quantity), bar, create("small", caption)];
-    }), ...listClasses(shownLayer()));
+    }), ...shown.filter(Boolean).flatMap(listClasses));
   }
 
   function listClasses({ classes, caption }) {
@@ -182,7 +185,37 @@
       byId("model").textContent = error.message;
     }
   }
-  if (site.model) byId("turn").onclick = () => showModel(!isPressed("turn"));
+  if (site.model) byId("turn").onclick = () => {
+    if (showsCloud()) showCloud(false);
+    showModel(!isPressed("turn"));
+  };
+
+  // The points take the place of the map and its tools; `cloud` is a promise.
+  let cloud;
+  const showsCloud = () => Boolean(site.cloud) && isPressed("show-cloud");
+  async function loadCloud() {
+    if (!create("canvas").getContext("webgl2")) throw new Error("This browser cannot show the points: it has no WebGL 2.");
+    await Promise.all(["deck", "web_octree", "web_cloud_view", "web_cloud"].map(Data.run));
+    return (window.webCloud = await openCloud(byId("cloud"), map, { say, show, showLegend }));
+  }
+
+  async function showCloud(isOn) {
+    press("show-cloud", isOn);
+    showModel(false);
+    byId("cloud").hidden = byId("colours").hidden = !isOn;
+    if (!isOn) {
+      showLayer();
+      return update();
+    }
+    choose("point");
+    showLegend([]);
+    say("Loading the points…");
+    const opened = await (cloud ??= loadCloud());
+    if (!showsCloud()) return;
+    opened.followMap();
+    opened.update();
+  }
+  if (site.cloud) byId("show-cloud").onclick = () => showCloud(!showsCloud());
 
   const MARKS = { "control point": "#d22", checkpoint: "#1a8fe3", "photo left out": "#222" };
   for (const { kind, name, at } of site.marks) {
@@ -386,7 +419,8 @@
     if (Number.isFinite(level)) byId("level").value = Number(level.toFixed(4));
     levelUnitM = Units.lengthM();
     showUnits();
-    if (tool === "line" && !corners.length) show(() => measureLine(finishedLine));
+    if (showsCloud()) cloud.then((opened) => opened.update());
+    else if (tool === "line" && !corners.length) show(() => measureLine(finishedLine));
     else if (tool !== "photos") update();
   });
   showUnits();

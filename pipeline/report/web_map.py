@@ -20,6 +20,7 @@ from pipeline.report.page import load_template
 from pipeline.report.pdf import PdfOptions, PrintedReport
 from pipeline.report.run_data import RunData
 from pipeline.report.summary import Overview
+from pipeline.report.web_cloud import CloudSource, write_cloud
 from pipeline.report.web_ground import write_ground_layers
 from pipeline.report.web_layers import Entry, WebLayers
 from pipeline.report.web_pages import (
@@ -49,6 +50,7 @@ class WebProducts:
     classes: ClassMap | None = None  # with the terrain
     other_contours: Contours | None = None  # in feet if the first are in metres, and the other way round
     photos: Sequence[PlacedPhoto] = ()  # only on request: they show more than the map
+    cloud: CloudSource | None = None  # without it, the page does not show the points
 
 
 def write_web_map(
@@ -62,7 +64,7 @@ def write_web_map(
 
 def list_contents(site: Entry, run: RunData | None = None) -> list[str]:
     """The names of what a page shows."""
-    others = {"Contours": site["contours"], "3D model": site["model"]}
+    others = {"Contours": site["contours"], "3D model": site["model"], "3D points": site.get("cloud")}
     others |= {"Overlays": run and run.overlays, "Photos": site["photos"]}
     return [*(one["name"] for one in site["layers"]), *(name for name, entry in others.items() if entry)]
 
@@ -113,6 +115,7 @@ def write_flight(
         "other_contours": products.other_contours and web.write_contours(products.other_contours, "other_contours"),
         "photos": write_photos(products.photos, products.surface, web) if products.photos else None,
         "model": products.model and web.write_file("model", products.model),
+        "cloud": products.cloud and write_cloud(points, products.cloud, web, has_sigmas=has_sigmas),
     }  # fmt: skip
     if products.scale is None:
         return site | {"no_volumes": "The errors of this flight are unknown, so it has no volumes."}

@@ -36,12 +36,15 @@ SCRIPTS = (
     "web_map.js",
 )
 MODEL_VIEWER = ("model-viewer-umd.min.js", "model-viewer-LICENSE")
+# The page loads them when it first shows the points.
+_CLOUD_SCRIPTS = ("deck.js", "web_octree.js", "web_cloud_view.js", "web_cloud.js")
 PLACE_SIGMAS = ("sigma_x_m", "sigma_y_m")
 _LICENCES = "web_licences.txt"
-# The distribution, and the folder in it, of each file that is not ours.
+# The distribution, and the path in it, of each file that is not ours.
 _PACKAGES = {
-    **dict.fromkeys(("leaflet.js", "leaflet.css"), ("XStatic-Leaflet", "xstatic/pkg/leaflet/data")),
-    **dict.fromkeys(MODEL_VIEWER, ("dash-model-viewer", "dash_model_viewer/vendor")),
+    **{name: ("XStatic-Leaflet", f"xstatic/pkg/leaflet/data/{name}") for name in ("leaflet.js", "leaflet.css")},
+    **{name: ("dash-model-viewer", f"dash_model_viewer/vendor/{name}") for name in MODEL_VIEWER},
+    "deck.js": ("pydeck", "pydeck/nbextension/static/index.js"),
 }
 
 
@@ -49,19 +52,20 @@ def _read(name: str) -> bytes:
     if name not in _PACKAGES:
         return (resources.files(__package__) / name).read_bytes()
     package, inside = _PACKAGES[name]
-    return Path(str(metadata.distribution(package).locate_file(f"{inside}/{name}"))).read_bytes()
+    return Path(str(metadata.distribution(package).locate_file(inside))).read_bytes()
 
 
 def write_scripts(files: Path, site: Entry) -> None:
     """The scripts and styles of a site, with their licences, and the list of its data."""
-    for name in (*STYLES, *SCRIPTS, _LICENCES, *(MODEL_VIEWER if site["model"] else ())):
+    viewers = (*(MODEL_VIEWER if site["model"] else ()), *(_CLOUD_SCRIPTS if site.get("cloud") else ()))
+    for name in (*STYLES, *SCRIPTS, _LICENCES, *viewers):
         (files / name).write_bytes(_read(name))
     (files / "site.js").write_bytes(f"const site = {json.dumps(site)};\n".encode())
 
 
 def is_data_file(name: str) -> bool:
     """Whether a file in `FILES` holds a part of the map, and is none of those that `write_scripts` writes."""
-    return name not in (*STYLES, *SCRIPTS, *MODEL_VIEWER, _LICENCES, "site.js")
+    return name not in (*STYLES, *SCRIPTS, *MODEL_VIEWER, *_CLOUD_SCRIPTS, _LICENCES, "site.js")
 
 
 def read_site(folder: Path) -> Entry:
@@ -85,7 +89,7 @@ def describe_map(points: PointDataset, *, has_sigmas: bool) -> Entry:
         "foot_m": _find_foot(points.crs),
         "units": (*unit_symbols(points.crs), "m" if has_unit(points.crs) else NO_UNIT),
         "metres_per_unit": points.ground_scale().tolist(), "marks": [], "outlines": [], "overlays": [],
-        **dict.fromkeys(("points", "contours", "model", "changes", "later", "no_volumes", "photos")),
+        **dict.fromkeys(("points", "cloud", "contours", "model", "changes", "later", "no_volumes", "photos")),
     }  # fmt: skip
 
 

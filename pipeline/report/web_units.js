@@ -13,7 +13,7 @@ const Units = (() => {
   const inFeet = () => select?.value === "feet";
   const lengthM = () => (inFeet() ? footM : 1);
   const symbol = () => (inFeet() ? site.units.find((one) => one.startsWith("ft")) ?? "ft" : site.units[2]);
-  const length = (valueM) => `${format(valueM / lengthM())} ${symbol()}`;
+  const length = (valueM, digits = 2) => `${format(valueM / lengthM(), digits)} ${symbol()}`;
 
   function withSigma(value, sigma) {
     // Two digits of the error, and the value as precisely.

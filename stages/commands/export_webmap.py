@@ -8,10 +8,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from pipeline.classes.class_map import ClassMap
+from pipeline.classes.points import make_classifier
+from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError
 from pipeline.engine.export_settings import Index, Product, TemperatureConfig
-from pipeline.engine.progress import say
+from pipeline.engine.facts import require
+from pipeline.engine.progress import ProgressReporter, say, send_messages
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage import Context
 from pipeline.exports.files import Destination, new_folder
 from pipeline.exports.gltf import write_gltf
 from pipeline.exports.index_maps import has_colours, write_vari
@@ -25,6 +30,8 @@ from pipeline.rasters.grid import Grid
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.run_data import RunData
+from pipeline.report.web_cloud import CloudSource
+from pipeline.report.web_distances import LidarDistances
 from pipeline.report.web_layers import Entry
 from pipeline.report.web_map import WebProducts, list_contents, write_flight, write_pages
 from pipeline.report.web_pages import FILES, is_data_file, read_site
@@ -32,8 +39,10 @@ from stages.commands.export_job import ExportJob
 from stages.commands.export_maps import cut_contours, cut_mesh, cut_mosaic, select_points
 from stages.commands.export_report import load_shown_run
 from stages.commands.run_volumes import load_scale_errors
+from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results
-from stages.runs.surfaces import load_mapped_photos, load_transform
+from stages.runs.score_inputs import load_frame_views, load_lidar_reference
+from stages.runs.surfaces import load_mapped_photos, load_posed_photos, load_transform
 from stages.runs.workflow import stored_configuration, temperature_settings
 
 # Along a cell of the VARI. In single pixels, it shows mostly the noise of their colours.
@@ -45,6 +54,9 @@ def export_web_map(job: ExportJob, map_key: str) -> str:
     request = job.request
     job.open_run(Product.ORTHOPHOTO)
     run, options = load_shown_run(job)
+    if score := run.records.get("score"):
+        # The points show their distances to its LiDAR.
+        map_key = digest_json([map_key, score["key"]])
     with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
         site = _keep_data(job, map_key, folder) or _write_data(job, run, folder) | {"map_key": map_key}
         gaps = write_pages(run, options, site, folder, job.work, job.verdict)
@@ -95,7 +107,7 @@ def _write_data(job: ExportJob, run: RunData, folder: Path) -> Entry:
     points = select_points(job)
     products = WebProducts(
         points, surface, load_scale_errors(job.provenance.run, points), orthophoto, values, contours, model,
-        classes, other_contours, _place_photos(job) if job.request.with_photos else (),
+        classes, other_contours, _place_photos(job) if job.request.with_photos else (), _load_cloud(job, run, classes),
     )  # fmt: skip
     return write_flight(products, folder, job.work, job.verdict) | {"orthophoto": summary}
 
@@ -119,6 +131,35 @@ def _trace_other_contours(job: ExportJob, *, in_feet: bool) -> Contours | None:
 def _place_photos(job: ExportJob) -> list[PlacedPhoto]:
     run = job.provenance.run
     return list(place_photos(load_mapped_photos(run), load_transform(run, job.points)))
+
+
+def _load_cloud(job: ExportJob, run: RunData, classes: ClassMap | None) -> CloudSource:
+    folder = job.provenance.run
+    flight = require(load_posed_photos(folder))
+    photos = zip(flight.refined_poses, place_photos(flight, load_transform(folder, job.points)), strict=True)
+    lidar = None
+    with _left_out("distances to the LiDAR"):
+        lidar = _load_lidar(job, run)
+    return CloudSource(dict(photos), classes and make_classifier(classes, job.points), lidar)
+
+
+def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
+    """The returns as `score` reads them; None if the run has no score against LiDAR."""
+    folder = job.provenance.run
+    configuration = stored_configuration(folder)
+    config = configuration.sections.get("score")
+    if config is None or config.depth_images is not None or not run.metrics:
+        return None
+    (scratch := job.work.scratch / "lidar").mkdir()
+    # The score has said what there is to say about the tiles.
+    with send_messages(lambda _: None):
+        context = Context(STAGES["score"], folder, configuration, job.work.executor, ProgressReporter(), scratch)
+        reference, _ = load_lidar_reference(
+            context, config.lidar, config.lidar_height_datum, load_frame_views(context, set(run.mapped)),
+            config.max_range_m, 0.0, config.lidar_crs, config.lidar_classes,
+        )  # fmt: skip
+    is_tied = folder.facts.refine.reference is not None
+    return LidarDistances(reference, load_transform(folder, job.points), job.points.is_dense, is_tied)
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler
 
 import numpy as np
+import pandas as pd
 import pypdfium2
 import pytest
 import rasterio
@@ -26,6 +27,7 @@ from tests.support.files.thermal_files import flir_counts, flir_jpeg
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 from tests.support.scenes.desk_site import FOOT_M, MARKUP
 from tests.support.servers.weight_server import running
+from tests.support.web_cloud import SIGMAS, CloudPage, find_rows, read_cloud
 from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values, read_script, write_outline
 
 
@@ -181,6 +183,10 @@ def test_a_cut_map_holds_nothing_from_outside_its_area(sparse, tmp_path):
 
     check_inside = partial(check_in_area, area)
     check_inside(np.frombuffer(read_script(site, *(one["name"] for one in found["points"]))).reshape(-1, 3), 1e-6)
+    cloud, rows = read_cloud(site), pd.read_parquet(run / "points")
+    check_inside(cloud[["x", "y"]].to_numpy(), 0.001)
+    assert len(cloud) == shapely.contains_xy(area, rows.x, rows.y).sum() < len(rows)
+    assert {path.stem for path in (site / "files").glob("cloud_*")} == {*cloud.node}
     for name in ("contours", "other_contours"):
         check_inside(np.concatenate([line[3] for line in json.loads(read_script(site, name))]), 0.01)
     for values in (layer["values"] for layer in found["layers"] if "values" in layer):
@@ -329,6 +335,32 @@ def test_the_report_of_dense_points_in_feet_gives_areas_but_no_volumes(dense_in_
 
 @pytest.mark.slow
 @in_browser
+def test_dense_points_in_feet_have_the_values_of_their_rows(dense_in_feet):
+    rows = pd.read_parquet(dense_in_feet / "run" / "dense" / "points")
+    assert len(read_cloud(dense_in_feet / "site")) == len(rows)
+    with opened(chromium()) as tab:
+        page = WebPage(tab, (dense_in_feet / "site" / "index.html").as_uri())
+        cloud = CloudPage(page)
+        # Its score is out of date.
+        assert page.text("#colours").split() == ["Photo", "Height", "Class", "Sigma"]
+        ends = []
+        for xyz in rows[["x", "y", "z"]].to_numpy()[[len(rows) // 3, len(rows) // 2]]:
+            cloud.look_at(xyz, 100.0, 90.0)
+            cloud.click(xyz)
+            row = find_rows(rows, cloud.read_place()).iloc[0]
+            assert cloud.read_place() == pytest.approx([row.x, row.y, row.z], abs=6e-4)
+            assert page.numbers("Sigma x") == pytest.approx(row[SIGMAS].to_numpy() / FOOT_M, abs=0.003)
+            ends.append([row.x, row.y, row.z])
+        apart, sigma = page.numbers("Distance")
+        assert apart == pytest.approx(np.linalg.norm(np.subtract(*ends)), abs=0.06)
+        page.choose("units", "metres")
+        assert page.numbers("Distance") == pytest.approx([apart * FOOT_M, sigma * FOOT_M], abs=0.1 * sigma)
+        assert page.numbers("Height")[0] == pytest.approx(row.z * FOOT_M, abs=0.001)
+        assert not errors(tab.events)
+
+
+@pytest.mark.slow
+@in_browser
 def test_an_unusable_map_shows_no_sigma(sparse, tmp_path):
     run, centre = copied(sparse / "run", tmp_path / "run"), middle(sparse)
     change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
@@ -347,6 +379,13 @@ def test_an_unusable_map_shows_no_sigma(sparse, tmp_path):
             text = " ".join([*texts, *map(page.text, parts)])
             assert all(one in text for one in ("Do not rely on this map", "Height", "Net", "not rely on these volumes"))
             assert not re.search(r"(?i)±|sigma|accurate to|ingest\.", text)
+        page = WebPage(tab, (tmp_path / "site" / "index.html").as_uri())
+        cloud = CloudPage(page)
+        for xyz in read_cloud(tmp_path / "site")[["x", "y", "z"]].to_numpy()[[100, 200]]:
+            cloud.look_at(xyz, 50.0)
+            cloud.click(xyz)
+        assert all(one in page.text("body") for one in ("Do not rely on this map", "Horizontal length", "Quality"))
+        assert not re.search(r"(?i)±|sigma", page.text("body"))
         assert not errors(tab.events)
 
 

@@ -91,7 +91,7 @@ class WebPage:
     def press(self, name: str) -> None:
         """Clicks the element with this id, where it is on the screen."""
         box = self.tab.value(f"document.getElementById('{name}').getBoundingClientRect().toJSON()")
-        self._tap(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
+        self.tap(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2)
 
     def choose(self, name: str, value: object) -> None:
         """Sets a list or a field."""
@@ -114,7 +114,7 @@ class WebPage:
         for x, y, *_ in places:
             at = self.tab.value(f"({{...webMap.latLngToContainerPoint([{y}, {x}])}})")
             box = self.tab.value("webMap.getContainer().getBoundingClientRect().toJSON()")
-            self._tap(at["x"] + box["x"], at["y"] + box["y"])
+            self.tap(at["x"] + box["x"], at["y"] + box["y"])
 
     def measure(self, polygon: shapely.Polygon, base: str | float) -> dict[str, Any]:
         """What the page computes for an exact polygon, before it rounds."""
@@ -140,7 +140,8 @@ class WebPage:
         asked = {one["params"]["request"]["url"] for one in self.tab.events if one.get("method") == _REQUEST}
         return sum(Path(url2pathname(url[7:])).stat().st_size for url in asked if url.startswith("file://"))
 
-    def _tap(self, x: float, y: float) -> None:
+    def tap(self, x: float, y: float) -> None:
+        """Clicks or touches a pixel of the window."""
         if self._is_phone:
             self.tab.ask("Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": x, "y": y}])
             self.tab.ask("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])

@@ -1,0 +1,72 @@
+"""The distance of each point of the web map from the LiDAR, by the local planes that the score uses."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from pipeline.evaluation.cloud_comparison import (
+    NEIGHBOURS,
+    build_tree,
+    fit_surfaces,
+    hash_rows,
+    is_near_return,
+    is_outside_column,
+    voxel_indices,
+)
+from pipeline.evaluation.lidar_depth import ground_spacing_m, surface_spacing_m
+from pipeline.evaluation.reference import LidarReference
+from pipeline.geodesy.crs import FrameTransform
+from pipeline.geometry.arrays import Floats
+
+# Returns farther from all points are nobody's neighbours.
+_REACH_M = 10.0
+# Dense points in a cube of so many spacings of the returns share a plane, whose returns reach about twice as far.
+_CUBE_SPACINGS = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class LidarDistances:
+    """The LiDAR of a score, where it lies: no shift of the score moves it."""
+
+    reference: LidarReference
+    transform: FrameTransform  # to the CRS of the points
+    is_dense: bool
+    is_tied: bool  # whether `refine.reference` has moved the map onto a survey
+
+    def measure(self, xyz: Floats) -> Floats:
+        """(n,) how far neighbouring points (n, 3) lie above the LiDAR, m; NaN where it does not tell.
+
+        This is along the normal of the returns if they form a plane, and else above the nearest return.
+        """
+        points = self.transform.enu_from_crs(xyz)
+        low, high = points.min(axis=0), points.max(axis=0)
+        radius_m = 0.5 * float(np.linalg.norm((high - low)[:2])) + _REACH_M
+        returns = self.reference.returns.near_cameras(0.5 * (low + high)[None], radius_m)
+        if len(returns) < NEIGHBOURS:
+            return np.full(len(points), np.nan)
+        spacing_m = ground_spacing_m(returns) if self.reference.from_above else surface_spacing_m(returns)
+        if not self.is_dense:
+            return self._compare(points, returns, spacing_m)[0]
+        cubes = hash_rows(voxel_indices(points, _CUBE_SPACINGS * spacing_m))
+        _, first, cube = np.unique(cubes, return_index=True, return_inverse=True)
+        # The first point of a cube lies at its rim.
+        last = np.zeros_like(first)
+        last[cube] = np.arange(len(points))
+        cores = 0.5 * (points[first] + points[last])
+        above_m, normal = self._compare(cores, returns, spacing_m)
+        return above_m[cube] + np.einsum("ni,ni->n", points - cores[cube], normal[cube])
+
+    def _compare(self, points: Floats, returns: Floats, spacing_m: float) -> tuple[Floats, Floats]:
+        """The distances (n,), and the directions (n, 3) that they are measured in."""
+        tree = build_tree(returns)
+        surface = fit_surfaces(points, returns, tree, spacing_m)
+        above_m, rough = surface.signed_m.copy(), ~surface.is_surface
+        above_m[rough] = points[rough, 2] - returns[tree.query(points[rough])[1], 2]
+        is_covered = is_near_return(surface, spacing_m)
+        if self.reference.from_above:
+            # A wall has no returns, so its points have no distance.
+            far = ~is_covered
+            is_covered[far] = is_outside_column(points[far], returns, spacing_m)
+        return np.where(is_covered, above_m, np.nan), np.where(rough[:, None], (0.0, 0.0, 1.0), surface.normal)

@@ -3,11 +3,9 @@
 
 // `page` has the functions `say`, `show` and `showLegend` of web_map.js.
 async function openCloud(element, map, page) {
-  const { cloud, errors, metres_per_unit: metres } = site, { range, sum, clip, median } = Geometry;
+  const { cloud, metres_per_unit: metres } = site, { range, clip, median } = Geometry;
   const HINT = "Drag to turn. Drag with Shift or two fingers to move. Click a point for its values, and another for their distance.";
   const NO_VALUE = [84, 89, 95];
-  // Across its ray, a point is as good as this share of a pixel.
-  const PIXEL_SHARE = 0.5;
   const select = document.getElementById("colours"), octree = await openOctree(cloud);
   const colouring = () => cloud.colourings[select.selectedIndex];
   const classes = cloud.colourings.find(({ key }) => key === "class")?.classes;
@@ -70,37 +68,8 @@ async function openCloud(element, map, page) {
     return rows;
   }
 
-  // The sigma of a point along a direction, without what its neighbours share. Most of it lies along its ray.
-  function ownSigma(point, direction) {
-    const steps = [point.ray_x, point.ray_y, point.ray_z], ray = steps.map((one) => one / Math.hypot(...steps));
-    // The height tells little about a level ray; the whole error limits it.
-    const wholeM = toMetres(sum([point.sigma_x, point.sigma_y, point.sigma_z].map((one, k) => one * Math.abs(ray[k]))));
-    const alongM = Math.min(toMetres(point.sigma_local) / Math.max(Math.abs(ray[2]), 1e-6), wholeM);
-    const cosine = clip(sum(ray.map((one, k) => one * direction[k])), -1, 1);
-    return Math.hypot(alongM * cosine, PIXEL_SHARE * toMetres(point.pixel) * Math.sqrt(1 - cosine ** 2));
-  }
-
-  // The sigma of the offset between two points, along a direction. A shift of the map cancels; its scale and tilt do not.
-  function offsetSigma(ends, [east, north, up], direction) {
-    const along = sum([east, north, up].map((one, k) => one * direction[k]));
-    // What a tilt about the x axis and one about the y axis add.
-    const levers = [north * direction[2] - up * direction[1], up * direction[0] - east * direction[2]];
-    const shared = [errors.map * along, errors.heights * up * direction[2], errors.tilt * Math.hypot(...levers)];
-    return Math.hypot(...ends.map((point) => ownSigma(point, direction)), ...shared);
-  }
-
-  // Lengths in metres, each with its sigma.
-  function measure(ends) {
-    const offset = ends[1].position.map((one, k) => one - ends[0].position[k]);
-    const unit = (vector) => (vector.some(Boolean) ? vector.map((one) => one / Math.hypot(...vector)) : [1, 0, 0]);
-    const directions = { Distance: unit(offset), "Horizontal length": unit([offset[0], offset[1], 0]), Rise: [0, 0, 1] };
-    return Object.entries(directions).map(([name, direction]) => ({
-      name, valueM: sum(offset.map((one, k) => one * direction[k])), sigmaM: site.has_sigmas && errors ? offsetSigma(ends, offset, direction) : null,
-    }));
-  }
-
   function describeDistance(ends) {
-    const lengths = measure(ends);
+    const lengths = Offsets.measure(ends, site);
     const rows = lengths.map(({ name, valueM, sigmaM }) => [name, sigmaM === null ? Units.length(valueM) : Units.lengthWithSigma(valueM, sigmaM)]);
     return lengths[0].sigmaM === null ? rows : [...rows, note("± is one sigma. What both points share cancels.")];
   }
@@ -120,15 +89,10 @@ async function openCloud(element, map, page) {
     page.show(async () => {
       const points = await Promise.all(now);
       if (now === chosen) view.mark(points.map((point) => point.position));
-      if (!points.length) return [note(countPoints())];
+      if (!points.length) return [note(`${Units.format(cloud.count, 0)} ${cloud.is_dense ? "dense" : "sparse"} points.`)];
       if (points.length === 1) return [...describePoint(points[0]), note("Click another point for their distance.")];
       return [...describeDistance(points), Object.assign(document.createElement("h4"), { textContent: "Second point" }), ...describePoint(points[1])];
     });
-  }
-
-  function countPoints() {
-    const all = `${Units.format(cloud.total, 0)} ${cloud.is_dense ? "dense" : "sparse"} points.`;
-    return cloud.count < cloud.total ? `The map has ${Units.format(cloud.count, 0)} of the ${all}` : all;
   }
 
   function onPick(found) {
@@ -150,5 +114,5 @@ async function openCloud(element, map, page) {
     view.lookAt({ target, zoom: -Math.log2(pixelM), rotationX: 50, rotationOrbit: 0 });
   }
 
-  return { ...view, update, followMap, measure };
+  return { ...view, update, followMap };
 }

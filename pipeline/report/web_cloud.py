@@ -27,7 +27,6 @@ from pipeline.report.figures import DIVERGING_COLORMAP, SEQUENTIAL_COLORMAP, col
 from pipeline.report.web_distances import LidarDistances
 from pipeline.report.web_layers import Entry, WebLayers, compress_data, describe_scale
 
-_MOST_POINTS = 400_000_000
 # A node has 128 cells along an edge, so one of level ground has 16,000 points.
 _NODE_BITS = 7
 # Children of a node with fewer points would be tiny files.
@@ -41,6 +40,8 @@ _ASKED_POINTS, _NEIGHBOURS = 1000, 16
 _STEPS_PER_M, _RAY_STEPS = 1000, 64
 # Larger ones are cut, so that the difference of two fits into 31 bits.
 _MOST_STEPS = 1 << 29
+# The colours of the heights span these shares; roofs and trees may be a hundredth of the points.
+_HEIGHT_SHARES = (0.002, 0.998)
 # The colours of the distances span this share of them.
 _DISTANCE_SHARE = 0.9
 _COLOURS = ("red", "green", "blue")
@@ -65,7 +66,6 @@ class _Recorder:
     origin: Floats  # (3,) in the CRS
     step: float  # of X, Y and Z, in the units of the CRS
     units_m: Floats  # (3,)
-    stride: int  # one point of so many is shown
     frame_ids: pa.Array
     centres_m: Floats  # (f, 3) of the photos, on the axes of the CRS
     focals_px: Floats  # (f,)
@@ -73,9 +73,7 @@ class _Recorder:
     lidar: LidarDistances | None
 
     def record(self, table: pa.Table) -> AnyArray:
-        """The records of the points that are shown."""
-        if self.stride > 1:
-            table = table.take(np.arange(0, table.num_rows, self.stride))
+        """One for each row."""
         records = np.zeros(table.num_rows, self.layout)
         xyz = np.array([table.column(axis).to_numpy() for axis in "xyz"])
         for axis, values, low in zip("XYZ", xyz, self.origin, strict=True):
@@ -108,7 +106,7 @@ def write_cloud(points: PointDataset, source: CloudSource, web: WebLayers, *, ha
     recorder = _make_recorder(points, source, has_sigmas=has_sigmas)
     octree = _plan_octree(points, recorder)
     columns = (*CLASS_COLUMNS, *_COLOURS, *(f"{name}_m" for name in _SIGMAS), "frame_id")
-    sample_step = math.ceil(points.rows / recorder.stride / _SAMPLED_POINTS)
+    sample_step = math.ceil(points.rows / _SAMPLED_POINTS)
     branches: dict[NodeKey, Path] = {}
     samples = []
     codes: set[int] = set()
@@ -121,12 +119,11 @@ def write_cloud(points: PointDataset, source: CloudSource, web: WebLayers, *, ha
                 append_records(branches.setdefault(key, Path(scratch, f"{key}.branch")), some)
         nodes = _write_nodes(octree, recorder.layout, list(branches.values()), Path(scratch), web)
     sample = np.concatenate(samples)
-    count = sum(node["count"] for node in nodes)
     return {
         "nodes": web.write_json("cloud", nodes), "columns": recorder.layout.names,
         "origin": recorder.origin.tolist(), "step": recorder.step, "steps_per_m": _STEPS_PER_M,
-        "cell": octree.edge / 2**_NODE_BITS, "spacing": _measure_spacing(sample, recorder.step, count),
-        "count": count, "total": points.rows, "is_dense": points.is_dense,
+        "cell": octree.edge / 2**_NODE_BITS, "spacing": _measure_spacing(sample, recorder.step, points.rows),
+        "count": points.rows, "is_dense": points.is_dense,
         "colourings": _list_colourings(sample, codes, points, recorder),
     }  # fmt: skip
 
@@ -145,7 +142,6 @@ def _make_recorder(points: PointDataset, source: CloudSource, *, has_sigmas: boo
         origin=np.floor(points.bounds[:3]),
         step=SCALE_M / 10 ** extra_decimals(points.crs),
         units_m=units_m,
-        stride=math.ceil(points.rows / _MOST_POINTS),
         frame_ids=pa.array(list(source.photos)),
         centres_m=np.array([photo.centre for photo in photos]) * units_m[0],
         focals_px=np.array([photo.camera.focal_px for photo in photos]),
@@ -163,7 +159,7 @@ def _plan_octree(points: PointDataset, recorder: _Recorder) -> Octree:
     edge = float(np.max(points.bounds[3:] - recorder.origin)) + recorder.step
     # A corridor fills little of its cube, so its branches must be smaller.
     covered = np.prod(points.boxes[:, 3:5] - points.boxes[:, :2] + recorder.step, axis=1).sum()
-    in_full_cube = points.rows / recorder.stride * edge**2 / covered
+    in_full_cube = points.rows * edge**2 / covered
     depth = math.ceil(math.log(in_full_cube / _BRANCH_POINTS, 4))
     return Octree(np.zeros(3), edge / recorder.step, min(max(depth, 0), _NODE_BITS), _NODE_BITS, _LEAF_POINTS)
 
@@ -231,7 +227,10 @@ def _list_colourings(sample: AnyArray, codes: set[int], points: PointDataset, re
     """Those that these points have, each with its legend."""
     heights = sample["Z"] * recorder.step + recorder.origin[2]
     quantity = f"height ({unit_symbols(points.crs)[1]})"
-    legend = describe_scale(quantity, colour_limits(heights), SEQUENTIAL_COLORMAP, float(recorder.units_m[2]))
+    lowest, highest = np.quantile(heights, _HEIGHT_SHARES).tolist()
+    legend = describe_scale(
+        quantity, (lowest, max(highest, lowest + recorder.step)), SEQUENTIAL_COLORMAP, float(recorder.units_m[2])
+    )
     colourings: list[Entry] = [
         {"key": "photo", "name": "Photo", "caption": "Each point has its colour in the photos."},
         {"key": "height", "name": "Height", "legend": legend, "caption": ""},

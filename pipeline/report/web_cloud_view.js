@@ -3,7 +3,7 @@
 
 // `paint` gives the colours of the points of a node; `onPick` gets what `octree.pick` found at a click.
 function openCloudView(element, octree, { spacingM, paint, onPick, onError }) {
-  const LEAST_PX = 3, MOST_PX = 14, LOADS_AT_ONCE = 4;
+  const LEAST_PX = 4, MOST_PX = 14, LOADS_AT_ONCE = 4;
   // A pointer that moves farther turns the view, and is no click.
   const CLICK_PX = 6;
   // The turns of a wheel belong to one movement if they follow so quickly.
@@ -78,7 +78,9 @@ function openCloudView(element, octree, { spacingM, paint, onPick, onError }) {
   }
 
   function draw() {
-    if (!element.clientWidth || !element.clientHeight) return;
+    const isVisible = element.clientWidth > 0 && element.clientHeight > 0;
+    element.ariaBusy = isVisible;
+    if (!isVisible) return;
     const wanted = octree.select(viewport());
     for (const node of wanted) {
       if (node.points || loading.has(node) || failed.has(node) || loading.size >= LOADS_AT_ONCE) continue;
@@ -86,7 +88,6 @@ function openCloudView(element, octree, { spacingM, paint, onPick, onError }) {
       octree.load(node).catch((error) => { failed.add(node); onError(error); }).then(() => { loading.delete(node); draw(); });
     }
     shown = wanted.filter((node) => node.points);
-    element.ariaBusy = true;
     canvas.setProps({ viewState, layers: [...shown.map(drawNode), ...(marks.length ? drawMarks() : [])] });
   }
 

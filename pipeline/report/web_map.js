@@ -195,7 +195,7 @@
   const showsCloud = () => Boolean(site.cloud) && isPressed("show-cloud");
   async function loadCloud() {
     if (!create("canvas").getContext("webgl2")) throw new Error("This browser cannot show the points: it has no WebGL 2.");
-    await Promise.all(["deck", "web_octree", "web_cloud_view", "web_cloud"].map(Data.run));
+    await Promise.all(["deck", "web_octree", "web_offsets", "web_cloud_view", "web_cloud"].map(Data.run));
     return (window.webCloud = await openCloud(byId("cloud"), map, { say, show, showLegend }));
   }
 

@@ -37,7 +37,7 @@ SCRIPTS = (
 )
 MODEL_VIEWER = ("model-viewer-umd.min.js", "model-viewer-LICENSE")
 # The page loads them when it first shows the points.
-_CLOUD_SCRIPTS = ("deck.js", "web_octree.js", "web_cloud_view.js", "web_cloud.js")
+_CLOUD_SCRIPTS = ("deck.js", "web_octree.js", "web_offsets.js", "web_cloud_view.js", "web_cloud.js")
 PLACE_SIGMAS = ("sigma_x_m", "sigma_y_m")
 _LICENCES = "web_licences.txt"
 # The distribution, and the path in it, of each file that is not ours.

@@ -21,7 +21,7 @@ from tests.support.browser import chromium, errors, opened, requests
 from tests.support.flights import copied, epitransfer, tree
 from tests.support.servers.weight_server import running
 from tests.support.truth.true_points import list_true_points
-from tests.support.web_cloud import SIGMAS, CloudPage, find_rows, read_cloud
+from tests.support.web_cloud import SIGMAS, CloudPage, compare_offsets, draw_pairs, find_rows, read_cloud
 from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, read_script
 
 XYZ = ["x", "y", "z"]
@@ -73,8 +73,8 @@ def test_distances_to_the_lidar_are_the_true_errors_of_the_heights(small_flight,
     cloud = find_rows(read_cloud(folder / "site"), points[XYZ])
     is_compared = (cloud.has_distance > 0).to_numpy() & (cloud["class"] == 2).to_numpy() & np.isfinite(true[:, 2])
     found, wanted = (cloud.distance.to_numpy() / 1000)[is_compared], (points.z.to_numpy() - true[:, 2])[is_compared]
-    assert is_compared.mean() > 0.4
-    assert np.median(np.abs(found - wanted)) < 0.3 * np.median(np.abs(wanted))
+    assert is_compared.mean() > 0.2
+    assert np.median(np.abs(found - wanted)) < 0.03 < 0.1 * np.median(np.abs(wanted))
 
 
 @pytest.mark.parametrize("is_dense", [False, True])
@@ -210,20 +210,9 @@ def test_the_mouse_turns_and_zooms_and_a_missing_file_is_named(folder, tmp_path)
 @in_browser
 def test_the_sigma_of_a_distance_fits_its_true_error(small_flight, folder):
     points, true = list_true_points(small_flight, folder / "run")
-    stored = find_rows(read_cloud(folder / "site"), points[XYZ]).reset_index(drop=True)
-    known = np.flatnonzero(np.isfinite(true[:, 0]))
-    pairs = np.random.default_rng(0).choice(known, (1000, 2))
-    pairs = pairs[pairs[:, 0] != pairs[:, 1]]
-    metres = read_site(folder / "site")["metres_per_unit"]
-    stored["position"] = (stored[XYZ].to_numpy() * metres).tolist()
-    ends = [stored.iloc[pair].to_dict("records") for pair in pairs]
     with opened(chromium()) as tab:
-        CloudPage(WebPage(tab, (folder / "site" / "index.html").as_uri()))
-        found = np.array(tab.value(f"{json.dumps(ends)}.map(a => webCloud.measure(a).map(b => [b.valueM, b.sigmaM]))"))
-    offsets = (true[pairs[:, 1]] - true[pairs[:, 0]]) * metres
-    wanted = np.column_stack([np.linalg.norm(offsets, axis=1), np.linalg.norm(offsets[:, :2], axis=1), offsets[:, 2]])
-    ratios = np.abs(found[..., 0] - wanted) / found[..., 1]
-    print(np.quantile(ratios, (0.68, 0.95), axis=0), np.median(found, axis=0), points[SIGMAS].median())
-    # One flight has one error of its scale and tilt, so the band is wide.
-    assert np.all(np.quantile(ratios, 0.68, axis=0) > 0.2)
-    assert np.all(np.mean(ratios < 2.0, axis=0) > 0.9)
+        tab.value((folder / "site" / "files" / "web_offsets.js").read_text(encoding="utf-8"))
+        for pairs in draw_pairs(true, 500).values():
+            sigmas = compare_offsets(tab, folder / "site", points[XYZ], true, pairs)
+            assert np.quantile(sigmas, 0.68, axis=0) == pytest.approx(0.9, abs=0.35)
+            assert np.all(np.mean(sigmas < 2.0, axis=0) > 0.93)

@@ -13,6 +13,7 @@ import pandas as pd
 from scipy.spatial import KDTree
 
 from pipeline.report.web_pages import read_site
+from tests.support.browser import Tab
 from tests.support.web_page import WebPage, read_script
 
 SIGMAS = ["sigma_x_m", "sigma_y_m", "sigma_z_m"]
@@ -28,7 +29,7 @@ def read_cloud(folder: Path) -> pd.DataFrame:
             (width,) = stream.read(1)
             codes = 256 ** np.arange(width) @ np.frombuffer(stream.read(width * count), np.uint8).reshape(width, count)
             columns[name] = np.cumsum(np.where(codes % 2, -(codes + 1) // 2, codes // 2))
-        assert not stream.read()  # noqa: S101
+        assert not stream.read()
         tables.append(pd.DataFrame(columns))
     table = pd.concat(tables, ignore_index=True)
     table[["x", "y", "z"]] = table[["X", "Y", "Z"]].to_numpy() * cloud["step"] + cloud["origin"]
@@ -38,6 +39,30 @@ def read_cloud(folder: Path) -> pd.DataFrame:
 def find_rows(rows: pd.DataFrame, xyz: Any) -> pd.DataFrame:
     """The rows that lie nearest to some places (n, 3)."""
     return rows.iloc[KDTree(rows[["x", "y", "z"]]).query(np.reshape(xyz, (-1, 3)))[1]]
+
+
+def compare_offsets(tab: Tab, folder: Path, xyz: Any, true: Any, pairs: Any) -> Any:
+    """(p, 3) errors of distance, horizontal length and rise between pairs (p, 2) of points (n, 3), in their sigmas.
+
+    The tab must have web_offsets.js.
+    """
+    site = read_site(folder)
+    stored = find_rows(read_cloud(folder), xyz).reset_index(drop=True)
+    stored["position"] = (stored[["x", "y", "z"]].to_numpy() * site["metres_per_unit"]).tolist()
+    first, second = (stored.iloc[rows].to_json(orient="records") for rows in pairs.T)
+    measure = "(a, b, site) => a.map((one, i) => Offsets.measure([one, b[i]], site).map(c => [c.valueM, c.sigmaM]))"
+    found = np.array(tab.value(f"({measure})({first}, {second}, {json.dumps(site)})"))
+    offsets = (true[pairs[:, 1]] - true[pairs[:, 0]]) * site["metres_per_unit"]
+    wanted = np.column_stack([np.linalg.norm(offsets, axis=1), np.linalg.norm(offsets[:, :2], axis=1), offsets[:, 2]])
+    return np.abs(found[..., 0] - wanted) / found[..., 1]
+
+
+def draw_pairs(true: Any, count: int) -> dict[str, Any]:
+    """Rows (p, 2) of the known places among (n, 3): with their eighth neighbours, and with any other."""
+    known, rng = np.flatnonzero(np.isfinite(true[:, 0])), np.random.default_rng(0)
+    first, other = rng.choice(known, (2, count))
+    neighbours = known[KDTree(true[known]).query(true[first], k=[9])[1][:, 0]]
+    return {"near": np.column_stack([first, neighbours]), "any": np.column_stack([first, other])[first != other]}
 
 
 class CloudPage:

@@ -2,8 +2,8 @@
 
     python -m benchmarks.simulated.web_distances OUT
 
-OUT has the flights of `autopilot_sigmas`. The page's two constants were set on those whose number is a multiple of 4;
-they are left out.
+OUT has the flights of `autopilot_sigmas`. The page's two constants were set on those whose number is a multiple of 4,
+which have their own sites; they are left out.
 """
 
 from __future__ import annotations

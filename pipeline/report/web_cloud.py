@@ -228,9 +228,8 @@ def _list_colourings(sample: AnyArray, codes: set[int], points: PointDataset, re
     heights = sample["Z"] * recorder.step + recorder.origin[2]
     quantity = f"height ({unit_symbols(points.crs)[1]})"
     lowest, highest = np.quantile(heights, _HEIGHT_SHARES).tolist()
-    legend = describe_scale(
-        quantity, (lowest, max(highest, lowest + recorder.step)), SEQUENTIAL_COLORMAP, float(recorder.units_m[2])
-    )
+    limits = (lowest, max(highest, lowest + recorder.step))
+    legend = describe_scale(quantity, limits, SEQUENTIAL_COLORMAP, float(recorder.units_m[2]))
     colourings: list[Entry] = [
         {"key": "photo", "name": "Photo", "caption": "Each point has its colour in the photos."},
         {"key": "height", "name": "Height", "legend": legend, "caption": ""},

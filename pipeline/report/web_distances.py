@@ -40,23 +40,25 @@ class LidarDistances:
 
         This is along the normal of the returns if they form a plane, and else above the nearest return.
         """
-        points = self.transform.enu_from_crs(xyz)
-        low, high = points.min(axis=0), points.max(axis=0)
-        radius_m = 0.5 * float(np.linalg.norm((high - low)[:2])) + _REACH_M
-        returns = self.reference.returns.near_cameras(0.5 * (low + high)[None], radius_m)
+        corners = self.transform.enu_from_crs(np.array([xyz.min(axis=0), xyz.max(axis=0)]))
+        middle = corners.mean(axis=0)
+        radius_m = float(np.linalg.norm((corners[1] - middle)[:2])) + _REACH_M
+        returns = self.reference.returns.near_cameras(middle[None], radius_m)
         if len(returns) < NEIGHBOURS:
-            return np.full(len(points), np.nan)
+            return np.full(len(xyz), np.nan)
         spacing_m = ground_spacing_m(returns) if self.reference.from_above else surface_spacing_m(returns)
         if not self.is_dense:
-            return self._compare(points, returns, spacing_m)[0]
-        cubes = hash_rows(voxel_indices(points, _CUBE_SPACINGS * spacing_m))
-        _, first, cube = np.unique(cubes, return_index=True, return_inverse=True)
-        # The first point of a cube lies at its rim.
-        last = np.zeros_like(first)
-        last[cube] = np.arange(len(points))
-        cores = 0.5 * (points[first] + points[last])
-        above_m, normal = self._compare(cores, returns, spacing_m)
-        return above_m[cube] + np.einsum("ni,ni->n", points - cores[cube], normal[cube])
+            return self._compare(self.transform.enu_from_crs(xyz), returns, spacing_m)[0]
+        # Good enough for the cubes, and for offsets within them.
+        offsets_m = (xyz - xyz[0]) @ np.linalg.inv(self.transform.jacobian(middle)).T
+        cubes = voxel_indices(offsets_m, _CUBE_SPACINGS * spacing_m)
+        _, cube, counts = np.unique(hash_rows(cubes), return_inverse=True, return_counts=True)
+
+        def average(values: Floats) -> Floats:
+            return np.column_stack([np.bincount(cube, axis) for axis in values.T]) / counts[:, None]
+
+        above_m, normal = self._compare(self.transform.enu_from_crs(average(xyz)), returns, spacing_m)
+        return above_m[cube] + np.einsum("ni,ni->n", offsets_m - average(offsets_m)[cube], normal[cube])
 
     def _compare(self, points: Floats, returns: Floats, spacing_m: float) -> tuple[Floats, Floats]:
         """The distances (n,), and the directions (n, 3) that they are measured in."""

@@ -42,6 +42,7 @@ from stages.commands.run_volumes import load_scale_errors
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results
 from stages.runs.score_inputs import load_frame_views, load_lidar_reference
+from stages.runs.settings import ScoreConfig
 from stages.runs.surfaces import load_mapped_photos, load_posed_photos, load_transform
 from stages.runs.workflow import stored_configuration, temperature_settings
 
@@ -54,11 +55,13 @@ def export_web_map(job: ExportJob, map_key: str) -> str:
     request = job.request
     job.open_run(Product.ORTHOPHOTO)
     run, options = load_shown_run(job)
-    if score := run.records.get("score"):
-        # The points show their distances to its LiDAR.
-        map_key = digest_json([map_key, score["key"]])
+    # The points show their distances to the LiDAR of the score.
+    whole_key = digest_json([map_key, run.records["score"]["key"]]) if _find_lidar_settings(job, run) else map_key
     with new_folder(request.to, overwrite=job.overwrite, provenance=job.provenance) as folder:
-        site = _keep_data(job, map_key, folder) or _write_data(job, run, folder) | {"map_key": map_key}
+        if not (site := _keep_data(job, whole_key, folder)):
+            site = _write_data(job, run, folder)
+            # If the tiles could not be read, the next export tries again.
+            site["map_key"] = whole_key if "distance" in site["cloud"]["columns"] else map_key
         gaps = write_pages(run, options, site, folder, job.work, job.verdict)
         check_same_results(job.provenance.run)
     shown = ", ".join(list_contents(site, run))
@@ -143,13 +146,18 @@ def _load_cloud(job: ExportJob, run: RunData, classes: ClassMap | None) -> Cloud
     return CloudSource(dict(photos), classes and make_classifier(classes, job.points), lidar)
 
 
+def _find_lidar_settings(job: ExportJob, run: RunData) -> ScoreConfig | None:
+    """None unless the run has a score against LiDAR that is up to date."""
+    config: ScoreConfig | None = stored_configuration(job.provenance.run).sections.get("score")
+    return config if config and config.depth_images is None and "score" in run.records else None
+
+
 def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
-    """The returns as `score` reads them; None if the run has no score against LiDAR."""
+    """The returns as `score` reads them."""
+    if not (config := _find_lidar_settings(job, run)):
+        return None
     folder = job.provenance.run
     configuration = stored_configuration(folder)
-    config = configuration.sections.get("score")
-    if config is None or config.depth_images is not None or not run.metrics:
-        return None
     (scratch := job.work.scratch / "lidar").mkdir()
     # The score has said what there is to say about the tiles.
     with send_messages(lambda _: None):

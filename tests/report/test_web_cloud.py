@@ -113,9 +113,13 @@ def test_the_distances_follow_the_score(small_flight, folder, tmp_path):
     tiles.rename(tmp_path / "moved")
     assert "the web map has no distances to the LiDAR" in export(run, site).stderr
     assert list_colourings() == ["photo", "height", "class", "sigma"]
-    score(f"lidar={tmp_path / 'moved'}", "max_range_m=200")
+    (tmp_path / "moved").rename(tiles)
     export(run, site, "--overwrite")
     assert list_colourings()[-1] == "distance"
+    before = read_cloud(site).has_distance.sum()
+    score("max_range_m=40")
+    export(run, site, "--overwrite")
+    assert 0 < read_cloud(site).has_distance.sum() < before
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from pipeline.classes.points import CLASS_COLUMNS, Classifier
 from pipeline.evaluation.cloud_comparison import build_tree
 from pipeline.exports.las import SCALE_M
 from pipeline.geodesy.units import extra_decimals, metres_per_unit, unit_symbols
-from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.octree import NodeKey, Octree, append_records
 from pipeline.points.selection import map_tables
@@ -202,8 +202,8 @@ def _pack_node(key: NodeKey, records: AnyArray) -> tuple[Entry, bytes]:
     return {"key": key, "count": len(records), "low": low, "high": high}, packed
 
 
-def _encode_column(values: Ints) -> bytes:
-    """Neighbours are alike, so their differences are stored: with the sign in the lowest bit, and byte by byte.
+def _encode_column(values: AnyArray) -> bytes:
+    """The differences of int32 values, which are small between neighbours, with the sign in the lowest bit.
 
     The first byte tells how many bytes each value has. The lowest bytes of all values follow, then the next ones.
     """

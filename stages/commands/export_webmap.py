@@ -143,7 +143,8 @@ def _load_cloud(job: ExportJob, run: RunData, classes: ClassMap | None) -> Cloud
     lidar = None
     with _left_out("distances to the LiDAR"):
         lidar = _load_lidar(job, run)
-    return CloudSource(dict(photos), classes and make_classifier(classes, job.points), lidar)
+    classify = make_classifier(classes, job.points) if classes else None
+    return CloudSource(dict(photos), classify, lidar)
 
 
 def _find_lidar_settings(job: ExportJob, run: RunData) -> ScoreConfig | None:

@@ -196,13 +196,13 @@
   async function loadCloud() {
     if (!create("canvas").getContext("webgl2")) throw new Error("This browser cannot show the points: it has no WebGL 2.");
     await Promise.all(["deck", "web_octree", "web_offsets", "web_cloud_view", "web_cloud"].map(Data.run));
-    return (window.webCloud = await openCloud(byId("cloud"), map, { say, show, showLegend }));
+    return (window.webCloud = await openCloud(byId("cloud-view"), map, { say, show, showLegend }));
   }
 
   async function showCloud(isOn) {
     press("show-cloud", isOn);
     showModel(false);
-    byId("cloud").hidden = byId("colours").hidden = !isOn;
+    byId("cloud-view").hidden = byId("colours").hidden = !isOn;
     if (!isOn) {
       showLayer();
       return update();

@@ -185,7 +185,8 @@ def test_a_point_has_the_values_and_the_colours_of_its_row(folder, rows, tmp_pat
 
         page.press("show-cloud")
         assert "Click the map" in page.text("#hint")
-        assert tab.value("['point', 'cloud'].map(id => document.getElementById(id).checkVisibility())") == [True, False]
+        visible = tab.value("['point', 'cloud-view'].map(id => document.getElementById(id).checkVisibility())")
+        assert visible == [True, False]
         assert not errors(tab.events)
         assert bool(requests(tab.events)) == is_served
         assert all(url.startswith(f"{root}/") for url in requests(tab.events))

@@ -83,7 +83,7 @@ class CloudPage:
     def find_pixel(self, xyz: Sequence[float]) -> tuple[float, float]:
         """Where a place of the CRS lies in the window."""
         x, y, _ = self.tab.value(f"webCloud.viewport().project({self._locate(xyz)})")
-        box = self.tab.value("document.getElementById('cloud').getBoundingClientRect().toJSON()")
+        box = self.tab.value("document.getElementById('cloud-view').getBoundingClientRect().toJSON()")
         return x + box["x"], y + box["y"]
 
     def click(self, xyz: Sequence[float]) -> None:

@@ -8,6 +8,7 @@ import shapely
 
 from pipeline.classes.class_map import build_classes
 from pipeline.classes.footprints import save_footprints
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import ClassesFacts
@@ -19,16 +20,16 @@ from pipeline.measuring.areas import read_area
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import describe_points
 from stages.runs.settings import ClassesConfig
-from stages.runs.surfaces import load_product_points, open_surface
+from stages.runs.surfaces import load_drawn_points, load_product_points, open_surface
 
 
 def run(config: ClassesConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/classes`: the layers of a `ClassMap`, and the footprints."""
-    folder = context.folder
+    folder = DeclaredRun(context)
     whole, points = load_product_points(folder, options, 0.0)
     surface = open_surface(folder, whole, context, options.max_quality)
     terrain_folder = context.input_path(PRODUCTS["terrain"])
-    water = _read_water(Path(config.water), whole) if config.water else None
+    water = _read_water(Path(config.water), folder, whole) if config.water else None
     output = context.empty_output(PRODUCTS["classes"])
     classes = build_classes(surface, terrain_folder, output, context, points.area, water)
     buildings = save_footprints(classes, context)
@@ -40,9 +41,10 @@ def run(config: ClassesConfig, context: Context, options: ProductOptions = OWN_P
     return f"cells of {cell_m:.3g} m from {describe_points(points)}; {listed}; {pluralize(buildings, 'footprint')}"
 
 
-def _read_water(path: Path, points: PointDataset) -> shapely.Geometry:
+def _read_water(path: Path, folder: DeclaredRun, points: PointDataset) -> shapely.Geometry:
+    own, convert = load_drawn_points(folder, points)
     try:
-        return read_area(path, points)
+        return convert(read_area(path, own))
     except EmptyResultError as error:
         # An export would take it for a map without ground.
         raise UsageError(

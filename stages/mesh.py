@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import MeshFacts
 from pipeline.engine.manifests import PRODUCTS
@@ -19,7 +20,7 @@ _MARGIN_M = 15.0
 
 def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/mesh`: textured tiles in the local frame."""
-    folder, output = context.folder, context.empty_output(PRODUCTS["mesh"])
+    folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["mesh"])
     check_photos(folder)
     whole, points = load_product_points(folder, options, _MARGIN_M)
     if not points.is_dense:

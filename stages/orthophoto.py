@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import shapely
+
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
-from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions
-from pipeline.engine.facts import OrthophotoFacts
+from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions, TemperatureConfig
+from pipeline.engine.facts import IngestFacts, OrthophotoFacts
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say, send_messages
@@ -15,15 +19,24 @@ from pipeline.engine.run_folder import ORTHOPHOTO_FILE
 from pipeline.engine.stage import Context
 from pipeline.engine.versions import source_digest
 from pipeline.exports.formats import SIGMA_FILE, find_format
+from pipeline.flight import Flight
 from pipeline.geodesy.units import metres_per_unit
+from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.ortho.kept_tiles import KeptTiles
+from pipeline.rasters.ortho.mending import PatchOutline
 from pipeline.rasters.ortho.orthophoto import draw_orthophoto
 from pipeline.rasters.ortho.sources import SOURCES_FILE
 from stages.runs.archived_runs import check_photos
 from stages.runs.patch_inputs import read_patches
 from stages.runs.settings import OrthophotoConfig
-from stages.runs.surfaces import check_ground, load_mapped_photos, load_product_points, load_transform, open_surface
-from stages.runs.workflow import temperature_settings
+from stages.runs.surfaces import (
+    check_ground,
+    load_drawn_points,
+    load_mapped_photos,
+    load_product_points,
+    load_transform,
+    open_surface,
+)
 
 # Of the map around an area: for what hides it.
 _MARGIN_M = 50.0
@@ -31,7 +44,7 @@ _MARGIN_M = 50.0
 
 def run(config: OrthophotoConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/orthophoto`: a cloud-optimised GeoTIFF, and the files beside it."""
-    folder = context.folder
+    folder = DeclaredRun(context)
     check_unit(folder.facts.ingest, "an orthophoto", folder.root)
     check_ground(folder)
     check_photos(folder)
@@ -48,7 +61,7 @@ def run(config: OrthophotoConfig, context: Context, options: ProductOptions = OW
 
 
 def _draw(config: OrthophotoConfig, context: Context, options: ProductOptions, path: Path) -> str:
-    folder, cell_m = context.folder, options.cell_m or config.cell_m
+    folder, cell_m = DeclaredRun(context), options.cell_m or config.cell_m
     whole, points = load_product_points(folder, options, _MARGIN_M)
     flight = load_mapped_photos(folder, "pose_covariances")
     transform = load_transform(folder, whole)
@@ -56,15 +69,15 @@ def _draw(config: OrthophotoConfig, context: Context, options: ProductOptions, p
     cell = cell_m and cell_m / float(metres_per_unit(points.crs)[0])
     if options.values is not Product.ORTHOPHOTO:
         write = find_format(path, options.values).write
-        settings = _list_settings(context, options)
+        settings = _read_value_settings(context, options)
         return str(
             write(flight, points, transform, path, None, cell, context, folder.cache, surface=surface, **settings)
         )
     drawn = draw_orthophoto(
         flight, points, transform, path, SIGMA_FILE.beside(path), cell, context, folder.cache,
         lossless=options.lossless, surface=surface, sources_path=path.with_name(SOURCES_FILE),
-        patches=read_patches(Path(config.patches), whole, flight.images) if config.patches else (),
-        kept=_open_kept_tiles(context, cell_m) if options == OWN_PRODUCT else None,
+        patches=_load_patches(Path(config.patches), folder, whole, flight, points.area) if config.patches else (),
+        kept=_open_kept_tiles(context) if options == OWN_PRODUCT else None,
     )  # fmt: skip
     facts = OrthophotoFacts(
         photos=drawn.photos, cell_m=drawn.cell_m, sigma_m=drawn.sigma_m, missing_share=drawn.coverage.missing_share
@@ -73,23 +86,34 @@ def _draw(config: OrthophotoConfig, context: Context, options: ProductOptions, p
     return str(drawn)
 
 
-def _open_kept_tiles(context: Context, cell_m: float | None) -> KeptTiles:
+def _load_patches(
+    path: Path, folder: DeclaredRun, whole: PointDataset, flight: Flight, area: shapely.Geometry | None
+) -> list[PatchOutline]:
+    """The patches in the CRS of the points; with an area, only those that reach into it."""
+    own, convert = load_drawn_points(folder, whole)
+    patches = [replace(one, polygon=convert(one.polygon)) for one in read_patches(path, own, flight.images)]
+    if area is None:
+        return patches
+    return [replace(one, is_cut=not area.covers(one.polygon)) for one in patches if area.intersects(one.polygon)]
+
+
+def _open_kept_tiles(context: Context) -> KeptTiles:
     """The tiles of the last orthophoto. A user who asks for an up-to-date one again gets none of them."""
-    folder = context.folder
-    earlier = [(folder.stage_record(name) or {}).get("key") for name in ("refine", "depth", "surface")]
-    key = digest_json([context.stage.version, source_digest(), cell_m, earlier])
-    kept = KeptTiles(context.cache / "orthophoto", key)
+    # Each tile has the patches that touch it in its name.
+    parts = {name: value for name, value in {**context.key_parts, **context.read_settings}.items() if name != "sources"}
+    kept = KeptTiles(context.cache / "orthophoto", digest_json([parts, source_digest()]))
     if context.is_repeated:
         kept.keep_only(())
     return kept
 
 
-def _list_settings(context: Context, options: ProductOptions) -> dict[str, Any]:
-    """What the mosaic of measured values needs. It is never the run's own, so these are in no key."""
+def _read_value_settings(context: Context, options: ProductOptions) -> dict[str, Any]:
+    """What the mosaic of measured values needs."""
     if options.values is Product.TEMPERATURE:
-        return {"settings": temperature_settings(context.configuration)}
+        given = {name: context.setting(f"temperature.{name}") for name in TemperatureConfig.model_fields}
+        return {"settings": TemperatureConfig(**{name: one for name, one in given.items() if one is not None})}
     return {
-        "panels": context.folder.facts.ingest.panels,
-        "reflectance": context.configuration.value("ingest.panel_reflectance"),
+        "panels": context.facts_of(IngestFacts).panels,
+        "reflectance": context.setting("ingest.panel_reflectance"),
         "index": options.index,
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import asdict, replace
 
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import SurfaceFacts
@@ -25,7 +26,7 @@ _MARGIN_M = 15.0
 def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/surface`: the tiles, a coarse model of the whole map, and the outline of the site."""
     del config
-    folder, output = context.folder, context.empty_output(PRODUCTS["surface"])
+    folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["surface"])
     whole, near = load_product_points(folder, replace(options, max_quality=None), _MARGIN_M)
     points = select_quality(whole, options.max_quality)
     surface = Surface.build(points, context, ArrayStore((output,)), load_depth_maps(folder, whole))

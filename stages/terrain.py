@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import TerrainFacts
 from pipeline.engine.lengths import check_unit
@@ -20,7 +21,7 @@ _MARGIN_M = 50.0
 def run(config: TerrainConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/terrain`: the layers of a `TerrainModel`."""
     del config
-    folder = context.folder
+    folder = DeclaredRun(context)
     check_unit(folder.facts.ingest, "the terrain", folder.root)
     check_ground(folder)
     whole, points = load_product_points(folder, options, _MARGIN_M)

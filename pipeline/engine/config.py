@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast, get_args
+from typing import Any, Literal, cast, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
@@ -24,6 +24,7 @@ Sections = dict[str, dict[str, Any]]
 MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
 _MAX_SHOWN_CHARACTERS = 200
+_NONE = "none"
 _METRES = re.compile(r"\s*+([-+]?[\d.,]++(?:[eE][-+]?\d+)?|nan|[-+]?inf)\s*+m?\s*+")
 _WINDOWS_ROOT = re.compile(r"[A-Za-z]:[\\/]|\\\\")
 
@@ -118,7 +119,7 @@ def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
 
 
 def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: ConfigModels) -> Configuration:
-    """Merges and validates (origin, sections) layers; later layers replace earlier values."""
+    """Merges and validates (origin, sections) layers; later layers replace earlier values, or take them back."""
     given: dict[str, dict[str, Any]] = {}
     origins: dict[str, str] = {}
     for origin, sections in layers:
@@ -133,13 +134,37 @@ def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: Config
         if name not in given:
             continue
         _check_keys(name, given[name], model, origins)
+        given[name] = _drop_unset(given[name], model)
+        origins |= {f"{name}.{key}": "default" for key in model.model_fields if key not in given[name]}
         try:
             resolved[name] = model.model_validate(given[name])
         except ValidationError as error:
             raise _validation_error(name, model, error, origins) from error
-        for key in model.model_fields:
-            origins.setdefault(f"{name}.{key}", "default")
     return Configuration(resolved, origins, given)
+
+
+def _drop_unset(section: Mapping[str, Any], model: type[BaseModel]) -> dict[str, Any]:
+    """A section without the keys that were taken back, also in its tables. They have their defaults again."""
+    kept: dict[str, Any] = {}
+    for key, value in section.items():
+        field = model.model_fields[key]
+        if _is_unset(value) and not _is_choice(value, field):
+            continue
+        if not (isinstance(value, Mapping) and value):
+            kept[key] = value
+        elif table := {name: one for name, one in value.items() if not _is_unset(one)}:
+            kept[key] = table
+    return kept
+
+
+def _is_unset(value: Any) -> bool:
+    """Whether a value takes a setting back: "none", or nothing."""
+    return value is None or (isinstance(value, str) and value.strip().lower() in ("", _NONE))
+
+
+def _is_choice(value: Any, field: FieldInfo) -> bool:
+    """Whether a value is one of the words that a key takes, as "none" is for `refine.mode`."""
+    return get_origin(field.annotation) is Literal and str(value).strip().lower() in get_args(field.annotation)
 
 
 def _types(annotation: Any) -> set[Any]:
@@ -169,7 +194,8 @@ def _toml_value(key: str, text: str, models: ConfigModels) -> Any:
 
 def _path_value(value: Any, base: Path, field: FieldInfo) -> Any:
     """An absolute path. Text is a number only where the key takes both, as a geoid does."""
-    if isinstance(value, str) and value.lower() in cast("dict[str, Any]", field.json_schema_extra).get("words", ()):
+    words = cast("dict[str, Any]", field.json_schema_extra).get("words", ())
+    if _is_unset(value) or (isinstance(value, str) and value.lower() in words):
         return value
     if isinstance(value, str) and _takes_numbers(field) and (found := _METRES.fullmatch(value.replace("\u2212", "-"))):
         with suppress(ValueError):

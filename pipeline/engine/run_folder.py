@@ -93,6 +93,12 @@ class RunFolder:
         """The record of the stage's last successful run."""
         return self.manifest.get("stages", {}).get(stage)
 
+    def has_output(self, name: str, entry: Mapping[str, Any]) -> bool:
+        """Whether an output is still there, with all its folders. Its files may be damaged."""
+        path = self.output_path(name)
+        folders = {file.rpartition("/")[0] for file in entry.get("files", ())}
+        return path.exists() and all((path / folder).is_dir() for folder in folders)
+
     def is_intact(self, record: Mapping[str, Any]) -> bool:
         """Whether the outputs of a record are unchanged."""
         return not any(self.changed_file(name, entry) for name, entry in record["outputs"].items())

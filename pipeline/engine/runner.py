@@ -27,8 +27,11 @@ from pipeline.engine.errors import (
 from pipeline.engine.executors import Executor
 from pipeline.engine.lineage import (
     FOR_LATER_STAGES,
+    find_deleted,
     find_outdated,
     find_producer,
+    is_optional,
+    names_same_files,
     needs_stage,
     outdated_error,
     setting_for_key,
@@ -38,7 +41,7 @@ from pipeline.engine.machine import MemoryWatch
 from pipeline.engine.manifests import MISSING, digest_facts
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import DATASETS, RunFolder, output_name, write_text
-from pipeline.engine.stage import Context, Stage, read_setting_part
+from pipeline.engine.stage import Context, Stage, StageConfig, read_setting_part
 from pipeline.engine.tables import check_table_files, parquet_files
 from pipeline.engine.versions import installed_versions
 from schemas import TABLES
@@ -47,6 +50,7 @@ from schemas import TABLES
 IGNORED_KEYS = frozenset({"max_failed_share"})
 # Fields of a record that depend on the machine, not on the outputs.
 PERFORMANCE_FIELDS = frozenset({"seconds", "timing", "peak_memory_mib", "versions", "checksum"})
+_SOURCE_PARTS = ("sources", "place of the sources")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +65,8 @@ class StageState:
 
 def stage_state(stage: Stage, folder: RunFolder, configuration: Configuration) -> StageState:
     """Compares configuration and inputs of a stage with those of its last run."""
-    parts = _key_parts(stage, folder, configuration)
+    deleted = find_deleted(stage, folder)
+    parts = _key_parts(stage, folder, configuration, deleted)
     key = digest_json(parts)
     record = folder.stage_record(stage.name)
     failure = folder.failure_file(stage.name, key)
@@ -74,19 +79,37 @@ def stage_state(stage: Stage, folder: RunFolder, configuration: Configuration) -
         return StageState(
             "stale", f"written by {when} version (stage version {record['version']}, now {stage.version})", key, parts
         )
-    # The keys of earlier versions include the settings for later stages.
-    compared = {name: value for name, value in record["parts"].items() if name in FOR_LATER_STAGES} | parts
-    # They lack newer settings, which change nothing until they are set.
-    unset = _list_defaults(stage, configuration) | {name for name, value in compared.items() if value is None}
-    compared = {name: value for name, value in compared.items() if name in record["parts"] or name not in unset}
-    if record["key"] != digest_json(compared):
-        changed = sorted(name for name in {*parts, *record["parts"]} if compared.get(name) != record["parts"].get(name))
-        # An outdated input that is left out only follows from the other changes.
-        changed = [name for name in changed if not _is_only_left_out(folder, record, parts, name)] or changed
+    changed = _list_changed_parts(stage, folder, configuration, parts)
+    # A finished result outlives inputs that were deleted, as long as the workflow would make them again.
+    dropped = {name: writer for name, writer in deleted.items() if writer not in configuration.sections}
+    if changed and dropped != deleted:
+        as_written = _key_parts(stage, folder, configuration, dropped)
+        changed = min(changed, _list_changed_parts(stage, folder, configuration, as_written), key=len)
+    if changed:
         return StageState("stale", "changed: " + ", ".join(changed), key, parts)
     if not folder.is_intact(record):
         return StageState("stale", "an output is missing or was changed", key, parts)
     return StageState("fresh", "", key, parts)
+
+
+def _list_changed_parts(
+    stage: Stage, folder: RunFolder, configuration: Configuration, parts: Mapping[str, Any]
+) -> list[str]:
+    """The parts of a key that differ from those of the stage's last run."""
+    record = folder.manifest["stages"][stage.name]
+    used = record["parts"]
+    # The keys of earlier versions include the settings for later stages.
+    compared = {name: value for name, value in used.items() if name in FOR_LATER_STAGES} | dict(parts)
+    # They lack newer settings, which change nothing until they are set.
+    newer = _list_defaults(stage, configuration) | {name for name, value in compared.items() if value is None}
+    # Those of their products lack the facts, which were written with tables that they do have.
+    newer |= {f"facts of {name}" for name in stage.reads_facts}
+    compared = {name: value for name, value in compared.items() if name in used or name not in newer}
+    if record["key"] == digest_json(compared):
+        return []
+    changed = sorted(name for name in {*compared, *used} if compared.get(name) != used.get(name))
+    # An input that is left out only follows from the other changes.
+    return [name for name in changed if not _is_only_left_out(folder, record, parts, name)] or changed or ["the key"]
 
 
 def _list_defaults(stage: Stage, configuration: Configuration) -> set[str]:
@@ -116,22 +139,31 @@ def configuration_key_parts(stage: Stage, folder: RunFolder, configuration: Conf
     parts |= read_setting_parts(stage, folder, configuration)
     for key in stage.reads_settings:
         parts[key] = setting_for_key(configuration, key, digests)
+    parts |= _source_parts(stage, folder, config)
+    # Through JSON, so that it compares equal with the stored record.
+    return json.loads(json.dumps(parts, default=str))
+
+
+def _source_parts(stage: Stage, folder: RunFolder, config: StageConfig) -> dict[str, Any]:
+    """The digest and the place of the source files. Those that are gone count as unchanged."""
+    record = folder.stage_record(stage.name)
+    known = {name: value for name, value in (record or {}).get("parts", {}).items() if name in _SOURCE_PARTS}
+    parts: dict[str, Any] = {}
     try:
         sources = config.source_files()
         if stage.source_folder:
             parts["place of the sources"] = stage.source_folder[1](config)
         if sources:
-            parts["sources"] = digests.digest_all(sources)
+            parts["sources"] = folder.digests.digest_all(sources)
     except (MissingDependencyError, ResourceError) as error:
-        # Missing weights, and storage that does not answer, count as unchanged.
-        known = (folder.stage_record(stage.name) or {}).get("parts", {})
-        parts["sources"] = error.message
-        parts |= {name: known[name] for name in ("sources", "place of the sources") if name in known}
+        # So do missing weights, and storage that does not answer.
+        return parts | {"sources": error.message} | known
     except InputError as error:
         # `status` must work without the source files; running the stage reports the missing file.
         parts["sources"] = error.message
-    # Through JSON, so that it compares equal with the stored record.
-    return json.loads(json.dumps(parts, default=str))
+    if record and parts != known and names_same_files(record, config) and config.find_missing_sources():
+        return known
+    return parts
 
 
 def read_setting_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
@@ -147,19 +179,37 @@ def read_setting_parts(stage: Stage, folder: RunFolder, configuration: Configura
     return parts
 
 
-def _key_parts(stage: Stage, folder: RunFolder, configuration: Configuration) -> dict[str, Any]:
+def predict_key(stage: Stage, folder: RunFolder, configuration: Configuration, planned: Mapping[Stage, str]) -> str:
+    """Changes with all that a stage would read, and is the same before and after it has run.
+
+    `planned` are the stages that it waits for, each with such a key. This stands for their outputs and facts.
+    """
+    parts = _key_parts(stage, folder, configuration, find_deleted(stage, folder))
+    for earlier, key in planned.items():
+        parts |= dict.fromkeys((*earlier.outputs, f"facts of {earlier.name}"), key)
+    unread = (read_setting_part(configuration, key, folder.digests) for key in stage.may_read_settings)
+    return digest_json(dict(unread) | parts)
+
+
+def _key_parts(
+    stage: Stage, folder: RunFolder, configuration: Configuration, absent: Mapping[str, str]
+) -> dict[str, Any]:
+    """All that the outputs depend on, if the stage does without the inputs that are `absent` or out of date."""
     parts = configuration_key_parts(stage, folder, configuration)
+    outdated = find_outdated(stage, folder, configuration)
+    left_out = {name for name in outdated if not needs_stage(stage, folder, name)}
+    left_out |= {name for name in absent.values() if is_optional(stage, folder, name)}
     for upstream in stage.reads_facts:
-        parts[f"facts of {upstream}"] = digest_facts(folder.stage_record(upstream) or {})
+        record = None if upstream in left_out else folder.stage_record(upstream)
+        parts[f"facts of {upstream}"] = digest_facts(record) if record else MISSING
     for upstream in stage.reads_records:
         earlier = folder.stage_record(upstream) or {}
         parts[f"record of {upstream}"] = digest_json(
             {key: value for key, value in earlier.items() if key not in PERFORMANCE_FIELDS}
         )
-    outdated = find_outdated(stage, folder, configuration)
     for name in stage.inputs:
         written = find_producer(folder, name)
-        is_used = written and (written[0] not in outdated or needs_stage(stage, folder, written[0]))
+        is_used = written and written[0] not in left_out and name not in absent
         parts[name] = str(written[1]["sha256"]) if written and is_used else MISSING
     return parts
 
@@ -234,9 +284,14 @@ def run_stage(
         is_repeated=state.status == "fresh",
         later_checks=later_checks,
         left_out=frozenset(outdated),
+        key_parts=state.key_parts,
     )
     for name in outdated:
         context.warn(f"the results of {name} are out of date and not used; update them: {update_command(folder, name)}")
+    for name in dict.fromkeys(find_deleted(stage, folder).values()):
+        if name in folder.workflow and name not in outdated and is_optional(stage, folder, name):
+            command = f"epitransfer {name} {quote(folder.root)}"
+            context.warn(f"the results of {name} were deleted and are not used; make them again: {command}")
     for name in stage.outputs:
         if output_name(name) in DATASETS:
             (work / output_name(name)).mkdir(parents=True, exist_ok=True)

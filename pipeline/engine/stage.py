@@ -53,6 +53,10 @@ class StageConfig(BaseModel):
         """The files outside the run folder that the stage reads. It is stale when their content changes."""
         return ()
 
+    def find_missing_sources(self) -> Mapping[str, str]:
+        """By their keys, the files and folders that the settings name, and that are gone or empty."""
+        return {}
+
 
 @dataclass(frozen=True, slots=True)
 class Stage:
@@ -73,7 +77,7 @@ class Stage:
     # Name of the fact with the folder of the sources, and the function that finds this folder. If the folder moves,
     # this stage runs again, but later stages stay fresh.
     source_folder: tuple[str, Callable[[Any], str]] | None = None
-    # Keys of later stages that only some flights need. Each counts in the key of a run only if that run has read it.
+    # Keys of other stages that only some flights need. Each counts in the key of a run only if that run has read it.
     may_read_settings: tuple[str, ...] = ()
 
 
@@ -94,6 +98,7 @@ class Context(Work):
     later_checks: Callable[[Mapping[str, Any]], None] | None = None  # preflights of later stages, given the facts
     left_out: frozenset[str] = frozenset()  # outdated stages, whose results are hidden as if they had never run
     read_settings: dict[str, Any] = field(default_factory=dict)  # the parts of the key for `may_read_settings`
+    key_parts: Mapping[str, Any] = field(default_factory=dict)  # the other parts
 
     @property
     def name(self) -> str:
@@ -245,7 +250,7 @@ class Context(Work):
 def read_setting_part(configuration: Configuration, key: str, digests: FileDigests) -> tuple[str, Any]:
     """Name and value of the part of a key for one of `Stage.may_read_settings`; files count by their content."""
     value, (section, _, name) = configuration.value(key), key.partition(".")
-    if value is not None and is_path_field(type(configuration.sections[section]).model_fields[name]):
+    if isinstance(value, str | tuple) and is_path_field(type(configuration.sections[section]).model_fields[name]):
         items = value if isinstance(value, tuple) else (value,)
         value = [digests.digest(item) if isinstance(item, str) else list(item) for item in items]
     return f"setting {key}", value

@@ -14,7 +14,7 @@ from pyproj import CRS
 from pipeline.engine.verdict import Judgement
 from pipeline.exports.contours import write_drawing
 from pipeline.exports.geopackage import UNDATED, write_layer
-from pipeline.geodesy.units import horizontal_part, metres_per_unit
+from pipeline.geodesy.units import GroundScale, horizontal_part
 
 Parts = Mapping[str, shapely.MultiPolygon]
 """By frame_id."""
@@ -28,13 +28,18 @@ def name_layer(frame_id: str) -> str:
     return _NOT_IN_LAYERS.sub("_", frame_id)
 
 
-def write_seamlines_gpkg(parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
-    """Writes a GeoPackage with the layer `seamlines`: one row for each photo."""
+def write_seamlines_gpkg(
+    parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None, *, ground_z: float = 0.0
+) -> None:
+    """Writes a GeoPackage with the layer `seamlines`: one row for each photo. Areas are on the ground, at that z."""
     shapes = np.array(list(parts.values()))
+    scale = GroundScale(crs)
+    middles = shapely.get_coordinates(shapely.centroid(shapes))
+    ground_m2 = [scale.at(np.append(middle, ground_z))[:2].prod() for middle in middles]  # of a square unit
     rows = pa.table(
         {
             "photo": list(parts),
-            "area_m2": shapely.area(shapes) * metres_per_unit(crs)[0] ** 2,
+            "area_m2": shapely.area(shapes) * ground_m2,
             "geometry": pa.array(shapely.to_wkb(shapes), pa.binary()),
         }
     )
@@ -42,8 +47,11 @@ def write_seamlines_gpkg(parts: Parts, crs: CRS, path: Path, verdict: Judgement 
     write_layer(rows, path, "seamlines", "MultiPolygon", horizontal_part(crs), meaning, UNDATED, verdict)
 
 
-def write_seamlines_dxf(parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None) -> None:
-    """Writes closed lines, on a layer for each photo."""
+def write_seamlines_dxf(
+    parts: Parts, crs: CRS, path: Path, verdict: Judgement | None = None, *, ground_z: float = 0.0
+) -> None:
+    """Writes closed lines, on a layer for each photo. They have neither heights nor areas."""
+    del ground_z
     lines, owners = shapely.get_parts(shapely.boundary(np.array(list(parts.values()))), return_index=True)
     layers = np.array([name_layer(name) for name in parts])[owners]
     write_drawing(shapely.to_wkb(lines), layers, "LineString", crs, path, verdict)

@@ -12,7 +12,7 @@ import shapely
 
 from pipeline.classes.class_map import ClassMap
 from pipeline.engine.export_settings import Product
-from pipeline.engine.manifests import PRODUCTS
+from pipeline.engine.manifests import MISSING, PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
 from pipeline.engine.verdict import Judgement
@@ -20,6 +20,7 @@ from pipeline.engine.work import Work
 from pipeline.exports.files import Provenance, new_file
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.points.geoparquet import PointDataset
+from pipeline.points.selection import describe_points, select_quality
 from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import TerrainModel
 from stages.commands.export_needs import find_stage
@@ -54,6 +55,18 @@ class ExportJob:
     def find_folder(self, product: Product) -> Path:
         """The output of the stage of a product."""
         return self.open_run(product).output_path(PRODUCTS[find_stage(product)])
+
+    def is_from_dense(self, product: Product) -> bool:
+        """Whether a product was made from the dense points. It may have outlived them."""
+        record = self.open_run(product).manifest["stages"][find_stage(product)]
+        return bool(record["parts"]["dense"] != MISSING)
+
+    def describe_source(self, product: Product) -> str:
+        """The points that a product was made from."""
+        is_dense = self.is_from_dense(product)
+        if is_dense == self.points.is_dense:
+            return describe_points(select_quality(self.points, self.request.max_quality))
+        return f"{self.open_run(product).facts.dense.points} dense points" if is_dense else "sparse points"
 
     def open_surface(self) -> Surface:
         """The surface of the whole map."""

@@ -23,12 +23,13 @@ from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import Contours, trace_contours
 from pipeline.rasters.coverage import Coverage, count_coverage
 from pipeline.rasters.grid import Grid, check_size
-from pipeline.rasters.surface import MOST_HEIGHTS
+from pipeline.rasters.surface import MOST_HEIGHTS, identify_points
 from pipeline.rasters.terrain import TerrainModel
 from stages.commands.export_job import ExportJob
 from stages.commands.export_needs import MOSAICS
 from stages.runs.results import has_dense_points
 from stages.runs.surfaces import load_transform
+from stages.runs.workflow import describe_staleness
 
 if TYPE_CHECKING:
     from pipeline.meshes.model import MeshModel
@@ -72,6 +73,8 @@ def _export_points(job: ExportJob) -> str:
             classify = make_classifier(job.open_classes(), job.points)
         except EmptyResultError:
             say("note: the points have no classes, because no ground was found")
+        if not points.is_dense and (stale := describe_staleness(run, "dense", "dense points, which give the classes,")):
+            say(f"warning: {stale}")
     if not wanted:
         _write_points(job, points, classify)
         return describe_points(points)
@@ -109,7 +112,8 @@ def _export_surface(job: ExportJob) -> str:
             job.points, path, surface.overview.sample_heights(job.area) / metres_per_unit(job.points.crs)[2]
         )
         facts = job.open_run(Product.SURFACE).facts.surface
-        coverage = surface.count_coverage(job.area, job.work) if job.area or job.cell else Coverage.of(facts)
+        is_as_made = facts.points == identify_points(surface.points) and not (job.area or job.cell)
+        coverage = Coverage.of(facts) if is_as_made else surface.count_coverage(job.area, job.work)
     return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
 
 
@@ -128,7 +132,7 @@ def _export_terrain(job: ExportJob) -> str:
         job.write(terrain, path, grid, job.work, area=job.area)
         write_surface_style(job.points, path, terrain.sample_heights())
         coverage = count_coverage(own, read_coverage, surface.site_test, job.area)
-    return f"terrain from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
+    return f"terrain from {job.describe_source(Product.TERRAIN)}, {_describe_grid(job, grid)}; {coverage}"
 
 
 def _export_heights(job: ExportJob) -> str:
@@ -182,13 +186,13 @@ def _export_contours(job: ExportJob) -> str:
         job.write(contours, path)
     filled = sum(contours.lines.column("is_filled").to_pylist())
     remark = f"; {filled} of them cross filled gaps" if filled else ""
-    source = describe_points(select_quality(job.points, job.request.max_quality))
+    source = job.describe_source(Product.TERRAIN)
     return f"{pluralize(contours.lines.num_rows, 'contour')} every {contours.interval}, from {source}{remark}"
 
 
 def _export_buildings(job: ExportJob) -> str:
     footprints = load_footprints(job.find_folder(Product.CLASSES), job.points.crs, job.area)
-    if not job.points.is_dense:
+    if not job.is_from_dense(Product.CLASSES):
         run = quote(job.provenance.run.root)
         say(f"note: footprints from sparse points are rough and incomplete. For better ones: epitransfer dense {run}")
     with job.new_file() as path:
@@ -204,7 +208,7 @@ def _export_seamlines(job: ExportJob) -> str:
     if not parts:
         raise empty_area_error("the orthophoto ends before it")
     with job.new_file() as path:
-        job.write(parts, job.points.crs, path)
+        job.write(parts, job.points.crs, path, ground_z=float(job.points.middle[2]))
     return f"the parts of the orthophoto that {pluralize(len(parts), 'photo')} give"
 
 

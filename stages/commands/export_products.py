@@ -41,7 +41,8 @@ from stages.commands.export_needs import MOSAICS, find_stage, list_needed_produc
 from stages.commands.export_report import export_pdf, list_report_sources
 from stages.commands.export_requests import Export, ExportRequest
 from stages.commands.run_volumes import measure_run, warn_of_outlines
-from stages.runs.plan import PlannedProduct, RunPlan, open_executor
+from stages.runs.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
+from stages.runs.registry import with_product_sections
 from stages.runs.results import check_unchanged, digest_results, open_points, open_result
 from stages.runs.surfaces import load_transform
 from stages.runs.workflow import find_configuration
@@ -76,26 +77,17 @@ def _provenance(folder: RunFolder, request: ExportRequest, same_crs: Collection[
 
 
 def _digest_map(folder: RunFolder, request: ExportRequest) -> str:
-    """Changes with all that decides what an export shows of the map."""
+    """Changes with all that decides what an export shows of the map: its options, and the keys of its products."""
     files = outline_files(request.area) if request.area else []
     base = folder.digests.digest(request.base) if isinstance(request.base, Path) else request.base
     contents = {"to": "", "area": [folder.digests.digest(file) for file in files], "base": base}
-    parts: list[object] = [
-        asdict(request) | contents,
-        digest_results(folder),
-        verdict_fields(folder.judgement),
-        source_digest(),
+    configuration = with_product_sections(find_configuration(folder))
+    products = [
+        predict_product_key(find_stage(product), options, folder, configuration)
+        for product, options in list_needed_products(request).items()
     ]
-    parts += [folder.workflow.get(find_stage(product)) or {} for product in list_needed_products(request)]
-    for product, key in ((Product.ORTHOPHOTO, "patches"), (Product.CLASSES, "water")):
-        outlines = (folder.workflow.get(product) or {}).get(key)
-        if outlines and product in list_needed_products(request):
-            parts.append([folder.digests.digest(file) for file in outline_files(Path(outlines)) if file.is_file()])
-    if request.product in (Product.REPORT, Product.WEBMAP, Product.TEMPERATURE):
-        parts.append(folder.workflow.get("temperature", {}))
-    if request.product in (Product.REPORT, Product.WEBMAP, Product.BANDS, Product.INDEX):
-        parts.append(folder.workflow.get("ingest", {}).get("panel_reflectance"))
-    return digest_json(parts)
+    verdict = verdict_fields(folder.judgement)
+    return digest_json([asdict(request) | contents, digest_results(folder), products, verdict, source_digest()])
 
 
 class Exporter:

@@ -16,12 +16,12 @@ from pipeline.engine.lineage import find_outdated
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.run_folder import ORTHOPHOTO_FILE, RunFolder
+from pipeline.engine.runner import configuration_key_parts
 from pipeline.exports.files import new_file
 from pipeline.measuring.areas import Area, place_outlines
 from pipeline.measuring.volume import Volume
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.text.outlines import SkippedOutline, outline_files, read_outlines
-from pipeline.readers.text.overlay_files import list_overlay_sources
 from pipeline.report.letterhead import load_letterhead
 from pipeline.report.overlays import load_overlays
 from pipeline.report.run_data import RunData
@@ -30,7 +30,7 @@ from stages.commands.run_volumes import measure_run, warn_of_outlines
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results, check_unchanged
 from stages.runs.settings import ReportConfig
-from stages.runs.workflow import stored_configuration, temperature_settings
+from stages.runs.workflow import find_configuration, stored_configuration, temperature_settings
 
 if TYPE_CHECKING:
     from pipeline.report.pdf import PdfOptions
@@ -42,12 +42,18 @@ _SAME_SHARE = 1e-4
 
 
 def list_report_sources(folder: RunFolder) -> list[object]:
-    """What the PDF depends on, beside the map and the area: settings, the user's files, and scores."""
-    settings = folder.workflow.get("report", {})
-    logo, outlines = settings.get("logo"), settings.get("outlines")
-    files = [*([logo] if logo else []), *(outline_files(Path(outlines)) if outlines else [])]
-    files += list_overlay_sources(settings.get("overlays"))
-    return [settings, [*map(folder.digests.digest, files)], (folder.stage_record("score") or {}).get("key")]
+    """What the PDF depends on, beside its products: the settings of the report, and the keys of the stages in it."""
+    configuration = find_configuration(folder)
+    config = configuration.sections.get("report") or ReportConfig.model_validate({})
+    configuration = replace(configuration, sections={**configuration.sections, "report": config})
+    shown = (name for name in STAGES["report"].reads_records if name not in (*PRODUCTS, "sensitivity"))
+    # Only the PDF draws them, so they are no source of the stage.
+    outlines = outline_files(Path(config.outlines)) if config.outlines else []
+    return [
+        configuration_key_parts(STAGES["report"], folder, configuration),
+        [(folder.stage_record(name) or {}).get("key") for name in shown],
+        [*map(folder.digests.digest, outlines)],
+    ]
 
 
 def export_pdf(job: ExportJob) -> str:

@@ -7,11 +7,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pipeline.engine.config import Configuration, is_path_field
+from pipeline.engine.config import Configuration
 from pipeline.engine.errors import InputError, UsageError, quote
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
-from pipeline.readers.files import IMAGE_SUFFIXES, as_list, find_files, is_url
+from pipeline.readers.files import is_url
 
 # The first version of fuse with right heights in national grids on ellipsoids other than GRS 80 and WGS 84.
 _FUSE_WITH_RIGHT_HEIGHTS = 10
@@ -48,25 +49,26 @@ def _has_other_ellipsoid(name: str) -> bool:
 
 
 def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -> None:
-    """Stops if local sources of a stage that has results are gone, so that these results and their settings stay."""
-    config, record = configuration.sections[stage], folder.stage_record(stage)
-    if record is None:
+    """Stops if local sources of a product, or of a stage that has results, are gone. Results and settings then stay."""
+    if stage not in PRODUCTS and folder.stage_record(stage) is None:
         return
-    for key, field in type(config).model_fields.items():
-        value = getattr(config, key)
-        # Weights may end in a checksum, and a geoid may be a grid that PROJ knows by name.
-        if not is_path_field(field) or key in {"weights", "geoid"}:
-            continue
-        for name in (name for name in as_list(value) if isinstance(name, str) and not is_url(name)):
-            if not _has_files(name, IMAGE_SUFFIXES if key == "photos" and name == value else ("",)):
-                moved = _find_moved(folder, name) if key == "photos" and name == value else None
-                raise InputError(
-                    "E-FILE-01", "an input file or folder does not exist, or is empty; the run was not changed",
-                    where=name,
-                    expected=f"the files of {stage}.{key}; status, volume, report and export need none, "
-                    "but an orthophoto needs the photos",
-                    hint=f"if they were moved, add: --set {stage}.{key}={quote(moved or 'PATH')}",
-                )  # fmt: skip
+    config = configuration.sections[stage]
+    for key, name in config.find_missing_sources().items():
+        setting = f"{stage}.{key}"
+        if stage in PRODUCTS:
+            # An export may need the product, and takes no settings.
+            command = f"epitransfer {stage} {quote(folder.root)} --set {setting}"
+            expected = f"the files of {setting}, to make the {stage}"
+            hint = f"if they were moved: {command}=PATH; to do without them: {command}=none"
+        else:
+            moved = _find_moved(folder, name) if key == "photos" and name == config.photos else None
+            needs = "status, volume, report and export need none, but an orthophoto needs the photos"
+            expected = f"the files of {setting}; {needs}"
+            hint = f"if they were moved, add: --set {setting}={quote(moved or 'PATH')}"
+        raise InputError(
+            "E-FILE-01", "an input file or folder does not exist, or is empty; the run was not changed",
+            where=name, expected=expected, hint=hint,
+        )  # fmt: skip
 
 
 def check_photos(folder: RunFolder) -> None:
@@ -79,13 +81,6 @@ def check_photos(folder: RunFolder) -> None:
             "E-IMAGE-01", "the photos are gone; the run was not changed", where=root,
             hint=f"if you moved the photos: epitransfer ingest {quote(folder.root)} --photos {moved}",
         )  # fmt: skip
-
-
-def _has_files(name: str, suffixes: tuple[str, ...]) -> bool:
-    try:
-        return bool(find_files(name, suffixes))
-    except InputError:
-        return False
 
 
 def _find_moved(folder: RunFolder, name: str) -> Path | None:

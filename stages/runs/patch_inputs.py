@@ -53,8 +53,8 @@ def _read_wish(outline: Outline, path: Path, frame_ids: Collection[str]) -> tupl
     raise InputError(
         "E-ORTHO-04", "the photo of the patch is not among the mapped ones", where=where, found=photo,
         expected=f"a name such as {(get_close_matches(photo, frame_ids, 1, 0.0) or ['DJI_0001'])[0]}",
-        hint="the seamlines name the photos: epitransfer export RUN --product seamlines --to seamlines.gpkg, "
-        "with orthophoto.patches left out",
+        hint="the seamlines name the photos: epitransfer orthophoto RUN --set orthophoto.patches=none, "
+        "then epitransfer export RUN --product seamlines --to seamlines.gpkg",
     )  # fmt: skip
 
 

@@ -15,17 +15,18 @@ from pipeline.engine.config import Configuration
 from pipeline.engine.errors import EpiTransferError, ResourceError, UsageError
 from pipeline.engine.estimates import RunForecast, Workload, list_export_steps
 from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor, import_quickly, local_executor
-from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
+from pipeline.engine.export_settings import OWN_PRODUCT, Product, ProductOptions
 from pipeline.engine.lineage import find_outdated
 from pipeline.engine.manifests import MISSING, PRODUCTS
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import STATE_FOLDER, RunFolder
-from pipeline.engine.runner import run_stage, stage_state
+from pipeline.engine.runner import predict_key, run_stage, stage_state
 from pipeline.engine.stage import Stage
 from pipeline.engine.tasks import Job, Scheduler, Task
 from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.temporary_run import TemporaryRun
-from stages.runs.registry import STAGES, list_needs, with_product_sections
+from stages.runs.archived_runs import check_sources
+from stages.runs.registry import STAGES, fit_product, list_needs, with_product_sections
 
 # Runs from before this version of ingest are archives: an export adds nothing to them.
 _INGEST_WITH_PRODUCTS = 18
@@ -65,6 +66,13 @@ def fit_stage(name: str, folder: RunFolder) -> Stage:
         read = PRODUCTS["terrain"], PRODUCTS["classes"]
         return replace(stage, inputs=(*stage.inputs, *read), optional_inputs=(*stage.optional_inputs, *read))
     return stage
+
+
+def predict_product_key(name: str, options: ProductOptions, folder: RunFolder, configuration: Configuration) -> str:
+    """Changes with all that the stage of a product would read. The product need not be made for it."""
+    bases = (one for one in list_needs(name) if one in PRODUCTS)
+    planned = {STAGES[one]: predict_product_key(one, options.of_surface, folder, configuration) for one in bases}
+    return predict_key(fit_product(name, options), folder, configuration, planned)
 
 
 @dataclass(eq=False, slots=True)
@@ -253,7 +261,10 @@ class RunPlan:
 
         def run() -> None:
             try:
-                self._run_stage(replace(stage, run=partial(stage.run, options=product.options)), base, reporter)
+                if product.options.values is Product.ORTHOPHOTO:
+                    # Mosaics of other values take no patches.
+                    check_sources(self.folder, self.configuration, product.name)
+                self._run_stage(fit_product(product.name, product.options), base, reporter)
             except EpiTransferError as error:
                 # Each export decides whether it can do without the product.
                 product.outcome = error

@@ -10,7 +10,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from pipeline.engine.config import Configuration, resolve_configuration
-from pipeline.engine.export_settings import ExportConfig, TemperatureConfig
+from pipeline.engine.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Stage
 from stages.runs import settings
@@ -37,6 +37,15 @@ _ORIENTATION = ("first_poses", "first_cameras", "overlaps", "tie_points")
 # What products are made of. A run may have been cut down to its points; each stage says what it cannot do without.
 _BESIDE_POINTS = ("frames", "refined_cameras", "poses", "dense", "images")
 _OF_PHOTOS = (*_BESIDE_POINTS, "pairs", "depths", "pose_covariances")
+# They lead from the local frame to the CRS of the points, and to the photos.
+_MAP_FACTS = ("ingest", "refine", "fuse", "dense")
+_TEMPERATURE_SETTINGS = tuple(f"temperature.{name}" for name in TemperatureConfig.model_fields)
+# What the stage `orthophoto` also reads for a mosaic of measured values.
+_SETTINGS_OF_VALUES = {
+    Product.BANDS: ("ingest.panel_reflectance",),
+    Product.INDEX: ("ingest.panel_reflectance",),
+    Product.TEMPERATURE: _TEMPERATURE_SETTINGS,
+}
 
 
 def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
@@ -131,6 +140,8 @@ _STAGES = (
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
         partial(_call, "surface", "run"),
+        reads_facts=_MAP_FACTS,
+        may_read_settings=("ingest.geoid",),
         optional_inputs=_BESIDE_POINTS,
     ),
     Stage(
@@ -140,6 +151,8 @@ _STAGES = (
         ("points", PRODUCTS["surface"], *_BESIDE_POINTS),
         (PRODUCTS["terrain"],),
         partial(_call, "terrain", "run"),
+        reads_facts=(*_MAP_FACTS, "surface"),
+        may_read_settings=("ingest.geoid",),
         optional_inputs=_BESIDE_POINTS,
     ),
     Stage(
@@ -149,6 +162,8 @@ _STAGES = (
         ("points", PRODUCTS["surface"], PRODUCTS["terrain"], *_BESIDE_POINTS),
         (PRODUCTS["classes"],),
         partial(_call, "classes", "run"),
+        reads_facts=(*_MAP_FACTS, "surface"),
+        may_read_settings=("ingest.geoid",),
         optional_inputs=_BESIDE_POINTS,
     ),
     Stage(
@@ -158,6 +173,8 @@ _STAGES = (
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["orthophoto"],),
         partial(_call, "orthophoto", "run"),
+        reads_facts=(*_MAP_FACTS, "surface"),
+        may_read_settings=("ingest.geoid",),
         optional_inputs=_OF_PHOTOS,
     ),
     Stage(
@@ -167,6 +184,8 @@ _STAGES = (
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["mesh"],),
         partial(_call, "mesh", "run"),
+        reads_facts=(*_MAP_FACTS, "surface"),
+        may_read_settings=("ingest.geoid",),
         optional_inputs=_OF_PHOTOS,
     ),
     Stage(
@@ -203,7 +222,7 @@ _STAGES = (
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),
         ("report",),
         partial(_call, "report", "run"),
-        reads_settings=tuple(f"temperature.{name}" for name in TemperatureConfig.model_fields),
+        reads_settings=_TEMPERATURE_SETTINGS,
         reads_records=(
             "ingest", "pair", "match", "refine", "depth", "fuse", "dense", "surface", "score", "sensitivity",
         ),
@@ -227,6 +246,13 @@ def list_needs(name: str) -> list[str]:
         for other, earlier in STAGES.items()
         if {*earlier.outputs} & {*stage.inputs} or other in (*stage.reads_facts, *stage.reads_records)
     ]
+
+
+def fit_product(name: str, options: ProductOptions) -> Stage:
+    """The stage that makes a product with some options."""
+    stage = STAGES[name]
+    may_read = (*stage.may_read_settings, *_SETTINGS_OF_VALUES.get(options.values, ()))
+    return replace(stage, run=partial(stage.run, options=options), may_read_settings=may_read)
 
 
 def with_product_sections(configuration: Configuration) -> Configuration:

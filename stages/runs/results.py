@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from pathlib import Path
+from typing import Any
 
 from pyproj import CRS
 
+from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError, quote
-from pipeline.engine.lineage import other_settings, outdated_error, update_command
-from pipeline.engine.manifests import Records, digest_facts, replaced_inputs
+from pipeline.engine.lineage import list_changes, outdated_error, update_command
+from pipeline.engine.manifests import digest_facts
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.runner import damaged_table_error
@@ -50,7 +52,8 @@ def digest_results(folder: RunFolder) -> str:
     """Changes with all that exports, volumes and comparisons read of a run."""
     records = [folder.stage_record(name) or {} for name in _MAP_STAGES]
     outputs = [entry["sha256"] for record in records for entry in record.get("outputs", {}).values()]
-    return digest_json([outputs, [*map(digest_facts, records)], folder.workflow.get("ingest", {}).get("geoid")])
+    geoid = folder.workflow.get("ingest", {}).get("geoid")
+    return digest_json([outputs, [*map(digest_facts, records)], geoid, can_use_dense_points(folder)])
 
 
 def check_same_results(folder: RunFolder) -> None:
@@ -69,16 +72,8 @@ def _check_together(folder: RunFolder, stage: str) -> None:
             hint=update_command(folder, name),
         )  # fmt: skip
     for name in ("fuse", stage) if stage == "dense" else (stage,):
-        if changed := _changed_since(folder.manifest.get("stages", {}), name):
+        if changed := list_changes(folder.manifest.get("stages", {}), name):
             raise outdated_error(folder, name, changed)
-
-
-def _changed_since(records: Records, stage: str) -> list[str]:
-    changed = replaced_inputs(records, stage)
-    if stage == "dense":
-        # Earlier versions let dense run with other settings than fuse.
-        changed += other_settings(records.get("dense", {}), "dense", records.get("fuse", {}).get("parts", {}))
-    return changed
 
 
 def open_points(
@@ -102,10 +97,16 @@ def open_points(
         if dense:
             say(f"note: using the dense points of {run}")
         elif folder.stage_record("dense"):
-            say(f"warning: the dense points are out of date and not used. Run: epitransfer dense {quote(run)}")
+            say(f"warning: {_explain_unused_dense(folder)}. Run: epitransfer dense {quote(run)}")
     points = load_points(folder, dense=dense)
     warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
     return points if crs is None or crs == points.crs else _convert(folder, points, crs)
+
+
+def _explain_unused_dense(folder: RunFolder) -> str:
+    if _dense_fits(folder):
+        return "the dense points were deleted, so what is not finished yet is computed from the sparse ones"
+    return "the dense points are out of date and not used"
 
 
 def load_points(folder: RunFolder, crs: str | None = None, *, dense: bool) -> PointDataset:
@@ -125,14 +126,28 @@ def load_points(folder: RunFolder, crs: str | None = None, *, dense: bool) -> Po
 
 def has_dense_points(run: Path) -> bool:
     """Whether the run has dense points that were made from its present poses and sparse points."""
-    records = RunFolder(run).manifest.get("stages", {})
-    if "dense" not in records or not (run / "dense" / "points").is_dir():
-        return False
-    return not (_changed_since(records, "fuse") or _changed_since(records, "dense"))
+    return can_use_dense_points(RunFolder(run))
+
+
+def can_use_dense_points(folder: RunFolder) -> bool:
+    """As `has_dense_points`."""
+    return _dense_fits(folder) and (folder.output_path("dense") / DENSE_POINTS).is_dir()
+
+
+def _dense_fits(folder: RunFolder) -> bool:
+    records = folder.manifest.get("stages", {})
+    return "dense" in records and not (list_changes(records, "fuse") or list_changes(records, "dense"))
+
+
+def read_geoid(folder: RunFolder) -> Any:
+    """The setting `ingest.geoid`. If a stage reads it, it becomes a part of its key."""
+    if isinstance(folder, DeclaredRun):
+        return folder.setting("ingest.geoid")
+    return stored_configuration(folder).value("ingest.geoid")
 
 
 def _convert(folder: RunFolder, points: PointDataset, crs: CRS | str) -> PointDataset:
-    facts, geoid = folder.facts, stored_configuration(folder).value("ingest.geoid")
+    facts, geoid = folder.facts, read_geoid(folder)
     try:
         converted, messages = convert_points(points, crs if isinstance(crs, str) else crs.to_wkt(), geoid, facts)
     except MissingInformationError as error:

@@ -8,7 +8,8 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator
 
-from pipeline.engine.errors import EpiTransferError
+from pipeline.engine.config import is_path_field
+from pipeline.engine.errors import EpiTransferError, InputError
 from pipeline.engine.export_settings import LARGEST_CELL_M, SMALLEST_CELL_M
 from pipeline.engine.stage import AutoDistance, StageConfig
 from pipeline.evaluation.baseline_models import model_files
@@ -19,6 +20,7 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.points.tiling import USUAL_TILE_M
 from pipeline.readers.files import (
     DEPTH_IMAGE_SUFFIXES,
+    IMAGE_SUFFIXES,
     MARK_SUFFIXES,
     as_list,
     common_root,
@@ -42,20 +44,39 @@ from pipeline.readers.text.positions_crs import parse_crs_line
 _Paths = str | tuple[str, ...] | None
 _LengthRow = tuple[str, str, float, float]
 _Reflectance = Annotated[float, Field(gt=0.0, le=1.0)]
-_NONE = "none"
 
 
-def _path_field(description: str, *words: str) -> Any:
-    """An optional setting that names files outside the run folder; `words` are values that name none."""
-    return Field(
-        None, description=description, json_schema_extra={"path": True, "words": [*words]} if words else {"path": True}
-    )
+def _path_field(description: str) -> Any:
+    """An optional setting that names files outside the run folder."""
+    return Field(None, description=description, json_schema_extra={"path": True})
 
 
 def _is_share(value: float | str) -> bool:
     try:
         return 0.0 < float(value) <= 1.0
     except (ValueError, OverflowError):
+        return False
+
+
+class _SourceConfig(StageConfig):
+    """The settings of a stage that reads files outside the run folder."""
+
+    def find_missing_sources(self) -> dict[str, str]:
+        """As that of `StageConfig`. A URL never counts as gone, nor does a geoid: PROJ may know it by its name."""
+        missing: dict[str, str] = {}
+        for key in (key for key, field in type(self).model_fields.items() if is_path_field(field) and key != "geoid"):
+            value = getattr(self, key)
+            suffixes = IMAGE_SUFFIXES if key == "photos" and isinstance(value, str) else ("",)
+            for name in as_list(value):
+                if isinstance(name, str) and not is_url(name) and not _has_files(name, suffixes):
+                    missing.setdefault(key, name)
+        return missing
+
+
+def _has_files(name: str, suffixes: tuple[str, ...]) -> bool:
+    try:
+        return bool(find_files(name, suffixes))
+    except InputError:
         return False
 
 
@@ -79,7 +100,7 @@ class MountConfig(BaseModel):
     )
 
 
-class IngestConfig(StageConfig):
+class IngestConfig(_SourceConfig):
     """The input files, and facts that the files do not contain."""
 
     photos: _Paths = _path_field("Photos: a folder, a glob, a URL, or a list of these")
@@ -348,7 +369,7 @@ _TileClasses = Annotated[
 ]
 
 
-class RefineConfig(StageConfig):
+class RefineConfig(_SourceConfig):
     """Options of the refinement."""
 
     mode: Literal["none", "pair", "flight"] = Field(
@@ -366,19 +387,16 @@ class RefineConfig(StageConfig):
     control_points: str | None = _path_field(
         "Ground control points (GCPs, as a gcp_list.txt) that constrain the poses (mode flight) and "
         "give the map its CRS and height datum. Points named CHK-... are checkpoints: they only measure the accuracy",
-        _NONE,
     )
     control_height_datum: str | None = _datum_field("the control points if their CRS has none")
     control_sigma_m: _ControlSigma = 0.02
     distances: str | tuple[str | _LengthRow, ...] | None = _path_field(
         "Known lengths between marked points (mode flight). They enter the adjustment, each by its "
         'sigma: a file with marks and lengths, or a list of files and rows such as ["A", "B", 2.5] (m)',
-        _NONE,
     )
     reference: _Paths = _path_field(
         "LiDAR tiles or rasters of heights that the map is tied to (mode flight), and whose CRS and "
         "heights it takes: a file, a folder, a glob, or a list of these",
-        _NONE,
     )
     reference_crs: _TileCrs = None
     reference_classes: _TileClasses = ()
@@ -386,12 +404,6 @@ class RefineConfig(StageConfig):
     reference_sigma_m: float = Field(
         0.05, ge=0.001, le=10.0, description="One sigma of the heights of the reference, as its data sheet says (m)"
     )
-
-    @field_validator("control_points", "distances", "reference", mode="before")
-    @classmethod
-    def _read_none(cls, value: object) -> object:
-        """The word "none" takes a stored setting back."""
-        return None if isinstance(value, str) and value.lower() == _NONE else value
 
     @field_validator("distances", mode="before")
     @classmethod
@@ -488,7 +500,7 @@ class TerrainConfig(StageConfig):
     """The terrain has no options: its cells follow the distance between the points."""
 
 
-class ClassesConfig(StageConfig):
+class ClassesConfig(_SourceConfig):
     """Options of the classes. With this section, `score` also compares them with those of the LiDAR."""
 
     water: str | None = _path_field("Outlines of lakes and rivers; the level points in them get class 9, not 2")
@@ -509,7 +521,7 @@ def _list_outline_files(path: str | None) -> list[Path]:
 _Cell = Annotated[float, Field(ge=SMALLEST_CELL_M, le=LARGEST_CELL_M)] | None
 
 
-class OrthophotoConfig(StageConfig):
+class OrthophotoConfig(_SourceConfig):
     """Options of the orthophoto."""
 
     cell_m: _Cell = Field(None, description="Edge of a pixel; default: the ground sampling distance (GSD) (m)")
@@ -528,7 +540,7 @@ class MeshConfig(StageConfig):
     cell_m: _Cell = Field(None, description="Edge of a voxel; default: twice the distance between the points (m)")
 
 
-class ScoreConfig(StageConfig):
+class ScoreConfig(_SourceConfig):
     """The reference and the methods to compare."""
 
     lidar: _Paths = _path_field(
@@ -636,7 +648,7 @@ class SensitivityConfig(StageConfig):
     )
 
 
-class ReportConfig(StageConfig):
+class ReportConfig(_SourceConfig):
     """Options of the report."""
 
     title: str | None = Field(None, min_length=1, description="Heading of the page; default: the date of the flight")

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Callable
 from dataclasses import replace
 
+import numpy as np
+import shapely
 from pyproj import CRS
 
 from pipeline.classes.class_map import ClassMap
@@ -18,10 +21,11 @@ from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry.arrays import Floats
 from pipeline.images.image_files import image_files
 from pipeline.measuring.areas import read_area
 from pipeline.points.geoparquet import PointDataset
-from pipeline.points.reprojection import points_transform
+from pipeline.points.reprojection import ReprojectedPoints, points_transform
 from pipeline.points.selection import select_area, select_quality
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import SiteOutline
@@ -29,8 +33,7 @@ from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
 from pipeline.rasters.surface import Surface, identify_points
 from pipeline.rasters.unseen import DepthMap, list_depth_maps
 from stages.runs.registry import STAGES
-from stages.runs.results import check_unchanged, has_dense_points, load_points
-from stages.runs.workflow import stored_configuration
+from stages.runs.results import can_use_dense_points, check_unchanged, load_points, read_geoid
 
 SITE_FILE = "site.npz"
 """The outline of the site, in the output of the stage `surface`."""
@@ -43,7 +46,7 @@ def load_product_points(
     """All points of the map in the CRS of a product; and those of its quality, in its area and a margin around it."""
     # The export has said what there is to say about these options.
     with send_messages(lambda _: None):
-        whole = load_points(folder, options.crs, dense=has_dense_points(folder.root))
+        whole = load_points(folder, options.crs, dense=can_use_dense_points(folder))
         area = read_area(options.area, whole) if options.area else None
     near = select_area(whole, area, margin_m / metres_per_unit(whole.crs)[0])
     return whole, select_quality(near, options.max_quality)
@@ -51,7 +54,26 @@ def load_product_points(
 
 def load_transform(folder: RunFolder, points: PointDataset) -> FrameTransform:
     """From the local frame of a run to the CRS of its points."""
-    return points_transform(points, stored_configuration(folder).value("ingest.geoid"), folder.facts)
+    return points_transform(points, read_geoid(folder), folder.facts)
+
+
+def load_drawn_points(
+    folder: RunFolder, points: PointDataset
+) -> tuple[PointDataset, Callable[[shapely.Geometry], shapely.Geometry]]:
+    """The points in the run's own CRS, in which the outlines of its settings are placed; and the way to their CRS.
+
+    So a drawing that names no CRS stays in its place, whatever CRS an export asks for.
+    """
+    if not isinstance(points, ReprojectedPoints):
+        return points, lambda shape: shape
+    own = load_points(folder, dense=points.is_dense)
+    source = load_transform(folder, own)
+
+    def convert(xy: Floats) -> Floats:
+        xyz = np.column_stack([xy, np.full(len(xy), own.middle[2])])
+        return points.transform.crs_from_enu(source.enu_from_crs(xyz))[:, :2]
+
+    return own, lambda shape: shapely.transform(shape, convert)
 
 
 def load_posed_photos(folder: RunFolder) -> Flight | None:

@@ -10,10 +10,11 @@ from typing import Any
 
 from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EpiTransferError, InputError, TooManyFailuresError, UsageError, quote, run_checks
+from pipeline.engine.errors import EpiTransferError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.estimates import Workload
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, stage_state
@@ -85,8 +86,8 @@ def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, S
 
 
 def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any]) -> Configuration:
-    """The configuration with one more stage, set as when it ran."""
-    used = {key: entry["value"] for key, entry in record["config"].items()}
+    """The configuration with one more stage, set as when it ran; a product as an export would make it."""
+    used = {} if name in PRODUCTS else {key: entry["value"] for key, entry in record["config"].items()}
     sections = {other: dict(section) for other, section in configuration.overrides.items()} | {name: used}
     return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
 
@@ -137,25 +138,9 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
         configuration = _add_stage(configuration, stage, record)
         update = f"epitransfer {stage} {quote(folder.root)}"
     state = _configured_states(folder, configuration, stage)[stage]
-    if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
+    if state.status == "fresh":
         return ""
     return f"the {table} are out of date ({state.reason}); update them: {update}"
-
-
-def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:
-    """Whether the stages up to `last` are as they were, apart from input files that no longer exist."""
-    for name in select_stages(configuration, None, last):
-        state, record = stage_state(STAGES[name], folder, configuration), folder.stage_record(name)
-        if record is None or not folder.is_intact(record):
-            return False
-        changed = {key for key, value in state.key_parts.items() if value != record["parts"].get(key)}
-        try:
-            check_sources(folder, configuration, name)
-        except InputError:
-            changed.discard("sources")
-        if changed:
-            return False
-    return True
 
 
 def select_stages(configuration: Configuration, first: str | None, last: str | None) -> list[str]:
@@ -199,7 +184,7 @@ def run_stages(
     `add_exports` adds tasks that run beside the stages. The remaining time includes the export of `products`.
     """
     names = _with_placing_stages(folder, configuration, names)
-    _check_before_changes(folder, configuration, names)
+    _check_before_changes(folder, configuration, names, forced)
     check = partial(_check_later_stages, folder, configuration, names, preflight)
 
     def before(name: str) -> None:
@@ -263,14 +248,30 @@ def _stale_before(folder: RunFolder, configuration: Configuration, names: Sequen
     return ""
 
 
-def _check_before_changes(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> None:
+def _check_before_changes(
+    folder: RunFolder, configuration: Configuration, names: Sequence[str], forced: str | None
+) -> None:
     """Refuses a run that would replace some results and then stop, because its sources are gone."""
-    checks = [partial(check_sources, folder, configuration, name) for name in names]
-    if "ingest" not in names and {"match", "fuse"} & {*names}:
+    needy = (name for name in names if name == forced or not _outlives_sources(folder, configuration, names, name))
+    checks = [partial(check_sources, folder, configuration, name) for name in needy]
+    if "ingest" not in names and ({"match", "fuse"} & {*names} or forced in ("orthophoto", "mesh")):
         checks.append(partial(check_photos, folder))
     if "match" in names and "pair" not in names:
         checks.append(partial(check_pairs_can_be_matched, folder))
     run_checks(*checks)
+
+
+def _outlives_sources(folder: RunFolder, configuration: Configuration, names: Sequence[str], name: str) -> bool:
+    """Whether one of these stages is a product that need not run, although the files of its settings are gone."""
+    if name not in PRODUCTS or not (missing := configuration.sections[name].find_missing_sources()):
+        return False
+    if not missing.items() <= folder.workflow.get(name, {}).items():
+        # A path that this command gives must exist.
+        return False
+    earlier = [one for one in names[: names.index(name)] if one not in PRODUCTS]
+    bases = [one for one in list_needs(name) if one in PRODUCTS]
+    complete = with_product_sections(configuration)
+    return all(stage_state(STAGES[one], folder, complete).status == "fresh" for one in (*earlier, *bases, name))
 
 
 def _check_later_stages(

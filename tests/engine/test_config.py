@@ -111,3 +111,24 @@ def test_entries_of_a_table_add_up() -> None:
     layers.append(("command line", parse_overrides(overrides, STAGE_MODELS)))
     mount = resolve_configuration(layers, STAGE_MODELS).value("ingest.mount")
     assert (mount.lever_arm_m, mount.yaw_deg, mount.pitch_deg) == ((1.0, 2.0, 3.0), 0.0, -90.0)
+
+
+@pytest.mark.parametrize("word", ["none", "None", ""])
+def test_every_setting_can_be_taken_back(word: str) -> None:
+    plain = {name: {"photos": "p", "bags": "b"} if name == "ingest" else {} for name in STAGE_MODELS}
+    for name, model in STAGE_MODELS.items():
+        for key, field in model.model_fields.items():
+            if (name, key) == ("refine", "mode") and word:
+                continue
+            stored = {name: {key: "an earlier value"}}
+            taken_back = parse_overrides([f"{name}.{key}={word}"], STAGE_MODELS)
+            found = resolve_configuration([("a", plain), ("b", stored), ("c", taken_back)], STAGE_MODELS)
+            assert (found.value(f"{name}.{key}"), found.origins[f"{name}.{key}"]) == (field.default, "default")
+            assert key not in found.overrides[name]
+
+
+def test_none_stays_a_mode_and_takes_back_one_entry_of_a_table() -> None:
+    stored = {"ingest": {"photos": "p", "mount": {"pitch_deg": -90.0, "yaw_deg": 5.0}}}
+    overrides = parse_overrides(["refine.mode=none", "ingest.mount.pitch_deg=none"], STAGE_MODELS)
+    found = resolve_configuration([("w.toml", stored), ("command line", overrides)], STAGE_MODELS)
+    assert (found.value("refine.mode"), found.overrides["ingest"]["mount"]) == ("none", {"yaw_deg": 5.0})

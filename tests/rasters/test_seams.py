@@ -106,7 +106,7 @@ def test_the_seamlines_cover_the_orthophoto_once(small_run, tmp_path):
     with rasterio.open(small_run / "products/orthophoto/orthophoto.tif") as file:
         area_m2 = np.count_nonzero(file.dataset_mask()) * file.res[0] ** 2
     assert parts.area_m2.sum() == pytest.approx(area_m2, rel=0.01)
-    assert parts.union_all().area == pytest.approx(parts.area_m2.sum())
+    assert parts.union_all().area == pytest.approx(parts.area.sum())
     assert {*parts.index} <= {*pq.read_table(small_run / "frames.parquet")["frame_id"].to_pylist()}
     assert {*export_seamlines(small_run, tmp_path / "a.dxf").Layer} == {*parts.index}
 

@@ -36,6 +36,7 @@ class PatchOutline:
     frame_id: str | None
     is_flat: bool
     file: Path
+    is_cut: bool = False  # whether it reaches beyond the area that is drawn
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,9 @@ def _sample_outline(polygon: shapely.Polygon, surface: Surface) -> Floats:
 def _check_photo(outline: PatchOutline, places: Floats, images: Mapping[str, ImageFile], site: CoarseSite) -> None:
     by_image = {view.photo.image: view for view in site.subset(outline.polygon.bounds).views}
     views = {name: by_image[image] for name, image in images.items() if image in by_image}
+    if outline.is_cut and outline.frame_id not in views:
+        # The site has only the photos of the area. This one may show the rest of the outline.
+        return
     shares = {name: float(view.contains(places).mean()) for name, view in views.items()}
     share = shares.get(outline.frame_id or "", 0.0)
     if share >= _WHOLE_SHARE:

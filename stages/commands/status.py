@@ -1,18 +1,20 @@
-"""`epitransfer status`: shows which stages are fresh, stale or missing, and why."""
+"""`epitransfer status`: shows which stages are fresh, stale or missing, and whether to run an earlier map again."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine.config import Configuration
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import gap_fields, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
 from stages.runs.archived_runs import describe_earlier_points
 from stages.runs.registry import STAGES
+from stages.runs.rerun_advice import RerunAdvice
 from stages.runs.workflow import stage_states, stored_configuration
 
 
@@ -20,23 +22,26 @@ def command(
     run: Annotated[Path, typer.Argument(help="Run folder.")],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
 ) -> None:
-    """Checks whether inputs or configuration changed since each stage ran."""
+    """Checks whether inputs or settings changed since each stage ran, and what an earlier version got wrong."""
     folder = RunFolder(run)
     configuration = stored_configuration(folder)
-    rows = {
+    rows: dict[str, dict[str, Any]] = {
         name: {
             "status": state.status,
             "because": state.reason,
             "summary": (folder.stage_record(name) or {}).get("summary", ""),
+            "missing_sources": _list_missing_sources(configuration, name),
         }
         for name, state in stage_states(folder, configuration).items()
     }
     records = folder.manifest["stages"]
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
+    advice = RerunAdvice.of(folder)
     if as_json:
         written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
-        typer.echo(json.dumps({"run": str(folder.root), **written, **judged, "warnings": warnings, "stages": rows}))
+        found = {"warnings": warnings, "run_again": advice.to_json(), "stages": rows}
+        typer.echo(json.dumps({"run": str(folder.root), **written, **judged, **found}))
         return
     if answer:
         typer.echo(f"{answer}\n")
@@ -44,5 +49,15 @@ def command(
         typer.echo(f"{name:<11} {row['status']:<9}{row['because'] or row['summary']}")
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
         typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
+    if lines := list(advice.describe()):
+        typer.echo("\n".join(["", *lines]))
+    for name, row in rows.items():
+        for path in row["missing_sources"]:
+            typer.echo(f"note: {path} is gone, so the input files of {name} cannot be checked", err=True)
     for text in warnings:
         typer.echo(f"warning: {text}", err=True)
+
+
+def _list_missing_sources(configuration: Configuration, stage: str) -> list[str]:
+    config = configuration.sections.get(stage)
+    return list(config.find_missing_sources().values()) if config else []

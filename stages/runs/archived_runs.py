@@ -13,10 +13,8 @@ from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.readers.files import is_url
-
-# The first version of fuse with right heights in national grids on ellipsoids other than GRS 80 and WGS 84.
-_FUSE_WITH_RIGHT_HEIGHTS = 10
-_GRS80_SEMI_MAJOR_M = 6378137.0
+from stages.runs.run_traits import RunTraits
+from stages.runs.wrong_results import WRONG_HEIGHTS
 
 
 def describe_earlier_points(records: Mapping[str, Mapping[str, Any]]) -> list[str]:
@@ -24,7 +22,7 @@ def describe_earlier_points(records: Mapping[str, Mapping[str, Any]]) -> list[st
     if "fuse" not in records:
         return []
     found, fused = [], records["fuse"]
-    if fused["version"] < _FUSE_WITH_RIGHT_HEIGHTS and _has_other_ellipsoid(fused["parts"].get("ingest.crs", "auto")):
+    if WRONG_HEIGHTS.concerns(RunTraits(records)):
         found.append(
             "the version that made these points gave heights in this CRS tens of metres off; run the flight again"
         )
@@ -33,19 +31,6 @@ def describe_earlier_points(records: Mapping[str, Mapping[str, Any]]) -> list[st
     if fused["outputs"].get("points", {}).get("table_version") == 2:
         found.append("in this run, sigma_local_m is the scatter of neighbouring points, and quality counts only pairs")
     return found
-
-
-def _has_other_ellipsoid(name: str) -> bool:
-    from pyproj import CRS  # noqa: PLC0415 - slow to import
-    from pyproj.exceptions import CRSError  # noqa: PLC0415
-
-    if name in {"auto", "local"}:
-        return False
-    try:
-        ellipsoid = CRS.from_user_input(name).ellipsoid
-    except CRSError:
-        return False
-    return ellipsoid is not None and ellipsoid.semi_major_metre != _GRS80_SEMI_MAJOR_M
 
 
 def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -> None:

@@ -25,6 +25,8 @@ MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
 _MAX_SHOWN_CHARACTERS = 200
 _NONE = "none"
+WHOLE_SECTION = "*"
+"""In a layer, the key that takes back its section, with all that earlier layers have set in it."""
 _METRES = re.compile(r"\s*+([-+]?[\d.,]++(?:[eE][-+]?\d+)?|nan|[-+]?inf)\s*+m?\s*+")
 _WINDOWS_ROOT = re.compile(r"[A-Za-z]:[\\/]|\\\\")
 
@@ -96,11 +98,17 @@ def is_path_field(field: FieldInfo) -> bool:
 
 
 def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
-    """Reads `--set section.key=value` items. A value that is not valid TOML is plain text."""
+    """Reads `--set section.key=value` items. A value that is not valid TOML is plain text.
+
+    `--set section=none` takes a section back.
+    """
     sections: Sections = {}
     for item in items:
         key, separator, text = item.partition("=")
         section, dot, name = key.strip().partition(".")
+        if section in models and not dot and text.strip().lower() == _NONE:
+            sections[section] = {WHOLE_SECTION: None}
+            continue
         name, inner, part = name.partition(".")
         if not (separator and dot and name) or (inner and not part):
             raise UsageError(
@@ -112,6 +120,10 @@ def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
         _check_section(section, models, f"--set {item}")
         value = _toml_value(part or name, text.strip(), models)
         keys = sections.setdefault(section, {})
+        if WHOLE_SECTION in keys:
+            raise UsageError(
+                "E-CONFIG-04", f"--set gives a key of [{section}] after it took the section back", found=item
+            )
         # ingest.mount.pitch_deg=-90 sets one key of the table ingest.mount.
         table = keys[name] if isinstance(keys.get(name), Mapping) else {}
         keys[name] = {**table, part: value} if inner else value
@@ -124,6 +136,10 @@ def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: Config
     origins: dict[str, str] = {}
     for origin, sections in layers:
         for name, section in sections.items():
+            if WHOLE_SECTION in section:
+                given.pop(name, None)
+                origins = {key: one for key, one in origins.items() if not key.startswith(f"{name}.")}
+                continue
             given.setdefault(name, {})
             for key, value in section.items():
                 both_tables = isinstance(value, Mapping) and isinstance(given[name].get(key), Mapping)

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.config import Sections, absolute_paths, load_workflow, parse_overrides
+from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
@@ -338,6 +338,11 @@ def _run_stage(
     as_json: bool,
 ) -> None:
     configuration = resolve_settings(layers)
+    if name not in configuration.sections and any(WHOLE_SECTION in given.get(name, {}) for _, given in layers):
+        raise UsageError(
+            "E-CONFIG-04", f"{name} cannot run without its section",
+            hint=f"epitransfer run --out {quote(folder.root)} --set {name}=none",
+        )  # fmt: skip
     records = run_stages(folder, configuration, [name], jobs=choose_jobs(jobs), scheduler=scheduler)
     feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
     if feeds_report and stage_states(folder, configuration)["report"].status == "stale":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -25,22 +25,22 @@ def command(
     """Checks whether inputs or settings changed since each stage ran, and what an earlier version got wrong."""
     folder = RunFolder(run)
     configuration = stored_configuration(folder)
-    rows: dict[str, dict[str, Any]] = {
+    rows = {
         name: {
             "status": state.status,
             "because": state.reason,
             "summary": (folder.stage_record(name) or {}).get("summary", ""),
-            "missing_sources": _list_missing_sources(configuration, name),
         }
         for name, state in stage_states(folder, configuration).items()
     }
     records = folder.manifest["stages"]
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
     advice = RerunAdvice.of(folder)
+    missing = _list_missing_sources(configuration)
     if as_json:
         written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
-        found = {"warnings": warnings, "run_again": advice.to_json(), "stages": rows}
+        found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
         typer.echo(json.dumps({"run": str(folder.root), **written, **judged, **found}))
         return
     if answer:
@@ -51,13 +51,13 @@ def command(
         typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
     if lines := list(advice.describe()):
         typer.echo("\n".join(["", *lines]))
-    for name, row in rows.items():
-        for path in row["missing_sources"]:
-            typer.echo(f"note: {path} is gone, so the input files of {name} cannot be checked", err=True)
+    for key, path in missing.items():
+        typer.echo(f"note: {key} is gone, so the input files of its stage cannot be checked: {path}", err=True)
     for text in warnings:
         typer.echo(f"warning: {text}", err=True)
 
 
-def _list_missing_sources(configuration: Configuration, stage: str) -> list[str]:
-    config = configuration.sections.get(stage)
-    return list(config.find_missing_sources().values()) if config else []
+def _list_missing_sources(configuration: Configuration) -> dict[str, str]:
+    """The paths that are gone, by their settings."""
+    configs = {name: config for name, config in configuration.sections.items() if name in STAGES}
+    return {f"{name}.{key}": path for name, one in configs.items() for key, path in one.find_missing_sources().items()}

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
+from pipeline.engine.config import WHOLE_SECTION, Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.estimates import Workload
@@ -21,10 +21,12 @@ from pipeline.engine.runner import StageState, read_setting_parts, stage_state
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.plan import RunPlan, fit_stage, lock_run
-from stages.runs.registry import CONFIG_MODELS, STAGES, list_needs, with_product_sections
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_needs, with_product_sections
 from stages.runs.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
+# No other stage needs these sections.
+_REMOVABLE = tuple(name for name in CONFIG_MODELS if name in (*OPTIONAL_STAGES, "report") or name not in STAGES)
 
 
 def stored_sections(folder: RunFolder) -> Sections:
@@ -46,6 +48,11 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
     """Merges and validates layers of settings; says what became of those of earlier versions."""
     translated = []
     for origin, given in layers:
+        for name in (name for name, section in given.items() if WHOLE_SECTION in section and name not in _REMOVABLE):
+            raise UsageError(
+                "E-CONFIG-04", f"the section [{name}] cannot be taken back", where=origin,
+                expected=", ".join(_REMOVABLE), hint=f"take back one of its settings: --set {name}.KEY=none",
+            )  # fmt: skip
         sections, notes = translate_settings(given)
         for note in notes:
             say(f"note: {note} ({origin})")

@@ -112,6 +112,18 @@ def test_outlines_can_be_taken_back(run, finished, tmp_path, word):
     assert RunFolder(run).workflow == RunFolder(finished).workflow
 
 
+def test_an_optional_stage_can_be_taken_back(run):
+    for words in (("run", "--out", run, "--set", "fuse=none"), ("dense", run, "--set", "dense=none")):
+        assert epitransfer(*words).returncode == 2
+    shutil.rmtree(run / "dense")
+    done = succeed("run", "--out", run, "--set", "dense=none")
+    assert ({*made(done)}, "dense points" in done.stderr, "dense" in RunFolder(run).workflow) == (
+        {*PRODUCTS},
+        False,
+        False,
+    )
+
+
 def test_a_path_that_does_not_exist_is_not_stored(run, tmp_path):
     set_outlines(run, tmp_path)
     before = RunFolder(run).workflow
@@ -135,7 +147,7 @@ def test_finished_products_outlive_their_outlines(run, tmp_path):
     assert "mended in 1 outline" in export(run, tmp_path / "o.tif", "--product", "orthophoto").stdout
     assert succeed("run", "--out", run).stdout.count("up to date") == 2
     assert {*states(run).values()} == {"fresh"}
-    assert status(run)["stages"]["classes"]["missing_sources"] == [str(tmp_path / "outlines/lake.geojson")]
+    assert status(run)["missing_sources"]["classes.water"] == str(tmp_path / "outlines/lake.geojson")
 
     # To make them again needs the files, or the word that there are none.
     shutil.rmtree(run / "products/classes")

@@ -52,7 +52,7 @@ def command(
     if lines := list(advice.describe()):
         typer.echo("\n".join(["", *lines]))
     for key, path in missing.items():
-        typer.echo(f"note: {key} is gone, so the input files of its stage cannot be checked: {path}", err=True)
+        typer.echo(f"note: the files of {key} are gone: {path}", err=True)
     for text in warnings:
         typer.echo(f"warning: {text}", err=True)
 

@@ -85,10 +85,11 @@ def temperature_settings(configuration: Configuration) -> TemperatureConfig:
 
 def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
     """The state of each stage that is configured, or whose results a later workflow left in place."""
-    states = _configured_states(folder, configuration)
+    states = _configured_states(folder, configuration, needs_sources=True)
     for name in STAGES.keys() - states.keys():
         if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
-            states[name] = _configured_states(folder, _add_stage(configuration, name, record), name)[name]
+            added = _add_stage(configuration, name, record)
+            states[name] = _configured_states(folder, added, name, needs_sources=True)[name]
     return {name: states[name] for name in STAGES if name in states}
 
 
@@ -99,8 +100,13 @@ def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any
     return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
 
 
-def _configured_states(folder: RunFolder, configuration: Configuration, last: str = "report") -> dict[str, StageState]:
-    """The state of each configured stage up to `last`; a stage that needs a stale one is stale."""
+def _configured_states(
+    folder: RunFolder, configuration: Configuration, last: str = "report", *, needs_sources: bool = False
+) -> dict[str, StageState]:
+    """The state of each configured stage up to `last`; a stage that needs a stale one is stale.
+
+    With `needs_sources`, so is one that `run` would refuse because its files are gone. A product outlives them.
+    """
     states: dict[str, StageState] = {}
     waits_for: dict[str, str] = {}  # by stage: the first one that must run, which may be the stage itself
     order = list(STAGES)
@@ -112,6 +118,9 @@ def _configured_states(folder: RunFolder, configuration: Configuration, last: st
             continue
         state = stage_state(fit_stage(name, folder), folder, complete)
         first = next((waits_for[one] for one in list_needs(name) if one in waits_for), "")
+        is_checked = needs_sources and state.status == "fresh" and name not in PRODUCTS
+        if is_checked and (missing := complete.sections[name].find_missing_sources()):
+            state = replace(state, status="stale", reason=f"changed: sources; gone: {', '.join(missing)}")
         if state.status == "fresh" and first:
             state = replace(state, status="stale", reason=f"{first} must run first")
         if state.status != "fresh":

@@ -257,6 +257,10 @@ def _count_photos(folder: RunFolder, configuration: Configuration, stage: str) -
 
 def _stale_before(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> str:
     """Why the inputs of the first of these stages no longer fit their sources or settings; empty if they do."""
+    if names and names[0] in PRODUCTS:
+        # The plan makes the products that it stands on, but not the points.
+        made = (name for name in ("dense", "fuse") if name in configuration.sections)
+        return next(filter(None, (describe_staleness(folder, name, f"results of {name}") for name in made)), "")
     reads = STAGES[names[0]].inputs if names else ()
     for name, stage in reversed(STAGES.items()):
         if name in configuration.sections and {*stage.outputs} & {*reads} - {*STAGES[names[0]].optional_inputs}:

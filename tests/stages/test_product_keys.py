@@ -79,6 +79,12 @@ def test_products_of_sparse_points_do_not_pass_for_dense_ones(run, finished, tmp
     assert outputs(run, products=True) == outputs(finished, products=True)
 
 
+def test_a_product_warns_of_stale_points_but_not_of_a_base_that_it_makes(run):
+    shutil.rmtree(run / "products")
+    assert "out of date" not in succeed("terrain", run).stderr
+    assert "results of dense are out of date" in succeed("surface", run, "--set", "dense.maps=needed").stderr
+
+
 def test_finished_products_outlive_the_dense_points(run, tmp_path):
     files = {"terrain": "t.tif", "orthophoto": "o.tif", "mesh": "m.glb", "contours": "c.dxf"}
     said = {name: export(run, tmp_path / file, "--product", name).stdout for name, file in files.items()}

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast, get_args
+from typing import Any, Literal, cast, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
@@ -24,6 +24,9 @@ Sections = dict[str, dict[str, Any]]
 MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
 _MAX_SHOWN_CHARACTERS = 200
+_NONE = "none"
+WHOLE_SECTION = "*"
+"""In a layer, the key that takes back its section, with all that earlier layers have set in it."""
 _METRES = re.compile(r"\s*+([-+]?[\d.,]++(?:[eE][-+]?\d+)?|nan|[-+]?inf)\s*+m?\s*+")
 _WINDOWS_ROOT = re.compile(r"[A-Za-z]:[\\/]|\\\\")
 
@@ -95,11 +98,17 @@ def is_path_field(field: FieldInfo) -> bool:
 
 
 def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
-    """Reads `--set section.key=value` items. A value that is not valid TOML is plain text."""
+    """Reads `--set section.key=value` items. A value that is not valid TOML is plain text.
+
+    `--set section=none` takes a section back.
+    """
     sections: Sections = {}
     for item in items:
         key, separator, text = item.partition("=")
         section, dot, name = key.strip().partition(".")
+        if section in models and not dot and text.strip().lower() == _NONE:
+            sections[section] = {WHOLE_SECTION: None}
+            continue
         name, inner, part = name.partition(".")
         if not (separator and dot and name) or (inner and not part):
             raise UsageError(
@@ -111,6 +120,10 @@ def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
         _check_section(section, models, f"--set {item}")
         value = _toml_value(part or name, text.strip(), models)
         keys = sections.setdefault(section, {})
+        if WHOLE_SECTION in keys:
+            raise UsageError(
+                "E-CONFIG-04", f"--set gives a key of [{section}] after it took the section back", found=item
+            )
         # ingest.mount.pitch_deg=-90 sets one key of the table ingest.mount.
         table = keys[name] if isinstance(keys.get(name), Mapping) else {}
         keys[name] = {**table, part: value} if inner else value
@@ -118,11 +131,15 @@ def parse_overrides(items: Iterable[str], models: ConfigModels) -> Sections:
 
 
 def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: ConfigModels) -> Configuration:
-    """Merges and validates (origin, sections) layers; later layers replace earlier values."""
+    """Merges and validates (origin, sections) layers; later layers replace earlier values, or take them back."""
     given: dict[str, dict[str, Any]] = {}
     origins: dict[str, str] = {}
     for origin, sections in layers:
         for name, section in sections.items():
+            if WHOLE_SECTION in section:
+                given.pop(name, None)
+                origins = {key: one for key, one in origins.items() if not key.startswith(f"{name}.")}
+                continue
             given.setdefault(name, {})
             for key, value in section.items():
                 both_tables = isinstance(value, Mapping) and isinstance(given[name].get(key), Mapping)
@@ -133,13 +150,37 @@ def resolve_configuration(layers: Iterable[tuple[str, Sections]], models: Config
         if name not in given:
             continue
         _check_keys(name, given[name], model, origins)
+        given[name] = _drop_unset(given[name], model)
+        origins |= {f"{name}.{key}": "default" for key in model.model_fields if key not in given[name]}
         try:
             resolved[name] = model.model_validate(given[name])
         except ValidationError as error:
             raise _validation_error(name, model, error, origins) from error
-        for key in model.model_fields:
-            origins.setdefault(f"{name}.{key}", "default")
     return Configuration(resolved, origins, given)
+
+
+def _drop_unset(section: Mapping[str, Any], model: type[BaseModel]) -> dict[str, Any]:
+    """A section without the keys that were taken back, also in its tables. They have their defaults again."""
+    kept: dict[str, Any] = {}
+    for key, value in section.items():
+        field = model.model_fields[key]
+        if _is_unset(value) and not _is_choice(value, field):
+            continue
+        if not (isinstance(value, Mapping) and value):
+            kept[key] = value
+        elif table := {name: one for name, one in value.items() if not _is_unset(one)}:
+            kept[key] = table
+    return kept
+
+
+def _is_unset(value: Any) -> bool:
+    """Whether a value takes a setting back: "none", or nothing."""
+    return value is None or (isinstance(value, str) and value.strip().lower() in ("", _NONE))
+
+
+def _is_choice(value: Any, field: FieldInfo) -> bool:
+    """Whether a value is one of the words that a key takes, as "none" is for `refine.mode`."""
+    return get_origin(field.annotation) is Literal and str(value).strip().lower() in get_args(field.annotation)
 
 
 def _types(annotation: Any) -> set[Any]:
@@ -169,7 +210,8 @@ def _toml_value(key: str, text: str, models: ConfigModels) -> Any:
 
 def _path_value(value: Any, base: Path, field: FieldInfo) -> Any:
     """An absolute path. Text is a number only where the key takes both, as a geoid does."""
-    if isinstance(value, str) and value.lower() in cast("dict[str, Any]", field.json_schema_extra).get("words", ()):
+    words = cast("dict[str, Any]", field.json_schema_extra).get("words", ())
+    if _is_unset(value) or (isinstance(value, str) and value.lower() in words):
         return value
     if isinstance(value, str) and _takes_numbers(field) and (found := _METRES.fullmatch(value.replace("\u2212", "-"))):
         with suppress(ValueError):

@@ -8,22 +8,25 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from pipeline.engine.config import Configuration, Sections, load_workflow, resolve_configuration
+from pipeline.engine.config import WHOLE_SECTION, Configuration, Sections, load_workflow, resolve_configuration
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EpiTransferError, InputError, TooManyFailuresError, UsageError, quote, run_checks
+from pipeline.engine.errors import EpiTransferError, TooManyFailuresError, UsageError, quote, run_checks
 from pipeline.engine.estimates import Workload
 from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import TemperatureConfig
+from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import StageState, read_setting_parts, stage_state
 from stages.runs.archived_runs import check_pairs_can_be_matched, check_photos, check_sources, describe_earlier_points
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.plan import RunPlan, fit_stage, lock_run
-from stages.runs.registry import CONFIG_MODELS, STAGES, list_needs, with_product_sections
+from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_needs, with_product_sections
 from stages.runs.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
+# No other stage needs these sections.
+_REMOVABLE = tuple(name for name in CONFIG_MODELS if name in (*OPTIONAL_STAGES, "report") or name not in STAGES)
 
 
 def stored_sections(folder: RunFolder) -> Sections:
@@ -45,6 +48,11 @@ def resolve_settings(layers: Iterable[tuple[str, Sections]]) -> Configuration:
     """Merges and validates layers of settings; says what became of those of earlier versions."""
     translated = []
     for origin, given in layers:
+        for name in (name for name, section in given.items() if WHOLE_SECTION in section and name not in _REMOVABLE):
+            raise UsageError(
+                "E-CONFIG-04", f"the section [{name}] cannot be taken back", where=origin,
+                expected=", ".join(_REMOVABLE), hint=f"take back one of its settings: --set {name}.KEY=none",
+            )  # fmt: skip
         sections, notes = translate_settings(given)
         for note in notes:
             say(f"note: {note} ({origin})")
@@ -77,22 +85,28 @@ def temperature_settings(configuration: Configuration) -> TemperatureConfig:
 
 def stage_states(folder: RunFolder, configuration: Configuration) -> dict[str, StageState]:
     """The state of each stage that is configured, or whose results a later workflow left in place."""
-    states = _configured_states(folder, configuration)
+    states = _configured_states(folder, configuration, needs_sources=True)
     for name in STAGES.keys() - states.keys():
         if (record := folder.stage_record(name)) and record["version"] == STAGES[name].version:
-            states[name] = _configured_states(folder, _add_stage(configuration, name, record), name)[name]
+            added = _add_stage(configuration, name, record)
+            states[name] = _configured_states(folder, added, name, needs_sources=True)[name]
     return {name: states[name] for name in STAGES if name in states}
 
 
 def _add_stage(configuration: Configuration, name: str, record: Mapping[str, Any]) -> Configuration:
-    """The configuration with one more stage, set as when it ran."""
-    used = {key: entry["value"] for key, entry in record["config"].items()}
+    """The configuration with one more stage, set as when it ran; a product as an export would make it."""
+    used = {} if name in PRODUCTS else {key: entry["value"] for key, entry in record["config"].items()}
     sections = {other: dict(section) for other, section in configuration.overrides.items()} | {name: used}
     return resolve_configuration([("run folder", sections)], CONFIG_MODELS)
 
 
-def _configured_states(folder: RunFolder, configuration: Configuration, last: str = "report") -> dict[str, StageState]:
-    """The state of each configured stage up to `last`; a stage that needs a stale one is stale."""
+def _configured_states(
+    folder: RunFolder, configuration: Configuration, last: str = "report", *, needs_sources: bool = False
+) -> dict[str, StageState]:
+    """The state of each configured stage up to `last`; a stage that needs a stale one is stale.
+
+    With `needs_sources`, so is one that `run` would refuse because its files are gone. A product outlives them.
+    """
     states: dict[str, StageState] = {}
     waits_for: dict[str, str] = {}  # by stage: the first one that must run, which may be the stage itself
     order = list(STAGES)
@@ -104,6 +118,9 @@ def _configured_states(folder: RunFolder, configuration: Configuration, last: st
             continue
         state = stage_state(fit_stage(name, folder), folder, complete)
         first = next((waits_for[one] for one in list_needs(name) if one in waits_for), "")
+        is_checked = needs_sources and state.status == "fresh" and name not in PRODUCTS
+        if is_checked and (missing := complete.sections[name].find_missing_sources()):
+            state = replace(state, status="stale", reason=f"changed: sources; gone: {', '.join(missing)}")
         if state.status == "fresh" and first:
             state = replace(state, status="stale", reason=f"{first} must run first")
         if state.status != "fresh":
@@ -137,25 +154,9 @@ def describe_staleness(folder: RunFolder, stage: str, table: str) -> str:
         configuration = _add_stage(configuration, stage, record)
         update = f"epitransfer {stage} {quote(folder.root)}"
     state = _configured_states(folder, configuration, stage)[stage]
-    if state.status == "fresh" or _only_sources_are_gone(folder, configuration, stage):
+    if state.status == "fresh":
         return ""
     return f"the {table} are out of date ({state.reason}); update them: {update}"
-
-
-def _only_sources_are_gone(folder: RunFolder, configuration: Configuration, last: str) -> bool:
-    """Whether the stages up to `last` are as they were, apart from input files that no longer exist."""
-    for name in select_stages(configuration, None, last):
-        state, record = stage_state(STAGES[name], folder, configuration), folder.stage_record(name)
-        if record is None or not folder.is_intact(record):
-            return False
-        changed = {key for key, value in state.key_parts.items() if value != record["parts"].get(key)}
-        try:
-            check_sources(folder, configuration, name)
-        except InputError:
-            changed.discard("sources")
-        if changed:
-            return False
-    return True
 
 
 def select_stages(configuration: Configuration, first: str | None, last: str | None) -> list[str]:
@@ -199,7 +200,7 @@ def run_stages(
     `add_exports` adds tasks that run beside the stages. The remaining time includes the export of `products`.
     """
     names = _with_placing_stages(folder, configuration, names)
-    _check_before_changes(folder, configuration, names)
+    _check_before_changes(folder, configuration, names, forced)
     check = partial(_check_later_stages, folder, configuration, names, preflight)
 
     def before(name: str) -> None:
@@ -256,6 +257,10 @@ def _count_photos(folder: RunFolder, configuration: Configuration, stage: str) -
 
 def _stale_before(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> str:
     """Why the inputs of the first of these stages no longer fit their sources or settings; empty if they do."""
+    if names and names[0] in PRODUCTS:
+        # The plan makes the products that it stands on, but not the points.
+        made = (name for name in ("dense", "fuse") if name in configuration.sections)
+        return next(filter(None, (describe_staleness(folder, name, f"results of {name}") for name in made)), "")
     reads = STAGES[names[0]].inputs if names else ()
     for name, stage in reversed(STAGES.items()):
         if name in configuration.sections and {*stage.outputs} & {*reads} - {*STAGES[names[0]].optional_inputs}:
@@ -263,14 +268,30 @@ def _stale_before(folder: RunFolder, configuration: Configuration, names: Sequen
     return ""
 
 
-def _check_before_changes(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> None:
+def _check_before_changes(
+    folder: RunFolder, configuration: Configuration, names: Sequence[str], forced: str | None
+) -> None:
     """Refuses a run that would replace some results and then stop, because its sources are gone."""
-    checks = [partial(check_sources, folder, configuration, name) for name in names]
-    if "ingest" not in names and {"match", "fuse"} & {*names}:
+    needy = (name for name in names if name == forced or not _outlives_sources(folder, configuration, names, name))
+    checks = [partial(check_sources, folder, configuration, name) for name in needy]
+    if "ingest" not in names and ({"match", "fuse"} & {*names} or forced in ("orthophoto", "mesh")):
         checks.append(partial(check_photos, folder))
     if "match" in names and "pair" not in names:
         checks.append(partial(check_pairs_can_be_matched, folder))
     run_checks(*checks)
+
+
+def _outlives_sources(folder: RunFolder, configuration: Configuration, names: Sequence[str], name: str) -> bool:
+    """Whether one of these stages is a product that need not run, although the files of its settings are gone."""
+    if name not in PRODUCTS or not (missing := configuration.sections[name].find_missing_sources()):
+        return False
+    if not missing.items() <= folder.workflow.get(name, {}).items():
+        # A path that this command gives must exist.
+        return False
+    earlier = [one for one in names[: names.index(name)] if one not in PRODUCTS]
+    bases = [one for one in list_needs(name) if one in PRODUCTS]
+    complete = with_product_sections(configuration)
+    return all(stage_state(STAGES[one], folder, complete).status == "fresh" for one in (*earlier, *bases, name))
 
 
 def _check_later_stages(

@@ -89,7 +89,11 @@ class ClassMap:
         cell = rows.clip(0, grid.rows - 1).astype(np.int64), columns.clip(0, grid.columns - 1).astype(np.int64)
         cover = self._open("cover")[cell]
         is_green = measure_greenness(table) > options.least_greenness
-        cover[self._open("is_leafy")[cell] & is_green] = PointClass.HIGH_VEGETATION
+        # In the classes of earlier versions, any green point is a plant.
+        is_leafy = (
+            self._open("is_leafy")[cell] if (self.folder / "is_leafy.npy").exists() else cover == PointClass.OTHER
+        )
+        cover[is_leafy & is_green] = PointClass.HIGH_VEGETATION
         classes = _grade_vegetation(cover, height_m, options)
         sigma_m = table.column("sigma_local_m").to_numpy()
         classes[height_m < _find_least_height(sigma_m, options)] = PointClass.OTHER

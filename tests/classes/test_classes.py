@@ -148,3 +148,25 @@ def test_grey_photos_still_tell_trees_from_houses(tmp_path):
     points = village.write_village(tmp_path / "points", xyz, np.full_like(colours, 100), true)
     true, found = compare_classes(points, village.classify_points(points, tmp_path))
     assert min(np.mean(found[true == code] == code) for code in (2, 5, 6)) > 0.9
+
+
+def test_only_evidence_makes_a_plant(tmp_path):
+    """A rough white roof, turf on a terrace and a façade stand where the village has open ground."""
+    xyz, colours, true = village.make_village()
+    rng = np.random.default_rng(5)
+    for plan, colour, scatter_m in (((22, 18, 27, 25), 240, 0.08), ((34, 18, 42, 24), (70, 120, 50), 0.08)):
+        inside = shapely.contains_xy(shapely.box(*plan), *xyz[:, :2].T)
+        xyz[inside, 2] += rng.normal(3.5, scatter_m, inside.sum())
+        colours[inside], true[inside] = colour, 64
+    # Half a metre before the southern edge of the tower's roof.
+    wall = rng.uniform((6.5, 43.4, 103.0), (17.5, 43.6, 114.0), (600, 3))
+    xyz, colours, true = (
+        np.vstack([xyz, wall]),
+        np.vstack([colours, np.full((600, 3), 150)]),
+        np.append(true, [65] * 600),
+    )
+    points = village.write_village(tmp_path / "points", xyz, colours, true)
+    true, found = compare_classes(points, village.classify_points(points, tmp_path))
+    assert np.mean(np.isin(found[true == 64], (3, 4, 5))) < 0.02
+    assert np.mean(found[true == 65] == 6) > 0.95
+    assert np.mean(found[true == 5] == 5) > 0.9

@@ -30,7 +30,7 @@ from pipeline.georeferencing.photo_heights import AUTO, choose_heights
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
 from pipeline.orientation.oriented_tables import admit_without_position
-from pipeline.orientation.video_timing import align_videos
+from pipeline.orientation.timing.video_timing import align_videos
 from pipeline.readers.bags.bag_parts import group_parts, is_bag
 from pipeline.readers.files import (
     BAG_SUFFIXES,

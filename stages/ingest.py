@@ -35,11 +35,10 @@ from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, g
 from pipeline.georeferencing.photo_sets import select_best_bands
 from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps, find_calibration
 from pipeline.images.image_files import ImageFile, image_files
-from pipeline.orientation.clock import correct_clock_offset, measure_candidates
+from pipeline.images.masks import apply_masks
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.orientation.lens_choice import orient_best_lens
 from pipeline.orientation.log_checks import PositionSource, suggest_mount
-from pipeline.orientation.masks import apply_masks
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import (
     OrientedTables,
@@ -48,7 +47,8 @@ from pipeline.orientation.oriented_tables import (
     orient_tables,
     read_photo_tags,
 )
-from pipeline.orientation.video_timing import align_videos
+from pipeline.orientation.timing.clock import correct_clock_offset, measure_candidates
+from pipeline.orientation.timing.video_timing import align_videos
 from pipeline.radiometry.panels import find_panels
 from pipeline.readers.files import as_list, find_logs, find_masks, find_videos
 from pipeline.readers.log_formats import read_log

@@ -109,6 +109,8 @@ class OrientationCounts(Facts):
     frames_oriented: int = 0
     attitudes_from_photos: int = 0
     overlaps: int | None = None
+    unfit_share: float = 0.0  # of the matched pairs: those that contradict the initial poses
+    is_repeated: bool = False  # whether the scene repeats so that only the log told right matches from false ones
 
 
 class OverruledPoses(Facts):

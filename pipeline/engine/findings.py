@@ -18,6 +18,7 @@ _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too larg
 _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
 _LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
 _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
+_MOST_UNFIT_SHARE = 1.0 / 3.0  # of the pairs that match; see `make bench-replay` for ordinary flights
 _FEWEST_DRIFTING = 100  # points; fewer cover too little ground to matter
 _FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
 _LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
@@ -52,6 +53,7 @@ class Doubt(StrEnum):
     ASSUMED_VERTICAL = "assumed vertical"
     FEW_PHOTOS_MAPPED = "few photos mapped"
     SEPARATE_PARTS = "separate parts"
+    REPEATED_SCENE = "repeated scene"
     DRIFT = "drifting surface"
     ONE_STRIP = "one strip"
     SMALL_FLIGHT = "small flight"
@@ -147,6 +149,16 @@ def _separate_parts(facts: RunFacts) -> str | None:
     found = [f"{sum(parts[1:])} photos are not joined to the largest part"] if parts[1:] else []
     found += [f"the joint of {pluralize(hinged, 'photo')} is a single pair"] if hinged else []
     return f"{' and '.join(found)}, so the map may have steps"
+
+
+def _repeated_scene(facts: RunFacts) -> str | None:
+    if (found := facts.ingest.orientation) is None:
+        return None
+    if found.is_repeated:
+        return "most matches were false, and only the logged poses told the right ones apart"
+    if found.unfit_share > _MOST_UNFIT_SHARE:
+        return f"{100.0 * found.unfit_share:.0f} % of the pairs that match contradict the poses, so others may be false"
+    return None
 
 
 def _drift(facts: RunFacts) -> str | None:
@@ -459,6 +471,11 @@ FINDINGS = {
         "The map has separate parts, with possible steps between them.",
         "Add photos between the parts, or control points in each.",
         _separate_parts,
+    ),
+    Doubt.REPEATED_SCENE: Finding(
+        "Parts of the site look alike, such as rows of trees or modules. Some heights may be far off.",
+        "Look at the points from the side. Fly higher or with more overlap, so that each photo shows something unique.",
+        _repeated_scene,
     ),
     Doubt.DRIFT: Finding(
         "A part of the site moved during the flight, such as foam on a river. Its heights are wrong.",

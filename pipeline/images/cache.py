@@ -17,6 +17,7 @@ import cv2
 import numpy as np
 
 from pipeline.geometry.arrays import Bytes
+from pipeline.images.false_colours import convert_to_grey
 from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import prepare_grey, read_reduced
 from pipeline.readers.photos.image_decoding import decode_reduced, halve_to
@@ -46,7 +47,7 @@ def read_working_copy(image: ImageFile, cache: Path | None, least_px: int = WORK
 def read_luminance(image: ImageFile, cache: Path | None, least_px: int = WORKING_PX) -> Bytes:
     """The working copy as it is stored: with the photo's own contrast, and with what is fixed in it."""
     if cache is None or least_px > WORKING_PX:
-        return _luminance(read_reduced(image, max(least_px, WORKING_PX)))
+        return convert_to_grey(read_reduced(image, max(least_px, WORKING_PX)))
     file = _working_file(cache, image.sha256)
     with suppress(OSError, ValueError, EOFError):
         return np.asarray(np.load(file, allow_pickle=False), np.uint8)
@@ -82,19 +83,15 @@ def write_cache_file(file: Path, data: bytes) -> None:
 
 
 def _working_file(cache: Path, sha256: str) -> Path:
-    return cache / "working" / f"{sha256}.plain.npy"
+    return cache / "working" / f"{sha256}.grey.npy"
 
 
 def _preview_file(cache: Path, sha256: str) -> Path:
     return cache / "previews" / f"{sha256}.jpg"
 
 
-def _luminance(colour: Bytes) -> Bytes:
-    return np.asarray(cv2.cvtColor(colour, cv2.COLOR_RGB2GRAY), np.uint8)
-
-
 def _store_working_copy(colour: Bytes, file: Path) -> Bytes:
-    grey, stream = _luminance(colour), io.BytesIO()
+    grey, stream = convert_to_grey(colour), io.BytesIO()
     np.save(stream, grey)
     with suppress(OSError):
         if shutil.disk_usage(file.parents[1]).free > _SPARE_BYTES:

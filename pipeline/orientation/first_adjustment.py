@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -20,7 +20,7 @@ from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pose_graph import LEAST_SHARE
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
-from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem, measure_spread
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.sparse_cholesky import LinearSystem
 
@@ -35,10 +35,28 @@ _INFLATION = 10.0
 DOWNWARD = 0.9
 
 
+@dataclass(frozen=True, slots=True)
+class AdjustedPoses:
+    """The result of a bundle adjustment, by frame."""
+
+    poses: dict[str, FirstPose]  # With their lenses
+    focal_sigmas: dict[str, float]  # As shares; infinite where the focal length was fixed
+    position_factor: float  # At least 1: by how much the residuals of the positions exceed their sigmas
+
+
 def adjust_first_poses(
     context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
 ) -> tuple[dict[str, FirstPose], dict[str, float]]:
-    """The first poses and lenses after a bundle adjustment of the links, and the sigmas of the focal lengths.
+    """As `adjust_poses`, with the lenses of the first poses as priors: the poses and their focal sigmas."""
+    cameras = {name: pose.camera for name, pose in log.first_poses.items()}
+    adjusted = adjust_poses(context, replace(log, cameras={**log.cameras, **cameras}), links, noise_m, options)
+    return adjusted.poses, adjusted.focal_sigmas
+
+
+def adjust_poses(
+    context: Work, log: Flight, links: Sequence[Link], noise_m: Mapping[str, float], options: OrientationOptions
+) -> AdjustedPoses:
+    """Adjusts the first poses and their lenses to the links. The lenses of the flight are the priors.
 
     `noise_m` is that of each frame's logged position. Positions that the first poses replace only keep the gauge.
     """
@@ -48,7 +66,7 @@ def adjust_first_poses(
         own = PoseSigmas(np.full(3, pose.distance_m if misplaced else noise_m[name]), np.zeros(3))
         priors[name] = replace(logged, rotation=pose.rotation, centre=(pose if misplaced else logged).centre, own=own)
         # Small features do not show a rolling shutter.
-        cameras[name] = replace(pose.camera, readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
+        cameras[name] = replace(log.cameras[name], readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
         sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
     flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
     problem = BundleProblem.from_flight(flight, _track_shards(context, log, links), run=context.map_each)
@@ -58,7 +76,9 @@ def adjust_first_poses(
     for k, (name, pose) in enumerate(log.first_poses.items()):
         camera = replace(adjusted[lenses.of_frame[k]], readout_s=pose.camera.readout_s)
         first[name] = replace(pose, rotation=state.placed.rotation[k], centre=state.placed.centre[k], camera=camera)
-    return first, dict(zip(first, focal[lenses.of_frame].tolist(), strict=True))
+    is_held = [not pose.replaced[2] for pose in log.first_poses.values()]
+    factor = float(measure_spread(problem.deviation_sigmas(state)[is_held, 1])) if any(is_held) else 1.0
+    return AdjustedPoses(first, dict(zip(first, focal[lenses.of_frame].tolist(), strict=True)), factor)
 
 
 def is_nadir(first: Floats, logged: Floats) -> bool:

@@ -18,6 +18,7 @@ from pipeline.orientation.graph_averaging import average_differences
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.rotation_averaging import GlobalRotations
+from pipeline.orientation.tracks import NumberedFeatures
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
 
 # Sigma of the ratio of two baselines, as a share: from the planes of a flat scene, and from the points that both see.
@@ -65,16 +66,18 @@ def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tup
 
     A point that three photos see has one distance from the middle one, and each link gives it in baselines.
     """
-    found = []
+    found, features = [], NumberedFeatures.of(links)
     for sides in rows_by_group(ends.ravel()).values():
         rows, seen = sides // 2, [links[side // 2].seen_from(is_ref=side % 2 == 0) for side in sides.tolist()]
+        matched = np.concatenate(
+            [features.of_links[side // 2][: len(links[side // 2].nearness), side % 2] for side in sides]
+        )
+        tables = _tabulate_nearness(seen, matched, features.pixels, [links[row].normal.any() for row in rows])
         one, other = np.triu_indices(len(rows), 1)
         pairs = np.column_stack([rows[one], rows[other]])
         ratio, sigma = np.diff(np.log(spread[pairs]))[:, 0], np.full(len(one), _GUESSED_SIGMA)
         is_wide = spread[pairs].min(axis=1) > LEAST_SPREAD
-        for table, its_sigma in zip(
-            _tabulate_nearness(seen, [links[row].normal.any() for row in rows]), _RATIO_SIGMAS, strict=True
-        ):
+        for table, its_sigma in zip(tables, _RATIO_SIGMAS, strict=True):
             ratios = np.sort(table[other] - table[one], axis=1)
             shared = np.count_nonzero(np.isfinite(ratios), axis=1)
             is_tied = is_wide & (shared >= _FEWEST_SHARED)
@@ -84,21 +87,25 @@ def _compare_baselines(ends: Ints, links: Sequence[Link], spread: Floats) -> tup
     return pairs, ratio, sigma
 
 
-def _tabulate_nearness(seen: Sequence[tuple[Singles, Singles]], is_flat: Sequence[bool]) -> tuple[Floats, Floats]:
+def _tabulate_nearness(
+    seen: Sequence[tuple[Singles, Singles]], matched: Ints, pixels: Floats, is_flat: Sequence[bool]
+) -> tuple[Floats, Floats]:
     """Two tables (k, p) of the logarithm of the nearness in the k links of a photo, NaN where unknown.
 
     The first is at a few pixels, by the plane of each link that has one; the second is at the matches themselves.
+    `matched` has the features of all these matches, and `pixels` (f, 2) those of the flight's features.
     """
-    features, column = np.unique(np.concatenate([pixels @ (1.0, 1.0j) for pixels, _ in seen]), return_inverse=True)
+    features, column = np.unique(matched, return_inverse=True)
     at_matches, on_planes = np.full((len(seen), len(features) + 1), np.nan), np.full((len(seen), _PLANE_PIXELS), np.nan)
     row = np.repeat(np.arange(len(seen)), [len(values) for _, values in seen])
     at_matches[row, column] = np.concatenate([values for _, values in seen])
     for k in np.flatnonzero(is_flat).tolist():
-        some = features[np.linspace(0, len(features) - 1, _PLANE_PIXELS).astype(np.int64)]
+        by_column = features[np.argsort(pixels[features, 0])]
+        some = pixels[by_column[np.linspace(0, len(features) - 1, _PLANE_PIXELS).astype(np.int64)]]
         plane = fit_most(
             np.column_stack([seen[k][0], np.ones(len(seen[k][0]))]), seen[k][1].astype(np.float64), huber, 2
         )
-        on_planes[k] = plane[0] * some.real + plane[1] * some.imag + plane[2]
+        on_planes[k] = some @ plane[:2] + plane[2]
     on_planes, at_matches = (
         np.log(np.where(table > _LEAST_NEARNESS, table, np.nan)) for table in (on_planes, at_matches)
     )

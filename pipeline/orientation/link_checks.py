@@ -8,10 +8,12 @@ from itertools import compress
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bools, Floats
+from pipeline.flight import Flight
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import rows_by_group
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
+from pipeline.orientation.tracks import NumberedFeatures
 from pipeline.orientation.view_graph import LEAST_SPREAD, find_firm_links, link_ends
 
 # Two links are compared if they share this many points. Their depths then differ by at most this share, or disagree.
@@ -20,10 +22,19 @@ _FEWEST_SHARED, _LARGEST_SCATTER = 8, 0.15
 _CLEARLY_LESS = 0.7
 _ROUNDS = 2
 
+_Depths = tuple[Ints, Singles]
+"""The features (n,) of a link in one of its photos, and their `Link.nearness`."""
+
 
 def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
     """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
     return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
+
+
+def screen_links(links: Sequence[Link], log: Flight, options: OrientationOptions) -> list[Link]:
+    """The links of a flight without those that a repeated pattern would give."""
+    has_position = np.array([np.isfinite(pose.centre).all() for pose in log.logged_poses.values()])
+    return drop_weak_joints(drop_doubtful_links(links, options), has_position, options)
 
 
 def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
@@ -88,9 +99,19 @@ def choose_twins(links: Sequence[Link]) -> list[Link]:
     chosen, ends = list(links), link_ends(links)
     sides = rows_by_group(ends.ravel()) if links else {}
 
+    features = NumberedFeatures.of(links).of_links
+
+    def see(link: Link, row: int, end: int) -> _Depths:
+        nearness = link.seen_from(is_ref=not end)[1]
+        return features[row][: len(nearness), end], nearness
+
     def scatter(link: Link, row: int) -> float:
-        others = ((end, side) for end in (0, 1) for side in sides[ends[row, end]].tolist() if side // 2 != row)
-        return sum(_compare_depths(link, end, chosen[side // 2], side % 2) for end, side in others)
+        others = ((end, *divmod(side, 2)) for end in (0, 1) for side in sides[ends[row, end]].tolist())
+        return sum(
+            _compare_depths(see(link, row, end), see(chosen[other], other, its_end))
+            for end, other, its_end in others
+            if other != row and chosen[other].spread >= LEAST_SPREAD
+        )
 
     # A choice holds until another link of the two photos changes.
     is_open = np.ones(len(links), np.bool_)
@@ -104,11 +125,11 @@ def choose_twins(links: Sequence[Link]) -> list[Link]:
     return chosen
 
 
-def _compare_depths(one: Link, one_end: int, other: Link, other_end: int) -> float:
-    """How the ratio of the depths of two links scatters in their common photo; 0 if that is unknown. Ref is end 0."""
-    (one_px, ours), (other_px, theirs) = one.seen_from(is_ref=not one_end), other.seen_from(is_ref=not other_end)
-    _, rows, other_rows = np.intersect1d(one_px @ (1.0, 1.0j), other_px @ (1.0, 1.0j), return_indices=True)
-    if len(rows) < _FEWEST_SHARED or other.spread < LEAST_SPREAD:
+def _compare_depths(one: _Depths, other: _Depths) -> float:
+    """How the ratio of the depths of two links scatters in their common photo; 0 if that is unknown."""
+    (our_features, ours), (their_features, theirs) = one, other
+    _, rows, other_rows = np.intersect1d(our_features, their_features, return_indices=True)
+    if len(rows) < _FEWEST_SHARED:
         return 0.0
     ratios = np.log(np.maximum(ours[rows], 1e-6) / np.maximum(theirs[other_rows], 1e-6))
     return min(float(np.median(np.abs(ratios - np.median(ratios)))), _LARGEST_SCATTER)

@@ -43,6 +43,8 @@ _STRONGEST = 600
 _SMALL_PX = 640
 # Largest epipolar error, in pixels of the small image. It includes the error of a lens without calibration.
 LARGEST_ERROR_PX = 2.0
+# Features hardly match if the optical axes differ by more.
+LARGEST_TURN_RAD = np.radians(45.0)
 # Usual epipolar error, as a share of the largest.
 _USUAL_ERROR = 0.2
 # A pose explains n matches as well as the best if its mean cost is higher by at most `_BY_LENS + _BY_CHANCE / sqrt(n)`.
@@ -114,6 +116,15 @@ class Link:
     # (3,) unit normal of the scene on the axes of ref, towards the camera; zero unless the scene is about flat
     normal: Floats = field(default_factory=lambda: np.zeros(3))
     twin: Link | None = None  # The same matches with another pose that fits them too, as on flat ground
+
+    @property
+    def pair(self) -> tuple[int, int]:
+        """Ref and src."""
+        return self.ref, self.src
+
+    def partner(self, photo: int) -> int:
+        """The other one of its two photos."""
+        return self.src if photo == self.ref else self.ref
 
     def seen_from(self, *, is_ref: bool) -> tuple[Singles, Singles]:
         """The pixels (n, 2) and the `nearness` (n,) of the matches in one of the photos."""
@@ -294,11 +305,11 @@ def fit_link(
         good = good[fits[best][0][good] >= unit_vectors(one[good]) @ plane / options.behind_plane]
     total = round(len(good) * len(rows) / len(some))
 
-    def build(k: int) -> Link:
-        link = _build_link(ref, src, ref_px[some[good]], src_px[some[good]], poses[k], fits[k][0][good])
+    def build(k: int, known_plane: Floats | None = None) -> Link:
+        link = _build_link(ref, src, ref_px[some[good]], src_px[some[good]], poses[k], fits[k][0][good], known_plane)
         return replace(link, n_matches=total)
 
-    link = build(best)
+    link = build(best, plane)
     rivals = np.where([pose.centre @ link.direction < _OTHER_DIRECTION for pose in poses], costs, np.inf)
     if rivals[k := int(np.argmin(rivals))] < costs[best] + options.twin_cost:
         return replace(link, twin=build(k))
@@ -319,14 +330,20 @@ def link_by_poses(ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Fl
 
 
 def _build_link(
-    ref: LinkedPhoto, src: LinkedPhoto, ref_px: Floats, src_px: Floats, pose: CameraPose, inverse_range: Floats
+    ref: LinkedPhoto,
+    src: LinkedPhoto,
+    ref_px: Floats,
+    src_px: Floats,
+    pose: CameraPose,
+    inverse_range: Floats,
+    plane: Floats | None = None,
 ) -> Link:
     """From inliers (n, 2), the pose of src on the axes of ref, and the baseline over the distance (n,) of each."""
     rays = unit_vectors(ref.camera.rays(ref_px))
     depths = np.column_stack([rays[:, 2], (rays - inverse_range[:, None] * pose.centre) @ pose.rotation[:, 2]])
     nearness = (inverse_range[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
     spread = float(np.median(inverse_range))
-    normal = -unit_vectors(_fit_plane(rays, inverse_range))
+    normal = -unit_vectors(_fit_plane(rays, inverse_range) if plane is None else plane)
     pixels = ref_px.astype(np.float32), src_px.astype(np.float32)
     return Link(ref.index, src.index, *pixels, len(rays), pose.rotation, pose.centre, spread, nearness, normal)
 

@@ -1,58 +1,48 @@
-"""Global structure from motion: the initial poses and lenses of a flight.
+"""Global structure from motion: the initial poses and lenses of a flight. `docs/orientation.md` has the same steps.
 
-1. Features and relative orientations of likely pairs: the view graph (`view_graph`, `links`).
-   A log that these confirm is the result, and the other steps are skipped.
-2. Filters of the view graph (`link_checks`).
-3. Rotation averaging (`rotation_averaging`).
-4. Global positioning, as a free network (`global_positioning`).
-5. Pose graph optimisation, if good positions hold the photos (`pose_graph`).
-6. Bundle adjustment with self-calibration (`first_adjustment`).
-7. Absolute orientation of each part (`placement`, `vertical`, `vanishing_point`).
-8. Triangulation of the tie points (`tie_points`).
-9. A second pass for what is left over (`second_pass`, `resection`); then steps 2 to 8 with the new lenses.
-
-`fit_model` is steps 2 to 8; `parts` applies steps 3 to 5 and 7 to each connected part.
+ 1. Features (`quick_sift`).
+ 2. The view graph (`view_graph`, `links`). A log that it confirms is the result, and steps 3 to 9 are skipped.
+ 3. The start (`initial_model`): filters, rotation averaging, global positioning, and a pose graph.
+ 4. Matching of what the model lacks (`pair_search`, `guided_matching`).
+ 5. Resection (`resection`).
+ 6. Triangulation (`tracks`).
+ 7. Bundle adjustment with self-calibration (`model_adjustment`), which also weighs the positions.
+ 8. Filters (`model_checks`). Steps 4 to 8 are repeated until nothing is added.
+ 9. Absolute orientation (`parts`, `placement`, `vertical`), and the tie points (`tie_points`).
+10. Checks of the lenses, by the caller. A lens that changes returns to step 7, or to step 3 if it changes much.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
-from itertools import compress
 
 import numpy as np
 
 from pipeline.engine.work import Work
-from pipeline.flight import FirstPose, Flight
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.flight import FirstPose, Flight, select
+from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_loops
-from pipeline.orientation.first_adjustment import adjust_first_poses
-from pipeline.orientation.link_checks import choose_twins, count_votes, drop_doubtful_links, drop_weak_joints
-from pipeline.orientation.links import Link, pixel_size, refit_links, unit_vectors
+from pipeline.orientation.initial_model import change_lenses, position_photos, start_other_parts, start_reconstruction
+from pipeline.orientation.link_checks import choose_twins, screen_links
+from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses
+from pipeline.orientation.model_adjustment import adjust_model
+from pipeline.orientation.model_checks import cut_hinges, fits_poses, measure_unfit_share
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
-from pipeline.orientation.parts import fit_parts, has_pose, place_parts, stack_poses
+from pipeline.orientation.pair_search import match_left_over, match_predicted
+from pipeline.orientation.parts import has_pose, place_parts, stack_poses
 from pipeline.orientation.placement import PlacementFit
+from pipeline.orientation.reconstruction import Reconstruction
+from pipeline.orientation.resection import resect_photos
 from pipeline.orientation.scene_distance import LEVEL_WITHIN
-from pipeline.orientation.second_pass import join_left_over
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
-from pipeline.orientation.view_graph import (
-    LEAST_SPREAD,
-    ViewGraph,
-    find_firm_links,
-    label_parts,
-    link_ends,
-    split_parts,
-)
+from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, split_parts
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 
 # This share of the photos must have a link, and this share of the links must agree, to confirm a log.
 _NEARLY_ALL = 0.8
-# A link is misled if the cosine between its direction and that of the first poses is lower.
-_SAME_DIRECTION = 0.9
-_SHARD = 24
-# Photos that one pass adds may lead to others.
-_PASSES = 2
+# Flights need one to three.
+_MOST_ROUNDS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,88 +62,86 @@ class Orientation:
     contradicting: float = 0.0  # Share of the links that contradict the logged positions
     # The frames of a `loose` model that hang on single links, each with its distance from the rigid ones, m
     hinged_m: Mapping[str, float] = field(default_factory=dict)
+    unfit_share: float = 0.0  # Of all links: those that contradict the first poses
+    is_repeated: bool = False  # Whether the scene repeats so that only the log told right matches from false ones
 
 
-def orient(context: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> Orientation:
-    """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN."""
-    names = list(log.logged_poses)
+def orient(
+    context: Work,
+    log: Flight,
+    options: OrientationOptions = ALL_RULES,
+    revise_lenses: Callable[[Orientation], Flight | None] = lambda _: None,
+) -> Orientation:
+    """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
+
+    `revise_lenses` gives the flight with other lenses if an orientation contradicts the given ones, and else None.
+    """
     graph = ViewGraph.of(context, log, options)
     graph.link_in_sequence()
-    undecoded = {names[k]: problem for k, problem in graph.undecoded.items()}
-    if len(names) < 2:
-        return Orientation(log, [], undecoded)
     graph.link_across_strips()
-    if confirming := _confirming_links(list(graph.links.values()), log, np.radians(options.confirming_miss_deg)):
-        points = {names[k]: found for k, found in spread_points(confirming).items()}
-        return Orientation(replace(log, tie_points=points), confirming, undecoded, is_confirmed=True)
-    graph.link_neighbours()
-    links = [link for _, link in sorted(graph.links.items())]
-    found = fit_model(context, log, links, options)
-    misled, votes = [_is_misled(link, names, found.flight.first_poses) for link in links], count_votes(links, options)
-    # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
-    is_rough = bool(found.loose) or votes @ misled > options.misled_share * votes.sum()
-    for _ in range(_PASSES):
-        part = _label_model_parts(found, graph.links.values(), options)
-        if not (is_rough or (options.second_pass and np.ptp(part))):
+    undecoded = {list(log.logged_poses)[k]: problem for k, problem in graph.undecoded.items()}
+    model = None
+    while True:
+        if (found := _confirm_log(graph, log)) is None:
+            model = change_lenses(graph, model, log) if model else start_reconstruction(graph, log)
+            model, found = _complete_model(graph, model)
+        found = replace(found, undecoded=undecoded)
+        if (revised := revise_lenses(found)) is None:
+            return found
+        if not (model and model.poses) or revised.logged_poses.keys() != log.logged_poses.keys():
+            return orient(context, revised, options, revise_lenses)
+        log = revised
+
+
+def _complete_model(graph: ViewGraph, model: Reconstruction) -> tuple[Reconstruction, Orientation]:
+    """Grows and places a reconstruction."""
+    model = _grow_model(graph, model)
+    found = _place_model(graph.context, model, graph.options)
+    if found.loose and model.noise_m:
+        # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold the photos.
+        return _complete_model(graph, _adjust(graph, replace(model, noise_m={})))
+    unfit_share = measure_unfit_share(model, graph.list_links(), graph.options)
+    return model, replace(found, unfit_share=unfit_share)
+
+
+def _grow_model(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
+    """Matches, resects, adjusts and filters, until nothing is added."""
+    are_joints_judged = False
+    for _ in range(_MOST_ROUNDS):
+        if not model.poses:
             break
-        calibrated = _apply_first_lenses(log, found)
-        # Where two poses explain flat ground, the one near the first poses wins.
-        graph.photos = ViewGraph.of(context, replace(calibrated, logged_poses=found.flight.start_poses())).photos
-        earlier = dict(graph.links)
-        is_posed = np.array([name in found.flight.first_poses for name in names])
-        has_grown = options.second_pass and join_left_over(graph, part, is_posed)
-        if not (has_grown or is_rough):
+        if not are_joints_judged:
+            # Under a lens that still moves, they must be judged again.
+            model, are_joints_judged = cut_hinges(model), model.is_settled
+        model = match_left_over(graph, model)
+        candidates = _list_candidates(graph, model)
+        grown = start_other_parts(resect_photos(graph, model, candidates), candidates, graph.options)
+        predicted = match_predicted(graph, grown)
+        is_done = (
+            grown is model and model.is_settled and all(fits_poses(model, one, graph.options) for one in predicted)
+        )
+        model = grown.with_links([*grown.links, *predicted])
+        if is_done:
             break
-        _refit_links(graph, [link for pair, link in sorted(graph.links.items()) if link is earlier.get(pair)])
-        found, is_rough = _fit_again(graph, calibrated, found), False
-    return replace(found, undecoded=undecoded)
+        model = _adjust(graph, model)
+    return model
 
 
-def _is_misled(link: Link, names: Sequence[str], first: Mapping[str, FirstPose]) -> bool:
-    ref, src = first.get(names[link.ref]), first.get(names[link.src])
-    if not ref or not src or link.spread <= 2.0 * LEAST_SPREAD:
-        return False
-    return bool(unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION)
+def _list_candidates(graph: ViewGraph, model: Reconstruction) -> list[Link]:
+    return screen_links(graph.list_links(), model.log, graph.options)
 
 
-def _label_model_parts(found: Orientation, links: Iterable[Link], options: OrientationOptions) -> Ints:
-    """(n,) the same number for the photos of a part of the model; photos without a pose form parts by their links."""
-    names, posed = list(found.flight.logged_poses), found.flight.first_poses
-    outside = [link for link in links if names[link.ref] not in posed and names[link.src] not in posed]
-    inside = [one.link for one in found.links]
-    if found.loose:
-        # Nothing else holds a joint that is one weak link, or only very weak ones.
-        votes = count_votes(inside, options)
-        is_firm = np.where(find_firm_links(inside, len(names)), votes >= options.weak_share, votes >= 1.0)
-        inside = list(compress(inside, is_firm))
-    return label_parts([*inside, *outside], len(names))
+def _adjust(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
+    return adjust_model(graph.context, model, _list_candidates(graph, model), graph.options)
 
 
-def _apply_first_lenses(log: Flight, found: Orientation) -> Flight:
-    """The flight with the adjusted lenses, also for photos that have no pose yet."""
-    given = {name: replace(camera, turn_rad=(0.0, 0.0, 0.0)) for name, camera in log.cameras.items()}
-    lenses = {given[name]: pose.camera for name, pose in found.flight.first_poses.items()}
-    return replace(log, cameras={name: lenses.get(camera, camera) for name, camera in given.items()})
-
-
-def _refit_links(graph: ViewGraph, links: Sequence[Link]) -> None:
-    """Fits the poses of some links again, with the present lenses of the graph."""
-    jobs = [(graph.photos[link.ref], graph.photos[link.src], link) for link in links]
-    for some in graph.context.map(partial(refit_links, options=graph.options), jobs, shard=_SHARD, label="overlaps"):
-        graph.links |= {(link.ref, link.src): link for link in some}
-
-
-def _fit_again(graph: ViewGraph, calibrated: Flight, before: Orientation) -> Orientation:
-    """Fits the model with the adjusted lenses, unless that orients fewer photos."""
-    options = graph.options
-    if before.loose and not all(pose.replaced[2] for pose in before.flight.first_poses.values()):
-        # Positions that wander slowly fit each link. Only the adjustment has shown that they cannot hold the photos.
-        options = replace(options, loose_share=0.0)
-    found = fit_model(graph.context, calibrated, [link for _, link in sorted(graph.links.items())], options)
-    # The second fit may hold a focal length that the first has determined.
-    sigmas = {name: min(sigma, before.focal_sigmas.get(name, np.inf)) for name, sigma in found.focal_sigmas.items()}
-    found = replace(found, flight=replace(found.flight, cameras=before.flight.cameras), focal_sigmas=sigmas)
-    return max(found, before, key=lambda fit: len(fit.flight.first_poses))
+def _confirm_log(graph: ViewGraph, log: Flight) -> Orientation | None:
+    """The logged poses as the result, if the links so far confirm them or if there is nothing to link."""
+    if len(graph.photos) < 2:
+        return Orientation(log, [], {})
+    links = _confirming_links(list(graph.links.values()), log, np.radians(graph.options.confirming_miss_deg))
+    points = {list(log.logged_poses)[k]: found for k, found in spread_points(links).items()}
+    return Orientation(replace(log, tie_points=points), links, {}, is_confirmed=True) if links else None
 
 
 def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> list[LinkPoints]:
@@ -165,12 +153,17 @@ def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> l
     found = intersect_links(links, log)
     miss_rad, across = np.array([points.error_rad for points in found]), ends[:, 0] - ends[:, 1] > 1
     below_m = np.array([points.distance.below_m if points.distance else np.nan for points in found])
+    distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
     # A late position or a compass error is the same along a strip, so links between strips are judged apart.
     usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across) if kind.any())
     if usual_rad >= limit_rad or np.isnan(below_m).all():
         return []
     ground_m = logged.centre[ends[:, 0], 2] - below_m
     uneven = np.abs(ground_m - np.nanmedian(ground_m)) > LEVEL_WITHIN * np.nanmedian(below_m)
+    # Matches that are some modules off also fit the log, but show less parallax than its baseline gives.
+    baseline_m = np.linalg.norm(np.diff(logged.centre[ends], axis=1)[:, 0], axis=1)
+    spread = np.array([link.spread for link in links])
+    uneven |= baseline_m > 2.0 * (spread + LEAST_SPREAD) * np.nanmedian(distance_m)
     # Photos this close together cannot orient themselves, so the log is all that any scene has.
     good = (miss_rad < 1.5 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
     is_confirmed = np.mean(good) >= _NEARLY_ALL and np.isin(ends, ends[good]).all()
@@ -180,27 +173,24 @@ def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> l
 def fit_model(
     context: Work, log: Flight, links: Sequence[Link], options: OrientationOptions = ALL_RULES
 ) -> Orientation:
-    """First poses, lenses and tie points from links."""
-    names = list(log.logged_poses)
-    has_position = np.array([np.isfinite(pose.centre).all() for pose in log.logged_poses.values()])
-    checked = drop_weak_joints(drop_doubtful_links(choose_twins(links), options), has_position, options)
-    coarse = fit_parts(log, checked, options)
-    unoriented = Orientation(log, [], {}, undetermined=coarse.undetermined, contradicting=coarse.contradicting)
-    if not coarse.poses:
+    """First poses, lenses and tie points from these links alone: one start, one adjustment, and the placement."""
+    candidates = screen_links(choose_twins(links), log, options)
+    model = adjust_model(context, position_photos(log, candidates, options), candidates, options)
+    return _place_model(context, model, options)
+
+
+def _place_model(context: Work, model: Reconstruction, options: OrientationOptions) -> Orientation:
+    """The absolute orientation of the parts, and their tie points."""
+    log, names = model.log, model.names
+    why = select(model.undetermined, (name for k, name in enumerate(names) if k not in model.poses))
+    unoriented = Orientation(log, [], {}, undetermined=why, contradicting=model.contradicting)
+    if not model.poses:
         return unoriented
-    try:
-        start = replace(log, first_poses=coarse.poses)
-        first, focal_sigmas = adjust_first_poses(context, start, coarse.fitting, coarse.noise_m, options)
-    except np.linalg.LinAlgError:
-        failed = dict.fromkeys(coarse.poses, "their matches do not determine it")
-        return replace(unoriented, undetermined={**coarse.undetermined, **failed})
-    model = replace(log, first_poses=first)
-    limits_rad = [options.link_error_px * pixel_size(log.cameras[name]) / log.cameras[name].focal_px for name in names]
-    links = [one.link for one in intersect_links(coarse.links, model) if one.error_rad < limits_rad[one.link.ref]]
-    is_log_wrong = coarse.contradicting > options.other_flight_share
-    placed = place_parts(model, links, options, is_log_wrong=is_log_wrong, cache=context.cache)
-    model = replace(log, first_poses=placed.poses)
-    found = intersect_links([link for link in links if names[link.ref] in placed.poses], model)
+    links = [link if model.is_held[link.ref] else _pose_link(model, link) for link in model.links]
+    is_log_wrong = model.contradicting > options.other_flight_share
+    placed = place_parts(model.to_flight(), links, options, is_log_wrong=is_log_wrong, cache=context.cache)
+    flight = replace(log, first_poses=placed.poses)
+    found = intersect_links([link for link in links if names[link.ref] in placed.poses], flight)
     points = {names[k]: some for k, some in spread_points(found).items()}
     seen = {name: replace(placed.poses[name], distance_m=float(np.median(at[:, 2]))) for name, at in points.items()}
     return replace(
@@ -208,11 +198,19 @@ def fit_model(
         flight=replace(log, first_poses={**placed.poses, **seen}, tie_points=points),
         links=found,
         covariances=placed.covariances,
-        undetermined={**coarse.undetermined, **placed.undetermined},
-        focal_sigmas=focal_sigmas,
+        undetermined={**why, **placed.undetermined},
+        focal_sigmas={names[k]: sigma for k, sigma in model.focal_sigmas.items()},
         loose=placed.loose,
         hinged_m=_find_hinged([one.link for one in found], names, placed.poses) if placed.loose else {},
+        is_repeated=model.is_repeated,
     )
+
+
+def _pose_link(model: Reconstruction, link: Link) -> Link:
+    """The link with the relative orientation of the model, and so with the plane of its scene as the model sees it."""
+    ref, src = (LinkedPhoto(k, model.log.images[model.names[k]], model.cameras[k], model.poses[k]) for k in link.pair)
+    posed = link_by_poses(ref, src, link.ref_px.astype(np.float64), link.src_px.astype(np.float64))
+    return replace(posed, n_matches=link.n_matches) if posed else link
 
 
 def _find_hinged(links: Sequence[Link], names: Sequence[str], poses: Mapping[str, FirstPose]) -> dict[str, float]:

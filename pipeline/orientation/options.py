@@ -27,14 +27,23 @@ class OrientationOptions:
     # A pose whose mean cost is at most this much higher is kept too, and the points that three photos see decide.
     twin_cost: float = rule(0.4, off=-inf)
     enough_links: int = 3  # Has no effect; only for released programs
-    # Separate parts get larger features, and a second look with one photo warped to the other.
+    # Without good positions, weak links that photos rest on get larger features, and one photo warped to the other.
     second_look: bool = rule(True, off=False)
-    # Photos and parts that the first model leaves over are matched with its lenses and with large features.
+    # Photos and parts that the model leaves over are matched in the same way, under its lenses.
     second_pass: bool = rule(True, off=False)
     # That pass ends after this many rounds in a row that find no overlap. The best pairs come first, so it saves time.
     idle_rounds: float = rule(3, off=inf)
     # A photo that is left over gets its pose by resection if this many points of the model agree with it.
     resection_points: float = rule(15, off=inf)
+    # Photos that overlap under their poses are matched near the predicted places, unless a few links join them.
+    predicted_pairs: bool = rule(True, off=False)
+    # Unless points or a position confirm it, a single weak link joins a photo or a part only if it turns by less than
+    # 45 deg, and its matches spread over this share of both images. Matches on one small object fit many poses.
+    least_joint_cover: float = rule(0.025, off=-inf)
+    # If many links contradict the log, the photos are matched again near the places that it predicts.
+    repeated_scenes: bool = rule(True, off=False)
+    # A link is dropped if third photos see a smaller share of its points where it puts them.
+    least_agreeing_share: float = rule(0.3, off=0.0)
     # The log is the start of the later stages if its rays miss each other by less, deg. That saves time.
     confirming_miss_deg: float = rule(0.6, off=0.0)
     # Photos are tried with those that look alike, in up to this many rounds, unless all have positions that fit.
@@ -49,7 +58,7 @@ class OrientationOptions:
     false_link_sigmas: float = rule(8.0, off=inf)
     # A link is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
     link_error_px: float = rule(2.0, off=inf)
-    # Links are fitted again with the adjusted lens if a larger share of them points 25 deg off the initial poses.
+    # The start is made again with the adjusted lens if a larger share of the links points 25 deg off the poses.
     # Where a camera turns much and moves little, a wrong lens misleads them.
     misled_share: float = rule(0.04, off=inf)
     # The log is of another flight if more than this share of the links contradict it, and photos end far from it.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
@@ -11,6 +11,7 @@ import pyarrow as pa
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import ModelPlacement, PlacedBy
+from pipeline.engine.progress import pluralize
 from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, Flight, PhotoTags, camera_pose_row, capture_order, remove_geoid_slope
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
@@ -110,21 +111,26 @@ def orient_tables(
         used = sorted({row["camera_id"] for row in rows} & lenses.keys())
         return {"frames": FRAMES.from_rows(rows), "cameras": CAMERAS.from_rows(lenses[name] for name in used)}
 
-    def orient_rows() -> Orientation:
+    def read_log() -> Flight:
         now = tables()
         now["frames"] = remove_geoid_slope(now["frames"]).take(order)
-        return orient(work, replace(Flight.from_tables(now, images), photo_tags=tags or {}), options)
+        return replace(Flight.from_tables(now, images), photo_tags=tags or {})
 
-    found, overruled = orient_rows(), []
-    if separate_turned_photos(rows, lenses, judge_log(found, options)):
-        found = orient_rows()
-    if zoomed := separate_zoomed_photos(work, rows, lenses, found, options):
-        found, overruled = orient_rows(), zoomed
-    # The model of a lens is settled before its focal length.
-    for _ in range(2):
-        overruled += (changed := revise_lenses(rows, lenses, found, options, read_height))
-        if changed or sum(row["usable"] for row in rows) < len(found.flight.logged_poses):
-            found = orient_rows()
+    def check_turns(found: Orientation) -> bool:
+        return separate_turned_photos(rows, lenses, judge_log(found, options))
+
+    def check_zooms(found: Orientation) -> bool:
+        overruled.extend(changed := separate_zoomed_photos(work, rows, lenses, found, options))
+        return bool(changed)
+
+    def check_lenses(found: Orientation) -> bool:
+        overruled.extend(changed := revise_lenses(rows, lenses, found, options, read_height))
+        return bool(changed) or sum(row["usable"] for row in rows) < len(found.flight.logged_poses)
+
+    # Each check runs once. The model of a lens is settled before its focal length.
+    checks = iter((check_turns, check_zooms, check_lenses, check_lenses))
+    overruled: list[str] = []
+    found = orient(work, read_log(), options, lambda one: read_log() if any(check(one) for check in checks) else None)
     check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
     facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
@@ -145,10 +151,28 @@ def orient_tables(
             "frames_oriented": len(verdicts),
             "attitudes_from_photos": sum(one.yaw for one in verdicts.values()),
             "overlaps": len(found.links),
+            "unfit_share": round(found.unfit_share, 3),
+            "is_repeated": found.is_repeated,
         },
     }
-    warnings = warn_of_heights(rows, lenses, found)
+    warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]
     return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
+
+
+def _warn_of_positions(found: Orientation, options: OrientationOptions) -> Iterator[str]:
+    """Names logged positions that the map does not use, and matches that only they have chosen."""
+    if found.is_repeated:
+        yield (
+            "the scene repeats, as an orchard or a solar park does, and most matches were some rows off. The photos "
+            "were matched again near their logged poses"
+        )
+    count = sum(bool(np.isfinite(pose.centre).all()) for pose in found.flight.logged_poses.values())
+    if not (count and found.loose and np.isinf(found.loose.scale_sigma)):
+        return
+    why = "they are too few, too close together or too noisy to give the map a size"
+    if found.contradicting > options.other_flight_share:
+        why = "the photos move otherwise. The tags are wrong, or the scene repeats and the matches are false"
+    yield f"the logged positions of {pluralize(count, 'photo')} are not used: {why}"
 
 
 def _describe_placement(found: Orientation) -> ModelPlacement | None:

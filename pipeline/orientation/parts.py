@@ -83,8 +83,8 @@ def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -
         ]
         kept += compress(in_flight, np.isin(ends[:, 0], posed) & np.isin(ends[:, 1], posed))
         fitting += compress(in_flight, found.fitting)
-        if len(posed) and np.isfinite(part.logged.centre).any():
-            # Photos whose joint is not rigid form parts of their own, which their positions place.
+        if len(posed):
+            # Photos whose joint is not rigid form parts of their own.
             waiting += _split(log, list(compress(in_flight, ~np.isin(ends[:, 0], posed) & ~np.isin(ends[:, 1], posed))))
         for k in posed.tolist():
             name, replaced = part.names[k], (True, True, bool(found.misplaced[k]))

@@ -38,7 +38,7 @@ _MOST_STEPS = 40
 # A logged baseline contradicts a link if it is off by `_OFF_SHARE` of its length plus `_OFF_SIGMAS` of a position.
 _OFF_SHARE, _OFF_SIGMAS = 0.6, 4.0
 # A position is misplaced if it is off by more sigmas.
-_MISPLACED_SIGMAS = 8.0
+MISPLACED_SIGMAS = 8.0
 # A bent shape makes the positions seem noisy, so their noise is measured again after each of these rounds.
 _ROUNDS = 3
 
@@ -98,7 +98,7 @@ def fit_coarse_poses(
     is_torn = contradicting > options.other_flight_share * len(links) and np.any(strong & shape.fitting & ~fitting)
     if is_torn or fit.is_tilt_open or not noise_m < options.loose_share * distance_m:
         return replace(free, n_contradicting=contradicting)
-    misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < _MISPLACED_SIGMAS * noise_m)
+    misplaced = ~(np.linalg.norm(held.centre - logged.centre, axis=1) < MISPLACED_SIGMAS * noise_m)
     return CoarsePoses(held, fitting, misplaced, contradicting, distance_m, noise_m)
 
 

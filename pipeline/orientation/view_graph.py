@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import compress, islice
+from itertools import islice
 from pathlib import Path
 
 import numpy as np
@@ -14,7 +14,10 @@ from scipy.spatial import cKDTree
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.groups import label_components
+from pipeline.geometry.poses import CameraPose
+from pipeline.orientation.guided_matching import GuidedPair, link_guided
 from pipeline.orientation.links import (
     LARGE_FEATURES,
     SMALL_FEATURES,
@@ -23,8 +26,10 @@ from pipeline.orientation.links import (
     LinkFeatures,
     cache_features,
     link_photos,
+    move_like_neighbours,
     name_matches,
     read_matches,
+    refit_links,
 )
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.similar_photos import rank_similar
@@ -44,6 +49,10 @@ _SIMILAR, _FEWEST_VOTES, _VOTERS = 2, 3, 1000
 _AROUND = 6
 # Positions fit the links if four in five give the scene's distance to within this factor.
 _SAME_DISTANCE = 1.5
+# Without good positions, a link that a photo rests on gets the large features if it has fewer matches.
+WEAK_MATCHES = 50
+# Two photos may overlap if this many matches move like their neighbours.
+_FEWEST_SEEDS = 4
 # Below this spread, two photos do not show the direction of their baseline.
 LEAST_SPREAD = 0.02
 
@@ -110,6 +119,8 @@ class ViewGraph:
     _extracted: set[tuple[LinkFeatures, int]] = field(default_factory=set)
     options: OrientationOptions = ALL_RULES
     _near: Sequence[tuple[Ints, Floats]] = ()  # See `_neighbours`
+    is_exhausted: bool = False  # Whether the last search for photos that are left over has found none
+    _guided: set[tuple[int, int]] = field(default_factory=set)
 
     @classmethod
     def of(cls, context: Work, log: Flight, options: OrientationOptions = ALL_RULES) -> ViewGraph:
@@ -125,7 +136,7 @@ class ViewGraph:
 
     def link_across_strips(self) -> None:
         """Tries some photos with the nearest one that the drone reached by a detour."""
-        centres = np.array([photo.logged.centre for photo in self.photos])
+        centres = np.array([photo.logged.centre for photo in self.photos]).reshape(-1, 3)
         way_m = np.nancumsum(np.linalg.norm(np.diff(centres, axis=0, prepend=centres[:1]), axis=1))
         pairs = []
         for k, (others, apart_m) in islice(enumerate(self._neighbours(centres)), 0, None, _ACROSS_EVERY):
@@ -133,7 +144,7 @@ class ViewGraph:
         self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:
-        """Tries photos that are near or look alike; then separate parts with more effort."""
+        """Tries photos that are near or look alike. Without good positions, weak links get the large features."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         near = self._neighbours(centres)
         pairs = [(k, k - 2) for k in range(2, len(near))]
@@ -146,21 +157,56 @@ class ViewGraph:
         self._try(SMALL_FEATURES, pairs)
         if self.options.similar_rounds and not has_good_log:
             near = self._link_similar()
-        self._near, left = near, self.count_large_pairs()
-        while self.options.second_look:
-            part = self._label_firm_parts(is_held=has_good_log)
-            if not (pairs := self.find_bridges(part, self.links.keys(), _NEAREST)[:left]):
-                break
-            self._try(LARGE_FEATURES, pairs)
-            left -= len(pairs)
+        self._near = near
+        if self.options.second_look and not has_good_log:
+            self.link_again(self._list_weak_supports()[: self.count_large_pairs()])
+
+    def _list_weak_supports(self) -> list[tuple[int, int]]:
+        """The links with few matches that are among the two best of a photo, the weakest first."""
+        weak, counts = [], np.zeros(len(self.photos), np.int64)
+        for link in sorted(self.links.values(), key=lambda link: -link.n_matches):
+            if counts[list(link.pair)].min() < 2 and link.n_matches < WEAK_MATCHES:
+                weak.append(link.pair)
+            counts[list(link.pair)] += 1
+        return weak[::-1]
 
     def link_again(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Tries pairs with the large features, also if the small ones have linked them."""
         self._try(LARGE_FEATURES, pairs, again=True)
 
+    def can_guide(self, one: int, other: int) -> bool:
+        """Whether guided matching has not tried two photos yet."""
+        return (max(one, other), min(one, other)) not in self._guided
+
+    def link_guided(self, pairs: Sequence[GuidedPair]) -> list[Link]:
+        """Matches pairs near their predictions; returns their links, which replace earlier ones."""
+        self._guided.update((pair.ref.index, pair.src.index) for pair in pairs)
+        work = partial(link_guided, self.context.cache, self.options)
+        links = [link for some in self.context.map(work, pairs, shard=_PAIR_SHARD, label="overlaps") for link in some]
+        self.links |= {link.pair: link for link in links}
+        return links
+
+    def update_photos(self, cameras: Sequence[Camera], poses: Mapping[int, CameraPose]) -> None:
+        """Later links are fitted with these lenses. Where two poses explain flat ground, the one near these wins."""
+        self.photos = [
+            replace(photo, camera=camera, logged=poses.get(photo.index, photo.logged))
+            for photo, camera in zip(self.photos, cameras, strict=True)
+        ]
+
+    def refit(self, links: Iterable[Link]) -> None:
+        """Fits the poses of some links again, with the present lenses."""
+        jobs = [(self.photos[link.ref], self.photos[link.src], link) for link in links]
+        work = partial(refit_links, options=self.options)
+        for some in self.context.map(work, jobs, shard=_PAIR_SHARD, label="overlaps"):
+            self.links |= {link.pair: link for link in some}
+
     def count_large_pairs(self) -> int:
         """How many pairs the first pass may try with the large features."""
         return _LARGE_PER_FLIGHT + int(_LARGE_SHARE * len(self.photos))
+
+    def list_links(self) -> list[Link]:
+        """All links, in the order of their pairs."""
+        return [self.links[pair] for pair in sorted(self.links)]
 
     def list_large_links(self) -> list[tuple[int, int]]:
         """The linked pairs that were tried with the large features."""
@@ -172,6 +218,13 @@ class ViewGraph:
             files = self.photos[ref].file, self.photos[src].file
             ref_px, src_px = read_matches(name_matches(self._kept, LARGE_FEATURES, *files, LARGE_FEATURES.most))
             yield (self.photos[src], ref_px, src_px) if photo == ref else (self.photos[ref], src_px, ref_px)
+
+    def read_promising_matches(self, photo: int) -> Iterator[tuple[LinkedPhoto, Floats, Floats]]:
+        """As `read_large_matches`, of the photos with which a few matches move like their neighbours."""
+        for other, own_px, other_px in self.read_large_matches(photo):
+            seeds = move_like_neighbours(own_px, other_px, self.options.shared_neighbours)
+            if np.count_nonzero(seeds) >= _FEWEST_SEEDS:
+                yield other, own_px, other_px
 
     @property
     def _kept(self) -> Path:
@@ -238,11 +291,6 @@ class ViewGraph:
             order = order[others[order] != k]
             near[k] = others[order], some_m[order]
         return near
-
-    def _label_firm_parts(self, *, is_held: bool) -> Ints:
-        """Unless positions hold the parts, a single link does not join them: it leaves their sizes open."""
-        links, count = list(self.links.values()), len(self.photos)
-        return label_parts(links if is_held else compress(links, find_firm_links(links, count)), count)
 
     def find_bridges(self, part: Ints, known: Container[tuple[int, int]], most: int) -> list[tuple[int, int]]:
         """For each part (n,), large ones first, the most promising new pair that may join it to a larger one.

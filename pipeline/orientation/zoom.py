@@ -67,8 +67,9 @@ def label_zooms(logs: Floats, sigmas: Floats, least_change: float) -> Ints:
     for k in range(1, len(logs)):
         # A sudden zoom shows against the last photo, and a slow one against the first of its stretch.
         earlier = [starts[-1], k - 1]
-        limits = np.maximum(least_change, _CHANGE_SIGMAS * np.maximum(sigmas[earlier], sigmas[k]))
-        if np.any(np.abs(logs[k] - logs[earlier]) > limits):
+        limits = np.maximum(least_change, _CHANGE_SIGMAS * sigmas[earlier])
+        # A photo that could not show the least change may lie anywhere in the valley of its cost.
+        if _CHANGE_SIGMAS * sigmas[k] < least_change and np.any(np.abs(logs[k] - logs[earlier]) > limits):
             starts.append(k)
     zooms, of_zooms = np.zeros(len(logs), np.int64), list[float]()
     for rows in np.split(np.arange(len(logs)), starts[1:]):

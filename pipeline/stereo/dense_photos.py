@@ -21,6 +21,7 @@ from pipeline.geodesy.enu import has_unit
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Ints
 from pipeline.geometry.matches import SeenLens
 from pipeline.images.cache import WORKING_PX, read_luminance, read_preview
+from pipeline.images.false_colours import convert_to_grey
 from pipeline.images.fixed_pattern import hidden_pixels
 from pipeline.images.reading import prepare_grey, read_reduced, resize_image, to_full_pixels
 from pipeline.points.geoparquet import COVARIANCE
@@ -87,7 +88,7 @@ class DenseJob:
             luminance, photo = read_luminance(image, self.cache), read_preview(image, self.cache)
         else:
             photo = read_reduced(image, max(size))
-            luminance = np.asarray(cv2.cvtColor(photo, cv2.COLOR_RGB2GRAY), np.uint8)
+            luminance = convert_to_grey(photo)
         luminance = resize_image(luminance, size)
         grey, colour = view.undistort(
             prepare_grey(image, luminance), _tint(luminance, photo), hidden_pixels(image, size)

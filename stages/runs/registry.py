@@ -56,7 +56,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        23,
+        24,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -78,7 +78,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        15,
+        16,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -110,7 +110,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        23,
+        24,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -123,7 +123,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        9,
+        10,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -157,7 +157,7 @@ _STAGES = (
     ),
     Stage(
         "classes",
-        1,
+        2,
         settings.ClassesConfig,
         ("points", PRODUCTS["surface"], PRODUCTS["terrain"], *_BESIDE_POINTS),
         (PRODUCTS["classes"],),
@@ -190,7 +190,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        17,
+        18,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -216,7 +216,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        23,
+        24,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -31,7 +31,7 @@ RELEASES = {
     "1a3fed4": Release("0.2.0 (1a3fed4)", {"ingest": 14, "refine": 18, "fuse": 18, "score": 13}),
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
-    "0.3.0": Release("0.3.0", {"ingest": 23, "refine": 26, "fuse": 23, "score": 17}),
+    "0.3.0": Release("0.3.0", {"ingest": 24, "refine": 26, "fuse": 24, "score": 18}),
 }
 
 
@@ -96,6 +96,17 @@ WRONG_RESULTS = (
         "The receiver's delay and the lever arm counted as exact. An orbit was turned by 0.44°, and 21 cm off with a "
         "sigma of 4 cm",
         "0.3.0", "refine", RunTraits.has_log,
+    ),
+    WrongResult(
+        "from photos without good positions",
+        "A photo that hung on one weak pair could lie far from its place. Over rows of equal trees, right positions "
+        "could be dropped without a word",
+        "0.3.0", "ingest", RunTraits.is_free_network,
+    ),
+    WrongResult(
+        "with classes",
+        "Fences, sheds and walls could count as vegetation",
+        "0.3.0", EXPORT,
     ),
     WrongResult(
         "from a log without `ingest.mount`",

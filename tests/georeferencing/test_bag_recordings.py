@@ -26,7 +26,7 @@ CAMERA_M = 511.625
 @pytest.fixture(autouse=True)
 def without_links(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each image only shows its number."""
-    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_: None)
+    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_, **__: None)
 
 
 def topic(name: str, message: Callable[[int, float], Any], step_s: float = 0.25, end_s: float = 9.0) -> list[Row]:

@@ -17,7 +17,7 @@ from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.ingest import read_photos
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, georeference
-from pipeline.orientation.clock import measure_candidates
+from pipeline.orientation.timing.clock import measure_candidates
 from pipeline.readers.flight_log import AttitudeStream, ExposureStream, FlightLog, PositionStream, TimeBase
 from pipeline.readers.interpolation import find_brackets
 from pipeline.readers.log_formats import read_log

@@ -44,7 +44,7 @@ FOOT_M = 0.3048
 @pytest.fixture(autouse=True)
 def without_links(monkeypatch: pytest.MonkeyPatch) -> None:
     """The film is a test pattern, which would contradict the flight that the subtitles describe."""
-    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_: None)
+    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_, **__: None)
 
 
 def way(time_s: Floats | float) -> Floats:

@@ -29,8 +29,8 @@ FOCAL_PX = 24.0 / 43.2666 * 1.25 * WIDTH
 @pytest.fixture(autouse=True)
 def without_links(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each frame only shows its number."""
-    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_: None)
-    monkeypatch.setattr("pipeline.orientation.video_timing._link_rows", lambda *_: [])
+    monkeypatch.setattr("pipeline.orientation.view_graph.ViewGraph._try", lambda *_, **__: None)
+    monkeypatch.setattr("pipeline.orientation.timing.video_timing._link_rows", lambda *_: [])
 
 
 def film(path: Path, first_s: float, last_s: float, **options: Any) -> Path:

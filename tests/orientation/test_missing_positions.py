@@ -134,13 +134,14 @@ def test_positions_that_are_metres_off_place_the_model_but_do_not_bend_it(survey
 
 
 @pytest.mark.slow
-def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path):
+def test_one_old_fix_in_all_photos_places_nothing(survey, tmp_path, capsys):
     def repeat_fix(_, photo):
         photo.set_position(ORIGIN.latitude_deg, ORIGIN.longitude_deg)
         photo.change_xmp("RelativeAltitude", lambda _: 80.0)
 
     assert run(edited(survey, tmp_path / "photos", repeat_fix), tmp_path / "run") == 0
     assert facts(tmp_path / "run")["placement"]["by"] == "nothing"
+    assert f"the logged positions of {FRAMES} photos are not used" in capsys.readouterr().err
     scale_of(centres(tmp_path / "run"), survey[1])
 
 

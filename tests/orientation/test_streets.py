@@ -7,6 +7,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.run_folder import RunFolder
 from pipeline.orientation import model
+from pipeline.orientation.view_graph import ViewGraph
 from pipeline.orientation.zoom import label_zooms
 from tests.support.flights import epitransfer
 from tests.support.scenes.street_photos import FOCAL_PX, walk_along, write_street
@@ -72,12 +73,13 @@ def test_only_clear_changes_of_the_focal_length_are_zooms(focals, sigma, zooms):
 
 @pytest.mark.slow
 def test_a_photo_that_hangs_on_one_pair_gets_a_wide_prior(tmp_path, monkeypatch):
-    fit_model = model.fit_model
+    list_links = ViewGraph.list_links
 
-    def fit_with_one_joint(work, log, links, options):
-        return fit_model(work, log, [link for link in links if link.ref < 5 or link.src == 4], options)
+    def list_with_one_joint(graph):
+        return [link for link in list_links(graph) if link.ref < 5 or link.src == 4]
 
-    monkeypatch.setattr(model, "fit_model", fit_with_one_joint)
+    monkeypatch.setattr(ViewGraph, "list_links", list_with_one_joint)
+    monkeypatch.setattr(model, "match_predicted", lambda *_: [])
     truth = walk_along(STEP_M * np.array([0, 1, 2, 3, 4, 7]))
     orient(write_street(tmp_path / "photos", truth), truth)
     sigmas = pd.read_parquet(tmp_path / "run/frames.parquet").sort_values("frame_id").own_sigma_east_m.to_numpy()

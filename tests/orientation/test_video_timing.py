@@ -11,7 +11,7 @@ from pipeline.engine.work import Work
 from pipeline.georeferencing.log_sources import LogSource, read_sources
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.inspection import advise, describe
-from pipeline.orientation.video_timing import align_videos
+from pipeline.orientation.timing.video_timing import align_videos
 from tests.support.files.flown_videos import RATE_HZ, FlownPath, write_flown_video, write_subtitles
 
 BENT = FlownPath([(0, -30, -20, 90), (9, 15, -20, 90), (12, 15, -5, 90), (22, -25, -5, 90)])

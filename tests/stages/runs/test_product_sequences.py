@@ -1,7 +1,7 @@
 """After any steps that the manual allows, each product is that of a fresh run, or the command says why it is not.
 
 The steps are random: change a setting or take it back, delete a folder, move an input, kill a command, export. The
-oracle is a new run with the same settings. `EPITRANSFER_FUZZ=3000` tries 30 seeds.
+oracle is a new run with the same settings. `make fuzz` tries more seeds.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from pathlib import Path
 
@@ -56,7 +56,7 @@ class Rows:
         base_m, heading_rad = rng.uniform(6.0, 9.0), rng.uniform(0.0, np.pi)
         if seed % 2:
             base_m, heading_rad = along_m * round(base_m / along_m), 0.5 * np.pi
-        return cls(seed, (along_m, across_m), rng.uniform(0.5, 2.5), rng.uniform(0.55, 0.8), base_m, heading_rad)
+        return cls(seed, (along_m, across_m), rng.uniform(0.5, 2.5), rng.uniform(0.6, 0.97), base_m, heading_rad)
 
     def poses(self):
         """Strips there and back, with a little sway."""
@@ -82,7 +82,7 @@ class Rows:
         for k, (rotation, centre) in enumerate(zip(truth.rotation, truth.centre, strict=True)):
             grey = self._render(ground, rows, rotation, centre) + rng.normal(0.0, 2.0, (LENS.height, LENS.width))
             picture = cv2.cvtColor(grey.clip(0, 255).astype(np.uint8), cv2.COLOR_GRAY2RGB)
-            file, time = folder / f"{k:02d}.JPG", datetime(2024, 6, 1, 10) + timedelta(seconds=3 * k)
+            file, time = folder / f"{k:02d}.JPG", datetime(2024, 6, 1, 10, tzinfo=UTC) + timedelta(seconds=3 * k)
             if positions is Positions.NONE:
                 save_untagged_photo(file, picture, LENS, time)
             else:

@@ -18,7 +18,7 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
 from pipeline.images.fixed_pattern import FixedPattern, hidden_pixels
 from pipeline.images.image_files import image_files
-from pipeline.orientation.masks import apply_masks
+from pipeline.images.masks import apply_masks
 from pipeline.readers.files import find_masks
 from pipeline.readers.mask_names import select_masks
 from pipeline.readers.photos.mask_images import read_mask

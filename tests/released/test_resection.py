@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 
+from pipeline._released.resection import resect_photo, triangulate_links
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import enu_from_cam
 from pipeline.images.image_files import ImageFile
 from pipeline.orientation.links import LinkedPhoto, link_by_poses
 from pipeline.orientation.options import ALL_RULES
-from pipeline.orientation.resection import resect_photo, triangulate_links
 
 CAMERA = Camera("pinhole", 640, 480, 450.0, 450.0, 319.5, 239.5)
 POINTS = np.random.default_rng(0).uniform((-4.0, 16.0, -3.0), (4.0, 24.0, 3.0), (60, 3))

@@ -11,10 +11,10 @@ from itertools import islice
 
 import numpy as np
 
+from pipeline._released.resection import resect_photo, triangulate_links
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import label_components
 from pipeline.orientation.links import LinkedPhoto, move_like_neighbours
-from pipeline.orientation.resection import resect_photo, triangulate_links
 from pipeline.orientation.view_graph import ViewGraph
 
 # It tries this many pairs for each photo outside the largest part, and at most this many times as many as the first.

@@ -6,8 +6,8 @@ from math import inf
 import numpy as np
 import pytest
 
+from pipeline._released.second_pass import _link_parts
 from pipeline.orientation.options import ALL_RULES
-from pipeline.orientation.second_pass import _link_parts
 
 
 class ScriptedGraph:

@@ -1,0 +1,108 @@
+"""Starts a reconstruction from the view graph, by rotation averaging and global positioning."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import compress
+
+import numpy as np
+
+from pipeline.flight import Flight
+from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
+from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.model_adjustment import SETTLED_FOCAL, adjust_model
+from pipeline.orientation.model_checks import cut_hinges
+from pipeline.orientation.options import OrientationOptions
+from pipeline.orientation.pair_search import match_left_over
+from pipeline.orientation.parts import fit_parts
+from pipeline.orientation.reconstruction import Reconstruction
+from pipeline.orientation.repeated_scenes import match_by_log
+from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph
+
+# A link is misled if the cosine between its direction and that of the adjusted poses is lower.
+_SAME_DIRECTION = 0.9
+
+
+def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
+    """The adjusted poses of all photos that the links of neighbours connect."""
+    options = graph.options
+    graph.link_neighbours()
+    links = _choose_links(graph, log)
+    model = position_photos(log, links, options)
+    if options.repeated_scenes and model.contradicting > options.other_flight_share and match_by_log(graph):
+        links = _choose_links(graph, log)
+        model = replace(position_photos(log, links, options), is_repeated=True)
+    model = adjust_model(graph.context, model, links, options)
+    votes = count_votes(links, options)
+    is_misled = votes @ [_is_misled(link, model) for link in links] > options.misled_share * votes.sum()
+    # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
+    is_free = not model.is_held[np.argmax(np.bincount(model.parts)[model.parts])]
+    return _start_calibrated(graph, model) if is_misled or is_free else model
+
+
+def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> Reconstruction:
+    """The adjusted reconstruction after the given lenses of some photos have changed.
+
+    A lens whose model alone has changed keeps its adjusted focal length.
+    """
+    poses, is_misled = dict(model.poses), False
+    for k, pose in model.poses.items():
+        before, after = model.log.cameras[model.names[k]], revised.cameras[model.names[k]]
+        if before != after:
+            factor = pose.camera.fx / after.fx if before.fx == after.fx else 1.0
+            poses[k] = replace(pose, camera=replace(after, fx=factor * after.fx, fy=factor * after.fy))
+            is_misled |= before.model != after.model or abs(poses[k].camera.fx / pose.camera.fx - 1.0) > SETTLED_FOCAL
+    model = replace(model, log=revised, poses=poses, focal_sigmas={} if is_misled else model.focal_sigmas)
+    if is_misled:
+        return _start_calibrated(graph, model)
+    return adjust_model(graph.context, model, screen_links(graph.list_links(), revised, graph.options), graph.options)
+
+
+def position_photos(log: Flight, links: Sequence[Link], options: OrientationOptions) -> Reconstruction:
+    """The coarse poses that some links give."""
+    coarse = fit_parts(log, links, options)
+    number = {name: k for k, name in enumerate(log.logged_poses)}
+    poses = {number[name]: pose for name, pose in coarse.poses.items()}
+    noise_m = {number[name]: coarse.noise_m[name] for name, pose in coarse.poses.items() if not pose.replaced[2]}
+    why = {**dict.fromkeys(coarse.poses, "their matches do not determine it"), **coarse.undetermined}
+    return Reconstruction(log, poses, coarse.fitting, noise_m, undetermined=why, contradicting=coarse.contradicting)
+
+
+def start_other_parts(model: Reconstruction, candidates: Sequence[Link], options: OrientationOptions) -> Reconstruction:
+    """The reconstruction with new parts of photos that only link to each other, if positions hold these."""
+    links = [link for link in candidates if not model.poses.keys() & link.pair]
+    links = list(compress(links, count_votes(links, options) >= options.weak_share))
+    new = position_photos(model.log, links, options)
+    if not (held := [link for link in new.links if new.is_held[link.ref]]):
+        return model
+    both = replace(model, poses={**model.poses, **new.poses}, noise_m={**model.noise_m, **new.noise_m})
+    return both.with_links([*model.links, *held])
+
+
+def _choose_links(graph: ViewGraph, log: Flight) -> list[Link]:
+    return screen_links(choose_twins(graph.list_links()), log, graph.options)
+
+
+def _is_misled(link: Link, model: Reconstruction) -> bool:
+    if model.parts[link.ref] != model.parts[link.src] or link.spread <= 2.0 * LEAST_SPREAD:
+        return False
+    ref, src = model.poses[link.ref], model.poses[link.src]
+    return bool(unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION)
+
+
+def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction:
+    """The start from links that are fitted with the lenses of a rough model.
+
+    No adjustment straightens a strip that misled links have bent.
+    """
+    log, earlier = rough.log, dict(graph.links)
+    match_left_over(graph, cut_hinges(rough))
+    graph.refit([link for pair, link in graph.links.items() if link is earlier.get(pair)])
+    links = _choose_links(graph, log)
+    calibrated = replace(log, cameras=dict(zip(rough.names, rough.cameras, strict=True)))
+    model = position_photos(calibrated, links, graph.options)
+    if rough.poses and not model.poses:
+        return rough
+    model = replace(model, log=log, focal_sigmas=rough.focal_sigmas, is_repeated=rough.is_repeated)
+    return adjust_model(graph.context, model, links, graph.options)

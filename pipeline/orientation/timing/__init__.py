@@ -1,0 +1,1 @@
+"""What the photos say about their times: the offset of a clock, and the timing of a video."""

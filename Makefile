@@ -7,6 +7,8 @@ CORE := $(VENV)/.core
 WEBMAP := $(VENV)/.webmap
 READY := $(VENV)/.ready
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
+REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
+	solar tower lund halt monstree kitchen berlin
 SLOW := slow or real
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
@@ -18,7 +20,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -43,6 +45,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
+	@echo "make bench-replay            orient 69 real and rendered cases again from kept matches, beside the last commit"
 	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/results/rules.md"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
@@ -191,10 +194,16 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
+# Takes about seven CPU minutes, and half an hour the first time. OPTIONS='--beside COMMIT' compares with another one.
+bench-replay: $(READY)
+	$(call claim,runs/replay)
+	$(MAKE) data FLIGHTS='$(REPLAYED)'
+	$(BIN)/python -m benchmarks.replay.replay_table --jobs $(JOBS) --out "$${OUT:-runs/replay}" $(OPTIONS)
+
 # Takes one to two hours. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
 	$(call claim,runs/rules)
-	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower'
+	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower orbit'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)

@@ -49,7 +49,8 @@ def is_worse(now: _Figures, before: _Figures) -> bool:
 
 
 def _git(*words: str) -> bytes:
-    return subprocess.run(["git", *words], cwd=PROJECT, capture_output=True, check=True).stdout
+    command = ["git", *words]
+    return subprocess.run(command, cwd=PROJECT, capture_output=True, check=True).stdout
 
 
 def _replay(cases: Sequence[str], out: Path, jobs: int) -> Iterator[_Figures]:

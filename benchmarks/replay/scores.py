@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -54,11 +55,9 @@ def orient_case(
         work, found = _KeptWork(kept, Path(scratch)), None
         images = image_files(kept.frames, kept.photo_root, kept.home / "images", kept.cache)
         files, start = work.count_files(), time.process_time()
-        try:
-            arguments = kept.frames, kept.cameras, images, kept.origin, kept.problems, options, kept.source
+        arguments = kept.frames, kept.cameras, images, kept.origin, kept.problems, options, kept.source
+        with suppress(MissingInformationError):
             found = orient_tables(work, *arguments, tags=kept.tags)
-        except MissingInformationError:
-            pass
         cost = {"CPU s": time.process_time() - start, "new files": work.count_files() - files}
     return found, truth, cost
 
@@ -87,14 +86,14 @@ def score_tables(found: OrientedTables, truth: TruePoses) -> dict[str, float]:
     """The size of the largest part, its wrong photos, and the error of the others after a similarity."""
     poses = find_largest_part(found)
     known = {name: pose for name, pose in poses.items() if name in truth.centres}
-    figures = {"part": len(poses), "no truth": len(poses) - len(known), "wrong": 0}
+    figures: dict[str, float] = {"part": len(poses), "no truth": len(poses) - len(known), "wrong": 0}
     if len(known) < 3:
         return figures
     scale, shares, angles_deg = measure_errors(known, truth)
     is_wrong = (shares > _WRONG_SHARE) | (angles_deg > _WRONG_DEG)
     figures["wrong"] = int(np.count_nonzero(is_wrong))
     figures["error %"] = 100.0 * float(np.sqrt(np.mean(np.minimum(shares, _WRONG_SHARE) ** 2)))
-    if truth.is_metric and found.facts.get("world") != "local" or "placement" not in found.facts:
+    if truth.is_metric and found.facts.get("world") != "local":
         figures["scale %"] = 100.0 * (1.0 / scale - 1.0)
     return figures
 

@@ -18,7 +18,7 @@ from pipeline.readers.text.outlines import SkippedOutline
 from pipeline.report import pdf
 from pipeline.report.map_layers import build_map_layers, find_surface
 from pipeline.report.summary import build_overview, report_numbers
-from tests.support.flights import change_manifest, copied, epitransfer
+from tests.support.flights import copied, epitransfer, make_unusable
 from tests.support.report_figures import gathered
 
 MARKUP = '#read("/x") *b* <i>$a$</i> \\ @r Łódź Γεω Геодезия'
@@ -166,7 +166,7 @@ def test_an_area_cuts_the_map_and_a_boundary_has_no_volume(small_run, tmp_path):
 @pytest.mark.slow
 def test_an_unusable_map_states_no_accuracy(small_run, tmp_path):
     run, (x, y) = copied(small_run, tmp_path / "run"), middle_of(small_run)
-    change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
+    make_unusable(run)
     piles = write_squares(tmp_path / "a.json", {"pile": (x - 5, y - 4, x + 5, y + 4)})
     assert epitransfer("export", run, "--to", tmp_path / "a.pdf", "--area", piles, "--jobs", 1).returncode == 0
     pages = pages_of(tmp_path / "a.pdf")

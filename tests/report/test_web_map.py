@@ -24,7 +24,7 @@ from pipeline.report.web_pages import read_site
 from stages.commands import export_webmap
 from tests.support.browser import chromium, errors, opened, requests
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
-from tests.support.flights import change_manifest, copied, epitransfer, tree
+from tests.support.flights import copied, epitransfer, make_unusable, tree
 from tests.support.scenes.desk_site import FOOT_M, MARKUP
 from tests.support.servers.weight_server import running
 from tests.support.web_cloud import SIGMAS, CloudPage, find_rows, read_cloud
@@ -363,7 +363,7 @@ def test_dense_points_in_feet_have_the_values_of_their_rows(dense_in_feet):
 @in_browser
 def test_an_unusable_map_shows_no_sigma(sparse, tmp_path):
     run, centre = copied(sparse / "run", tmp_path / "run"), middle(sparse)
-    change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
+    make_unusable(run)
     succeed("report", run, "--jobs", 1)
     assert export(run, tmp_path / "site", "--cell", 0.2).returncode == 0
     with opened(chromium()) as tab:

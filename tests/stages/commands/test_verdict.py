@@ -14,7 +14,7 @@ import rasterio
 import shapely
 import yaml
 
-from tests.support.flights import change_manifest, copied, epitransfer
+from tests.support.flights import change_manifest, copied, epitransfer, make_unusable
 from tests.support.scenes.volume_scenes import areas
 
 
@@ -22,7 +22,7 @@ from tests.support.scenes.volume_scenes import areas
 def unusable(small_run: Path, tmp_path: Path) -> Path:
     """A run whose refinement claims that it did not converge."""
     run = copied(small_run, tmp_path / "run")
-    change_manifest(run, lambda manifest: manifest["stages"]["refine"]["facts"].update(settled=False))
+    make_unusable(run)
     return run
 
 

@@ -5,7 +5,6 @@ Only links of the same features share points. So the photos on both sides of a j
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 
@@ -13,16 +12,12 @@ import numpy as np
 
 from pipeline._released.resection import resect_photo, triangulate_links
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.geometry.groups import label_components
 from pipeline.orientation.links import LinkedPhoto, move_like_neighbours
+from pipeline.orientation.pair_search import bridge_parts
 from pipeline.orientation.view_graph import ViewGraph
 
-# It tries this many pairs for each photo outside the largest part, and at most this many times as many as the first.
-_PER_PHOTO, _MOST_TIMES = 6, 3
-# Each photo offers this many candidates.
-_CANDIDATES = 24
-# Two parts are joined once this many pairs link them. Each photo at a joint is tied to `_TIES` of its own part.
-_JOINING, _TIES = 3, 2
+# Each photo at a joint is tied to this many of its own part.
+_TIES = 2
 # A photo is resected against those with which it has this many matches that move like their neighbours.
 _FEWEST_SEEDS = 4
 
@@ -37,7 +32,7 @@ def join_left_over(graph: ViewGraph, part: Ints, is_posed: Bools) -> bool:
     if not is_posed.any() or not np.ptp(part):
         return False
     before = dict(graph.links)
-    _link_parts(graph, part)
+    bridge_parts(graph, part)
     is_main = part == np.argmax(np.bincount(part[is_posed]))
     matches = {k: _find_matches(graph, k, is_main) for k in np.flatnonzero(~is_main).tolist()}
     # The other photos of a part follow its joint.
@@ -55,20 +50,6 @@ def join_left_over(graph: ViewGraph, part: Ints, is_posed: Bools) -> bool:
             }
             graph.links |= {(link.ref, link.src): link for link in links}
     return any(link is not before.get(pair) for pair, link in graph.links.items())
-
-
-def _link_parts(graph: ViewGraph, part: Ints) -> None:
-    """Tries the most promising pairs across the parts, round by round."""
-    outside = len(part) - np.bincount(part).max()
-    left = min(_PER_PHOTO * outside, _MOST_TIMES * graph.count_large_pairs())
-    idle = 0
-    while idle < graph.options.idle_rounds and (pairs := graph.find_bridges(part, (), _CANDIDATES)[:left]):
-        graph.link_again(pairs)
-        idle = 0 if any(pair in graph.links for pair in pairs) else idle + 1
-        left -= len(pairs)
-        joints = Counter(tuple(sorted(part[list(pair)])) for pair in graph.list_large_links())
-        firm = np.array([both for both, count in joints.items() if count >= _JOINING], np.int64).reshape(-1, 2)
-        part = label_components(firm, len(part))[part]
 
 
 def _find_matches(graph: ViewGraph, photo: int, is_main: Bools) -> list[_Matched]:

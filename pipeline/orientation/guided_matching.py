@@ -1,6 +1,6 @@
 """Guided matching: each feature is sought only near the place that poses and depths predict for it.
 
-It links photos whose features are too weak, or too much alike, to be told apart in the whole image.
+It links photos whose features are too weak, or too much alike, for a search in the whole image.
 """
 
 from __future__ import annotations

@@ -100,7 +100,7 @@ def match_left_over(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
         return model
     is_main = part == np.argmax(np.bincount(part))
     joints_before = _count_joints(graph, is_main)
-    part = _bridge_parts(graph, part)
+    part = bridge_parts(graph, part)
     graph.link_again(islice(_list_transitive_pairs(graph, part), graph.count_large_pairs()))
     graph.link_again(_list_anchor_pairs(graph, model))
     # Only photos that can now join the largest part may lead to others.
@@ -108,7 +108,7 @@ def match_left_over(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
     return model.with_links([graph.links.get(link.pair, link) for link in model.links])
 
 
-def _bridge_parts(graph: ViewGraph, part: Ints) -> Ints:
+def bridge_parts(graph: ViewGraph, part: Ints) -> Ints:
     """Tries one pair for each part (n,), round by round; returns the parts that few links or none join."""
     outside = len(part) - np.bincount(part).max()
     left = min(_PER_PHOTO * outside, _MOST_TIMES * graph.count_large_pairs())

@@ -32,9 +32,10 @@ class NumberedFeatures:
     def of(cls, links: Sequence[Link]) -> NumberedFeatures:
         """Features of all kinds get one number if they show the same blob."""
         counts = [len(link.ref_px) for link in links]
-        photo = np.repeat(np.array([(link.ref, link.src) for link in links], np.int64).reshape(-1, 2), counts, axis=0)
+        ends = np.array([link.pair for link in links], np.int64).reshape(-1, 2)
+        photo = np.repeat(ends, counts, axis=0).ravel()
         sides = (np.stack([link.ref_px, link.src_px], axis=1) for link in links)
-        photo, pixels = photo.ravel(), np.concatenate([np.zeros((0, 2, 2)), *sides]).reshape(-1, 2)
+        pixels = np.concatenate([np.zeros((0, 2, 2)), *sides]).reshape(-1, 2)
         first = np.arange(len(photo))
         for rows in rows_by_group(photo).values():
             own = pixels[rows]

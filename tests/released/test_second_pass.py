@@ -6,8 +6,8 @@ from math import inf
 import numpy as np
 import pytest
 
-from pipeline._released.second_pass import _link_parts
 from pipeline.orientation.options import ALL_RULES
+from pipeline.orientation.pair_search import bridge_parts
 
 
 class ScriptedGraph:
@@ -45,5 +45,5 @@ class ScriptedGraph:
 )
 def test_the_search_ends_when_it_finds_nothing(overlapping, idle_rounds, rounds):
     graph = ScriptedGraph(overlapping, replace(ALL_RULES, idle_rounds=idle_rounds))
-    _link_parts(graph, np.repeat([0, 1], 10))
+    bridge_parts(graph, np.repeat([0, 1], 10))
     assert graph.rounds == rounds

@@ -161,9 +161,8 @@ SUITE = Suite(
     ALL_RULES,
     {
         "deer": Trial(["deer"], _measure_ingest),
-        "parts of lewis": _replay("lewis,0-24", "lewis,16-40"),
-        "24 of seneca": _replay("seneca,90-114"),
         "h20t, 32 of sheffield": _replay("h20t", "sheffield,100-132"),
+        "deer, replayed": _replay("deer"),
         "chia": _replay("chia"),
         "single strips": _replay("sheffield,100-108", "h20t,16-24"),
         "weedon": _replay("weedon"),
@@ -185,7 +184,6 @@ SUITE = Suite(
         "doubtful focal length 45 % off": _replay("weedon,doubtful"),
         "a generated fisheye": _replay("fisheye"),
         _TOWERS: _replay("tower", "tower-tag3", "tower-tag6", "tower-tag8"),
-        "lund": _replay("lund"),
         "monstree with a zoom of 1.5": _replay("monstree-zoom"),
         "berlin, kitchen": Trial(["berlin", "kitchen"], _measure_sample, _summarize),
         "three wide pairs, each alone": Trial(
@@ -198,8 +196,7 @@ SUITE = Suite(
         "pattern_stretches": Evidence("deer", {"deer": ["photos linked", "links"]}),
         "plenty_matches": Evidence(_UNKNOWN, {"h20t, 32 of sheffield": ["CPU s"]}),
         "shared_neighbours": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
-        "plausible_pose": Evidence(_UNKNOWN, {"24 of seneca": _SHAPE, _TOWERS: _SHAPE}),
-        "second_look": Evidence("tower", {_TOWERS: _SIZE, "lund": ["error %"]}),
+        "plausible_pose": Evidence(_UNKNOWN, {"deer, replayed": _SIZE, "that park without poses": _SIZE}),
         "second_pass": Evidence("lund, tower, halt", {_TOWERS: _SIZE, "three wide pairs, each alone": ["oriented"]}),
         "idle_rounds": Evidence("chia, swindale, three samples", {"chia": ["CPU s", "photos in the largest part"]}),
         "resection_points": Evidence("no data: as many as a link needs", {_TOWERS: _SIZE}),
@@ -216,9 +213,8 @@ SUITE = Suite(
         "full_vote_matches": Evidence("the solar park", {_PARK: _SHAPE}),
         "weak_share": Evidence("the solar park", {_PARK: _SHAPE, "that park without poses": _SHAPE}),
         "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["error %"]}),
-        "false_link_sigmas": Evidence(_UNKNOWN, {"false links": _SHAPE}),
+        "false_link_sigmas": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
         "link_error_px": Evidence(_UNKNOWN, {"false links": ["false links"]}),
-        "misled_share": Evidence(_UNKNOWN, {"parts of lewis": ["error %"], "chia": ["error %"]}),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused"]}),
         "largest_scale_sigma": Evidence(
             "no data: three sigmas from no scale", {"positions 30 m off, no attitudes": ["maps with a scale 50 % off"]}

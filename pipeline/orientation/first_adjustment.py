@@ -26,7 +26,8 @@ from pipeline.refinement.sparse_cholesky import LinearSystem
 
 # Sigma of a match, in pixels of the small image.
 _SIGMA_PX = 0.7
-_TRACKS, _SHARD = 80, 24
+# With fewer tracks for each photo, the scale drifts along a strip that no positions hold.
+_TRACKS, _SHARD = 200, 24
 # The robust scale of the adjustment starts at `_WIDEST` sigmas. It ends at a step or a gain per photo of `_DONE`.
 _WIDEST, _DONE = 40.0, 0.5
 # Factor by which matches overstate what they know of a lens: their errors are alike in all photos.

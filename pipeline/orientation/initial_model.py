@@ -10,7 +10,7 @@ import numpy as np
 
 from pipeline.flight import Flight
 from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
-from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.links import Link
 from pipeline.orientation.model_adjustment import SETTLED_FOCAL, adjust_model
 from pipeline.orientation.model_checks import cut_hinges
 from pipeline.orientation.options import OrientationOptions
@@ -18,10 +18,7 @@ from pipeline.orientation.pair_search import match_left_over
 from pipeline.orientation.parts import fit_parts
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.repeated_scenes import match_by_log
-from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph
-
-# A link is misled if the cosine between its direction and that of the adjusted poses is lower.
-_SAME_DIRECTION = 0.9
+from pipeline.orientation.view_graph import ViewGraph
 
 
 def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
@@ -34,11 +31,9 @@ def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
         links = _choose_links(graph, log)
         model = replace(position_photos(log, links, options), is_repeated=True)
     model = adjust_model(graph.context, model, links, options)
-    votes = count_votes(links, options)
-    is_misled = votes @ [_is_misled(link, model) for link in links] > options.misled_share * votes.sum()
     # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
     is_free = not model.is_held[np.argmax(np.bincount(model.parts)[model.parts])]
-    return _start_calibrated(graph, model) if is_misled or is_free else model
+    return _start_calibrated(graph, model) if is_free else model
 
 
 def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> Reconstruction:
@@ -82,13 +77,6 @@ def start_other_parts(model: Reconstruction, candidates: Sequence[Link], options
 
 def _choose_links(graph: ViewGraph, log: Flight) -> list[Link]:
     return screen_links(choose_twins(graph.list_links()), log, graph.options)
-
-
-def _is_misled(link: Link, model: Reconstruction) -> bool:
-    if model.parts[link.ref] != model.parts[link.src] or link.spread <= 2.0 * LEAST_SPREAD:
-        return False
-    ref, src = model.poses[link.ref], model.poses[link.src]
-    return bool(unit_vectors(src.centre - ref.centre) @ ref.rotation @ link.direction < _SAME_DIRECTION)
 
 
 def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction:

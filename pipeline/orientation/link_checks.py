@@ -11,6 +11,7 @@ import numpy as np
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import rows_by_group
+from pipeline.geometry.robust_fit import find_median
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.tracks import NumberedFeatures
@@ -132,4 +133,4 @@ def _compare_depths(one: _Depths, other: _Depths) -> float:
     if len(rows) < _FEWEST_SHARED:
         return 0.0
     ratios = np.log(np.maximum(ours[rows], 1e-6) / np.maximum(theirs[other_rows], 1e-6))
-    return min(float(np.median(np.abs(ratios - np.median(ratios)))), _LARGEST_SCATTER)
+    return min(find_median(np.abs(ratios - find_median(ratios))), _LARGEST_SCATTER)

@@ -19,7 +19,7 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.geometry.poses import CameraPose
-from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.geometry.robust_fit import find_median, fit_most, geman_mcclure
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.images.cache import read_working_copy, write_cache_file
 from pipeline.images.fixed_pattern import shows_scene
@@ -217,6 +217,16 @@ def read_matches(file: Path) -> tuple[Floats, Floats]:
     return ref_px, src_px
 
 
+def merge_matches(link: Link, earlier: Link) -> Link:
+    """The link with the matches of an earlier one of its pair too; it must be fitted again.
+
+    Large features are seldom the small ones. Without these, the pair would share no points with its neighbours.
+    """
+    own = slice(_MOST_AT_JOINT - min(len(earlier.ref_px), _MOST_MATCHES))
+    ref_px, src_px = np.vstack([link.ref_px[own], earlier.ref_px]), np.vstack([link.src_px[own], earlier.src_px])
+    return replace(link, ref_px=ref_px, src_px=src_px, nearness=link.nearness[own])
+
+
 def refit_links(
     jobs: Sequence[tuple[LinkedPhoto, LinkedPhoto, Link]], options: OrientationOptions = ALL_RULES
 ) -> list[Link]:
@@ -342,7 +352,7 @@ def _build_link(
     rays = unit_vectors(ref.camera.rays(ref_px))
     depths = np.column_stack([rays[:, 2], (rays - inverse_range[:, None] * pose.centre) @ pose.rotation[:, 2]])
     nearness = (inverse_range[:, None] / np.maximum(depths, 1e-9)).astype(np.float32)
-    spread = float(np.median(inverse_range))
+    spread = find_median(inverse_range)
     normal = -unit_vectors(_fit_plane(rays, inverse_range) if plane is None else plane)
     pixels = ref_px.astype(np.float32), src_px.astype(np.float32)
     return Link(ref.index, src.index, *pixels, len(rays), pose.rotation, pose.centre, spread, nearness, normal)
@@ -351,7 +361,7 @@ def _build_link(
 def _fit_plane(rays: Floats, inverse_range: Floats) -> Floats:
     """(3,) whose product with unit rays (n, 3) is their inverse range (n,); zero unless the scene is about flat."""
     plane = fit_most(rays, inverse_range, geman_mcclure, 5)
-    return plane * (np.median(np.abs(rays @ plane - inverse_range)) < _FLAT_SHARE * np.median(inverse_range))
+    return plane * (find_median(np.abs(rays @ plane - inverse_range)) < _FLAT_SHARE * find_median(inverse_range))
 
 
 def move_like_neighbours(ref_px: Floats, src_px: Floats, fewest: int) -> Bools:
@@ -377,12 +387,9 @@ def _relative_poses(one: Floats, other: Floats, ref: CameraPose, src: CameraPose
         a, b = (rays[good, 0] + 1j * rays[good, 1] for rays in (one, other))
         turn = np.angle(np.vdot(b - b.mean(), a - a.mean()))
         shift = a.mean() - np.exp(1j * turn) * b.mean()
-        starts = (
-            (ref.rotation.T @ src.rotation, (src.centre - ref.centre) @ ref.rotation),
-            (rotation_from_vector(np.array([0.0, 0.0, turn])), np.array([shift.real, shift.imag, 0.0])),
-            *poses_of_plane(one[good], other[good], limit),
-        )
-        for rotation, centre in starts:
+        parallel = rotation_from_vector(np.array([0.0, 0.0, turn])), np.array([shift.real, shift.imag, 0.0])
+        logged = ref.rotation.T @ src.rotation, (src.centre - ref.centre) @ ref.rotation
+        for rotation, centre in (logged, parallel, *poses_of_plane(one[good], other[good], limit)):
             if np.isfinite(rotation + centre).all() and centre.any():
                 start = poselib.CameraPose()
                 start.R, start.t = rotation, unit_vectors(centre)

@@ -11,7 +11,6 @@ from pipeline.engine.work import Work
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.groups import rows_by_group
 from pipeline.orientation.first_adjustment import AdjustedPoses, adjust_poses
-from pipeline.orientation.link_checks import count_votes
 from pipeline.orientation.links import Link
 from pipeline.orientation.model_checks import filter_links
 from pipeline.orientation.options import OrientationOptions
@@ -41,8 +40,7 @@ def adjust_model(
     if np.quantile(changes, 0.75) > SETTLED_FOCAL:
         # Under such a lens, third photos prove nothing against a link.
         return replace(found, is_settled=False, contradicted=frozenset())
-    is_settled = adjusted.position_factor < _SETTLED_NOISE and not _have_links_changed(model, found, options)
-    return replace(found, is_settled=is_settled)
+    return replace(found, is_settled=adjusted.position_factor < _SETTLED_NOISE)
 
 
 def _adopt_poses(model: Reconstruction, adjusted: AdjustedPoses) -> Reconstruction:
@@ -53,13 +51,6 @@ def _adopt_poses(model: Reconstruction, adjusted: AdjustedPoses) -> Reconstructi
         sigmas = adjusted.focal_sigmas[model.names[k]], model.focal_sigmas.get(k, np.inf)
         least[pose.camera] = min(*sigmas, least.get(pose.camera, np.inf))
     return replace(model, poses=poses, focal_sigmas={k: least[pose.camera] for k, pose in poses.items()})
-
-
-def _have_links_changed(before: Reconstruction, after: Reconstruction, options: OrientationOptions) -> bool:
-    """Whether the filters have added or dropped a notable share of the links."""
-    old, new = ({link.pair: link for link in model.links} for model in (before, after))
-    changed = [link for pair, link in (old | new).items() if (pair in old) != (pair in new)]
-    return bool(count_votes(changed, options).sum() > options.misled_share * count_votes(before.links, options).sum())
 
 
 def weigh_positions(model: Reconstruction, factor: float = 1.0) -> Reconstruction:

@@ -24,12 +24,11 @@ class OrientationOptions:
     behind_plane: float = rule(2.0, off=inf)
     # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
     plausible_pose: bool = rule(True, off=False)
-    # A pose whose mean cost is at most this much higher is kept too, and the points that three photos see decide.
+    # Two poses explain flat ground. The second is kept if its mean cost is at most this much higher.
     twin_cost: float = rule(0.4, off=-inf)
     enough_links: int = 3  # Has no effect; only for released programs
-    # Without good positions, weak links that photos rest on get larger features, and one photo warped to the other.
-    second_look: bool = rule(True, off=False)
-    # Photos and parts that the model leaves over are matched in the same way, under its lenses.
+    second_look: bool = True  # Has no effect; only for released programs
+    # Photos and parts that the model leaves over get larger features, and one photo warped to the other.
     second_pass: bool = rule(True, off=False)
     # That pass ends after this many rounds in a row that find no overlap. The best pairs come first, so it saves time.
     idle_rounds: float = rule(3, off=inf)
@@ -58,9 +57,7 @@ class OrientationOptions:
     false_link_sigmas: float = rule(8.0, off=inf)
     # A link is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
     link_error_px: float = rule(2.0, off=inf)
-    # The start is made again with the adjusted lens if a larger share of the links points 25 deg off the poses.
-    # Where a camera turns much and moves little, a wrong lens misleads them.
-    misled_share: float = rule(0.04, off=inf)
+    misled_share: float = 0.04  # Has no effect; only for released programs
     # The log is of another flight if more than this share of the links contradict it, and photos end far from it.
     other_flight_share: float = rule(0.15, off=inf)
     # Positions do not place a model if they leave a larger sigma of its scale, as a share.

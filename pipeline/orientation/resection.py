@@ -116,7 +116,8 @@ def _join_part(model: Reconstruction, part: int, links: Sequence[Link], options:
     if model.is_held[list(links[0].pair)].all():
         return {}, select_agreeing(links, model.poses)
     best: _Addition = {}, []
-    for link in sorted(links, key=lambda link: -link.n_matches)[:_TRIED_LINKS]:
+    strongest = sorted(links, key=lambda link: -link.n_matches)[:_TRIED_LINKS]
+    for link in filter(None, (*strongest, *(link.twin for link in strongest))):
         photo = link.ref if link.ref in members else link.src
         resected = _resect(model, photo, [_list_matches(photo, one) for one in links if photo in one.pair], options)
         if (pose := resected or _follow_link(model, photo, link)) is None:

@@ -26,6 +26,7 @@ from pipeline.orientation.links import (
     LinkFeatures,
     cache_features,
     link_photos,
+    merge_matches,
     move_like_neighbours,
     name_matches,
     read_matches,
@@ -49,7 +50,7 @@ _SIMILAR, _FEWEST_VOTES, _VOTERS = 2, 3, 1000
 _AROUND = 6
 # Positions fit the links if four in five give the scene's distance to within this factor.
 _SAME_DISTANCE = 1.5
-# Without good positions, a link that a photo rests on gets the large features if it has fewer matches.
+# A link with fewer matches is weak: it alone does not make two photos rigid.
 WEAK_MATCHES = 50
 # Two photos may overlap if this many matches move like their neighbours.
 _FEWEST_SEEDS = 4
@@ -144,7 +145,7 @@ class ViewGraph:
         self._try(SMALL_FEATURES, pairs)
 
     def link_neighbours(self) -> None:
-        """Tries photos that are near or look alike. Without good positions, weak links get the large features."""
+        """Tries photos that are near. Without good positions, also those that look alike."""
         centres = np.array([photo.logged.centre for photo in self.photos])
         near = self._neighbours(centres)
         pairs = [(k, k - 2) for k in range(2, len(near))]
@@ -158,17 +159,6 @@ class ViewGraph:
         if self.options.similar_rounds and not has_good_log:
             near = self._link_similar()
         self._near = near
-        if self.options.second_look and not has_good_log:
-            self.link_again(self._list_weak_supports()[: self.count_large_pairs()])
-
-    def _list_weak_supports(self) -> list[tuple[int, int]]:
-        """The links with few matches that are among the two best of a photo, the weakest first."""
-        weak, counts = [], np.zeros(len(self.photos), np.int64)
-        for link in sorted(self.links.values(), key=lambda link: -link.n_matches):
-            if counts[list(link.pair)].min() < 2 and link.n_matches < WEAK_MATCHES:
-                weak.append(link.pair)
-            counts[list(link.pair)] += 1
-        return weak[::-1]
 
     def link_again(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Tries pairs with the large features, also if the small ones have linked them."""
@@ -322,5 +312,8 @@ class ViewGraph:
         is_large, kept = extractor == LARGE_FEATURES, self._kept
         work = partial(link_photos, self.context.cache, extractor, rectify=is_large, kept=kept, options=self.options)
         jobs = [(self.photos[ref], self.photos[src]) for ref, src in new]
-        for links in self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps"):
-            self.links |= {(link.ref, link.src): link for link in links}
+        shards = self.context.map(work, jobs, shard=1 if is_large else _PAIR_SHARD, label="overlaps")
+        found = {link.pair: link for links in shards for link in links}
+        merged = [merge_matches(link, self.links[pair]) for pair, link in found.items() if pair in self.links]
+        self.links |= found
+        self.refit(merged)

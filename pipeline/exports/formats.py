@@ -115,7 +115,11 @@ FORMATS = (
     _geotiff((Product.ORTHOPHOTO,), "pipeline.rasters.ortho.orthophoto:write_orthophoto", companions=(SIGMA_FILE,)),
     _geotiff((Product.BANDS,), "pipeline.exports.band_maps:write_bands"),
     _geotiff((Product.INDEX,), "pipeline.exports.band_maps:write_bands", companions=(STYLE_FILE,)),
-    _geotiff((Product.TEMPERATURE,), "pipeline.exports.temperature_map:write_temperature", companions=(STYLE_FILE,)),
+    _geotiff(
+        (Product.TEMPERATURE,),
+        "pipeline.exports.temperature_map:write_temperature",
+        companions=(STYLE_FILE, SIGMA_FILE),
+    ),
     ExportFormat((".kmz",), FormatKind.TILES, (Product.ORTHOPHOTO,), "pipeline.exports.map_tiles:write_kmz"),
     ExportFormat((".mbtiles",), FormatKind.TILES, (Product.ORTHOPHOTO,), "pipeline.exports.map_tiles:write_mbtiles"),
     _mesh((".glb",), writer="pipeline.exports.gltf:write_gltf"),

@@ -1,21 +1,30 @@
-"""Writes the map of temperatures, with its style."""
+"""Writes the map of temperatures, with its style and its sigmas."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import cv2
+import numpy as np
+
 from pipeline.engine.export_settings import TemperatureConfig
 from pipeline.engine.progress import say
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
+from pipeline.exports.formats import SIGMA_FILE
 from pipeline.exports.styles import write_ramp_style
 from pipeline.flight import Flight
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.points.geoparquet import PointDataset
+from pipeline.rasters.clipping import clip_tiles
+from pipeline.rasters.geotiff import Band, RasterTile, write_cog
+from pipeline.rasters.gridding import disc
 from pipeline.rasters.ortho.orthophoto import write_orthophoto
 from pipeline.rasters.ortho.temperatures import survey_temperatures
 from pipeline.rasters.ortho.views import outline_surface
 from pipeline.rasters.surface import Surface
+
+_SIGMA_BAND = Band("sigma_temperature", "K, one sigma, without the error that all photos share")
 
 
 def write_temperature(
@@ -33,7 +42,10 @@ def write_temperature(
     surface: Surface,
     settings: TemperatureConfig,
 ) -> str:
-    """As `write_orthophoto`, in degrees Celsius. The summary says how far the photos drift."""
+    """As `write_orthophoto`, in degrees Celsius. The summary says how far the photos drift.
+
+    The sigmas of the temperatures go beside the map, unless `sigma_path` takes that name for those of the positions.
+    """
     survey = survey_temperatures(outline_surface(flight, transform, points, surface, work), settings, work)
     for warning in survey.warnings:
         say(f"warning: {warning}")
@@ -41,5 +53,10 @@ def write_temperature(
         flight, points, transform, path, sigma_path, cell, work, cache, verdict, lossless=lossless, surface=surface,
         values=survey.values, site=survey.site,
     )  # fmt: skip
+    if survey.sigma_k is not None and sigma_path != SIGMA_FILE.beside(path):
+        site = survey.site
+        tiles = [RasterTile(site.grid, np.where(cv2.dilate(site.overlap, disc(1)) > 0.0, survey.sigma_k, np.nan)[None])]
+        shown = clip_tiles(tiles, points.area, touching=True)
+        write_cog(SIGMA_FILE.beside(path), points.crs, site.grid, [_SIGMA_BAND], shown, verdict=verdict)
     write_ramp_style(path, survey.colours, survey.values.unit)
     return f"{summary}; mostly {survey.colours[0][0]:g} to {survey.colours[-1][0]:g} {survey.values.meaning}"

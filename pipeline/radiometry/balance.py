@@ -6,7 +6,7 @@ Glare, shadows that have moved and hidden places are outliers, and lose their we
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import cv2
 import numpy as np
@@ -49,10 +49,11 @@ class Balance:
     offsets: Floats  # (photos, bands)
     factors: Floats  # (k, bands)
     agreed: Floats  # (n, bands) the value of the place of each observation
+    weights: Floats = field(default_factory=lambda: np.zeros(0))  # (n,) with which they count at last
 
 
-def solve_balance(seen: Observations, photos: int, damping: float = LOCAL) -> Balance:
-    """Iteratively reweighted least squares. Each round is a damped step, in which the places are eliminated."""
+def solve_balance(seen: Observations, photos: int, damping: float = LOCAL, *, is_robust: bool = True) -> Balance:
+    """Least squares, iteratively reweighted if robust. Each round is a damped step that eliminates the places."""
     count, bands = seen.values.shape
     rows, ones = np.arange(count), np.ones(count)
     design = sparse.csr_array((ones, (rows, seen.photos)), shape=(count, photos))
@@ -81,10 +82,11 @@ def solve_balance(seen: Observations, photos: int, damping: float = LOCAL) -> Ba
         strengths[photos:] = strengths[:photos].mean()
         damped = normal + sparse.diags_array(damping * strengths + 1e-9)
         unknowns += splu(damped.tocsc()).solve(np.asarray(weighted.T @ agree()[1]))
-        residuals = np.linalg.norm(agree()[1], axis=1)
-        scale = _OUTLIER_MEDIANS * np.median(residuals[is_shared]) + 1e-4
-        weights = priors / (1.0 + (residuals / scale) ** 2)
-    return Balance(unknowns[:photos], unknowns[photos:], agree()[0])
+        if is_robust:
+            residuals = np.linalg.norm(agree()[1], axis=1)
+            scale = _OUTLIER_MEDIANS * np.median(residuals[is_shared]) + 1e-4
+            weights = priors / (1.0 + (residuals / scale) ** 2)
+    return Balance(unknowns[:photos], unknowns[photos:], agree()[0], weights)
 
 
 def fit_gain(own: Singles, mean: Singles, offset: AnyArray, shown: Bools) -> Singles:

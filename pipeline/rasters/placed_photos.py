@@ -26,6 +26,7 @@ class PlacedPhoto:
     centre: Floats  # (3,)
     # (3, 3) to metres. Within one photo, the curvature of the earth and of the projection is far below a pixel.
     cam_from_map: Floats
+    time_s: float = np.nan  # of the exposure
 
     def project(self, places: Floats) -> Floats:
         """The pixels (..., 2) of places (..., 3)."""
@@ -56,5 +57,9 @@ def place_photos(flight: Flight, transform: FrameTransform) -> Iterator[PlacedPh
     stretch, in_enu = units_m / units_m[0], np.array([pose.centre for pose in flight.refined_poses.values()])
     centres = transform.crs_from_enu(in_enu) * stretch
     enu_from_map = np.linalg.inv(transform.jacobian(in_enu) * stretch[:, None])
+    times_s = flight.time_s
     for k, (name, pose) in enumerate(flight.refined_poses.items()):
-        yield PlacedPhoto(flight.images[name], flight.cameras[name], centres[k], pose.rotation.T @ enu_from_map[k])
+        cam_from_map = pose.rotation.T @ enu_from_map[k]
+        yield PlacedPhoto(
+            flight.images[name], flight.cameras[name], centres[k], cam_from_map, times_s.get(name, np.nan)
+        )

@@ -27,6 +27,7 @@ from pipeline.radiometry.temperature import (
     spread_colours,
 )
 from pipeline.rasters.grid import Relief
+from pipeline.rasters.gridding import fill_gaps
 from pipeline.rasters.ortho.drape import halve_values
 from pipeline.rasters.ortho.drift import Drift, estimate_drift
 from pipeline.rasters.ortho.exposure import sample_values
@@ -39,6 +40,8 @@ from pipeline.readers.photos.radiometry import read_tags
 
 # Makers promise an accuracy of 2 K at best. Larger differences between photos get a warning.
 _LARGE_DRIFT_K = 2.0
+# A gradient across the map gets a warning if its sigma reaches this.
+_LARGE_RAMP_K = 1.0
 # The edges of a picture and of its counts are compared at this size. Their correlation is above 0.4 in real photos, and
 # below 0.3 where the picture shows another field of view.
 _EDGE_SIZE, _LEAST_CORRELATION = (80, 64), 0.3
@@ -57,6 +60,7 @@ class ThermalSurvey:
     values: PhotoValues
     colours: Sequence[tuple[float, str]]  # temperatures and their colours
     warnings: tuple[str, ...]
+    sigma_k: Singles | None = None  # for the cells of the site; without what all photos share
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +84,11 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     cells = [_sample_cells(site, view, one.celsius) for view, one in zip(site.views, samples, strict=True)]
     drift = estimate_drift(site, cells)
     remark, warnings = _describe_drift(drift, is_corrected=settings.correct_drift)
+    if (ramp_k := np.nanmax(drift.ramp_k)) > _LARGE_RAMP_K:
+        warnings.append(
+            f"the gradient across the map is uncertain, by {ramp_k:.1f} K at its rim. This flight cannot tell a drift "
+            "of the camera from a tilt of its sensor, or from the side of the sun. Add a strip that crosses the others"
+        )
     if errors:
         first = f"{Path(errors[0].where).name}: {errors[0].found}"
         warnings.append(f"the map leaves out {pluralize(len(errors), 'photo')} without temperatures ({first})")
@@ -91,14 +100,17 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     read: Callable[[ImageFile], Singles] = partial(read_celsius, settings)
     if settings.correct_drift:
         read = partial(drift.remove_from, read)
-        cells = [
-            one - drift.offsets[view.measuring_photo.image.location]
-            for view, one in zip(site.views, cells, strict=True)
-        ]
+    shown = [one[view.inset > 0.0] for view, one in zip(site.views, cells, strict=True)]
+    locations = (view.measuring_photo.image.location for view in site.views)
+    errors_k = np.concatenate([drift.predict(at, one[:, 1:]) for at, one in zip(locations, shown, strict=True)])
+    known = np.concatenate(shown)[:, 0] - settings.correct_drift * errors_k
+    left_k = 0.0 if settings.correct_drift else np.nanstd(errors_k)
+    sigma_k = np.sqrt(fill_gaps(drift.ramp_k)[0] ** 2 + drift.noise_k**2 + left_k**2).astype(np.float32)
+    usual_k, largest_k = np.quantile(sigma_k[site.overlap > 0.0], (0.5, 1.0))
+    remark += f"; sigma typically {usual_k:.2g} K, at most {largest_k:.2g} K, without what all photos share"
     values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {remark}", read)
-    known = np.concatenate([one[view.inset > 0.0, 0] for view, one in zip(site.views, cells, strict=True)])
     warnings += doubt_unit(settings, site.views[0].photo.image, known[np.isfinite(known)])
-    return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings))
+    return ThermalSurvey(site, values, spread_colours(known[np.isfinite(known)]), tuple(warnings), sigma_k)
 
 
 def _sample_photo(settings: TemperatureConfig, relief: Relief, view: GroundView) -> _Sample | EpiTransferError:

@@ -35,29 +35,35 @@ class WarmField:
     spots: np.ndarray  # (n, 2) east and north; each is 2 m wide
 
     @classmethod
-    def from_seed(cls, seed: int) -> WarmField:
+    def from_seed(cls, seed: int, gradient_k_m=(0.0, 0.0)) -> WarmField:
         rng = np.random.default_rng(seed)
         patches = cv2.resize(rng.normal(20.0, 2.0, (20, 24)), (1400, 1200), interpolation=cv2.INTER_CUBIC)
         spots = rng.uniform(5.0, np.subtract(SIZE_M, 5.0), (8, 2))
         for spot in ((spots + _MARGIN_M) / _STEP_M).round().astype(int).tolist():
             patches += cv2.circle(np.zeros_like(patches), spot, 10, SPOT_K, -1)
+        patches += _STEP_M * np.mgrid[-700:700, -600:600].T @ gradient_k_m
         return cls(seed, patches.astype(np.float32), spots)
 
     def celsius_at(self, xy: np.ndarray) -> np.ndarray:
         return cv2.remap(self.ground, ((xy + _MARGIN_M) / _STEP_M).astype("f4"), None, cv2.INTER_LINEAR)
 
-    def map(self, folder: Path, *, turns: bool, drift_k=8.0, jump_k=3.0, tilt_k=0.0, **settings):
+    def map(
+        self, folder: Path, *, turns: bool, drift_k=8.0, jump_k=3.0, tilt_k=0.0, sun_k=(0.0, 0.0), corners_k=-2.0,
+        walk_k=0.0, strips=STRIPS, has_times=True, **settings,
+    ):  # fmt: skip
         """The places (rows, columns, 2) within the field, and their temperatures in the map.
 
-        The camera `turns` around for every other strip, or keeps its heading. Its corners read 2 K too cold.
+        The camera `turns` around for every other strip, or keeps its heading. `tilt_k` and `sun_k` are slopes from the
+        middle of a photo to its edge: along its rows, and to the east and north. `walk_k` is that of each step.
         """
-        rng, count = np.random.default_rng(self.seed), STRIPS * ALONG
+        rng, count = np.random.default_rng(self.seed), strips * ALONG
         jumps = np.cumsum(np.isin(np.arange(count), rng.choice(count, 4)) * rng.choice((-jump_k, jump_k), count))
         offsets = drift_k * (1.0 - np.exp(-3.0 * np.arange(count) / count)) / 0.95 + jumps
+        offsets += np.cumsum(np.random.default_rng([self.seed, 1]).normal(0.0, walk_k, count))
         pixels = np.mgrid[: CAMERA.width, : CAMERA.height].T.astype(float)
         x, y = np.moveaxis(pixels / (CAMERA.cx, CAMERA.cy) - 1.0, 2, 0)
         poses, images = {}, {}
-        for number, (strip, step) in enumerate(np.ndindex(STRIPS, ALONG)):
+        for number, (strip, step) in enumerate(np.ndindex(strips, ALONG)):
             is_back = strip % 2 == 1
             east = SIZE_M[0] * (ALONG - 1 - step if is_back else step) / (ALONG - 1)
             turn = rng.normal((0.0, 0.0, np.pi * (turns and is_back)), 0.02)
@@ -65,11 +71,13 @@ class WarmField:
             poses[str(number)] = pose = CameraPose(cv2.Rodrigues(turn)[0] @ np.diag([1.0, -1.0, -1.0]), centre)
             rays = CAMERA.rays(pixels) @ pose.rotation.T
             celsius = self.celsius_at(centre[:2] - rays[..., :2] * FLYING_M / rays[..., 2:])
-            celsius = celsius + offsets[number] + tilt_k * x - (x**2 + y**2) + rng.normal(0.0, 0.05, x.shape)
+            falloff = tilt_k * x + 0.5 * corners_k * (x**2 + y**2) + rays[..., :2] @ sun_k * CAMERA.fx / CAMERA.cx
+            celsius = celsius + offsets[number] + falloff + rng.normal(0.0, 0.05, x.shape)
             (path := folder / f"{number}.jpg").write_bytes(data := flir_jpeg(flir_counts(celsius)))
             images[str(number)] = ImageFile(str(path), hashlib.sha256(data).hexdigest())
         town = build_town(folder, LOCAL, lambda _: None, (4, 3), tower_m=0.0)
         flight = replace(town.flight, cameras=dict.fromkeys(poses, CAMERA), refined_poses=poses, images=images)
+        flight = replace(flight, time_ns={name: int(name) * 2 * 10**9 if has_times else None for name in poses})
         options = {"surface": Surface.build(town.points, Work()), "settings": TemperatureConfig(**settings)}
         write_temperature(flight, town.points, LOCAL, folder / "map.tif", None, None, Work(), folder, **options)
         with rasterio.open(folder / "map.tif") as file:

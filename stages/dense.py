@@ -66,6 +66,7 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     _for_each_photo(context, DenseJob.prepare, job, alone, "photos")
     remove_working_copies(context.cache)
     _for_each_photo(context, DenseJob.search, job, plans, "searches")
+    _for_each_photo(context, DenseJob.check, job, plans, "checks")
     yields = _for_each_photo(context, DenseJob.finish, job, plans, "maps")
     by_tile: dict[str, list[TileShare]] = {}
     for share in (share for one in yields for share in one.shares):

@@ -79,6 +79,17 @@ class CompleteDepths:
         slant = np.sqrt(1.0 + ((columns - camera.cx) ** 2 + (rows - camera.cy) ** 2) / camera.fx**2)
         return replace(self, inverse=self.inverse * (self.inverse * range_m >= slant))
 
+    def with_foliage(self, coarse: CheckedDepths) -> CompleteDepths:
+        """With the depths of some coarse samples wherever these are surer."""
+        inverse, sigma = (
+            cv2.resize(one.astype(f32), self.inverse.shape[::-1], interpolation=cv2.INTER_NEAREST)
+            for one in (coarse.inverse, coarse.sigma)
+        )
+        is_surer = (inverse > 0.0) & ((self.inverse == 0.0) | (sigma < self.sigma))
+        return replace(
+            self, inverse=np.where(is_surer, inverse, self.inverse), sigma=np.where(is_surer, sigma, self.sigma)
+        )
+
     def sample(self) -> AnyArray:
         """Inverse depths (height / STRIDE, width / STRIDE), known wherever a pixel of the sample is."""
         return cv2.dilate(self.inverse, np.ones((STRIDE, STRIDE), np.uint8), anchor=(0, 0))[::STRIDE, ::STRIDE]

@@ -37,6 +37,7 @@ class CheckedDepths:
     sigma: Singles  # Of the matches, as a share of the depth
     n_maps: AnyArray  # Maps that agree, with this one
     is_best: Bools  # Whether the sample is kept, and none of these maps shows the place in more detail
+    spacing: AnyArray | None = None  # Between a sample and the next one of its kind, in samples; by default 1
 
 
 @dataclass(frozen=True, slots=True)

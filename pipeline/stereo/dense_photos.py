@@ -1,4 +1,4 @@
-"""The three steps from a photo to its depth map and its dense points.
+"""The four steps from a photo to its depth map and its dense points.
 
 Each step needs the results of the step before from other photos. They pass through files, so memory does not grow with
 the flight, and an interrupted run continues.
@@ -26,11 +26,12 @@ from pipeline.images.fixed_pattern import hidden_pixels
 from pipeline.images.reading import prepare_grey, read_reduced, resize_image, to_full_pixels
 from pipeline.points.geoparquet import COVARIANCE
 from pipeline.stereo.colours import balance_colours, sample_tones
-from pipeline.stereo.completion import complete_depths
+from pipeline.stereo.completion import CompleteDepths, complete_depths
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths
 from pipeline.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
 from pipeline.stereo.dense_tiles import DENSE_POINT, TileShare, list_shares, sort_by_tile
 from pipeline.stereo.depth_files import DEPTH_BITS, SIGMA_BITS, depth_map_path, round_bits, write_depth_map
+from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.view_selection import ViewPlan
@@ -40,6 +41,7 @@ from pipeline.stereo.views import PinholeView
 _ACROSS_PX = 0.3
 # A point with a larger sigma from the matches, as a share of its depth, gets the worst quality.
 _DOUBTFUL = 0.02
+_CHECKED = ("inverse", "sigma", "n_maps", "is_best")
 _UP = np.array([0.0, 0.0, 1.0])
 
 
@@ -107,8 +109,21 @@ class DenseJob:
         raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels, self.options), self.options)
         self._save(plan.frame_id, samples=raw.samples, inverse=raw.inverse)
 
+    def check(self, plan: ViewPlan) -> None:
+        """Step 3: stores the checked depths, and unchecked ones of the foliage that is left."""
+        name = plan.frame_id
+        if self._file(name, "foliage").exists():
+            return
+        checked = self._check(plan)
+        self._save(name, **{f"checked_{kind}": getattr(checked, kind) for kind in _CHECKED})
+        if plan.sources[1:] and self.options.foliage:
+            ref, *sources = map(self.load_view, (name, *plan.sources))
+            halvings = count_halvings(ref.view, self.levels)
+            coarse = sweep_foliage(ref, sources, plan.seeds, checked.inverse, halvings, self.options)
+            self._save(name, foliage_samples=coarse.samples, foliage=coarse.inverse)
+
     def finish(self, plan: ViewPlan) -> PhotoYield:
-        """Step 3: checks the depths, writes the map, and stores the points that this photo shows best."""
+        """Step 4: checks the foliage, writes the map, and stores the points that this photo shows best."""
         name = plan.frame_id
         if not self._file(name, "points").exists():
             filled, points = self._write_map(plan)
@@ -117,14 +132,32 @@ class DenseJob:
         spacings_m = self._load(name, "points")["spacing_m"][::1000].copy()
         return PhotoYield(float(self._load(name, "filled")[0]), shares, spacings_m)
 
-    def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
-        name, view, raw = plan.frame_id, self.views[plan.frame_id], self._raw(plan.frame_id)
+    def _check(self, plan: ViewPlan) -> CheckedDepths:
+        name = plan.frame_id
+        if self._file(name, f"checked_{_CHECKED[-1]}").exists():
+            return CheckedDepths(*(self._load(name, f"checked_{kind}") for kind in _CHECKED))
         neighbours = [(self.views[other], self._raw(other)) for other in plan.neighbours]
-        checked = check_depths(view, raw, neighbours, self.max_range_m, self.options)
+        return check_depths(self.views[name], self._raw(name), neighbours, self.max_range_m, self.options)
+
+    def _complete(self, plan: ViewPlan) -> tuple[CheckedDepths, CompleteDepths] | None:
+        """The samples and the whole map, both with the foliage; None if no depth is confirmed."""
+        name, checked = plan.frame_id, self._check(plan)
+        fine, coarse = checked, None
+        if self._file(name, "foliage").exists():
+            names = [one for one in (name, *plan.neighbours) if self._file(one, "foliage").exists()]
+            own, *others = ((self.views[one], self._raw_foliage(one)) for one in names)
+            checked, coarse = add_foliage(fine, *own, others, self.max_range_m, self.options)
         if not checked.inverse.any():
+            return None
+        nearest = [(self.views[other], self._raw(other)) for other in plan.neighbours[: len(plan.sources)]]
+        whole = complete_depths(self.load_view(name), self._raw(name), fine, nearest, _UP, self.options)
+        return checked, (whole.with_foliage(coarse) if coarse else whole).within(self.views[name], self.map_range_m)
+
+    def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
+        name, view = plan.frame_id, self.views[plan.frame_id]
+        if (found := self._complete(plan)) is None:
             return 0.0, np.zeros(0, DENSE_POINT)
-        ref, nearest = self.load_view(name), neighbours[: len(plan.sources)]
-        whole = complete_depths(ref, raw, checked, nearest, _UP, self.options).within(view, self.map_range_m)
+        checked, whole = found
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
         pixels, depth_m = np.stack(np.nonzero(kept)[::-1]).T * STRIDE, 1.0 / inverse[kept]
@@ -165,8 +198,9 @@ class DenseJob:
             points[column] = np.sqrt(value + across_m2) if i == j else value
         local_m = np.sqrt(along[2] ** 2 + across_m2)
         points["sigma_local_m"], points["depth_m"] = round_bits(local_m, SIGMA_BITS), round_bits(depth_m, DEPTH_BITS)
-        points["quality"] = grade_quality(local_m, 2 * STRIDE * pixel_m, n_maps.astype(np.int64) - 1, sigma > _DOUBTFUL)
-        points["spacing_m"], points["n_frames"] = STRIDE * pixel_m, n_maps
+        spacing_m = STRIDE * pixel_m * (1 if checked.spacing is None else checked.spacing[best])
+        points["quality"] = grade_quality(local_m, 2.0 * spacing_m, n_maps.astype(np.int64) - 1, sigma > _DOUBTFUL)
+        points["spacing_m"], points["n_frames"] = spacing_m, n_maps
         points["frame"] = self.flight.pose_covariances.index[name]
         points["parallax_deg"] = round_bits(np.degrees(errors.parallax_rad), SIGMA_BITS)[cell]
         in_map = np.stack([plane[::STRIDE, ::STRIDE][best] for plane in view.pixels_in_photo()], dtype=np.float64).T
@@ -176,6 +210,9 @@ class DenseJob:
 
     def _raw(self, name: str) -> RawDepths:
         return RawDepths(self._load(name, "inverse"), self._load(name, "samples"))
+
+    def _raw_foliage(self, name: str) -> RawDepths:
+        return RawDepths(self._load(name, "foliage"), self._load(name, "foliage_samples"))
 
     def _file(self, name: str, kind: str) -> Path:
         return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}.npy"

@@ -8,6 +8,8 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import RawDepths, check_depths
+from pipeline.stereo.foliage import sweep_foliage
+from pipeline.stereo.options import DENSE_OPTIONS
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.views import PinholeView, grid_pixels
 
@@ -37,3 +39,5 @@ def compile_checks() -> None:
     ref, src, _ = _make_views()
     raw = RawDepths.from_search(np.ones((3, *ref.grey.shape), np.float32))
     complete_depths(ref, raw, check_depths(ref.view, raw, [(src.view, raw)], np.inf), [(src.view, raw)], np.eye(3)[2])
+    seeds = ref.view.points(grid_pixels(ref.view.pinhole, 3), np.full(9, _SIDE_PX))
+    sweep_foliage(ref, [src], seeds, 0.0 * raw.samples[0], 0, DENSE_OPTIONS)

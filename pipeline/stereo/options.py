@@ -10,7 +10,7 @@ from pipeline.engine.rules import rule
 
 @dataclass(frozen=True, slots=True)
 class DenseOptions:
-    """The rules in the order of their steps: search, walls, checks and completion."""
+    """The rules in the order of their steps: search, walls, checks, completion and foliage."""
 
     # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
     # With one source, the limit is half of that: there, a wrong slope spoils plain surfaces.
@@ -70,6 +70,12 @@ class DenseOptions:
     hidden_gap_px: float = rule(8.0, off=0.0)
     # With several sources, a depth with a larger own sigma, as a share, stays empty: other photos show it better.
     largest_sigma: float = rule(0.4, off=inf)
+    # With several sources, wide places that have texture and yet no match are swept again in coarse, wide windows.
+    foliage: bool = rule(True, off=False)
+    # Such a depth gives no point if its rivals lie farther from it than this share.
+    foliage_sigma: float = rule(0.02, off=inf)
+    # Coarse maps agree by chance on patches of up to this number of samples; two maps alone on twice as many.
+    foliage_patch: int = rule(48, off=0)
 
 
 DENSE_OPTIONS = DenseOptions()

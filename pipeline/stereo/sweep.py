@@ -76,7 +76,7 @@ def search_depths(
     where it is unknown.
     """
     plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane if sources[1:] else options.main_plane / 2)
-    step = _parallax_step(ref.view, [one.view for one in sources], seeds)
+    step = measure_parallax_step(ref.view, [one.view for one in sources], seeds)
     beyond = options.range_margin * max(plane.shape) * step
     lowest, highest, infinity = lowest - beyond, highest + beyond, -float(np.median(plane[::4, ::4]))
     if lowest - infinity < options.infinity_range * (highest - lowest):
@@ -125,7 +125,7 @@ def _fit_plane(view: PinholeView, seeds: Floats, main_plane: float) -> tuple[Any
     return np.maximum(plane, 0.0), float(lowest), float(highest)
 
 
-def _parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seeds: Floats) -> float:
+def measure_parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seeds: Floats) -> float:
     """The change of the inverse depth that usually moves a match by one pixel."""
     rays = (seeds - ref.pose.centre) @ ref.pose.rotation
     centres = np.array([src.pose.centre - ref.pose.centre for src in sources]) @ ref.pose.rotation

@@ -123,7 +123,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        10,
+        11,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -135,7 +135,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        2,
+        3,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),
@@ -146,7 +146,7 @@ _STAGES = (
     ),
     Stage(
         "terrain",
-        1,
+        2,
         settings.TerrainConfig,
         ("points", PRODUCTS["surface"], *_BESIDE_POINTS),
         (PRODUCTS["terrain"],),
@@ -168,7 +168,7 @@ _STAGES = (
     ),
     Stage(
         "orthophoto",
-        2,
+        3,
         settings.OrthophotoConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["orthophoto"],),

@@ -1,9 +1,12 @@
-"""Chooses the best photo that sees each cell of the surface, and decides on the cells that none sees."""
+"""Decides on the cells that their photo does not see: narrow strips are closed, and wide places stay empty."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import cv2
 import numpy as np
+from rasterio.features import sieve
 
 from pipeline.geometry.arrays import AnyArray, Bools, Ints, Singles
 from pipeline.rasters.grid import Grid, Relief
@@ -25,17 +28,29 @@ DOUBT_CELLS, DOUBT = 8, 0.1
 _HOLE_SHARE, _HOLE_CELLS = 0.75, (3, 16)
 # What is lower is no wall.
 _LOWEST_WALL_CELLS = 30
+# An island of fewer cells in a hole is left out.
+_CRUMB_CELLS = 200
 
 
 def choose_photos(
-    site: CoarseSite, drape: Drape, grid: Grid, wanted: Ints | None = None, named: Ints | None = None
+    site: CoarseSite,
+    drape: Drape,
+    grid: Grid,
+    wanted: Ints | None = None,
+    named: Ints | None = None,
+    is_covered: Bools | None = None,
 ) -> tuple[Ints, Drape]:
     """The number of the view for each cell of a window, and the surface to project it on.
 
-    The `wanted` view of a cell is taken if it clearly sees it. By default, that is the one with the highest merit.
-    A view that is `named` for a cell of the drape is always taken.
+    `wanted` are the views between the seamlines, and `is_covered` the cells that their depth maps find hidden.
+    Without them, as for a preview, each cell takes its best view. One that is `named` for a cell of the drape wins.
     """
-    chosen, trust = _find_best_views(site, drape, grid, wanted)
+    if wanted is None:
+        chosen, trust = _find_best_views(site, drape, grid)
+    else:
+        chosen, trust = _rate_wanted(site, drape, grid, wanted)
+    if is_covered is not None:
+        trust[is_covered] = LAST_RESORT
     if drape.is_crown is not None:
         # An estimated crown is not sure enough to leave a hole, and leaves that show twice do no harm.
         trust[_find_cells_at_crowns(site, drape, drape.is_crown, grid, np.where(trust < DOUBT, chosen, NO_PHOTO))] = 1.0
@@ -52,12 +67,13 @@ def choose_photos(
         walls = _find_walls(site, drape, lifted, grid, np.where(strips, chosen, NO_PHOTO))
         chosen[cv2.morphologyEx((walls & unseen).view(np.uint8), cv2.MORPH_OPEN, disc(_HOLE_CELLS[0])) > 0] = NO_PHOTO
         drape = drape.lift(grid, strips & ~holes & ~walls, 2 * radius) if walls.any() else lifted
+    chosen[sieve((chosen != NO_PHOTO).view(np.uint8), _CRUMB_CELLS) == 0] = NO_PHOTO
     return np.where(own == NO_PHOTO, chosen, own), drape
 
 
-def _find_best_views(site: CoarseSite, drape: Drape, grid: Grid, wanted: Ints | None) -> tuple[Ints, Singles]:
+def _find_best_views(site: CoarseSite, drape: Drape, grid: Grid) -> tuple[Ints, Singles]:
     """The number of the best view of each cell, and the factor for its merit: 1 if it clearly sees the cell."""
-    favourite, best_case = _find_favourites(site, grid) if wanted is None else _rate_wanted(site, grid, wanted)
+    favourite, best_case = _find_favourites(site, grid)
     best, covered = np.zeros(favourite.size, np.float32), np.zeros(favourite.size, np.bool_)
     chosen, trust = np.full_like(favourite, NO_PHOTO), np.ones_like(best)
 
@@ -87,14 +103,14 @@ def group_cells(numbers: Ints) -> list[tuple[int, Ints]]:
     return [(number, cells) for number, cells in enumerate(groups[1:]) if len(cells)]
 
 
-def _rate_wanted(site: CoarseSite, grid: Grid, wanted: Ints) -> tuple[AnyArray, Singles]:
-    """As `_find_favourites`, for given views."""
-    favourite: AnyArray = np.where(site.covers(grid), wanted, NO_PHOTO).astype(np.int16).ravel()
-    merits = np.zeros(favourite.size, np.float32)
-    for number, cells in group_cells(favourite):
-        view = site.views[number]
-        merits[cells] = sample_cells(view.merit, view.window, grid, *np.divmod(cells, grid.columns))[:, 0]
-    return favourite, np.maximum(merits, LAST_RESORT)
+def _rate_wanted(site: CoarseSite, drape: Drape, grid: Grid, wanted: Ints) -> tuple[Ints, Singles]:
+    """As `_find_best_views`, for given views."""
+    chosen: AnyArray = np.where(site.covers(grid), wanted, NO_PHOTO).astype(np.int16)
+    trust = np.ones(grid.shape, np.float32)
+    for number, cells in group_cells(chosen):
+        view = replace(site.views[number], look_at=None)
+        trust.flat[cells] = _rate_sight(view, drape, grid, cells, np.zeros(0, np.bool_))
+    return np.where(trust > 0.0, chosen, NO_PHOTO), np.where(trust > 0.0, trust, 1.0)
 
 
 def _find_favourites(site: CoarseSite, grid: Grid) -> tuple[AnyArray, Singles]:

@@ -3,7 +3,7 @@
 It is the surface model, but smoother, and roofs reach a little beyond their edges. Heights have the unit of x and y.
 Every filter has a limited reach, so that neighbouring tiles agree.
 
-Roofs are widened by two point spacings, so that lines on them stay straight. Things less than 2 m wide are left out,
+Roofs are widened by one point spacing, so that lines on them stay straight. Things less than 2 m wide are left out,
 and steps below 1.4 m become slopes: chimneys and cars then lean a little, but stay whole.
 """
 
@@ -33,7 +33,7 @@ MARGIN_CELLS = 112
 """How far beyond a tile the surface must be known."""
 WALL_CELLS = 10.0
 """Higher walls become vertical; on a slope they would show as a smeared ribbon."""
-_OVERHANG_CELLS, _NEAR_CELLS = 2, 96
+_OVERHANG_CELLS, _NEAR_CELLS = 1, 96
 # In larger cells, a house would pass for noise: walls are found, and heights blurred, as in cells of this size.
 _COARSEST_BLUR_M = 0.25
 # Things up to this radius are left out, if they rise more steeply than a ridge.

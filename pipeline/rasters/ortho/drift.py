@@ -156,7 +156,7 @@ def _fit_slopes(
 
 
 def _time_steps(photos: Sequence[PlacedPhoto]) -> tuple[Ints, Floats, Floats]:
-    """The order of the photos; the duration (n,) of each step to the next, and its sigma, as multiples of usual ones."""
+    """The order of the photos; and the duration and the sigma (n,) of each step, as multiples of the usual ones."""
     times_s = np.array([photo.time_s for photo in photos])
     if not (np.isfinite(times_s).all() and np.ptp(times_s)):
         ways = np.diff([complex(*photo.centre[:2]) for photo in photos])

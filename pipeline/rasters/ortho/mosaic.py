@@ -16,7 +16,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import resample
 from pipeline.rasters.ortho.choice import LAST_RESORT, MARGIN_CELLS, NO_PHOTO, choose_photos, group_cells
-from pipeline.rasters.ortho.drape import Drape, crop, enclose, interpolate
+from pipeline.rasters.ortho.drape import WALL_CELLS, Drape, crop, enclose, interpolate
 from pipeline.rasters.ortho.kernels import add_squares, sample_cells
 from pipeline.rasters.ortho.seams import TileSeams
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
@@ -90,16 +90,17 @@ def plan_mosaic(
     `named` has the views that the user wants in some cells of the drape.
     """
     grid, around = crop(drape.grid, tile.padded(MARGIN_CELLS).box) or tile, tile.padded(_BORDER_CELLS)
-    chosen, drape = choose_photos(site, drape, grid, seams.lay_seams(tile, grid) if seams else None, named)
+    wanted = seams.lay_seams(tile, grid) if seams else None
+    is_covered = seams.find_covered(wanted, grid) if seams and wanted is not None else None
+    chosen, drape = choose_photos(site, drape, grid, wanted, named, is_covered)
     chosen = _cut_out(chosen, grid, around)
     height, *layers = (_cut_out(one, drape.grid, around).ravel() for one in (drape.height, drape.side, *drape.levels))
     total, weights = np.zeros(chosen.size, np.float32), {}
     for number, own in group_cells(chosen):
-        cells, weight = _feather(own, around)
+        cells, weight = _feather(own, around, height.reshape(around.shape))
         seam, view = np.flatnonzero((weight > 0.0) & (chosen.ravel()[cells] != number)), site.views[number]
         places = _find_places(around, cells[seam], height[cells[seam]])
-        # A seam must not reach beyond the border of a photo, nor behind a roof. But it closes a line of single cells
-        # at the foot of a wall, in which flat views would show as dots.
+        # A seam must not reach beyond the border of a photo, nor behind a roof.
         is_hidden = drape.covers(places, view.photo.centre) & (weight[seam] < 0.5)
         weight **= np.float32(np.clip((2 * _SEAM_CELLS + 1) * zoom / _SEAM_PX, 1.0, 4.0))
         weight[seam[is_hidden | ~view.contains(places)]] *= LAST_RESORT
@@ -121,13 +122,16 @@ def _cut_out(values: AnyArray, grid: Grid, window: Grid) -> AnyArray:
     return np.pad(values[grid.slices(part)], widths, "edge")
 
 
-def _feather(own: Ints, grid: Grid) -> tuple[Ints, Singles]:
-    """The cells of a `Patch` around those for which its photo was chosen, and its weights there."""
+def _feather(own: Ints, grid: Grid, height: Singles) -> tuple[Ints, Singles]:
+    """The cells of a `Patch` around those for which its photo was chosen, and its weights there. Walls end them."""
     size, mask = 2 * _SEAM_CELLS + 1, np.zeros(grid.shape, np.uint8)
     mask.ravel()[own] = 1
     at = grid.slices(grid.overlap(enclose(grid, mask).padded(_SEAM_CELLS + 2)))
     rows, columns = np.nonzero(cv2.dilate(mask[at], np.ones((size + 2, size + 2), np.uint8)).view(np.bool_))
     weight = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
+    for signed in (height[at], -height[at]):
+        limit = cv2.dilate(np.where(mask[at], signed, -np.inf), np.ones((size, size), np.uint8))
+        weight[(signed > limit + WALL_CELLS * grid.cell)[rows, columns]] *= LAST_RESORT
     cells = (rows + at[0].start) * grid.columns + columns + at[1].start
     return cells.astype(np.int32), np.asarray(weight, np.float32)
 

@@ -4,8 +4,10 @@ It works on the previews of the photos, in blocks of a few cells.
 
 1. Project each photo that may serve, and find what the surface hides from it.
 2. Blend their low frequencies widely, and give each photo the gain that leads to this blend.
-3. Give each block its best photo.
-4. Move the seam between each two photos to a minimum cut (Kwatra et al. 2003).
+3. Give each block its best photo that sees it. The edge of a roof prefers one that does not see its wall.
+4. Let small pieces join their neighbours, even if a few blocks are then hidden (`pieces.py`).
+5. Move the seam between each two photos to a minimum cut (Kwatra et al. 2003).
+6. Let seams that run along a wall follow it exactly.
 
 Seams stay where they cross the border of the tile, and every filter has a limited reach. So neighbouring tiles agree.
 """
@@ -13,7 +15,9 @@ Seams stay where they cross the border of the tile, and every filter has a limit
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from math import inf
 
 import cv2
 import numpy as np
@@ -24,9 +28,10 @@ from pipeline.engine.rules import rule
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Ints, Singles
 from pipeline.radiometry.balance import DARK
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import gap_distance, resample
+from pipeline.rasters.gridding import disc, gap_distance, resample
 from pipeline.rasters.ortho.choice import DOUBT, DOUBT_CELLS, LAST_RESORT, NO_PHOTO
 from pipeline.rasters.ortho.drape import WALL_CELLS, Drape, crop, enclose, halve_values, interpolate
+from pipeline.rasters.ortho.pieces import enlarge_labels, follow_walls, merge_pieces
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 
 # Blocks along a cell of the coarse site, of which a photo has 32. A block has at most 4 by 4 cells.
@@ -47,6 +52,13 @@ _LENGTH_COST, _CONTRAST_COST = 0.02, 0.5
 _EDGE_COST, _THING_COST, _WIDEST_THING = 0.05, 0.12, 41
 # The search for the cut takes whole numbers, and is quicker with small ones.
 _COST_SCALE = 50.0
+# The cost of a block is the logarithm of the best score over that of its photo. A hidden one costs no more than the
+# first of these, and one outside the photo the second.
+_HIDDEN_COST, _OUTSIDE_COST = 3.0, 1e4
+# The edge of a roof is this wide, in cells; and the margin by which the drape exceeds a true roof.
+_EDGE_CELLS, _MARGIN_CELLS = 12, 4.0
+# Longer pieces never join others, in cells. Neighbouring tiles then see the same ones.
+_LONGEST_CELLS = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +69,10 @@ class SeamOptions:
     least_score_share: float = rule(0.7, off=1.0)
     # Low frequencies are blended.
     blends: bool = rule(True, off=False)
+    # The cost of a piece of the mosaic. Smaller gains do not pay for a seam around it.
+    piece_cost: float = rule(20.0, off=-inf)
+    # The cost of a photo on the edge of a roof if it sees the wall below. The margin of the roof would show that wall.
+    wall_cost: float = rule(1.0, off=0.0)
 
 
 SEAM_OPTIONS = SeamOptions()
@@ -71,6 +87,8 @@ class _Projection:
     detail: Singles  # (2 rows, 2 columns) the logarithm of the brightness, without its mean in each block
     gain: Singles  # of the view
     is_seen: Bools
+    is_covered: Bools  # by something that only its depth map knows of
+    is_inside: Bools  # of the photo, with the whole block
     score: Singles  # the view score; far less beside what it does not see, and there
     fading: Singles  # the view score, which falls to 0 towards such places
 
@@ -87,6 +105,9 @@ class TileSeams:
         rows, columns = (-(-count // step) for count in drape.grid.shape)
         self.grid = Grid(drape.grid.west, drape.grid.north, drape.grid.cell * step, rows, columns)
         height = resample(drape.height, drape.grid, self.grid, nearest=True)
+        self._walls = _find_walls_below(height, drape.grid.cell, step)
+        self._is_gap = resample(drape.is_gap, drape.grid, self.grid, nearest=True) > 0.0
+        self._is_behind = np.zeros(self.grid.shape, np.bool_)
         self._places = np.dstack([*np.meshgrid(*self.grid.centres()), height])
         self._projections: dict[int, _Projection] = {}
         self._levels: dict[int, Singles] = {}
@@ -101,21 +122,46 @@ class TileSeams:
 
     def lay_seams(self, tile: Grid, window: Grid) -> Ints:
         """The number of the view for each cell of a window around the tile."""
-        labels, best = np.full(self.grid.shape, NO_PHOTO), np.zeros(self.grid.shape, np.float32)
-        for number in self._candidates:
-            score, at = self._projections[number].score, self.grid.slices(self._projections[number].window)
-            labels[at][score > best[at]] = number
-            np.maximum(best[at], score, out=best[at])
+        if not self._candidates:
+            return np.full(window.shape, NO_PHOTO, np.int16)
+        best, costs = self._rate_candidates()
+        merge = partial(merge_pieces, costs=costs, piece_cost=self._options.piece_cost)
+        merge = partial(merge, longest=_LONGEST_CELLS // self._step)
+        candidates = np.array(self._candidates)
+        labels = candidates[merge(costs.argmin(axis=0), is_free=np.pad(np.ones_like(best[2:, 2:], np.bool_), 1))]
         rows, columns = (slice(at.start // self._step, at.stop // self._step) for at in self._drape.grid.slices(tile))
         is_inner = np.zeros(labels.shape, np.bool_)
         is_inner[rows, columns][_FIXED:-_FIXED, _FIXED:-_FIXED] = True
-        least_score = np.where(is_inner, self._options.least_score_share * best, np.inf)
+        least_score = np.where(is_inner & (best > 0.0), self._options.least_score_share * best, np.inf)
         relief_cost = self._rate_relief()
-        for one, other in _list_neighbours(labels, is_inner):
+        for one, other in _list_neighbours(np.where(best > 0.0, labels, NO_PHOTO), is_inner):
             self._move_seam(labels, one, other, least_score, relief_cost)
-        cells = resample(labels, self.grid, window, nearest=True).astype(np.int16)
-        # The median rounds the corners of the blocks.
-        return np.asarray(cv2.medianBlur(cells, 5) if self._step > 1 else cells, np.int16)
+        labels = candidates[merge(np.searchsorted(candidates, labels), is_free=is_inner)]
+        heights = self._places[..., 2], self._drape.height
+        cells = follow_walls(labels, enlarge_labels(labels, self._step), *heights, WALL_CELLS * self._drape.grid.cell)
+        return np.asarray(cells[self._drape.grid.slices(window)], np.int16)
+
+    def find_covered(self, chosen: Ints, window: Grid) -> Bools:
+        """The cells of a window that the depth map of their chosen view finds hidden."""
+        found = np.zeros(window.shape, np.bool_)
+        for number, one in self._projections.items():
+            if one.is_covered.any():
+                is_covered = resample(np.pad(one.is_covered, 1), one.window.padded(1), window) > 0.5
+                found |= is_covered & (chosen == number)
+        return found
+
+    def _rate_candidates(self) -> tuple[Singles, Singles]:
+        """The best score (rows, columns) of each block, and the costs (k, rows, columns) of the candidates."""
+        scores = np.zeros((len(self._candidates), *self.grid.shape), np.float32)
+        is_inside = np.zeros(scores.shape, np.bool_)
+        for row, number in enumerate(self._candidates):
+            one = self._projections[number]
+            at = self.grid.slices(one.window)
+            scores[row][at], is_inside[row][at] = one.score, one.is_inside
+        best = scores.max(axis=0)
+        costs = np.minimum(np.log((best + 1e-30) / (scores + 1e-30)), _HIDDEN_COST)
+        costs[~is_inside & is_inside.any(axis=0)] = _OUTSIDE_COST
+        return best, costs
 
     def _project_candidates(self) -> Singles:
         """Projects the views that may take part in the blend, the best first. Returns the highest `fading`."""
@@ -149,9 +195,31 @@ class TileSeams:
     def _project(self, number: int) -> _Projection:
         if number not in self._projections:
             view, window = self._site.views[number], self._windows[number] or self.grid
-            places = self._places[self.grid.slices(window)]
-            self._projections[number] = _project_view(view, self._read(view), self._drape, window, places)
+            places, visibility = self._places[self.grid.slices(window)], self._find_visibility(view, window)
+            found = _project_view(view, self._read(view), self._drape, window, places, visibility)
+            sights = view.photo.centre - places
+            widths = np.sum(self._walls[self.grid.slices(window)] * sights[..., :2], axis=2)
+            shares = np.clip(widths / np.maximum(sights[..., 2], window.cell) / _MARGIN_CELLS, 0.0, 1.0)
+            score = found.score * np.exp(-self._options.wall_cost * shares, dtype=np.float32)
+            self._projections[number] = replace(found, score=score)
         return self._projections[number]
+
+    def _find_visibility(self, view: GroundView, window: Grid) -> Bools:
+        """(3, rows, columns) the blocks inside the photo, those that it sees, and those that its depth map hides."""
+        at, is_near = self.grid.slices(window), _read_merit(view, window) > 0.0
+        places, found = self._places[at], np.zeros((3, *window.shape), np.bool_)
+        is_inside, is_seen, is_covered = found
+        if is_near.any():
+            is_inside[is_near] = view.contains(places[is_near])
+            is_seen[is_inside] = ~self._drape.covers(places[is_inside], view.photo.centre)
+        if view.look_at and is_seen.any():
+            in_hole = np.zeros_like(is_seen)
+            in_hole[is_seen], is_covered[is_seen] = view.look_at(places[is_seen])
+            self._is_behind[at] |= is_covered & self._is_gap[at]
+            # The same thing may stand before it in other photos that have no depth there.
+            is_covered |= in_hole & self._is_behind[at]
+            is_seen &= ~is_covered
+        return found
 
     def _level(self, number: int) -> Singles:
         """The logarithm of the gain from a projection to the blend. What has moved between the photos is cut off."""
@@ -201,19 +269,29 @@ class TileSeams:
         return np.asarray(_LENGTH_COST + 0.5 * (cost + cv2.dilate(cost, np.ones((3, 3), np.uint8))))
 
 
+def _find_walls_below(height: Singles, cell: float, step: int) -> Singles:
+    """(rows, columns, 2) for the blocks at the edge of a roof: the normal of its wall, times its height in cells."""
+    radius = round(_EDGE_CELLS / step)
+    drop = (height - cv2.erode(height, disc(radius))) / np.float32(cell)
+    smooth = cv2.GaussianBlur(height, (0, 0), 0.5 * radius)
+    normal = np.dstack([-cv2.Scharr(smooth, -1, 1, 0), cv2.Scharr(smooth, -1, 0, 1)])
+    normal /= np.linalg.norm(normal, axis=2, keepdims=True) + 1e-9
+    return np.asarray(normal * (drop * (drop > WALL_CELLS))[..., None], np.float32)
+
+
 def _read_merit(view: GroundView, grid: Grid) -> Singles:
     return resample(np.pad(view.merit, 1), view.window.padded(1), grid)
 
 
-def _project_view(view: GroundView, preview: Bytes, drape: Drape, grid: Grid, places: AnyArray) -> _Projection:
+def _project_view(
+    view: GroundView, preview: Bytes, drape: Drape, grid: Grid, places: AnyArray, visibility: Bools
+) -> _Projection:
     merit, photo = _read_merit(view, grid), view.photo.simplify()
     is_near = merit > 0.0
     some, pixels = places[is_near], np.zeros((*grid.shape, 2), np.float32)
-    is_inside, is_seen = np.zeros((2, *grid.shape), np.bool_)
+    is_inside, is_seen, is_covered = visibility
     if len(some):
         pixels[is_near] = np.nan_to_num(photo.project(some))
-        is_inside[is_near] = view.contains(some)
-        is_seen[is_inside] = ~drape.covers(places[is_inside], photo.centre)
     picture = halve_values(preview, view.least_px(0.5 * grid.cell))
     in_picture = (pixels + 0.5) * np.float32(picture.shape[1] / photo.camera.width) - 0.5
     fine = interpolate(picture, *cv2.split(cv2.resize(in_picture, None, fx=2.0, fy=2.0)))
@@ -234,6 +312,8 @@ def _project_view(view: GroundView, preview: Bytes, drape: Drape, grid: Grid, pl
         grey - cv2.blur(grey, (3, 3)),
         gain,
         is_seen,
+        is_covered,
+        cv2.erode(is_inside.view(np.uint8), np.ones((3, 3), np.uint8)) > 0,
         merit * trust.astype(np.float32),
         merit * is_seen * np.clip(distance / _FADE, 0.01, 1.0),
     )

@@ -161,18 +161,20 @@ def _grow(rng: np.random.Generator, terrain: Terrain, place: Floats, radius_m: f
     return Plant(middle + np.vstack([np.zeros(3), outwards]), radii, leaves)
 
 
-def list_cameras() -> dict[str, Floats]:
-    """The centre of each photo, by its name."""
-    places = product((-30.0, -10.0, 10.0, 30.0), repeat=2)
+def list_cameras(*, is_thin: bool = False) -> dict[str, Floats]:
+    """The centre of each photo, by its name. A thin flight has 60 % of overlap, and the outer houses at its rim."""
+    places = (
+        product((-27.0, 0.0, 27.0), (-22.0, 0.0, 22.0)) if is_thin else product((-30.0, -10.0, 10.0, 30.0), repeat=2)
+    )
     return {str(number): np.array([*at, FLYING_M]) for number, at in enumerate(places)}
 
 
-def write_suburb(site: Site, folder: Path) -> list[object]:
+def write_suburb(site: Site, folder: Path, *, is_thin: bool = False) -> list[object]:
     """Writes photos, poses and camera; returns the arguments of `run` for them."""
     (folder / "photos").mkdir(parents=True)
     rng, rows = np.random.default_rng(site.seed), ["image,x_m,y_m,z_m,qx,qy,qz,qw"]
     shader, rays = Shader.from_site(site), camera_rays(CAMERA)
-    for name, centre in list_cameras().items():
+    for name, centre in list_cameras(is_thin=is_thin).items():
         turn = Rotation.from_rotvec(rng.normal(0.0, 0.03, 3)) * Rotation.from_euler("x", np.pi)
         solids = tuple(
             replace(one, centres=one.centres + rng.normal(0.0, _WIND_M, one.centres.shape))
@@ -187,6 +189,10 @@ def write_suburb(site: Site, folder: Path) -> list[object]:
     (folder / "poses.csv").write_text("\n".join(rows))
     lens = {key: getattr(CAMERA, key) for key in ("width", "height", "fx", "fy", "cx", "cy")}
     (folder / "camera.yaml").write_text(json.dumps(lens))
+    return name_inputs(folder)
+
+
+def name_inputs(folder: Path) -> list[object]:
     files = "--photos", folder / "photos", "--logs", folder / "poses.csv", "--camera", folder / "camera.yaml"
     return [*files, *(word for one in EXACT for word in ("--set", one))]
 

@@ -77,7 +77,7 @@ def _draw(config: OrthophotoConfig, context: Context, options: ProductOptions, p
         flight, points, transform, path, SIGMA_FILE.beside(path), cell, context, folder.cache,
         lossless=options.lossless, surface=surface, sources_path=path.with_name(SOURCES_FILE),
         patches=_load_patches(Path(config.patches), folder, whole, flight, points.area) if config.patches else (),
-        kept=_open_kept_tiles(context) if options == OWN_PRODUCT else None,
+        kept=_open_kept_tiles(context) if options == OWN_PRODUCT else None, fill_holes=config.fill_holes,
     )  # fmt: skip
     facts = OrthophotoFacts(
         photos=drawn.photos, cell_m=drawn.cell_m, sigma_m=drawn.sigma_m, missing_share=drawn.coverage.missing_share

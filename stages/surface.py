@@ -21,22 +21,26 @@ from stages.runs.surfaces import SITE_FILE, load_depth_maps, load_posed_photos, 
 
 # Of the map around an area: for what hides it, and for the gaps at its edge.
 _MARGIN_M = 15.0
+# The surface ends with the site if that has this share of the points. Photos from the ground look down on fewer.
+_LEAST_SHARE = 0.5
 
 
 def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/surface`: the tiles, a coarse model of the whole map, and the outline of the site."""
-    del config
     folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["surface"])
     whole, near = load_product_points(folder, replace(options, max_quality=None), _MARGIN_M)
     points = select_quality(whole, options.max_quality)
     surface = Surface.build(points, context, ArrayStore((output,)), load_depth_maps(folder, whole))
-    surface.prepare(context, near.area)
     # The surface of a wall or a room has no site around it.
     with suppress(EmptyResultError):
         if flight := load_posed_photos(folder):
-            site = outline_surface(flight, load_transform(folder, whole), points, surface, context).outline
-            site.save(output / SITE_FILE)
-            surface = replace(surface, site=site)
+            site = outline_surface(flight, load_transform(folder, whole), points, surface, context)
+            outline = site.outline
+            if site.share > _LEAST_SHARE:
+                outline = outline.with_holes((surface.overview.measure_share(site.grid) > 0.5) | config.fill_holes)
+            outline.save(output / SITE_FILE)
+            surface = surface.with_site(outline)
+    surface.prepare(context, near.area)
     coverage = surface.count_coverage(near.area, context)
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
     missing_share = coverage.missing_share if surface.site else None

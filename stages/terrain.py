@@ -9,10 +9,10 @@ from pipeline.engine.lengths import check_unit
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.points.selection import describe_points
-from pipeline.rasters.terrain import add_unseen, build_terrain
+from pipeline.points.selection import describe_points, select_quality
+from pipeline.rasters.terrain import add_unseen, build_terrain, cut_to_site
 from stages.runs.settings import TerrainConfig
-from stages.runs.surfaces import check_ground, load_product_points, open_surface
+from stages.runs.surfaces import check_ground, load_product_points, load_site, open_surface
 
 # The ground filter looks 50 m far to tell a roof from a hill.
 _MARGIN_M = 50.0
@@ -28,6 +28,8 @@ def run(config: TerrainConfig, context: Context, options: ProductOptions = OWN_P
     terrain = build_terrain(points, context)
     if points.is_dense:
         terrain = add_unseen(terrain, open_surface(folder, whole, context, options.max_quality), context)
+    if (site := load_site(folder, select_quality(whole, options.max_quality))) and site.holes is not None:
+        terrain = cut_to_site(terrain, site)
     terrain.save(context.empty_output(PRODUCTS["terrain"]))
     cell_m = terrain.grid.cell * float(metres_per_unit(points.crs)[0])
     context.record_facts(TerrainFacts(cell_m=cell_m, ground_share=terrain.measured_share))

@@ -19,7 +19,7 @@ from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import read_preview
 from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
-from pipeline.meshes.site import MeshSite, survey_site
+from pipeline.meshes.site import MeshSite, cut_site, survey_site
 from pipeline.meshes.texturing import texture_tiles
 from pipeline.meshes.tiles import MeshTile
 from pipeline.meshes.triangles import join_meshes, number_pieces, simplify
@@ -85,6 +85,8 @@ def build_mesh(
     """
     crowns = inputs.surface.list_crown_places(inputs.points.area)
     site = survey_site(inputs.flight, inputs.points, inputs.transform, inputs.spacing_m, voxel_m, crowns)
+    if (outline := inputs.surface.site) and outline.holes is not None:
+        site = cut_site(site, outline, inputs.transform)
     photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
     measuring = [photo for photo in photos if photo.depth_map]
     list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))

@@ -6,7 +6,7 @@ The background is left out: what is 2.5 times as far as the median point, and se
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 from scipy import ndimage
@@ -14,10 +14,11 @@ from scipy import ndimage
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.flight import Flight, numpy_column
 from pipeline.geodesy.crs import FrameTransform
-from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.meshes.kernels import BLOCK
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
+from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.grid import round_up
 from pipeline.rasters.gridding import find_outline
 
@@ -113,15 +114,29 @@ def survey_site(
     islands, _ = ndimage.label(find_outline(count > 0, round(bay_m / (BLOCK * voxel_m))))
     sizes = np.bincount(islands.ravel(), count.ravel())
     inside = (sizes >= _LEAST_ISLAND * sizes.max())[islands]
-    inset = ndimage.distance_transform_edt(inside) - ndimage.distance_transform_edt(~inside)
     nearest = tuple(ndimage.distance_transform_edt(count == 0, return_distances=False, return_indices=True))
     pixel_m = distance_m / float(np.median([camera.focal_px for camera in flight.cameras.values()]))
     tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
     pixel_m, level_m = max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2]))
     return MeshSite(
-        corner, voxel_m, tile, distance_m, pixel_m, level_m, inset.astype(np.float32),
+        corner, voxel_m, tile, distance_m, pixel_m, level_m, _measure_inset(inside),
         ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3), is_from_ground,
     )  # fmt: skip
+
+
+def cut_site(site: MeshSite, outline: SiteOutline, transform: FrameTransform) -> MeshSite:
+    """The site within the outline of the rasters. An object that is seen from the ground keeps its own."""
+    blocks = np.argwhere(site.inset > 0.0)
+    xy = site.corner[:2] + (blocks + 0.5) * BLOCK * site.voxel_m
+    in_crs = transform.crs_from_enu(np.column_stack([xy, np.full(len(xy), site.level_m)]))
+    at = np.array(outline.grid.locate(in_crs)) - 0.5
+    inside = np.zeros(site.inset.shape, np.bool_)
+    inside[*blocks.T] = ndimage.map_coordinates(outline.inside.astype(np.float32), at, order=1) > 0.5
+    return site if site.is_from_ground or not inside.any() else replace(site, inset=_measure_inset(inside))
+
+
+def _measure_inset(inside: Bools) -> Singles:
+    return np.asarray(ndimage.distance_transform_edt(inside) - ndimage.distance_transform_edt(~inside), np.float32)
 
 
 def _is_from_ground(flight: Flight, places: Floats) -> bool:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import cv2
 import numpy as np
@@ -16,9 +17,11 @@ from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools
 from pipeline.rasters.clipping import cells_inside, touches
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import resample
+from pipeline.rasters.gridding import disc, resample
 
 _TILE_CELLS = 1024
+# A hole lies at least this many cells within the outline.
+_RIM_CELLS = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,20 +30,34 @@ class SiteOutline:
 
     grid: Grid
     inside: Bools
+    holes: Bools | None = None  # the cells within it where the surface has no height; None if it does not end here
 
     @classmethod
     def load(cls, path: Path) -> SiteOutline:
         """What `save` wrote."""
         with np.load(path) as file:
-            return cls(Grid(*file["place"].tolist(), *file["inside"].shape), file["inside"])
+            return cls(Grid(*file["place"].tolist(), *file["inside"].shape), file["inside"], file.get("holes"))
 
     def save(self, path: Path) -> None:
         """Writes an .npz file."""
-        np.savez_compressed(path, place=[self.grid.west, self.grid.north, self.grid.cell], inside=self.inside)
+        masks: dict[str, Any] = {"inside": self.inside} | ({} if self.holes is None else {"holes": self.holes})
+        np.savez_compressed(path, place=[self.grid.west, self.grid.north, self.grid.cell], **masks)
+
+    def with_holes(self, is_known: Bools) -> SiteOutline:
+        """The outline whose holes are the wide places within it that are not known. Notches at its rim are none."""
+        inner = cv2.erode(self.inside.view(np.uint8), disc(_RIM_CELLS), borderValue=(0,))
+        return replace(self, holes=cv2.morphologyEx(inner & ~is_known, cv2.MORPH_OPEN, disc(1)) > 0)
+
+    def has_heights(self, grid: Grid) -> Bools:
+        """Which cells of a finer grid belong to the site, and to none of its holes."""
+        return self.covers(grid) if self.holes is None else self.covers(grid) & ~self._enlarge(self.holes, grid)
 
     def covers(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site."""
-        return resample(cv2.GaussianBlur(self.inside.astype(np.float32), (3, 3), 0.0), self.grid, grid) > 0.4
+        return self._enlarge(self.inside, grid)
+
+    def _enlarge(self, mask: Bools, grid: Grid) -> Bools:
+        return resample(cv2.GaussianBlur(mask.astype(np.float32), (3, 3), 0.0), self.grid, grid) > 0.4
 
 
 @dataclass(frozen=True, slots=True)

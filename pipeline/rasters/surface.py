@@ -102,7 +102,7 @@ class SurfaceCells:
     sigma_local_m: Singles  # without that
     sigma_gap_m: Singles  # the part of it that a wide gap adds; 0 between neighbouring points
     count: Singles  # of the points
-    within: Singles  # 1 inside the outline of the points; beyond it, heights are only continued
+    within: Singles  # 1 inside the outline of the site, or else of the points; beyond it, heights are only continued
     crown: Singles | None = None  # 1 where the height is that of an estimated crown
 
     @property
@@ -150,6 +150,13 @@ class Surface:
     def with_cell(self, cell: float | None) -> Surface:
         """The same surface in other cells, in the unit of the CRS."""
         return replace(self, grid=Grid.covering(self.points.box, cell or self.spacing))
+
+    def with_site(self, site: SiteOutline) -> Surface:
+        """The surface in a site. If that knows the holes of the surface, the surface ends at its outline."""
+        if site.holes is None:
+            return replace(self, site=site)
+        inside = site.covers(self.overview.grid).astype(np.float32)
+        return replace(self, site=site, overview=replace(self.overview, inside=inside))
 
     @property
     def relief(self) -> Relief:
@@ -289,6 +296,8 @@ def _compute_tile(surface: Surface, window: Grid) -> Singles:
     rise_m = cv2.morphologyEx(height_m, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))
     wall_m = np.maximum(rise_m * (rise_m > STEP_CELLS * cell_m), np.abs(height_m - rough_m)) / 2.0
     local_m, within = np.sqrt(own_m**2 + added_m**2 + wall_m**2), measured | (inside > _LEAST_INSIDE)
+    if surface.site and surface.site.holes is not None:
+        within = surface.site.has_heights(grid) | (measured & surface.site.covers(grid))
     layers = height_m, np.sqrt(local_m**2 + common_m**2), local_m, added_m * is_gap, cells.count * measured, within
     return np.array([layer[grid.slices(window)] for layer in (*layers, is_crown)], np.float32)
 

@@ -74,6 +74,11 @@ class SurfaceOverview:
         known = wanted & (self.inside > 0.0)
         return self.height_m[known if known.any() else wanted]
 
+    def measure_share(self, coarse: Grid) -> Singles:
+        """The share of each cell of a coarser grid that lies within the outline."""
+        width = max(round(coarse.cell / self.grid.cell), 1)
+        return resample(cv2.blur(np.pad(self.inside, width), (width, width)), self.grid.padded(width), coarse)
+
     def touches(self, window: Grid) -> bool:
         """Whether a part of a window lies within the outline."""
         part = self.grid.overlap(Grid.covering(window.box, self.grid.cell).padded(1))

@@ -24,6 +24,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.clipping import clip_tiles
+from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import fill_gaps, find_outline, gap_distance, resample
@@ -159,6 +160,16 @@ def add_unseen(terrain: TerrainModel, surface: Surface, work: Work) -> TerrainMo
     for window in terrain.grid.tiles(TILE_CELLS):
         unseen_m[terrain.grid.slices(window)] = surface.read(window, work).sigma_gap_m
     return replace(terrain, unseen_m=unseen_m)
+
+
+def cut_to_site(terrain: TerrainModel, site: SiteOutline) -> TerrainModel:
+    """The model with the outline and the holes of the surface."""
+    measured, mapped = zeros_on_disk((2, *terrain.grid.shape), np.bool_)
+    for window in terrain.grid.tiles(TILE_CELLS):
+        at = terrain.grid.slices(window)
+        measured[at] = terrain.measured[at] & site.covers(window)
+        mapped[at] = measured[at] | site.has_heights(window)
+    return replace(terrain, measured=measured, mapped=mapped)
 
 
 def zeros_on_disk(shape: tuple[int, ...], dtype: type) -> AnyArray:

@@ -179,7 +179,7 @@ _STAGES = (
     ),
     Stage(
         "mesh",
-        2,
+        3,
         settings.MeshConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["mesh"],),

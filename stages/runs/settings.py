@@ -493,7 +493,9 @@ class DenseConfig(StageConfig):
 
 
 class SurfaceConfig(StageConfig):
-    """The surface has no options: its cells follow the distance between the points."""
+    """Options of the surface. Its cells follow the distance between the points."""
+
+    fill_holes: bool = Field(False, description="Fill the holes within the outline from their rim; also in the terrain")
 
 
 class TerrainConfig(StageConfig):
@@ -528,6 +530,7 @@ class OrthophotoConfig(_SourceConfig):
     patches: str | None = _path_field(
         "Outlines that mend the orthophoto, each with the property `photo`, the name of the photo to use, or `flat`"
     )
+    fill_holes: bool = Field(False, description="Tint the places that no photo sees like the ground at their rim")
 
     def source_files(self) -> list[Path]:
         """The files of the patches."""

@@ -132,12 +132,21 @@ def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_qualit
     It is that of the stage `surface`. Tiles that the stage has not made are computed when they are read.
     """
     selected = select_quality(points, max_quality)
-    made = folder.output_path(PRODUCTS["surface"])
-    is_made = (
-        folder.facts.surface.points == identify_points(selected)
+    made = (folder.output_path(PRODUCTS["surface"]),) if _is_surface_made(folder, selected) else ()
+    store = ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",), made)
+    surface = Surface.build(selected, work, store, load_depth_maps(folder, points))
+    site = load_site(folder, selected)
+    return surface.with_site(site) if site else surface
+
+
+def load_site(folder: RunFolder, points: PointDataset) -> SiteOutline | None:
+    """The outline that the stage `surface` has found for these points, if any."""
+    file = folder.output_path(PRODUCTS["surface"]) / SITE_FILE
+    return SiteOutline.load(file) if _is_surface_made(folder, points) and file.exists() else None
+
+
+def _is_surface_made(folder: RunFolder, points: PointDataset) -> bool:
+    return bool(
+        folder.facts.surface.points == identify_points(points)
         and folder.manifest["stages"]["surface"]["version"] == STAGES["surface"].version
     )
-    store = ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",), (made,) if is_made else ())
-    surface = Surface.build(selected, work, store, load_depth_maps(folder, points))
-    has_site = is_made and (made / SITE_FILE).exists()
-    return replace(surface, site=SiteOutline.load(made / SITE_FILE)) if has_site else surface

@@ -15,6 +15,7 @@ from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.images.image_files import ImageFile
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
+from pipeline.rasters.gridding import gap_distance
 from pipeline.rasters.ortho.choice import NO_PHOTO
 from pipeline.rasters.ortho.drape import Drape
 from pipeline.rasters.ortho.views import CoarseSite
@@ -25,6 +26,8 @@ _SAMPLES = 64
 # A photo that contains less of an outline gets a warning.
 _WHOLE_SHARE = 0.95
 _PLANE_ROUNDS = 20
+# Around a flat patch, steps below this height become slopes of this many cells.
+_LOWEST_WALL_M, _SLOPE_CELLS = 2.5, 24.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,11 +121,16 @@ def flatten_surface(cells: SurfaceCells, grid: Grid, mends: Sequence[Mend]) -> S
             (x, y), (middle_x, middle_y, height_m, slope_x, slope_y) = grid.centres(), mend.plane
             inside = cells_inside(grid, mend.polygon)
             plane_m = (height_m + slope_x * (x - middle_x) + slope_y * (y[:, None] - middle_y)).astype(np.float32)
+            step_m = plane_m - cells.height_m
+            # A low step at the outline becomes a slope around it, or lines would break there. A wall stays.
+            near = np.clip(1.0 - gap_distance(~inside) / _SLOPE_CELLS, 0.0, 1.0)
+            is_low = np.clip(2.0 - 2.0 * np.abs(step_m) / _LOWEST_WALL_M, 0.0, 1.0)
+            step_m *= np.where(inside, 1.0, near * near * (3.0 - 2.0 * near) * is_low)
             cells = replace(
                 cells,
-                height_m=np.where(inside, plane_m, cells.height_m),
+                height_m=cells.height_m + step_m,
                 # What the plane leaves out is still an error of position.
-                sigma_gap_m=np.hypot(cells.sigma_gap_m, inside * (plane_m - cells.height_m)),
+                sigma_gap_m=np.hypot(cells.sigma_gap_m, step_m),
                 count=np.maximum(cells.count, inside),
                 crown=None if cells.crown is None else cells.crown * ~inside,
             )

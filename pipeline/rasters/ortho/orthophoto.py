@@ -38,6 +38,7 @@ from pipeline.rasters.ortho.bands import OrthoBands, equalise_exposures, select_
 from pipeline.rasters.ortho.choice import NO_PHOTO
 from pipeline.rasters.ortho.drape import MARGIN_CELLS, Drape, enclose
 from pipeline.rasters.ortho.exposure import balance_exposure, prefer_sharp_photos, sample_colours, sample_detail
+from pipeline.rasters.ortho.holes import TileHoles, spread_ground_colours
 from pipeline.rasters.ortho.kept_tiles import KeptTiles, TileFacts
 from pipeline.rasters.ortho.mending import Mend, PatchOutline, flatten_surface, list_named_views, plan_mends
 from pipeline.rasters.ortho.mosaic import blend_patches, paint_patch, plan_mosaic, position_sigmas, read_pictures
@@ -69,6 +70,7 @@ _PAINTED = ".painted"
 _SIGMA_BANDS = (
     Band("sigma_horizontal", "m, one sigma of x and y together, including common errors of the map"),
     Band("sigma_local", "m, one sigma of x and y together, from the surface and the pixels alone"),
+    Band("filled", "the share that is a filled hole, and has no sigma"),
 )
 
 
@@ -87,6 +89,7 @@ class _TileJob:
     numbers: Mapping[ImageFile, int]  # of the photos in the flight
     mends: Sequence[Mend]
     kept: KeptTiles | None
+    ground: tuple[CoarseSite, Singles] | None  # if holes are filled: the site without its views, and its colours
 
     def save(self, name: str, value: object) -> Path:
         return save_part(self.folder / name, value)
@@ -101,6 +104,7 @@ class _TilePlan:
     is_shown: Path | None  # as in `MosaicPlan`; None for a tile that is kept already
     facts: TileFacts
     name: str  # among the kept tiles
+    holes: Path | None = None  # those that are to be filled
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,12 +148,14 @@ def draw_orthophoto(
     sources_path: Path | None = None,
     patches: Sequence[PatchOutline] = (),
     kept: KeptTiles | None = None,
+    fill_holes: bool = False,
 ) -> OrthophotoSummary:
     """Writes both rasters from the mapped photos, in the CRS of the points.
 
     `cell` is in the unit of the CRS; by default it is the ground resolution of the photos. `cache` is that of the run,
     and so is `surface`. With `values`, the raster holds these as floats. `site` replaces that of the flight.
     Tiles that are `kept` are not computed again, unless one of the user's `patches` has changed near them.
+    `fill_holes` is only for colours; the raster of the sigmas then gets a band that marks the holes.
     """
     flight, bands = (flight, OrthoBands.from_values(values)) if values else select_photos(flight)
     surface = surface or Surface.build(points, work)
@@ -163,7 +169,8 @@ def draw_orthophoto(
     surface_grid = _rescale(sigma_grid, cell * zoom)
     grid = _rescale(sigma_grid, cell)
     check_size(grid, points.crs)
-    site, bands = _even_out(add_depth_maps(site, surface.maps, cache), bands, work, cache)
+    site, bands, samples = _even_out(add_depth_maps(site, surface.maps, cache), bands, work, cache)
+    ground = (replace(site, views=()), spread_ground_colours(site, samples)) if fill_holes and samples else None
     site = keep_roofs_whole(site)
     if surface_grid.cell > _SAME_CELLS * surface.grid.cell:
         surface = surface.with_cell(surface_grid.cell)
@@ -192,6 +199,7 @@ def draw_orthophoto(
             numbers,
             mends,
             kept,
+            ground,
         )
         plans = list(work.map_each(partial(_plan_tile, job), (one for one in parts if one[2].views), "seams"))
         if not (shown := [plan for plan in plans if plan.facts.sigma.has_values]):
@@ -205,7 +213,7 @@ def draw_orthophoto(
         kept.keep_only({plan.name for plan in shown})
     sigmas = list(clip_tiles((plan.facts.sigma for plan in shown), points.area, touching=True))
     if sigma_path:
-        write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS, sigmas, verdict=verdict)
+        write_cog(sigma_path, points.crs, sigma_grid, _SIGMA_BANDS[: len(sigmas[0].values)], sigmas, verdict=verdict)
     if sources_path:
         MosaicSources(surface_grid, list(flight.images), [plan.facts.sources for plan in shown]).save(sources_path)
     known = np.concatenate([tile.values[0][np.isfinite(tile.values[0])] for tile in sigmas])
@@ -223,11 +231,14 @@ def _say_what_is_missing(coverage: Coverage, site: CoarseSite) -> None:
         say(f"note: {coverage.missing_share:.1%} of the site is missing: it is hidden or masked in all photos")
 
 
-def _even_out(site: CoarseSite, bands: OrthoBands, work: Work, cache: Path) -> tuple[CoarseSite, OrthoBands]:
+def _even_out(
+    site: CoarseSite, bands: OrthoBands, work: Work, cache: Path
+) -> tuple[CoarseSite, OrthoBands, Sequence[Singles]]:
+    """Also gives the `sample_colours` of the views, if these have colours."""
     if not bands.are_colours:
-        return site, bands if bands.calibrated else equalise_exposures(bands, site, work)
+        return site, bands if bands.calibrated else equalise_exposures(bands, site, work), ()
     colours, details = zip(*work.map_each(partial(_sample_preview, cache), site.views, "exposures"), strict=True)
-    return prefer_sharp_photos(balance_exposure(site, colours), details), bands
+    return prefer_sharp_photos(balance_exposure(site, colours), details), bands, colours
 
 
 def _rescale(grid: Grid, cell: float) -> Grid:
@@ -262,12 +273,18 @@ def _plan_tile(job: _TileJob, part: tuple[int, Grid, CoarseSite]) -> _TilePlan:
     )
     measured = own.is_measured[around.slices(tile)]
     numbers = np.array([*(job.numbers[view.photo.image] for view in site.views), NO_PHOTO])
+    sigmas, is_shown, holes = np.sqrt(total / np.where(count > 0.0, count, np.nan)), plan.chosen >= 0, None
+    if job.ground:
+        found = TileHoles.find(*job.ground, plan.drape, tile, is_shown)
+        share = cv2.resize(found.is_hole.astype(np.float32), coarse.shape[::-1], interpolation=cv2.INTER_AREA)
+        sigmas = np.array([*sigmas, np.where(share + count[0] > 0.0, share, np.nan)])
+        is_shown, holes = is_shown | found.is_hole, job.save(f"{number}-holes", found)
     facts = TileFacts(
-        RasterTile(coarse, np.sqrt(total / np.where(count > 0.0, count, np.nan))),
-        Coverage.count(measured, plan.chosen >= 0, site.covers(tile), cells_inside(tile, job.area)),
+        RasterTile(coarse, sigmas),
+        Coverage.count(measured & (plan.chosen >= 0), is_shown, site.covers(tile), cells_inside(tile, job.area)),
         SourceTile.from_numbers(tile, numbers[plan.chosen]),
     )
-    return _TilePlan(tile, patches, job.save(str(number), plan.is_shown), facts, name)
+    return _TilePlan(tile, patches, job.save(str(number), plan.is_shown), facts, name, holes)
 
 
 def _render_tiles(job: _TileJob, site: CoarseSite, plans: Sequence[_TilePlan], work: Work) -> Iterator[EncodedTile]:
@@ -296,6 +313,8 @@ def _finish_tile(job: _TileJob, plan: _TilePlan) -> EncodedTile:
         return found[1]
     patches = (load_part(file.with_suffix(_PAINTED)) for file in plan.patches.values())
     values, valid = blend_patches(patches, load_part(plan.is_shown), job.zoom, job.layout.bands)
+    if plan.holes:
+        values, valid = load_part(plan.holes).fill(values, valid)
     if combine := job.bands.calibrated and job.bands.calibrated.combine:
         values = combine(values)
     if values.dtype.kind == "f" and not job.layout.is_float:

@@ -19,7 +19,7 @@ from pipeline.engine.work import Work
 from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_column, numpy_columns
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import Bools, Floats, Singles
+from pipeline.geometry.arrays import Bools, Bytes, Floats, Singles
 from pipeline.images.fixed_pattern import shows_scene
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import map_tables
@@ -39,8 +39,11 @@ _SAMPLE_COLUMNS = (*SITE_COLUMNS, "sigma_z_m")
 _POINTS_PER_PHOTO, _MOST_POINTS = 4_000, 1_500_000
 _CELLS_PER_PHOTO = 32  # along its longer side
 _MOST_CELLS = 4_000_000
-# Bays as wide as a photo belong to the site: woods and water have hardly any points.
-_BAY_CELLS = _CELLS_PER_PHOTO // 2
+# Among sparse points, bays as wide as a photo belong to the site: woods have hardly any. Among dense ones, a wide bay
+# may hold a house that has no height.
+_BAY_CELLS, _DENSE_BAY_CELLS = _CELLS_PER_PHOTO // 2, _CELLS_PER_PHOTO // 4
+# The outline is smoothed with this sigma.
+_SMOOTH_CELLS = 1.5
 _MARGIN_CELLS = 8
 # Views that are flatter than `_FLATTEST_RAD`, or `_COARSEST` times coarser than usual, only smear the ground.
 _FLATTEST_RAD, _COARSEST = np.radians(70.0), 5.0
@@ -145,9 +148,17 @@ def _thin_out(step: int, table: pa.Table) -> pa.Table:
     return table if step == 1 else table.take(np.arange(0, len(table), step))
 
 
-def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total: int, relief: Relief) -> CoarseSite:
+def view_site(
+    flight: Flight,
+    transform: FrameTransform,
+    sample: pa.Table,
+    total: int,
+    relief: Relief,
+    surface: Surface | None = None,
+) -> CoarseSite:
     """The site from an even sample of its `total` points, and the relief of the surface.
 
+    The `surface` itself gives the outline, if it has one or is dense.
     Raises an EmptyResultError if no photo looks down on it.
     """
     units_m = metres_per_unit(transform.crs)
@@ -167,7 +178,7 @@ def view_site(flight: Flight, transform: FrameTransform, sample: pa.Table, total
         np.asarray(cv2.medianBlur(layer.astype(np.float32), 3), np.float32)
         for layer in (resample(relief.height, relief.grid, grid), fill_gaps(means[0])[0])
     )
-    covered = _outline(count > 0)
+    covered = _outline(count > 0, grid, surface)
     ground = np.dstack([*np.meshgrid(*grid.centres()), height])
     limits = (float(height.min()), float(height.max()), _COARSEST * distance)
     found = (_view(photo, grid, ground, covered, limits) for photo in place_photos(flight, transform))
@@ -195,10 +206,14 @@ def outline_surface(
     flight: Flight, transform: FrameTransform, points: PointDataset, surface: Surface, work: Work
 ) -> CoarseSite:
     """As `outline_site`. Unless `points` are only a part of those of the surface, it reads none of them again."""
-    if points.area is not None:
-        return outline_site(flight, transform, points, surface.relief, work)
-    sample = sample_surface_points(surface, len(flight.images), work)
-    return trim_rim(view_site(flight, transform, sample, points.rows, surface.relief))
+    if points.area is None:
+        sample = sample_surface_points(surface, len(flight.images), work)
+    else:
+        sample = _sample_site(points, len(flight.images), work)
+    site = view_site(flight, transform, sample, points.rows, surface.relief, surface)
+    if not surface.site:
+        return trim_rim(site)
+    return replace(site, overlap=np.maximum(site.overlap, 1.0) * _outline(site.overlap > 0.0, site.grid, surface))
 
 
 def sample_surface_points(surface: Surface, photos: int, work: Work | None = None) -> pa.Table:
@@ -224,7 +239,10 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
         angle = np.arctan2(up - site.height[rows, columns], np.hypot(x[columns] - east, y[rows, None] - north))
         steepest[rows, columns] = np.maximum(steepest[rows, columns], angle * (view.inset > 0.0))
     least = min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest[site.overlap > 0.0], 0.9)))
-    return replace(site, overlap=site.overlap * find_outline(steepest > least, _RIM_CELLS))
+    inside = find_outline(steepest > least, _RIM_CELLS) & find_outline(site.overlap > 0.0, _RIM_CELLS)
+    smooth = cv2.GaussianBlur(inside.astype(np.float32), (0, 0), _SMOOTH_CELLS) > 0.5
+    # Places that no photo shows belong to the site if it encloses them.
+    return replace(site, overlap=np.maximum(site.overlap, 1.0) * (smooth if smooth.any() else inside))
 
 
 def add_depth_maps(site: CoarseSite, maps: Sequence[DepthMap], cache: Path) -> CoarseSite:
@@ -233,10 +251,15 @@ def add_depth_maps(site: CoarseSite, maps: Sequence[DepthMap], cache: Path) -> C
     return replace(site, views=tuple(replace(view, look_at=tests.get(view.photo.image)) for view in site.views))
 
 
+def find_raised_cells(site: CoarseSite) -> Bytes:
+    """1 for the cells of houses and trees."""
+    ground = cv2.morphologyEx(site.height, cv2.MORPH_OPEN, disc(_CELLS_PER_PHOTO // 4))
+    return np.asarray(site.height - ground > _LOWEST_ROOF_M / site.units_m[0], np.uint8)
+
+
 def keep_roofs_whole(site: CoarseSite) -> CoarseSite:
     """Raises the merit of the best photo of each house or tree on it, so that seams go around it."""
-    ground = cv2.morphologyEx(site.height, cv2.MORPH_OPEN, disc(_CELLS_PER_PHOTO // 4))
-    raised = (site.height - ground > _LOWEST_ROOF_M / site.units_m[0]).astype(np.uint8)
+    raised = find_raised_cells(site)
     count, roofs = cv2.connectedComponents(raised, connectivity=4)
     # The edge of a roof may lie in the next cell.
     roofs = np.where(raised, roofs, cv2.dilate(roofs.astype(np.float32), np.ones((3, 3), np.uint8))).astype(np.int64)
@@ -265,9 +288,14 @@ def _no_ground(found: str) -> EmptyResultError:
     )
 
 
-def _outline(measured: Bools) -> Bools:
+def _outline(has_points: Bools, grid: Grid, surface: Surface | None) -> Bools:
     """The cells between the points, with ponds and plain roofs, but without stray points."""
-    closed = find_outline(measured, _BAY_CELLS).astype(np.uint8)
+    if surface and surface.site:
+        return resample(np.pad(surface.site.inside, 1), surface.site.grid.padded(1), grid) > 0.5
+    bay_cells = _BAY_CELLS
+    if surface and surface.points.is_dense and (is_known := surface.overview.measure_share(grid) > 0.5).any():
+        has_points, bay_cells = is_known, _DENSE_BAY_CELLS
+    closed = find_outline(has_points, bay_cells).astype(np.uint8)
     solid = cv2.bitwise_and(closed, cv2.dilate(cv2.erode(closed, disc(2)), disc(5)))
     return np.asarray(solid if solid.any() else closed) > 0
 

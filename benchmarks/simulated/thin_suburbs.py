@@ -4,6 +4,7 @@ usage: python -m benchmarks.simulated.thin_suburbs FOLDER SEED...
 
 Each suburb is rendered once, into FOLDER. Seeds below 10 were used for tuning.
 "Open ground" lies over 1.5 m from any house, plant or car. "Raised" is the share of the cells that are 2 m too high.
+Poses and lens are exact, so the sigmas are without the errors that the whole map shares.
 """
 
 from __future__ import annotations
@@ -13,27 +14,38 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
-import rasterio
 from scipy.ndimage import distance_transform_edt
 
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Floats
+from pipeline.rasters.grid import Grid
+from stages.runs.results import open_points
+from stages.runs.surfaces import open_surface
 from tests.support.flights import epitransfer
 from tests.support.scenes.suburb import FLYING_M, build_suburb, name_inputs, write_suburb
 
 _OPEN_M, _RAISED_M = 1.5, 2.0
+# Its middles are those of cells of 0.1 m.
+_GRID = Grid(-60.0, 60.0, 0.3, 400, 400)
 _GROUND, _PLANT, _HOUSE = 2, 5, 6
 
 
-def compare_surface(path: Path, seed: int) -> dict[str, Floats]:
-    """The errors and sigmas (2, n) of some kinds of cells of an exported surface."""
-    with rasterio.open(path) as file:
-        (height, sigma, count), cell_m = file.read(), file.res[0]
-        xy = np.column_stack(file.xy(*np.indices(file.shape).reshape(2, -1)))
+def read_surface(run: Path) -> Floats:
+    """(3, rows, columns) the height or NaN, its local sigma, and the number of points at the places of `_GRID`."""
+    cells = open_surface(RunFolder(run), open_points(run, dense=True), Work()).read(_GRID)
+    return np.array([np.where(cells.is_known, cells.height_m, np.nan), cells.sigma_local_m, cells.count])
+
+
+def compare_surface(layers: Floats, seed: int) -> dict[str, Floats]:
+    """The errors and sigmas (2, n) of some kinds of cells, from the result of `read_surface`."""
+    height, sigma, count = layers
+    xy = np.dstack(np.meshgrid(*_GRID.centres())).reshape(-1, 2)
     site, above = build_suburb(seed), np.column_stack([xy, np.full(len(xy), FLYING_M)])
     hits = site.cast(above, np.tile([1e-9, 1e-9, -1.0], (len(xy), 1)))
     kind = np.array([*(one.las_class for one in site.solids), _GROUND])[hits.object_id].reshape(height.shape)
     kinds = {
-        "open ground": cell_m * distance_transform_edt(kind == _GROUND) > _OPEN_M,
+        "open ground": _GRID.cell * distance_transform_edt(kind == _GROUND) > _OPEN_M,
         "plants": kind == _PLANT,
         "roofs": kind == _HOUSE,
         "measured": count > 0,
@@ -64,8 +76,8 @@ def main() -> None:
         if not (folder / "camera.yaml").exists():
             write_suburb(build_suburb(seed), folder, is_thin=True)
         epitransfer("run", *name_inputs(folder), "--out", folder / "run", "--dense", "--to", "dense").check_returncode()
-        epitransfer("export", folder / "run", "--to", folder / "surface.tif", "--overwrite").check_returncode()
-        found.append(compare_surface(folder / "surface.tif", seed))
+        epitransfer("surface", folder / "run").check_returncode()
+        found.append(compare_surface(read_surface(folder / "run"), seed))
     print_table(found)
 
 

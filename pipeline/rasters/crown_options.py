@@ -30,6 +30,12 @@ class CrownOptions:
     sure_correlation: float = rule(0.25, off=0.0)
     # A hull counts where this share of it overhangs the ground. That of rippled water is a cone on the ground.
     overhang_share: float = rule(0.08, off=-inf)
+    # Within this distance from high points, a hull gets their height.
+    flank_reach: int = rule(2, off=0)
+    # So many photos must see a place of a crown, with nothing before it. Else it may be the shadow of a tree.
+    least_photos: int = rule(2, off=0)
+    # A crown goes if no second photo could see the ground behind it, and its patterns do not agree.
+    hidden_ground: bool = rule(True, off=False)
 
 
 CROWN_OPTIONS = CrownOptions()

@@ -4,6 +4,7 @@
 2. They carve a visual hull, in which a plane sweep compares light and shade (`visual_hull.py`).
 3. A crown is as high as the sweep says, or else as its rounded hull.
 4. These heights are carried into the rest of a wood.
+5. What bare ground could explain is removed (`crown_checks.py`).
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ from scipy import ndimage
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
+from pipeline.rasters.crown_checks import CHECK_MARGIN_CELLS, CrownTile, check_crowns
 from pipeline.rasters.crown_options import CROWN_OPTIONS, CrownOptions
 from pipeline.rasters.grid import Grid, Relief
-from pipeline.rasters.gridding import disc, fill_gaps, gap_distance, resample
+from pipeline.rasters.gridding import disc, fill_gaps, find_outline, gap_distance, resample
 from pipeline.rasters.silhouettes import Silhouette, store_silhouette
 from pipeline.rasters.unseen import DepthMap
 from pipeline.rasters.visual_hull import LEVELS, MARGIN_CELLS, HullColumns, carve_tile
@@ -39,6 +41,8 @@ _GAP_CELLS = 6
 _CLOSED_SHARE = 0.8
 # Up to this distance from a height of the sweep, the hull is only a limit.
 _MATCH_REACH = 20.0
+# Points belong to a crown from this height on.
+_LOWEST_TOP = 4.0
 # Heights are carried so many times as far as the place that has them is wide.
 _CARRIED_WIDTHS = 1.5
 # Sigma of a height from the sweep or from the hull, and its growth with each voxel that it is carried.
@@ -69,11 +73,36 @@ def estimate_crowns(
         voxel = max(_VOXEL_SHARE * distance_m / unit_m, ground.grid.cell)
         grid = Grid.covering(ground.grid.box, voxel)
         floor = resample(cv2.medianBlur(ground.height, 3), ground.grid, grid)
-        base = cv2.GaussianBlur(cv2.morphologyEx(floor, cv2.MORPH_OPEN, disc(_BASE_CELLS)), (0, 0), _BASE_CELLS / 3)
+        opened = cv2.morphologyEx(floor, cv2.MORPH_OPEN, disc(_BASE_CELLS))
+        base = np.asarray(cv2.GaussianBlur(opened, (0, 0), _BASE_CELLS / 3), np.float32)
         carve = partial(carve_tile, options, unit_m, distance_m)
-        hull = _carve_site(Relief(grid, np.asarray(base, np.float32)), silhouettes, carve, work)
-    levels, sigmas = _shape_site(hull, (floor - base) / voxel, options)
-    return _enlarge(np.array([base + voxel * levels, voxel * sigmas]), grid, ground.grid)
+        hull = _carve_site(Relief(grid, base), silhouettes, carve, work)
+        levels, sigmas, is_matched = _shape_site(hull, (floor - base) / voxel, options)
+        site = CrownTile(grid, floor, base, base + voxel * levels, is_matched > 0.0, silhouettes)
+        is_kept = _check_site(site, partial(check_crowns, options, unit_m), work)
+    return _enlarge(np.where(is_kept, (site.crown, voxel * sigmas), np.nan), grid, ground.grid)
+
+
+def _check_site(site: CrownTile, check: Callable[[CrownTile], Bools], work: Work) -> Bools:
+    grid, jobs = site.grid, []
+    tiles = [tile for tile in grid.tiles(_TILE_CELLS) if np.isfinite(site.crown[grid.slices(tile)]).any()]
+    for tile in tiles:
+        window = grid.overlap(tile.padded(CHECK_MARGIN_CELLS))
+        at = grid.slices(window)
+        silhouettes = _select_photos(site.silhouettes, window, site.base[at])
+        jobs.append(CrownTile(window, site.floor[at], site.base[at], site.crown[at], site.is_matched[at], silhouettes))
+    is_kept = np.zeros(grid.shape, np.bool_)
+    for tile, job, found in zip(tiles, jobs, work.map_each(check, jobs, "crowns"), strict=True):
+        is_kept[grid.slices(tile)] = found[job.grid.slices(tile)]
+    # A dent in a crown is hidden too.
+    return _keep_patches(find_outline(is_kept, 2) & np.isfinite(site.crown))
+
+
+def _select_photos(silhouettes: Sequence[Silhouette], window: Grid, base: Singles) -> list[Silhouette]:
+    """Those that may show the space above a window."""
+    places = np.dstack([*np.meshgrid(*window.centres()), base])[::8, ::8].reshape(-1, 3)
+    places = np.concatenate([places, places + np.array([0.0, 0.0, 0.5 * LEVELS * window.cell])])
+    return [one for one in silhouettes if one.may_show(places)]
 
 
 def _carve_site(
@@ -84,9 +113,7 @@ def _carve_site(
     for tile in tiles:
         window = grid.overlap(tile.padded(MARGIN_CELLS))
         height = base.height[grid.slices(window)]
-        places = np.dstack([*np.meshgrid(*window.centres()), height])[::8, ::8].reshape(-1, 3)
-        places = np.concatenate([places, places + np.array([0.0, 0.0, 0.5 * LEVELS * grid.cell])])
-        jobs.append((window, height, [one for one in silhouettes if one.may_show(places)]))
+        jobs.append((window, height, _select_photos(silhouettes, window, height)))
     layers = HullColumns.create_layers(grid.shape)
     carved = work.map_each(carve, jobs, "crowns")
     for tile, (window, _, _), found in zip(tiles, jobs, carved, strict=True):
@@ -95,9 +122,12 @@ def _carve_site(
 
 
 def _shape_site(layers: Singles, floor: AnyArray, options: CrownOptions) -> AnyArray:
-    """The levels of the crowns and their sigmas (2, rows, columns), or NaN. `floor` is the level of the points."""
+    """(3, rows, columns) the levels of the crowns or NaN, their sigmas, and 1 where the sweep gave them.
+
+    `floor` is the level of the points.
+    """
     hull = HullColumns(*layers)
-    shapes = np.full((2, *floor.shape), np.nan, np.float32)
+    shapes = np.full((3, *floor.shape), np.nan, np.float32)
     stands, _ = ndimage.label(_keep_patches(np.isfinite(hull.top) | np.isfinite(hull.ceiling)))
     for number, box in enumerate(ndimage.find_objects(stands), 1):
         at = tuple(slice(max(part.start - 2, 0), part.stop + 2) for part in box)
@@ -123,19 +153,23 @@ def _shape_stand(hull: HullColumns, floor: AnyArray, options: CrownOptions) -> A
     is_trusted = is_hull & is_closed & overhangs & (gap_distance(~is_matched) > _MATCH_REACH)
     limit = np.where(np.isfinite(hull.top), np.where(is_closed, np.fmin(rounded, hull.top), np.inf), hull.ceiling)
     anchors = np.where(is_matched, hull.matched, np.where(is_trusted, rounded, np.nan))
+    # The points of a tree often cover only its top.
+    beside = cv2.dilate(floor, disc(options.flank_reach))
+    is_flank = np.isfinite(limit) & np.isnan(anchors) & (beside > _LOWEST_TOP) & (options.flank_reach > 0)
+    anchors = np.where(is_flank, np.fmin(beside, limit), anchors)
     is_anchor = np.isfinite(anchors)
     distance = gap_distance(~is_anchor)
     is_near = distance < _CARRIED_WIDTHS * np.sqrt(is_anchor.sum())
     is_wood = _keep_touching((is_hull | is_matched | np.isfinite(hull.ceiling)) & is_near, is_anchor)
     if not is_wood.any():
-        return np.array([anchors, anchors])
+        return np.array([anchors] * 3)
     # The ground shows between boughs.
     carried = np.fmin(cv2.morphologyEx(fill_gaps(anchors)[0], cv2.MORPH_CLOSE, disc(_GAP_CELLS)), limit)
     smooth = _smooth_within(carried, is_wood)
     levels = np.where(is_trusted, rounded, smooth)
     roughness = np.sqrt(_smooth_within((carried - smooth) ** 2, is_wood))
     sigmas = np.sqrt(_SIGMA**2 + roughness**2 + (_CARRIED_SIGMA * distance) ** 2)
-    return np.where(_keep_patches(is_wood), (levels, sigmas), np.nan)
+    return np.where(_keep_patches(is_wood), (levels, sigmas, is_matched), np.nan)
 
 
 def _round_hull(bottom: AnyArray, top: AnyArray, radii: Sequence[int]) -> AnyArray:

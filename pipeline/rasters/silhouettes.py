@@ -52,6 +52,16 @@ class Silhouette:
         u, v, depth = self.matrix @ (places - self.centre).T
         return bool(np.any((u > 0.0) & (v > 0.0) & (u < self.size[0] * depth) & (v < self.size[1] * depth)))
 
+    def look_up(self, places: Floats) -> tuple[Floats, Floats]:
+        """The first layer (n,) at some places (n, 3), and their depths in m; both NaN outside."""
+        u, v, depth = self.matrix @ (places - self.centre).T
+        is_inside = (u > 0.0) & (v > 0.0) & (u < self.size[0] * depth) & (v < self.size[1] * depth)
+        kinds = np.full(len(places), np.nan)
+        if is_inside.any():
+            rows, columns = (np.array([v, u])[:, is_inside] / depth[is_inside]).astype(np.int64)
+            kinds[is_inside] = np.load(self.file, mmap_mode="r")[rows, columns, 0]
+        return kinds, np.where(is_inside, depth, np.nan)
+
 
 def store_silhouette(options: CrownOptions, job: tuple[DepthMap, Path]) -> Silhouette | None:
     """Writes the file; None if neither the photo nor its preview is there."""

@@ -186,6 +186,9 @@ def view_site(
     overlap = np.zeros(grid.shape, np.float32)
     for view in views:
         overlap[grid.slices(view.window)] += view.inset > 0.0
+    if surface and surface.points.is_dense and not surface.site:
+        # Where only one photo looks, nothing can be measured.
+        overlap *= (overlap > 1.0) | (count > 0)
     if (share := count[overlap > 0.0].sum() / len(cells)) < _LEAST_SHARE:
         raise _no_ground(f"the photos look down on only {share:.0%} of the points")
     apart = float(cell / np.sqrt(np.median(count.ravel()[cells])))
@@ -239,7 +242,7 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
         angle = np.arctan2(up - site.height[rows, columns], np.hypot(x[columns] - east, y[rows, None] - north))
         steepest[rows, columns] = np.maximum(steepest[rows, columns], angle * (view.inset > 0.0))
     least = min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest[site.overlap > 0.0], 0.9)))
-    inside = find_outline(steepest > least, _RIM_CELLS) & find_outline(site.overlap > 0.0, _RIM_CELLS)
+    inside = find_outline(steepest > least, _RIM_CELLS) & find_outline(site.overlap > 0.0, 2)
     smooth = cv2.GaussianBlur(inside.astype(np.float32), (0, 0), _SMOOTH_CELLS) > 0.5
     # Places that no photo shows belong to the site if it encloses them.
     return replace(site, overlap=np.maximum(site.overlap, 1.0) * (smooth if smooth.any() else inside))

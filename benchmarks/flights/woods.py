@@ -40,7 +40,9 @@ def _read_relief(surface: Surface, grid: Grid) -> AnyArray:
 
 def _align(whole: Surface, other: Surface, grid: Grid) -> Grid:
     """The grid at the place in the other map that shows the same."""
-    scores = cv2.matchTemplate(_read_relief(other, grid.padded(_FARTHEST_CELLS)), _read_relief(whole, grid), cv2.TM_CCORR)
+    scores = cv2.matchTemplate(
+        _read_relief(other, grid.padded(_FARTHEST_CELLS)), _read_relief(whole, grid), cv2.TM_CCORR
+    )
     row, column = np.unravel_index(scores.argmax(), scores.shape)
     return grid.window(int(row) - _FARTHEST_CELLS, int(column) - _FARTHEST_CELLS, *grid.shape)
 

@@ -30,7 +30,7 @@ from pipeline.points.selection import WORST_QUALITY
 from pipeline.points.tiling import hilbert_index
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import average_cells
+from pipeline.rasters.gridding import average_cells, gap_distance
 from pipeline.rasters.surface import Surface
 from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.text.outlines import SkippedOutline
@@ -138,7 +138,9 @@ class _DenseCells:
                 cells, inside = surface.read(window), cells_inside(window, area.polygon)
                 totals[:] += inside.sum(), np.count_nonzero(cells.sigma_gap_m[inside]), cells.count[inside].sum()
                 x, y = np.meshgrid(*window.centres())
-                layers = x, y, cells.height_m / units[2], cells.sigma_local_m, cells.sigma_gap_m
+                # Most narrow gaps are the shadows of walls. They would add up, as if something filled them all.
+                widest_m = _STEEPEST_PILE * window.cell * units[0] * gap_distance(cells.sigma_gap_m > 0.0)
+                layers = x, y, cells.height_m / units[2], cells.sigma_local_m, np.minimum(cells.sigma_gap_m, widest_m)
                 values = np.array([one[cells.is_measured | (cells.is_known & inside)] for one in layers])
                 cell, on_grid = grid.cell_numbers(values[:2].T)
                 yield cell, np.ones(len(cell)), values[:, on_grid]

@@ -37,6 +37,8 @@ _GUESS_SIGMA = 0.04
 _USUAL_SIGMAS = 1.5
 # Maps agree on a height within this share of their depth.
 _SAME_SHARE = 0.01
+# Two maps may share a wrong guess.
+_SURE_MAPS = 3
 # A hole fills most of a square of this size. Depths are continued in steps of this share, from this least one.
 _HOLE_PX, _LEVEL_SHARE, _LEAST_M = 31, 0.03, 1e-3
 # What has less than this share of the depth of a place is another surface.
@@ -104,7 +106,8 @@ def search_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: 
         heights.append(sight.heights)
     # Nothing reaches above the cameras.
     lowest_ray[np.isinf(lowest_ray)] = np.median([one.photo.centre[2] for one in maps])
-    return lowest_ray, _agree(grid, np.concatenate(cells), *np.hstack(heights))
+    agreed, ceiling = _agree(grid, np.concatenate(cells), *np.hstack(heights))
+    return np.fmin(lowest_ray, ceiling), agreed
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,10 +202,13 @@ def _find_lowest_rays(grid: Grid, eye: Floats, sights: Singles) -> tuple[Grid, S
 
 
 def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> Singles:
-    """(rows, columns) the middle of the most heights that agree in each cell, if these are at least two; else NaN."""
-    agreed = np.full(grid.shape, np.nan, np.float32)
+    """(2, rows, columns) the middle of the most heights that agree in each cell, if these are at least two; else NaN.
+
+    The second layer is as a lowest ray, two sigmas above it. Only `_SURE_MAPS` that agree rule out anything higher.
+    """
+    agreed, ceiling = found = np.full((2, *grid.shape), np.nan, np.float32)
     if not len(cells):
-        return agreed
+        return found
     # One line holds all cells, one after the other.
     line = cells * (np.ptp(heights) + 2.0 * same.max()) + heights
     order = np.argsort(line, kind="stable")
@@ -212,4 +218,6 @@ def _agree(grid: Grid, cells: Ints, heights: Floats, same: Floats) -> Singles:
     best = best[count[best] > 1]
     # The last of several values for a cell stays.
     agreed.flat[cells[best]] = 0.5 * (heights[best + (count[best] - 1) // 2] + heights[best + count[best] // 2])
-    return agreed
+    sure = best[count[best] >= _SURE_MAPS]
+    ceiling.flat[cells[sure]] = agreed.flat[cells[sure]] + 0.5 * (heights[sure + count[sure] - 1] - heights[sure])
+    return found

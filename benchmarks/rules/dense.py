@@ -31,6 +31,7 @@ from pipeline.stereo.depth_files import read_depth_map
 from pipeline.stereo.options import DenseOptions
 from pipeline.stereo.pair_map import PairDepthMap, compute_pair_map
 from tests.support.flights import write_small_flight
+from tests.support.scenes.suburb import Plant, build_suburb, list_cameras, name_inputs, write_suburb
 
 _KITTI_PHOTOS = slice(20, 32)
 _SKY_ROWS = 60
@@ -143,6 +144,21 @@ def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
     return {f"{name} %": 100.0 * share for name, share in (shares | dense_town.score_points(run)).items()}
 
 
+def _measure_suburb(seed: str, options: DenseOptions, folder: Path) -> Figures:
+    site = build_suburb(int(seed))
+    if not (folder / "camera.yaml").exists():
+        write_suburb(site, folder, is_thin=True)
+    run, cpu_s = _run_dense([*map(str, name_inputs(folder))], 1000, options, folder)
+    table = pa.concat_tables(PointDataset(run / "dense" / "points").tables())
+    xyz, cameras = numpy_columns(table, ("x", "y", "z")), list_cameras(is_thin=True)
+    starts = np.array([cameras[name] for name in table["frame_id"].to_pylist()])
+    hits = site.cast(starts, xyz - starts)
+    is_off = np.abs(hits.distance - 1.0) * np.linalg.norm(xyz - starts, axis=1) > 2.0
+    is_plant = np.array([*(isinstance(one, Plant) for one in site.solids), False])[hits.object_id] & ~is_off
+    squares = np.unique(np.floor(xyz[is_plant, :2]), axis=0)
+    return {"CPU s": cpu_s, "m² of plants with a point": len(squares), "points over 2 m off": is_off.sum()}
+
+
 def _measure_horizon(_: str, options: DenseOptions, folder: Path) -> Figures:
     """Six photos of the example, which look ahead."""
     flight = folder / "flight"
@@ -163,8 +179,10 @@ def _measure_horizon(_: str, options: DenseOptions, folder: Path) -> Figures:
 _MIDDLEBURY, _ETH3D, _PLAIN = "4 pairs of Middlebury", "8 pairs of ETH3D", "3 pairs with a tenth of their texture"
 _KITTI, _TOWN, _HORIZON = "12 photos of `kitti`", "rendered town", "rendered horizon"
 _CLEAR, _CLOUDS, _MOVING = "generated clear sky", "generated clouds", "generated moving thing"
+_SUBURB, _PLANTS = "rendered suburb", ["m² of plants with a point", "points over 2 m off"]
 _AREAS = [f"delivery_area_{number}{side}" for number in (1, 2, 3) for side in "ls"]
 _BAD, _OFF = ["bad %"], ["points over 10 % off %"]
+_WOODS = "`brighton`, half of `weedon`"
 _HALF = "the 12 pairs of this table"
 
 SUITE = Suite(
@@ -175,6 +193,7 @@ SUITE = Suite(
         _PLAIN: Trial(["Adirondack", "Motorcycle", "delivery_area_2l"], _measure_plain_pair),
         _KITTI: Trial(["kitti"], _measure_kitti),
         _TOWN: Trial(["town"], _measure_town),
+        _SUBURB: Trial(["10"], _measure_suburb),
         _HORIZON: Trial(["example"], _measure_horizon),
         _CLEAR: Trial(["clear"], _measure_generated),
         _CLOUDS: Trial(["clouds"], _measure_generated),
@@ -208,5 +227,10 @@ SUITE = Suite(
         "edge_step": Evidence("the town, `kitti`", {_TOWN: ["gross, roof's side %"]}),
         "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["gross, walls %"]}),
         "largest_sigma": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
+        "foliage": Evidence(
+            _WOODS, {_SUBURB: _PLANTS, _KITTI: [*_OFF, "AbsRel"], _TOWN: ["gross points %", "gross, all %"]}
+        ),
+        "foliage_sigma": Evidence(_WOODS, {_SUBURB: _PLANTS}),
+        "foliage_patch": Evidence(_WOODS, {_SUBURB: _PLANTS}),
     },
 )

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
 
+import cv2
 import numpy as np
 import shapely
 from scipy.interpolate import LinearNDInterpolator
@@ -21,7 +22,7 @@ from pipeline.engine.export_settings import GroundBase, VolumeBase
 from pipeline.engine.progress import count_item
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import GroundScale, metres_per_unit
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.measuring.areas import Area
 from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, doubt_rim, jackknife_variance, rim_places
 from pipeline.measuring.scale_errors import ScaleErrors
@@ -31,7 +32,7 @@ from pipeline.points.tiling import hilbert_index
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import average_cells, gap_distance
-from pipeline.rasters.surface import Surface
+from pipeline.rasters.surface import Surface, SurfaceCells
 from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.text.outlines import SkippedOutline
 
@@ -61,6 +62,8 @@ _PARTS = np.array([0.0, 1.0, 1.0])
 _STEEPEST_PILE = 1.2
 # A step that is lower than this may be noise.
 _LOWEST_WALL_M = 0.3
+# A gap is the shadow of anything within the first distance that is higher by the second.
+_SHADOW_M, _SHADOWING_M = 4.0, 2.0
 # A triangle 4 times as long as the usual one spans a place that no photo saw.
 _GAP_EDGES = 4.0
 
@@ -138,9 +141,8 @@ class _DenseCells:
                 cells, inside = surface.read(window), cells_inside(window, area.polygon)
                 totals[:] += inside.sum(), np.count_nonzero(cells.sigma_gap_m[inside]), cells.count[inside].sum()
                 x, y = np.meshgrid(*window.centres())
-                # Most narrow gaps are the shadows of walls. They would add up, as if something filled them all.
-                widest_m = _STEEPEST_PILE * window.cell * units[0] * gap_distance(cells.sigma_gap_m > 0.0)
-                layers = x, y, cells.height_m / units[2], cells.sigma_local_m, np.minimum(cells.sigma_gap_m, widest_m)
+                gap_m = _limit_shadows(cells, window.cell * units[0])
+                layers = x, y, cells.height_m / units[2], cells.sigma_local_m, gap_m
                 values = np.array([one[cells.is_measured | (cells.is_known & inside)] for one in layers])
                 cell, on_grid = grid.cell_numbers(values[:2].T)
                 yield cell, np.ones(len(cell)), values[:, on_grid]
@@ -163,6 +165,14 @@ class _DenseCells:
         of_matches = self.sigma_m * min(1.0, 2.0 * self.correlation_m / np.sqrt(area_m2))
         patches = np.array([np.median(off_m[sector == number]) for number in np.unique(sector)])
         return float(max(of_matches, np.sqrt(np.sum(patches**2) / max(len(patches) - 3, 1))))
+
+
+def _limit_shadows(cells: SurfaceCells, cell_m: float) -> Singles:
+    """The sigmas of the gaps. One beside a wall is its shadow, and holds no more than a pile of its width."""
+    square = np.ones((2 * round(_SHADOW_M / cell_m) + 1,) * 2, np.uint8)
+    is_shadow = cv2.dilate(cells.height_m, square) > cells.height_m + _SHADOWING_M
+    pile_m = np.float32(_STEEPEST_PILE * cell_m) * gap_distance(cells.sigma_gap_m > 0.0)
+    return np.where(is_shadow, np.minimum(cells.sigma_gap_m, pile_m), cells.sigma_gap_m)
 
 
 @dataclass(frozen=True)

@@ -182,3 +182,23 @@ def test_settings_reach_the_export_and_the_reports_and_no_earlier_stage(small_fl
     assert (run / "frames.parquet").stat().st_mtime_ns == changed
     assert (run / "exports" / "t.pdf").read_bytes() != pdf
     assert "emissivity 0.8, reflected -20" in (run / "report" / "index.html").read_text(encoding="utf-8")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flight", "is_open"),
+    [
+        # The time shows that the camera drifts, and so that the gradient of the ground is real.
+        ({"turns": False, "drift_k": -6.0}, False),
+        # Chained offsets would add the side of the sun up to a ramp of 5 K.
+        ({"turns": True, "drift_k": 0.0, "sun_k": (0.7, 0.7)}, False),
+        ({"turns": False, "drift_k": 0.0, "sun_k": (0.7, 0.0), "strips": 1}, True),
+    ],
+)
+def test_a_gradient_of_the_ground_stays_and_what_is_open_gets_a_sigma(tmp_path, capsys, flight, is_open):
+    field = WarmField.from_seed(3, (0.05, 0.1))
+    errors, _ = field.compare(*field.map(tmp_path, jump_k=0.0, **flight))
+    assert np.quantile(np.abs(errors), 0.9) < 0.7
+    with rasterio.open(tmp_path / "map.sigma.tif") as file:
+        assert (np.nanmax(file.read(1)) > 1.0) == is_open
+    assert ("the gradient across the map is uncertain" in capsys.readouterr().err) == is_open

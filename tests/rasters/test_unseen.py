@@ -10,7 +10,9 @@ import cv2
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
+import rasterio
 import shapely
+from scipy.ndimage import distance_transform_edt
 
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.work import Work
@@ -28,6 +30,7 @@ from pipeline.rasters.unseen import DepthMap
 from pipeline.stereo.depth_files import write_depth_map
 from tests.support.flights import epitransfer
 from tests.support.scenes.park import Park
+from tests.support.scenes.suburb import Plant, build_suburb, write_suburb
 from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, write_heights
 from tests.support.scenes.town_photos import store_photo
 
@@ -151,3 +154,19 @@ def test_rippled_water_grows_no_tree(tmp_path: Path) -> None:
     cells = park.compare(tmp_path / "a.tif")
     assert np.abs(cells["plain yard"][0]).max() < 0.5
     assert np.median(np.abs(cells["filled, trees"][0])) < 1.5
+
+
+@pytest.mark.slow
+def test_no_crown_stands_on_the_lawn_behind_the_rim_of_a_thin_flight(tmp_path: Path) -> None:
+    site, run = build_suburb(2), tmp_path / "run"
+    inputs = write_suburb(site, tmp_path, is_thin=True)
+    epitransfer("run", *inputs, "--out", run, "--dense", "--to", "dense").check_returncode()
+    epitransfer("export", run, "--to", tmp_path / "surface.tif").check_returncode()
+    with rasterio.open(tmp_path / "surface.tif") as file:
+        height, xy = file.read(1), np.column_stack(file.xy(*np.indices(file.shape).reshape(2, -1)))
+    hits = site.cast(np.column_stack([xy, np.full(len(xy), 50.0)]), np.tile([1e-9, 1e-9, -1.0], (len(xy), 1)))
+    errors, things = height - 50.0 + hits.distance.reshape(height.shape), hits.object_id.reshape(height.shape)
+    is_open = (distance_transform_edt(things < 0) * file.res[0] > 1.5) & np.isfinite(height)
+    assert np.mean(errors[is_open] > 2.0) < 0.001
+    is_plant = np.isin(things, [k for k, one in enumerate(site.solids) if isinstance(one, Plant)])
+    assert np.mean(np.abs(errors[is_plant]) < 2.0) > 0.45

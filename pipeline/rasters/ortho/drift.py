@@ -35,12 +35,12 @@ _TILT, _SLOPES = 2, 4
 _DRIFT_K, _SLOPE_K = 4.0, 1.2
 # The rate of the drift is a polyline with this many corners.
 _RATES = 5
-# A longer pause counts as this many usual steps. Without times, a turn by more than this angle may take as long.
+# A longer pause counts as this many usual steps. Without times, so may a step between two bends by this angle.
 _LONGEST_STEPS, _TURN_RAD = 10.0, np.radians(45.0)
 # The least sigma of a temperature in a photo, and of a step between two photos, K. A few fit better by chance.
 _NOISE_K, _STEP_K = 0.05, 0.15
 # A step by this many sigmas has half the weight. It may be a jump, as when the camera closes its shutter.
-_JUMP_SIGMAS = 2.5
+_JUMP_SIGMAS = 1.5
 _ROUNDS, _DRAWS = 12, 32
 _SIGMA_PER_MEDIAN = 1.4826
 
@@ -160,7 +160,9 @@ def _time_steps(photos: Sequence[PlacedPhoto]) -> tuple[Ints, Floats, Floats]:
     times_s = np.array([photo.time_s for photo in photos])
     if not (np.isfinite(times_s).all() and np.ptp(times_s)):
         ways = np.diff([complex(*photo.centre[:2]) for photo in photos])
-        is_turn = np.abs(np.angle(ways * np.conj(np.append(ways[:1], ways[:-1])))) > _TURN_RAD
+        angles = np.abs(np.angle(ways[1:] * np.conj(ways[:-1])))
+        is_bend = np.pad(angles > _TURN_RAD, 1, constant_values=True)
+        is_turn = (is_bend[1:] & is_bend[:-1])[: len(ways)]
         return np.arange(len(photos)), np.ones(len(ways)), np.where(is_turn, _LONGEST_STEPS, 1.0)
     order = np.argsort(times_s, kind="stable")
     steps_s = np.diff(times_s[order])

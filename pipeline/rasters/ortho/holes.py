@@ -57,11 +57,12 @@ def spread_ground_colours(site: CoarseSite, samples: Sequence[Singles]) -> Singl
     """(rows, columns, 3) for all cells of a site, from the `sample_colours` of its views; without roofs and trees."""
     total, weights = np.zeros((*site.grid.shape, 3), np.float32), np.zeros(site.grid.shape, np.float32)
     for view, logs, is_seen in zip(site.views, samples, find_seen_cells(site), strict=True):
-        at, weight = site.grid.slices(view.window), view.merit * is_seen
+        # A sample beside a hidden place shows a part of what hides it.
+        at, weight = site.grid.slices(view.window), view.merit * (gap_distance(is_seen) > 2.0)
         total[at] += weight[..., None] * (np.exp(logs) - DARK) * (1.0 if view.gain is None else view.gain)
         weights[at] += weight
     is_ground = (weights > 0.0) & (cv2.dilate(find_raised_cells(site), np.ones((3, 3), np.uint8)) == 0)
-    return _spread(total / np.maximum(weights, 1e-30)[..., None], is_ground if is_ground.any() else weights > 0.0)
+    return _spread(total / np.maximum(weights, 1e-30)[..., None], is_ground | (not is_ground.any()))
 
 
 def _spread(values: AnyArray, is_known: Bools) -> Singles:

@@ -42,8 +42,8 @@ _MOST_CELLS = 4_000_000
 # Among sparse points, bays as wide as a photo belong to the site: woods have hardly any. Among dense ones, a wide bay
 # may hold a house that has no height.
 _BAY_CELLS, _DENSE_BAY_CELLS = _CELLS_PER_PHOTO // 2, _CELLS_PER_PHOTO // 4
-# The outline is smoothed with this sigma.
-_SMOOTH_CELLS = 1.5
+# The outline loses the spurs that fill less than this share of a Gaussian with this sigma. A right angle stays.
+_SMOOTH_SHARE, _SMOOTH_CELLS = 0.38, 1.5
 _MARGIN_CELLS = 8
 # Views that are flatter than `_FLATTEST_RAD`, or `_COARSEST` times coarser than usual, only smear the ground.
 _FLATTEST_RAD, _COARSEST = np.radians(70.0), 5.0
@@ -243,7 +243,7 @@ def trim_rim(site: CoarseSite) -> CoarseSite:
         steepest[rows, columns] = np.maximum(steepest[rows, columns], angle * (view.inset > 0.0))
     least = min(_RIM_RAD, _RIM_SHARE * float(np.quantile(steepest[site.overlap > 0.0], 0.9)))
     inside = find_outline(steepest > least, _RIM_CELLS) & find_outline(site.overlap > 0.0, 2)
-    smooth = cv2.GaussianBlur(inside.astype(np.float32), (0, 0), _SMOOTH_CELLS) > 0.5
+    smooth = inside & (cv2.GaussianBlur(inside.astype(np.float32), (0, 0), _SMOOTH_CELLS) > _SMOOTH_SHARE)
     # Places that no photo shows belong to the site if it encloses them.
     return replace(site, overlap=np.maximum(site.overlap, 1.0) * (smooth if smooth.any() else inside))
 

@@ -14,6 +14,7 @@ from pipeline.engine.stage import Context
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.points.selection import describe_points, select_quality
 from pipeline.rasters.array_store import ArrayStore
+from pipeline.rasters.coverage import describe_cover
 from pipeline.rasters.ortho.views import outline_surface
 from pipeline.rasters.surface import Surface, identify_points
 from stages.runs.settings import SurfaceConfig
@@ -44,7 +45,8 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     coverage = surface.count_coverage(near.area, context)
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
     missing_share = coverage.missing_share if surface.site else None
-    context.record_facts(
-        SurfaceFacts(points=identify_points(points), cell_m=cell_m, missing_share=missing_share, **asdict(coverage))
-    )
-    return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}"
+    covered_share = surface.measure_cover(near.area) if points.is_dense else None
+    shares = {"missing_share": missing_share, "covered_share": covered_share}
+    facts = SurfaceFacts(points=identify_points(points), cell_m=cell_m, **shares, **asdict(coverage))
+    context.record_facts(facts)
+    return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}{describe_cover(facts)}"

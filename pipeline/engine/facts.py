@@ -556,6 +556,7 @@ class SurfaceFacts(StageFacts):
     filled: int = 0
     missing: int = 0
     missing_share: float | None = None  # of the site; None if the photos look down on no ground
+    covered_share: float | None = None  # of the cells with a height: those on or between neighbouring dense points
 
 
 class TerrainFacts(StageFacts):

@@ -61,15 +61,17 @@ class Gaps:
 
     @property
     def is_large(self) -> bool:
-        """Whether a customer would miss a part of the site."""
+        """Whether a customer would miss a part of the site. Photos only count until the site itself is counted."""
         return (
-            self.left_out > _LARGE_LEFT_OUT * self.photos
+            (self.without_height is None and self.left_out > _LARGE_LEFT_OUT * self.photos)
             or (self.without_height or 0.0) > _LARGE_WITHOUT_HEIGHT
             or (self.without_pixel or 0.0) > _LARGE_WITHOUT_PIXEL
         )
 
     def __str__(self) -> str:
         text = f"{self.left_out} of {self.photos} photos {'is' if self.left_out == 1 else 'are'} left out"
+        if not self.left_out:
+            text = f"All {self.photos} photos are mapped"
         if self.without_height is not None:
             text += f"; {_format_share(self.without_height)} of the site has no height"
             if self.without_pixel is not None:

@@ -10,6 +10,8 @@ from pipeline.geometry.arrays import AnyArray, Bytes, Singles
 INDEX_BANDS = {Index.NDVI: ("nir", "red"), Index.NDRE: ("nir", "rededge"), Index.GNDVI: ("nir", "green")}
 INDEX_COLOURS = ((-1.0, "#4b3a8c"), (0.0, "#b5563c"), (0.3, "#f0dc82"), (0.6, "#78b456"), (1.0, "#0b4d26"))
 """Values and their colours over the whole range of an index."""
+VARI_COLOURS = ((-0.1, "#b5563c"), (0.05, "#f0dc82"), (0.2, "#78b456"), (0.4, "#0b4d26"))
+"""The VARI of anything grey is 0, so its colours do not follow the values of a site."""
 # The lowest and the highest values do not stretch the colours, in per cent.
 _ENDS = (2.0, 98.0)
 # Narrower ranges would only colour the noise.

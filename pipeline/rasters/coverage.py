@@ -94,6 +94,12 @@ class Coverage:
         return f"{measured:.1%} measured, {filled:.1%} filled, {missing:.1%} missing"
 
 
+def describe_cover(facts: SurfaceFacts) -> str:
+    """A remark for a `Coverage`. Cells are about as small as the distance between points, so many lack one."""
+    share = facts.covered_share
+    return "" if share is None else f". {share:.0%} of the heights lie on or between neighbouring points"
+
+
 def count_coverage(
     grid: Grid,
     read: Callable[[Grid], tuple[Bools, Bools]],

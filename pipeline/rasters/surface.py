@@ -222,6 +222,15 @@ class Surface:
         """The measured, filled and missing cells of the site, or of its part in an area."""
         return count_coverage(crop_grid(self.grid, area), self.read_coverage, self.site_test, area, work)
 
+    def measure_cover(self, area: shapely.Geometry | None) -> float:
+        """The share of the known cells of an area that lie in no wide gap."""
+        counts = np.zeros(2)
+        for tile in (tile for tile in self.list_tiles(crop_grid(self.grid, area)) if touches(tile, area)):
+            cells = self.read(tile)
+            is_known = cells.is_known & cells_inside(tile, area)
+            counts += np.count_nonzero(is_known & (cells.sigma_gap_m == 0.0)), np.count_nonzero(is_known)
+        return float(counts[0] / max(counts[1], 1.0))
+
     def _read_in_parts(self, window: Grid, work: Work) -> SurfaceCells:
         """A coarse window may cover more cells than fit into memory."""
         parts = list(window.tiles(max(int(TILE_CELLS * self.grid.cell / window.cell), 1)))

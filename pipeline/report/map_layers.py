@@ -130,7 +130,7 @@ def build_map_layers(
     sample = sample_surface_points(model, len(flight.images)) if dense else run.point_sample
     try:
         site = add_depth_maps(
-            view_site(flight, transform, sample, sample.num_rows, model.relief), model.maps, run.cache
+            view_site(flight, transform, sample, sample.num_rows, model.relief, model), model.maps, run.cache
         )
     except EmptyResultError:
         return ()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from importlib import resources
@@ -23,7 +24,7 @@ from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
 from pipeline.readers.text.outlines import SkippedOutline
-from pipeline.report.figures import MISSING, format_number
+from pipeline.report.figures import MISSING, apply_colormap, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
 from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
@@ -39,6 +40,7 @@ _HEADINGS = {"orthophoto": "Orthomosaic", "shaded surface": "Heights (DSM)"}
 _CAPTIONS = {
     "orthophoto": "The site from above, at reduced resolution.",
     "shaded surface": "Heights of the surface. Grey is filled, and may hide a tree or a roof. Pink is missing.",
+    "overlap": "The number of photos that contain each place. Heights need two, and are surer with more.",
     "points": "The points from above.",
 }
 
@@ -86,7 +88,7 @@ class PrintedReport:
         tables = [
             *([_volume_table(options.volumes, with_sigmas=not unusable)] if options.volumes else []),
             *(() if unusable else _survey_tables(run)),
-            _flight_table(numbers),
+            _flight_table(numbers, run.recorded.refine.median_epipolar_residual_after_px),
             *appendices,
         ]
         with TemporaryDirectory() as scratch:
@@ -124,7 +126,15 @@ def _layers(run: RunData, boundary: Sequence[Area], work: Work | None) -> list[M
             "E-REPORT-02", "the outlines contain nothing of the map", found=", ".join(one.name for one in boundary[:5]),
             hint="draw them on the map of report/index.html, or leave out --area",
         )  # fmt: skip
-    return pictures
+    overlaps = [enlarge_layer(_paint(one)) for one in layers if one.name == "overlap"]
+    return [*pictures, *(clip_layer(one, boundary) if boundary else one for one in overlaps)]
+
+
+def _paint(layer: MapLayer) -> MapLayer:
+    """A layer of values with its picture."""
+    values, (limits, scale) = require(layer.values), layer.colour_scale
+    colours = apply_colormap(np.nan_to_num(values, nan=limits[0]).astype(np.float64), *limits, scale)
+    return replace(layer, picture=np.dstack([colours, 255 * np.isfinite(values)]).astype(np.uint8))
 
 
 def _legend(layer: MapLayer) -> dict[str, Any]:
@@ -176,18 +186,27 @@ def _survey_tables(run: RunData) -> Iterator[ReportTable]:
     yield from control_tables(facts)
 
 
-def _flight_table(numbers: Numbers) -> ReportTable:
+def _flight_table(numbers: Numbers, residual_px: float | None) -> ReportTable:
     lines = list(path_lines(numbers))
     for one in numbers["flown"]["cameras"]:
         size = f"{one['width']} x {one['height']} pixels, focal length {one['fx']:.0f} pixels"
-        lines.append(("Camera", f"{one['camera_id']}: {size}"))
+        lines.append(("Camera", f"{_name_camera(one['camera_id'])}: {size}"))
+    if residual_px is not None:
+        lines.append(("Reprojection error", f"{residual_px:.2f} pixels: the median distance from the epipolar line"))
     return ReportTable("Flight", (), tuple(lines), texts=frozenset({1}))
+
+
+def _name_camera(text: str) -> str:
+    """Without the size and the digest that a camera_id ends with."""
+    return re.sub(r"-\d+x\d+-[0-9a-f]{6}", "", text)
 
 
 def _lens_tables(run: RunData, *, with_sigmas: bool) -> Iterator[ReportTable]:
     columns = 3 if with_sigmas else 2
     for lens in lens_tables(run):
-        yield ReportTable(f"Appendix: {lens.caption}", lens.head[:columns], tuple(row[:columns] for row in lens.rows))
+        yield ReportTable(
+            f"Appendix: {_name_camera(lens.caption)}", lens.head[:columns], tuple(row[:columns] for row in lens.rows)
+        )
 
 
 def _shorten(table: ReportTable, most: int) -> ReportTable:

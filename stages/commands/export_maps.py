@@ -14,15 +14,16 @@ from pipeline.engine.export_settings import Index, Product
 from pipeline.engine.progress import pluralize, say
 from pipeline.engine.run_folder import RunFolder
 from pipeline.exports.formats import SIGMA_FILE, STYLE_FILE, FormatKind
-from pipeline.exports.styles import write_class_style, write_height_style, write_surface_style
+from pipeline.exports.styles import write_class_style, write_height_style, write_ramp_style, write_surface_style
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools
 from pipeline.measuring.areas import clip_contours, clip_terrain
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import describe_points, empty_area_error, select_area, select_quality
+from pipeline.radiometry.indices import VARI_COLOURS
 from pipeline.rasters.clipping import crop_grid
 from pipeline.rasters.contours import Contours, trace_contours
-from pipeline.rasters.coverage import Coverage, count_coverage
+from pipeline.rasters.coverage import Coverage, count_coverage, describe_cover
 from pipeline.rasters.grid import Grid, check_size
 from pipeline.rasters.surface import MOST_HEIGHTS, identify_points
 from pipeline.rasters.terrain import TerrainModel
@@ -122,7 +123,8 @@ def _export_surface(job: ExportJob) -> str:
         facts = job.open_run(Product.SURFACE).facts.surface
         is_as_made = facts.points == identify_points(surface.points) and not (job.area or job.cell)
         coverage = Coverage.of(facts) if is_as_made else surface.count_coverage(job.area, job.work)
-    return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}"
+    remark = describe_cover(facts) if is_as_made else ""
+    return f"surface from {describe_points(surface.points)}, {_describe_grid(job, grid)}; {coverage}{remark}"
 
 
 def _export_terrain(job: ExportJob) -> str:
@@ -257,12 +259,12 @@ def _export_mosaic(job: ExportJob) -> str:
 
 
 def _export_vari(job: ExportJob) -> str:
-    from pipeline.exports.index_maps import VARI_MEANING, write_index_style, write_vari  # noqa: PLC0415 - imports GDAL
+    from pipeline.exports.index_maps import VARI_MEANING, write_vari  # noqa: PLC0415 - imports GDAL
 
     with job.new_file() as path:
         orthophoto, summary = cut_mosaic(job, Product.ORTHOPHOTO)
         write_vari(orthophoto, path, job.work, job.verdict)
-        write_index_style(path)
+        write_ramp_style(path, VARI_COLOURS)
     return f"{VARI_MEANING}; {summary}"
 
 

@@ -23,7 +23,7 @@ from pipeline.exports.index_maps import has_colours, write_vari
 from pipeline.images.image_files import ImageFile
 from pipeline.measuring.areas import clip_contours, clip_terrain
 from pipeline.radiometry.bands import open_band
-from pipeline.radiometry.indices import INDEX_COLOURS
+from pipeline.radiometry.indices import INDEX_COLOURS, VARI_COLOURS
 from pipeline.radiometry.temperature import find_measurement
 from pipeline.rasters.contours import Contours, mark_unseen_ground, trace_contours
 from pipeline.rasters.grid import Grid
@@ -119,7 +119,7 @@ def _convert_to_vari(job: ExportJob, orthophoto: Path) -> tuple[MapLayer, Path]:
     path = job.work.scratch / "vari.tif"
     grid = write_vari(orthophoto, path, job.work, step=_VARI_PIXELS)
     caption = "Uncalibrated: from the colours of the photos. It compares places within this map, but not two flights."
-    return MapLayer("VARI", grid, quantity="VARI", colours=INDEX_COLOURS, caption=caption), path
+    return MapLayer("VARI", grid, quantity="VARI", colours=VARI_COLOURS, caption=caption), path
 
 
 def _trace_other_contours(job: ExportJob, *, in_feet: bool) -> Contours | None:

@@ -594,7 +594,7 @@ def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: in
 )
 def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | None) -> None:
     answer = describe_accuracy(_mapped([69], self_check=check))
-    ending = f"{said}, so the sigmas of the poses are 1.5 times larger. 0 of 69 photos are left out."
+    ending = f"{said}, so the sigmas of the poses are 1.5 times larger. All 69 photos are mapped."
     assert answer.endswith(ending) == bool(said)
     assert ("times larger" in answer) == bool(said)
 

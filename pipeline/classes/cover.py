@@ -16,7 +16,7 @@ from pipeline.classes.features import CellFeatures
 from pipeline.classes.options import ClassOptions
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.rasters.gridding import disc
-from pipeline.rasters.ground import GROUND_M
+from pipeline.rasters.ground import FOLIAGE_SIGMAS, GROUND_M
 
 # A plane needs points in so many cells, and in this share of its window.
 _LEAST_PLANE_CELLS, _LEAST_PLANE_SHARE = 6, 0.4
@@ -24,6 +24,8 @@ _LEAST_PLANE_CELLS, _LEAST_PLANE_SHARE = 6, 0.4
 _GREEN_SHARE = 0.01
 # A hole in a roof has roof along this share of its rim.
 _ENCLOSED_SHARE = 0.9
+# The points of foliage lie up to twice this many cells apart.
+_FOLIAGE_CELLS = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,7 @@ class _Shapes:
     is_smooth: Bools
     is_steep: Bools
     is_plane: Bools  # Smooth within the wider radius too
+    is_foliage: Bools  # Green points of the coarse sweep, which are too far apart to show scatter or contrast
 
 
 def find_cover(cells: CellFeatures, options: ClassOptions) -> AnyArray:
@@ -58,7 +61,7 @@ def judge_cover(cells: CellFeatures, options: ClassOptions) -> Cover:
     is_roof = _complete_roofs(cells, _find_faces(cells, shapes, is_green, options), is_green, options)
     edge = _count_cells(cells, options.edge_m)
     is_by_wall = ndimage.distance_transform_edt(~is_roof) <= edge if is_roof.any() else is_roof
-    is_leafy = _find_leaves(cells, shapes, is_green & ~is_roof, options)
+    is_leafy = _find_leaves(cells, shapes, is_green, is_roof, options)
     is_tree = _find_trees(cells, shapes, is_raised & ~is_by_wall, is_leafy, options)
     # Between walls, a cluttered terrace looks like a tree. There, only the colour counts.
     patch, _ = _label(is_raised & ~is_by_wall & (cells.height_m > options.lowest_roof_m), cells)
@@ -80,7 +83,10 @@ def _measure_shapes(cells: CellFeatures, options: ClassOptions) -> _Shapes:
     sigma_m = _average(cells.sigma_m, cells.is_known & (cells.height_m > GROUND_M), radius)
     # The depth maps differ more on leaves, which must not excuse their scatter.
     limit_m = np.hypot(options.roof_scatter_m, options.scatter_sigmas * np.minimum(sigma_m, cells.median_sigma_m))
-    return _Shapes(scatter_m, scatter_m < limit_m, slope >= options.steepest_roof, wide_scatter_m < limit_m)
+    is_rough = _average(cells.sigma_m, cells.is_known, _FOLIAGE_CELLS) > FOLIAGE_SIGMAS * cells.median_sigma_m
+    is_foliage = is_rough & (_average(cells.greenness, is_rough, _FOLIAGE_CELLS) > options.least_greenness)
+    is_smooth, is_plane = ((one < limit_m) & ~is_foliage for one in (scatter_m, wide_scatter_m))
+    return _Shapes(scatter_m, is_smooth, slope >= options.steepest_roof, is_plane, is_foliage)
 
 
 def _find_faces(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: ClassOptions) -> Bools:
@@ -117,10 +123,11 @@ def _complete_roofs(cells: CellFeatures, faces: Bools, is_green: Bools, options:
     return ((area_m2 > options.least_building_m2) & (_share(block, wide) > 0.0))[block]
 
 
-def _find_leaves(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: ClassOptions) -> Bools:
+def _find_leaves(cells: CellFeatures, shapes: _Shapes, is_green: Bools, is_roof: Bools, options: ClassOptions) -> Bools:
     """The green cells without turf on a terrace, paint, and the lawn that matching draws up a bench."""
     is_terrace = cv2.dilate(shapes.is_plane.view(np.uint8), disc(_count_cells(cells, options.terrace_rim_m))) > 0
-    is_mottled = is_green & ~is_terrace & (cells.contrast >= options.leaf_contrast)
+    is_mottled = is_green & ~is_roof & ~is_terrace & (cells.contrast >= options.leaf_contrast)
+    is_mottled |= shapes.is_foliage & ~is_roof & (cells.height_m > GROUND_M)
     return _open(is_mottled, _count_cells(cells, 0.5 * options.narrowest_plant_m))
 
 

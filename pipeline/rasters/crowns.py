@@ -41,7 +41,7 @@ _GAP_CELLS = 6
 _CLOSED_SHARE = 0.8
 # Up to this distance from a height of the sweep, the hull is only a limit.
 _MATCH_REACH = 20.0
-# Points belong to a crown from this height on.
+# What is lower is no crown.
 _LOWEST_TOP = 4.0
 # Heights are carried so many times as far as the place that has them is wide.
 _CARRIED_WIDTHS = 1.5
@@ -95,7 +95,8 @@ def _check_site(site: CrownTile, check: Callable[[CrownTile], Bools], work: Work
     for tile, job, found in zip(tiles, jobs, work.map_each(check, jobs, "crowns"), strict=True):
         is_kept[grid.slices(tile)] = found[job.grid.slices(tile)]
     # A dent in a crown is hidden too.
-    return _keep_patches(find_outline(is_kept, 2) & np.isfinite(site.crown))
+    is_kept = _keep_patches(find_outline(is_kept, 2) & np.isfinite(site.crown))
+    return _keep_touching(is_kept, is_kept & (site.crown > site.base + _LOWEST_TOP * grid.cell))
 
 
 def _select_photos(silhouettes: Sequence[Silhouette], window: Grid, base: Singles) -> list[Silhouette]:

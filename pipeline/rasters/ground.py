@@ -26,6 +26,8 @@ from pipeline.rasters.water import find_water_floor
 
 GROUND_M = 0.3
 """Anything lower than this counts as ground."""
+FOLIAGE_SIGMAS = 4.0
+"""A dense point with this multiple of the median local sigma comes from the coarse sweep of foliage."""
 
 # A roof that is wider than this in both directions counts as a hill.
 _WIDEST_ROOF_M = 80.0
@@ -67,6 +69,8 @@ def find_ground(points: PointDataset, window: Grid) -> GroundTile:
     grid = window.padded(int(np.ceil(0.6 * _WIDEST_ROOF_M / max(cell_m, 0.5))))
     lowest, highest = PointCells.of_layers(points, grid, {Layer.LOWEST: GROUND_M, Layer.HIGHEST: 0.0})
     known = lowest.height_m > find_water_floor(lowest.height_m, cell_m, is_dense=points.is_dense)
+    if points.is_dense and known.any():
+        known &= lowest.point_sigma_m <= FOLIAGE_SIGMAS * np.median(lowest.point_sigma_m[known])
     cells = np.flatnonzero(known)
     xyz = np.column_stack([lowest.east_m[known], lowest.north_m[known], lowest.height_m[known]])
     sigmas = np.column_stack([lowest.point_sigma_m[known], lowest.sigma_common_m[known]])

@@ -157,7 +157,7 @@ _STAGES = (
     ),
     Stage(
         "classes",
-        2,
+        3,
         settings.ClassesConfig,
         ("points", PRODUCTS["surface"], PRODUCTS["terrain"], *_BESIDE_POINTS),
         (PRODUCTS["classes"],),

@@ -46,7 +46,12 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
     missing_share = coverage.missing_share if surface.site else None
     covered_share = surface.measure_cover(near.area) if points.is_dense else None
-    shares = {"missing_share": missing_share, "covered_share": covered_share}
-    facts = SurfaceFacts(points=identify_points(points), cell_m=cell_m, **shares, **asdict(coverage))
+    facts = SurfaceFacts(
+        points=identify_points(points),
+        cell_m=cell_m,
+        missing_share=missing_share,
+        covered_share=covered_share,
+        **asdict(coverage),
+    )
     context.record_facts(facts)
     return f"cells of {cell_m:.3g} m from {describe_points(points)}; {coverage}{describe_cover(facts)}"

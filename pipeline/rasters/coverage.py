@@ -45,8 +45,8 @@ class SiteOutline:
 
     def with_holes(self, is_known: Bools) -> SiteOutline:
         """The outline whose holes are the wide places within it that are not known. Notches at its rim are none."""
-        inner = cv2.erode(self.inside.view(np.uint8), disc(_RIM_CELLS), borderValue=(0,))
-        return replace(self, holes=cv2.morphologyEx(inner & ~is_known, cv2.MORPH_OPEN, disc(1)) > 0)
+        inner = cv2.erode(self.inside.view(np.uint8), disc(_RIM_CELLS), borderValue=(0,)) > 0
+        return replace(self, holes=cv2.morphologyEx((inner & ~is_known).view(np.uint8), cv2.MORPH_OPEN, disc(1)) > 0)
 
     def has_heights(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site, and to none of its holes."""

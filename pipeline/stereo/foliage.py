@@ -96,12 +96,16 @@ def add_foliage(
     factor = 2**halvings
     at = np.s_[factor // 2 :: factor, factor // 2 :: factor]
     is_new = (coarse.inverse > 0.0) & (fine.inverse[at] == 0.0)
-    layers = [one.copy() for one in (fine.inverse, fine.sigma, fine.n_maps, fine.is_best)]
-    for layer, new in zip(layers, (coarse.inverse, coarse.sigma, coarse.n_maps, coarse.is_best), strict=True):
-        layer[at][is_new] = new[is_new]
+
+    def join(own: AnyArray, new: AnyArray) -> AnyArray:
+        both = own.copy()
+        both[at][is_new] = new[is_new]
+        return both
+
     spacing = np.ones(fine.inverse.shape, np.uint8)
     spacing[at][is_new] = factor
-    return CheckedDepths(*layers, spacing), coarse
+    depths = join(fine.inverse, coarse.inverse), join(fine.sigma, coarse.sigma)
+    return CheckedDepths(*depths, join(fine.n_maps, coarse.n_maps), join(fine.is_best, coarse.is_best), spacing), coarse
 
 
 def _for_foliage(options: DenseOptions) -> DenseOptions:
@@ -173,7 +177,7 @@ def _pick_planes(products: Singles, is_open: Bools) -> Singles:
     """(3, open samples) the best plane, its sigma, and the correlation there; that is 0 at an end of the sweep."""
     left, top, columns, rows = cv2.boundingRect(is_open.view(np.uint8))
     is_open = is_open[top : top + rows, left : left + columns]
-    volume = np.zeros((rows, columns, products.shape[1]), f32)
+    volume: AnyArray = np.zeros((rows, columns, products.shape[1]), f32)
     volume[is_open] = products
     volume = cv2.blur(cv2.blur(volume, _WINDOW), _WINDOW)
     correlations = volume[is_open]

@@ -109,6 +109,16 @@ WRONG_RESULTS = (
         "0.3.0", EXPORT,
     ),
     WrongResult(
+        "surfaces and orthomosaics from dense points, with thin overlap",
+        "**A crown could stand on the open ground behind a tree or a house**",
+        "0.3.0", EXPORT,
+    ),
+    WrongResult(
+        "of temperatures",
+        "**The correction could remove a real gradient, or add a ramp of several kelvins**",
+        "0.3.0", EXPORT,
+    ),
+    WrongResult(
         "from a log without `ingest.mount`",
         "The times of the photos kept the error of the camera's clock",
         "0.3.0", "ingest", RunTraits.has_log_without_mount,

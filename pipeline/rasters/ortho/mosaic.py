@@ -128,7 +128,7 @@ def _feather(own: Ints, grid: Grid, height: Singles) -> tuple[Ints, Singles]:
     mask.ravel()[own] = 1
     at = grid.slices(grid.overlap(enclose(grid, mask).padded(_SEAM_CELLS + 2)))
     rows, columns = np.nonzero(cv2.dilate(mask[at], np.ones((size + 2, size + 2), np.uint8)).view(np.bool_))
-    weight = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
+    weight: AnyArray = cv2.GaussianBlur(mask[at].astype(np.float32), (size, size), 0.0)[rows, columns]
     for signed in (height[at], -height[at]):
         limit = cv2.dilate(np.where(mask[at], signed, -np.inf), np.ones((size, size), np.uint8))
         weight[(signed > limit + WALL_CELLS * grid.cell)[rows, columns]] *= LAST_RESORT

@@ -275,10 +275,10 @@ def _plan_tile(job: _TileJob, part: tuple[int, Grid, CoarseSite]) -> _TilePlan:
     numbers = np.array([*(job.numbers[view.photo.image] for view in site.views), NO_PHOTO])
     sigmas, is_shown, holes = np.sqrt(total / np.where(count > 0.0, count, np.nan)), plan.chosen >= 0, None
     if job.ground:
-        found = TileHoles.find(*job.ground, plan.drape, tile, is_shown)
-        share = cv2.resize(found.is_hole.astype(np.float32), coarse.shape[::-1], interpolation=cv2.INTER_AREA)
+        gaps = TileHoles.find(*job.ground, plan.drape, tile, is_shown)
+        share = cv2.resize(gaps.is_hole.astype(np.float32), coarse.shape[::-1], interpolation=cv2.INTER_AREA)
         sigmas = np.array([*sigmas, np.where(share + count[0] > 0.0, share, np.nan)])
-        is_shown, holes = is_shown | found.is_hole, job.save(f"{number}-holes", found)
+        is_shown, holes = is_shown | gaps.is_hole, job.save(f"{number}-holes", gaps)
     facts = TileFacts(
         RasterTile(coarse, sigmas),
         Coverage.count(measured & (plan.chosen >= 0), is_shown, site.covers(tile), cells_inside(tile, job.area)),

@@ -274,7 +274,7 @@ def _find_walls_below(height: Singles, cell: float, step: int) -> Singles:
     radius = round(_EDGE_CELLS / step)
     drop = (height - cv2.erode(height, disc(radius))) / np.float32(cell)
     smooth = cv2.GaussianBlur(height, (0, 0), 0.5 * radius)
-    normal = np.dstack([-cv2.Scharr(smooth, -1, 1, 0), cv2.Scharr(smooth, -1, 0, 1)])
+    normal: AnyArray = np.dstack([-cv2.Scharr(smooth, -1, 1, 0), cv2.Scharr(smooth, -1, 0, 1)])
     normal /= np.linalg.norm(normal, axis=2, keepdims=True) + 1e-9
     return np.asarray(normal * (drop * (drop > WALL_CELLS))[..., None], np.float32)
 

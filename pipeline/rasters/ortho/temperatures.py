@@ -105,7 +105,9 @@ def survey_temperatures(site: CoarseSite, settings: TemperatureConfig, work: Wor
     errors_k = np.concatenate([drift.predict(at, one[:, 1:]) for at, one in zip(locations, shown, strict=True)])
     known = np.concatenate(shown)[:, 0] - settings.correct_drift * errors_k
     left_k = 0.0 if settings.correct_drift else np.nanstd(errors_k)
-    sigma_k = np.sqrt(fill_gaps(drift.ramp_k)[0] ** 2 + drift.noise_k**2 + left_k**2).astype(np.float32)
+    sigma_k = np.sqrt(fill_gaps(drift.ramp_k.astype(np.float64))[0] ** 2 + drift.noise_k**2 + left_k**2).astype(
+        np.float32
+    )
     usual_k, largest_k = np.quantile(sigma_k[site.overlap > 0.0], (0.5, 1.0))
     remark += f"; sigma typically {usual_k:.2g} K, at most {largest_k:.2g} K, without what all photos share"
     values = PhotoValues(("temperature",), "°C", f"{_describe(samples)}; {remark}", read)

@@ -11,11 +11,12 @@ from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import SurfaceFacts
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
+from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.points.selection import describe_points, select_quality
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import describe_cover
-from pipeline.rasters.ortho.views import outline_surface
+from pipeline.rasters.ortho.views import outline_surface, sample_surface_points
 from pipeline.rasters.surface import Surface, identify_points
 from stages.runs.settings import SurfaceConfig
 from stages.runs.surfaces import SITE_FILE, load_depth_maps, load_posed_photos, load_product_points, load_transform
@@ -32,6 +33,7 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     whole, near = load_product_points(folder, replace(options, max_quality=None), _MARGIN_M)
     points = select_quality(whole, options.max_quality)
     surface = Surface.build(points, context, ArrayStore((output,)), load_depth_maps(folder, whole))
+    outside_share = 0.0
     # The surface of a wall or a room has no site around it.
     with suppress(EmptyResultError):
         if flight := load_posed_photos(folder):
@@ -39,6 +41,8 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
             outline = site.outline
             if site.share > _LEAST_SHARE:
                 outline = outline.with_holes((surface.overview.measure_share(site.grid) > 0.5) | config.fill_holes)
+                sample = sample_surface_points(surface, len(flight.images), context)
+                outside_share = outline.measure_outside(numpy_columns(sample, ("x", "y")))
             outline.save(output / SITE_FILE)
             surface = surface.with_site(outline)
     surface.prepare(context, near.area)
@@ -51,6 +55,7 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
         cell_m=cell_m,
         missing_share=missing_share,
         covered_share=covered_share,
+        outside_share=outside_share,
         **asdict(coverage),
     )
     context.record_facts(facts)

@@ -212,6 +212,7 @@ MOVED = {
     "pipeline.rasters.array_store:ArrayStore.make_room": "pipeline._released.kept_surfaces",
     "pipeline.rasters.contours:write_contours": "pipeline._released.export_formats",
     "pipeline.rasters.ortho.drape:Drape.from_points": "pipeline._released.own_surfaces:drape_from_points",
+    "pipeline.rasters.ortho.sight": "pipeline.rasters.sight",
     "pipeline.rasters.ortho.views:survey_site": "pipeline._released.own_surfaces",
     "pipeline.rasters.ortho_exposure": "pipeline.rasters.ortho.exposure",
     "pipeline.rasters.ortho_mosaic": "pipeline.rasters.ortho.mosaic",

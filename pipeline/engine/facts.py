@@ -557,6 +557,7 @@ class SurfaceFacts(StageFacts):
     missing: int = 0
     missing_share: float | None = None  # of the site; None if the photos look down on no ground
     covered_share: float | None = None  # of the cells with a height: those on or between neighbouring dense points
+    outside_share: float = 0.0  # of the points: those beyond the outline, where the surface has no height
 
 
 class TerrainFacts(StageFacts):

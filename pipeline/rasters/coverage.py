@@ -14,7 +14,7 @@ import shapely
 
 from pipeline.engine.facts import SurfaceFacts
 from pipeline.engine.work import Work
-from pipeline.geometry.arrays import Bools
+from pipeline.geometry.arrays import Bools, Floats
 from pipeline.rasters.clipping import cells_inside, touches
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import disc, resample
@@ -51,6 +51,11 @@ class SiteOutline:
     def has_heights(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site, and to none of its holes."""
         return self.covers(grid) if self.holes is None else self.covers(grid) & ~self._enlarge(self.holes, grid)
+
+    def measure_outside(self, xy: Floats) -> float:
+        """The share of some points (n, 2) that lie beyond the outline."""
+        cells, _ = self.grid.cell_numbers(xy)
+        return 1.0 - np.count_nonzero(self.inside.ravel()[cells]) / max(len(xy), 1)
 
     def covers(self, grid: Grid) -> Bools:
         """Which cells of a finer grid belong to the site."""
@@ -95,9 +100,13 @@ class Coverage:
 
 
 def describe_cover(facts: SurfaceFacts) -> str:
-    """A remark for a `Coverage`. Cells are about as small as the distance between points, so many lack one."""
-    share = facts.covered_share
-    return "" if share is None else f". {share:.0%} of the heights lie on or between neighbouring points"
+    """Remarks for a `Coverage`. Cells are about as small as the distance between points, so many lack one."""
+    remarks = ""
+    if facts.covered_share is not None:
+        remarks += f". {facts.covered_share:.0%} of the heights lie on or between neighbouring points"
+    if round(facts.outside_share, 2):
+        remarks += f". {facts.outside_share:.0%} of the points lie beyond the outline of the site, and are left out"
+    return remarks
 
 
 def count_coverage(

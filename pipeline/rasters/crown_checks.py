@@ -15,7 +15,7 @@ import numpy as np
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.rasters.crown_options import CrownOptions
 from pipeline.rasters.grid import Grid, Relief
-from pipeline.rasters.ortho.sight import Obstacles
+from pipeline.rasters.sight import Obstacles
 from pipeline.rasters.silhouettes import LEAVES, Silhouette
 
 CHECK_MARGIN_CELLS = 48

@@ -8,7 +8,7 @@ from pipeline.rasters import visual_hull
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, fill_surface
 from pipeline.rasters.ortho.kernels import add_squares, sample_cells
-from pipeline.rasters.ortho.sight import Obstacles
+from pipeline.rasters.sight import Obstacles
 
 
 def compile_kernels() -> None:

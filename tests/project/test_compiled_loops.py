@@ -25,7 +25,7 @@ from pipeline.rasters import kernels as raster_kernels
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import Layer, average_cells, fill_surface
 from pipeline.rasters.ortho.kernels import add_squares, sample_cells
-from pipeline.rasters.ortho.sight import find_hidden
+from pipeline.rasters.sight import find_hidden
 from pipeline.simulation.flight import simulate_trajectory
 from pipeline.simulation.renderer import Renderer, Shader, camera_rays
 from pipeline.simulation.site import Site

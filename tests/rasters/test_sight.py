@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.ortho.sight import Relief, find_hidden
+from pipeline.rasters.sight import Relief, find_hidden
 
 LOW, HIGH = np.array([-6.0, -4.0, 0.0]), np.array([6.0, 4.0, 25.0])
 

@@ -1,6 +1,7 @@
 """The web map as a place to work: photos, feet, the layers on the ground, overlays, and tiles without hairlines."""
 
 import json
+import re
 import shutil
 from contextlib import ExitStack
 from functools import partial
@@ -89,7 +90,7 @@ def test_the_run_and_the_export_name_what_an_overlay_leaves_out(desk):
         assert "<img src=x" not in page.read_text("utf-8")
 
 
-def test_the_vari_is_that_of_the_orthophoto_and_its_colours_span_it(desk):
+def test_the_vari_is_that_of_the_orthophoto_and_grey_ground_is_not_green(desk):
     with rasterio.open(desk / "Orthophoto.tif") as photo, rasterio.open(desk / "VARI.tif") as index:
         red, green, blue = photo.read((1, 2, 3)).astype(float)
         found = index.read(1)
@@ -98,12 +99,14 @@ def test_the_vari_is_that_of_the_orthophoto_and_its_colours_span_it(desk):
     is_lit = np.isfinite(found) & (green + red - blue > np.maximum(np.abs(green - red), 16.0))
     assert is_lit.sum() > 0.9 * np.isfinite(found).sum()
     np.testing.assert_allclose(found[is_lit], (green - red)[is_lit] / (green + red - blue)[is_lit], atol=1e-5)
-    ends = np.nanquantile(found, (0.02, 0.98))
-    style = (desk / "VARI.qml").read_text()
-    stated = [float(style.partition(f'{end}Value="')[2].partition('"')[0]) for end in ("minimum", "maximum")]
-    np.testing.assert_allclose(stated, ends, atol=0.02)
+    stops = re.findall("<item [^>]*>", (desk / "VARI.qml").read_text())
+    values = [float(re.search('value="(.*?)"', stop)[1]) for stop in stops]
+    colours = np.array([list(bytes.fromhex(re.search('color="#(.*?)"', stop)[1])) for stop in stops])
+    (grey_red, leaf_red), (grey_green, leaf_green) = (np.interp((0.0, 0.25), values, band) for band in colours.T[:2])
+    assert grey_red > grey_green
+    assert leaf_green > leaf_red
     (layer,) = (one for one in read_site(desk / "site")["layers"] if one["name"] == "VARI")
-    np.testing.assert_allclose(layer["legend"]["limits"], ends, atol=0.05)
+    np.testing.assert_allclose(layer["legend"]["limits"], (values[0], values[-1]), atol=0.05)
     assert "Uncalibrated" in layer["caption"]
 
 

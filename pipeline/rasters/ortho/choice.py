@@ -13,8 +13,8 @@ from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import STEP_CELLS, disc, gap_distance, resample
 from pipeline.rasters.ortho.drape import Drape, crop, enclose
 from pipeline.rasters.ortho.kernels import sample_cells
-from pipeline.rasters.ortho.sight import Obstacles
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
+from pipeline.rasters.sight import Obstacles
 
 NO_PHOTO = -1
 LAST_RESORT = 1e-8

@@ -25,7 +25,7 @@ from pipeline.rasters.gridding import (
     gap_distance,
     resample,
 )
-from pipeline.rasters.ortho.sight import Obstacles
+from pipeline.rasters.sight import Obstacles
 from pipeline.rasters.surface import SurfaceCells
 
 # Distances are in cells of the surface, which hold about one point each.

@@ -16,8 +16,8 @@ from pipeline.engine.library_warnings import ignore_warnings
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Singles
 from pipeline.radiometry.balance import DARK, Observations, solve_balance, spread_gain
 from pipeline.rasters.ortho.drape import halve_values, interpolate
-from pipeline.rasters.ortho.sight import Obstacles
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
+from pipeline.rasters.sight import Obstacles
 
 # The damping with which the sharpness of a photo is compared with that of its neighbours.
 _NEIGHBOURS_ONLY = 2.0

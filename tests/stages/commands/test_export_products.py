@@ -1,6 +1,7 @@
 """Products of a whole run: options, the COLMAP model, and the exports of a workflow."""
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -68,7 +69,10 @@ def test_model_and_surface_in_the_next_zone(small_run: Path, tmp_path: Path) -> 
     x, y, z = coordinates(pq.read_table(small_run / "points", filters=[("quality", "<=", 2)])).T
     expected = np.column_stack([*Transformer.from_crs(32617, 32618, always_xy=True).transform(x, y), z])
     with rasterio.open(tmp_path / "s.tif") as file:
-        assert np.nansum(file.read(3)) == len(z)
+        is_inside = np.isfinite([height for (height,) in file.sample(expected[:, :2], 1)])
+        assert np.nansum(file.read(3)) == is_inside.sum() > 0.8 * len(z)
+    stated = re.search(r"(\d+)% of the points lie beyond the outline", done.stdout + done.stderr)
+    assert int(stated[1]) == pytest.approx(100.0 * (1.0 - is_inside.mean()), abs=3.0)
     model = pycolmap.Reconstruction(tmp_path / "m.colmap")
     stored_px = model.compute_mean_reprojection_error()
     model.update_point_3d_errors()

@@ -52,12 +52,12 @@ _SMALLEST_PX, _AFFORDABLE_PX = 128, 1600
 
 
 def run(config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPTIONS) -> str:
-    """Writes `dense/depth` and `dense/points`."""
+    """Writes `dense/depth`, `dense/sky` and `dense/points`."""
     job, plans = plan_photos(config, context)
     side_px = max(max(one.camera.width, one.camera.height) for one in job.views.values())
     smaller_px = min(max(side_px // 2, _SMALLEST_PX), _AFFORDABLE_PX)
     with memory_hint(f"smaller depth maps need less memory: --set dense.max_image_px={smaller_px}"):
-        return _compute(context, replace(job, options=options), plans)
+        return _compute(context, replace(job, options=replace(options, sky=config.mask_sky)), plans)
 
 
 def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
@@ -167,6 +167,7 @@ def _summarize(
     maps, photos = len(plans) - len(empty), context.read("frames").num_rows
     filled = sum(one.filled for one in yields) / maps
     spacing_m = float(np.median(np.concatenate([one.spacings_m for one in yields])))
+    sky_shares = {plan.frame_id: round(one.sky, 4) for plan, one in zip(plans, yields, strict=True) if one.sky}
     sparse = context.facts_of(FuseFacts)
     facts = DenseFacts(
         map_datum=sparse.map_datum,
@@ -177,17 +178,19 @@ def _summarize(
         maps=maps,
         frames_without_map=[name for name in job.views if name in lacking],
         filled_share=filled,
+        sky_shares=sky_shares,
         points=rows,
         spacing_m=spacing_m,
         correlation_m=_CORRELATED_SPACINGS * spacing_m,
     )
     context.record_facts(facts)
     context.record_item_counts(len(plans), len(empty))
-    if filled < _POOR_FILL and (hint := _refine_hint(context)):
+    if filled + sum(sky_shares.values()) / maps < _POOR_FILL and (hint := _refine_hint(context)):
         context.warn(f"only {100.0 * filled:.0f} % of the pixels have a depth; {hint}")
     return (
         f"depth maps for {maps} of {pluralize(photos, 'photo')}, {100.0 * filled:.0f} % of their pixels; "
         f"{rows} dense points, {spacing_m:.2g} m apart"
+        + (f"; the sky of {pluralize(len(sky_shares), 'photo')} is left out" if sky_shares else "")
     )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.export_settings import OWN_PRODUCT, ProductOptions
 from pipeline.engine.facts import MeshFacts
@@ -27,6 +29,7 @@ def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PROD
         check_ground(folder)
     surface = open_surface(folder, whole, context, options.max_quality)
     inputs = load_mesh_inputs(folder, points, load_transform(folder, whole), surface)
+    inputs = replace(inputs, only_subject=config.extent == "subject")
     cell_m = options.cell_m or config.cell_m
     model = build_mesh(inputs, cell_m, context, folder.cache, is_one_file=not options.has_levels, folder=output)
     save_mesh(model, output)
@@ -35,6 +38,7 @@ def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PROD
         triangles=sum(tile.triangles for tile in model.tiles),
         unseen_share=model.unseen_share,
         is_reduced=model.is_reduced,
+        finest_m=model.site.finest_m,
     )
     context.record_facts(facts)
     return model.describe()

@@ -543,6 +543,7 @@ class DenseFacts(PointFacts):
     points: int = 0
     spacing_m: float = 0.0
     correlation_m: float = 0.0  # points within this distance share their errors
+    sky_shares: Mapping[str, float] = Field(default_factory=dict)  # of the pixels of the frames that have sky
 
 
 class SurfaceFacts(StageFacts):
@@ -600,6 +601,7 @@ class MeshFacts(StageFacts):
     triangles: int = 0
     unseen_share: float = 0.0  # of its area, which is in no photo
     is_reduced: bool = False  # has less detail than the flight gives, so that it fits into one file
+    finest_m: float | None = None  # the edge of the voxels of its subject; `cell_m` if they are no finer
 
 
 class HeightErrors(Facts):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, fields
+from dataclasses import asdict
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +10,7 @@ import numpy as np
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.meshes.model import MeshModel
 from pipeline.meshes.site import MeshSite
+from pipeline.meshes.subject import Subject
 from pipeline.meshes.tiles import MeshTile
 
 _INDEX = "model.npz"
@@ -19,7 +20,9 @@ _OF_MODEL = ("texel_m", "unseen_share", "depth_maps", "is_reduced")
 
 def save_mesh(model: MeshModel, folder: Path) -> None:
     """Lists a mesh whose tiles lie in this folder."""
-    arrays = {f"site_{name}": value for name, value in asdict(model.site).items()}
+    site = asdict(model.site)
+    arrays = {f"subject_{name}": value for name, value in (site.pop("subject") or {}).items()}
+    arrays |= {f"site_{name}": value for name, value in site.items() if value is not None}
     arrays |= {f"tile_{name}": [getattr(tile, name) for tile in model.tiles] for name in _OF_TILES}
     arrays |= {name: getattr(model, name) for name in _OF_MODEL}
     np.savez_compressed(folder / _INDEX, **arrays)
@@ -29,7 +32,11 @@ def load_mesh(folder: Path, transform: FrameTransform) -> MeshModel:
     """What `save_mesh` wrote. The mesh lies in the local frame, so `transform` may lead to any CRS."""
     with np.load(folder / _INDEX) as file:
         stored = {name: values if values.ndim else values.item() for name, values in file.items()}
-    site = MeshSite(**{field.name: stored[f"site_{field.name}"] for field in fields(MeshSite)})
+    of_site, of_subject = (
+        {name.removeprefix(prefix): value for name, value in stored.items() if name.startswith(prefix)}
+        for prefix in ("site_", "subject_")
+    )
+    site = MeshSite(**of_site, subject=Subject(**of_subject) if of_subject else None)
     tiles = [
         MeshTile(tuple(key.tolist()), folder, box, int(triangles), float(area_m2), float(error_m))
         for key, box, triangles, area_m2, error_m in zip(*(stored[f"tile_{name}"] for name in _OF_TILES), strict=True)

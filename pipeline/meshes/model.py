@@ -6,6 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -18,6 +19,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats
 from pipeline.images.cache import read_preview
+from pipeline.meshes.details import choose_unit
 from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
 from pipeline.meshes.site import MeshSite, cut_site, survey_site
 from pipeline.meshes.texturing import texture_tiles
@@ -31,6 +33,8 @@ from pipeline.rasters.surface import Surface
 
 # The share of the triangles of the voxels that stays; their longest edge, in pixels of the photos.
 _KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
+# Fine voxels keep this part of that share: most of their triangles are flat.
+_FINE_SHARE = 0.5
 # In a model from the ground, a loose piece needs this share of the area of the largest one.
 _LEAST_PIECE = 0.03
 # What a laptop shows with ease in one file. In a town, a column of voxels gives 4.5 triangles.
@@ -47,6 +51,8 @@ class MeshInputs:
     surface: Surface
     depth_maps: Mapping[str, Path] = field(default_factory=dict)  # by frame_id
     spacing_m: float = 0.0  # of the dense points
+    skies: Mapping[str, Path] = field(default_factory=dict)  # the masks of the photos that have sky
+    only_subject: bool = False  # leaves out what the photos do not look at
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +76,10 @@ class MeshModel:
     def describe(self) -> str:
         """One line for the user."""
         source = pluralize(self.depth_maps, "depth map") if self.depth_maps else "the surface"
+        fine = f", and {self.site.finest_m:.3g} m on the subject" if self.site.detail > 1 else ""
         return (
             f"mesh from {source}, {pluralize(sum(tile.triangles for tile in self.tiles), 'triangle')}, cells of "
-            f"{self.site.voxel_m:.3g} m; {self.unseen_share:.1%} of its area is in no photo"
+            f"{self.site.voxel_m:.3g} m{fine}; {self.unseen_share:.1%} of its area is in no photo"
         )
 
 
@@ -84,17 +91,22 @@ def build_mesh(
     `cache` is that of the run.
     """
     crowns = inputs.surface.list_crown_places(inputs.points.area)
-    site = survey_site(inputs.flight, inputs.points, inputs.transform, inputs.spacing_m, voxel_m, crowns)
+    site = survey_site(
+        inputs.flight, inputs.points, inputs.transform, inputs.spacing_m, voxel_m, crowns,
+        only_subject=inputs.only_subject,
+    )  # fmt: skip
     if (outline := inputs.surface.site) and outline.holes is not None:
         site = cut_site(site, outline, inputs.transform)
-    photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch))
+    photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch, inputs.skies))
     measuring = [photo for photo in photos if photo.depth_map]
     list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))
+    fine = [replace(photo, stem=Path(f"{photo.stem}-fine")) for photo in measuring if site.detail > 1]
+    list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=choose_unit(site)), fine, "fine depth maps"))
     cell = site.voxel_m / float(metres_per_unit(inputs.points.crs)[0])
     # The kept cells serve, unless a tile would have to read too many of them.
     surface = inputs.surface.with_cell(cell if cell > 4.0 * inputs.surface.spacing else None)
     surface.prepare(work, inputs.points.area)
-    volume = DistanceVolume(site, measuring, surface, inputs.transform, inputs.points.area)
+    volume = DistanceVolume(site, measuring, surface, inputs.transform, inputs.points.area, fine)
     share = min(_KEPT_SHARE, _USUAL_TRIANGLES / (_TRIANGLES_PER_COLUMN * site.columns) if is_one_file else 1.0)
     shaped = work.map_each(partial(_shape_tile, volume, share, folder or work.scratch), site.list_tiles(), "shapes")
     if not (tiles := [tile for column in shaped for tile in column]):
@@ -106,7 +118,10 @@ def build_mesh(
             hint="leave out --cell, or choose another" if voxel_m else "epitransfer dense RUN",
         )  # fmt: skip
     if site.is_from_ground:
-        tiles = _drop_scraps(tiles)
+        tiles = _drop_scraps([tile for tile in tiles if not tile.is_fine]) + [tile for tile in tiles if tile.is_fine]
+    tiles = [tile for tile in tiles if not tile.is_fine] + _drop_scraps([tile for tile in tiles if tile.is_fine])
+    for photo in fine:
+        photo.remove_files()
     boxes = np.array([tile.box for tile in tiles])
     balls = boxes.mean(axis=1), 0.5 * np.linalg.norm(np.ptp(boxes, axis=1), axis=1)
     shows = np.array([may_show(photo.view, photo.reach_m, *balls) for photo in photos])
@@ -117,22 +132,34 @@ def build_mesh(
     photos = [replace(photo, gain=gain) for photo, gain in zip(photos, gains, strict=True)]
     area_m2 = sum(tile.area_m2 for tile in tiles)
     texel_m = max(site.pixel_m, math.sqrt(area_m2 / _USUAL_TEXELS) if is_one_file else 0.0)
-    unseen_m2 = texture_tiles(tiles, photos, shows, site.voxel_m, texel_m, work)
+    fine_m2, fine_m = sum(tile.area_m2 for tile in tiles if tile.is_fine), site.subject.pixel_m if site.subject else 0.0
+    fine_m = min(max(fine_m, math.sqrt(fine_m2 / _USUAL_TEXELS) if is_one_file else 0.0), texel_m)
+    unseen_m2 = texture_tiles(tiles, photos, shows, site.voxel_m, texel_m, work, fine_m)
     is_reduced = bool(share < _KEPT_SHARE or texel_m > site.pixel_m)
     return MeshModel(tiles, site, inputs.transform, texel_m, unseen_m2 / area_m2, len(measuring), is_reduced)
 
 
 def _shape_tile(volume: DistanceVolume, share: float, folder: Path, tile: tuple[int, int]) -> list[MeshTile]:
     site, tiles = volume.site, []
-    for layer, fine in volume.extract(tile):
-        mesh, error_m = simplify(fine, share, site.voxel_m, _LONGEST_PX * site.pixel_m * math.sqrt(_KEPT_SHARE / share))
-        if len(mesh.triangles):
-            tiles.append(MeshTile.store((0, *tile, layer), folder, mesh, error_m))
+    longest_m = _LONGEST_PX * site.pixel_m * math.sqrt(_KEPT_SHARE / share)
+    for layer, usual, pieces in volume.extract_cubes(tile):
+        for number, whole in enumerate(chain([usual], pieces)):
+            if not len(whole.triangles):
+                continue
+            if number:
+                mesh, error_m = simplify(whole, share * _FINE_SHARE, site.finest_m, longest_m / site.detail * 2.0)
+            else:
+                mesh, error_m = simplify(whole, share, site.voxel_m, longest_m)
+            if len(mesh.triangles):
+                key = (0, *tile, layer, number) if site.detail > 1 else (0, *tile, layer)
+                tiles.append(MeshTile.store(key, folder, mesh, error_m))
     return tiles
 
 
 def _drop_scraps(tiles: Sequence[MeshTile]) -> list[MeshTile]:
     """The tiles without small loose pieces, such as bits of the background and of the sky."""
+    if not tiles:
+        return []
     meshes = [tile.mesh() for tile in tiles]
     whole = join_meshes(meshes)
     pieces = number_pieces(whole.triangles)

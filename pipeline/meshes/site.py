@@ -16,6 +16,7 @@ from pipeline.flight import Flight, numpy_column
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.meshes.kernels import BLOCK
+from pipeline.meshes.subject import Subject, find_subject
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.coverage import SiteOutline
@@ -46,6 +47,10 @@ _LEAST_ISLAND = 0.01
 # A tile has at most so many voxels along its edge, and about so many pixels of the photos. That limits the memory.
 _TILE_VOXELS, _TILE_PX = 256, 4096
 _MOST_COLUMNS = 4_000_000_000
+# A fine voxel is at most so many pixels of the photos wide, and at least the usual one over this.
+_FINE_PIXELS, _MOST_DETAIL = 4.0, 8
+# The walls of a subject are the columns whose points span this share of the largest span.
+_WALL_SHARE = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +67,14 @@ class MeshSite:
     lowest: Ints  # block with points, in the column or beside it
     highest: Ints
     is_from_ground: bool = False  # of an object or a courtyard, and not of a landscape from above
+    subject: Subject | None = None
+    detail: int = 1  # fine voxels along the edge of a usual one
+    is_fine: Bools | None = None  # the columns of blocks that have them
+
+    @property
+    def finest_m(self) -> float:
+        """The edge of the smallest voxels."""
+        return self.voxel_m / self.detail
 
     @property
     def columns(self) -> int:
@@ -81,10 +94,13 @@ def survey_site(
     spacing_m: float,
     voxel_m: float | None,
     crowns: Floats | None = None,
+    *,
+    only_subject: bool = False,
 ) -> MeshSite:
     """The site without its far background. `spacing_m` is that of dense points, or 0.
 
     `crowns` (n, 3) are places in the CRS that have no points, and yet belong to the site.
+    Unless `voxel_m` is given, the subject of dense points gets finer voxels.
     """
     sample = _sample_points(points, transform)
     distance_m = float(np.median(sample[:, 3]))
@@ -92,11 +108,14 @@ def survey_site(
     is_from_ground = _is_from_ground(flight, sample[sample[:, 3] < _BACKGROUND * distance_m, :3])
     below_m = 0.0 if is_from_ground else top_m - sample[:, 2]
     places = sample[sample[:, 3] < np.maximum(_BACKGROUND * distance_m, 2.0 * below_m), :3]
+    subject, is_refined = find_subject(flight, places), bool(spacing_m and not voxel_m)
     square_m = _SQUARE * distance_m
     squares = len(np.unique((places[:, :2] // square_m) @ (1.0, 1j)))
     apart_m = max(_VOXEL_SPACINGS * spacing_m, square_m * math.sqrt(squares * len(sample) / len(places) / points.rows))
     if crowns is not None and len(crowns):
         places = np.concatenate([places, transform.enu_from_crs(crowns)])
+    if only_subject:
+        places = places[_require_subject(subject, places).contains(places)]
     voxel_m, extent_m = voxel_m or float(f"{apart_m:.2g}"), np.ptp(places, axis=0)
     if (least_m := float(max(np.sqrt(np.prod(extent_m[:2]) / _MOST_COLUMNS), apart_m / 20.0))) > voxel_m:
         raise UsageError(
@@ -118,20 +137,49 @@ def survey_site(
     pixel_m = distance_m / float(np.median([camera.focal_px for camera in flight.cameras.values()]))
     tile = BLOCK * int(np.clip(_TILE_PX * pixel_m / voxel_m, BLOCK, _TILE_VOXELS) // BLOCK)
     pixel_m, level_m = max(pixel_m, tile * voxel_m / _TILE_PX), float(np.median(places[:, 2]))
-    return MeshSite(
+    site = MeshSite(
         corner, voxel_m, tile, distance_m, pixel_m, level_m, _measure_inset(inside),
         ndimage.minimum_filter(lowest[nearest], 3), ndimage.maximum_filter(highest[nearest], 3), is_from_ground,
+        subject,
     )  # fmt: skip
+    if subject is None:
+        return site
+    in_subject = subject.contains(corner[:2] + (np.dstack(np.indices(count.shape)) + 0.5) * BLOCK * voxel_m)
+    if only_subject:
+        site = replace(site, inset=_measure_inset(inside & in_subject))
+    return _refine_subject(site, subject, in_subject & (count > 0), highest - lowest) if is_refined else site
+
+
+def _require_subject(subject: Subject | None, places: Floats) -> Subject:
+    if subject is None or not subject.contains(places).any():
+        raise UsageError(
+            "E-EXPORT-72", "the mesh would be empty", found="photos that look at no single subject",
+            expected="photos that look at one thing from several sides, as in an orbit",
+            hint="--set mesh.extent=site",
+        )  # fmt: skip
+    return subject
+
+
+def _refine_subject(site: MeshSite, subject: Subject, has_points: Bools, spans: Ints) -> MeshSite:
+    """Gives fine voxels to the walls of the subject, to what they enclose, and to their foot."""
+    detail = min(math.ceil(site.voxel_m / (_FINE_PIXELS * subject.pixel_m)), _MOST_DETAIL)
+    if detail < 2 or not has_points.any():
+        return site
+    walls = has_points & (spans >= _WALL_SHARE * spans[has_points].max())
+    is_fine = ndimage.binary_fill_holes(ndimage.binary_dilation(walls, np.ones((3, 3), np.bool_)))
+    return replace(site, detail=detail, is_fine=is_fine)
 
 
 def cut_site(site: MeshSite, outline: SiteOutline, transform: FrameTransform) -> MeshSite:
-    """The site within the outline of the rasters. An object that is seen from the ground keeps its own."""
+    """The site within the outline of the rasters. A subject, and what is seen from the ground, keep their own."""
     blocks = np.argwhere(site.inset > 0.0)
     xy = site.corner[:2] + (blocks + 0.5) * BLOCK * site.voxel_m
     in_crs = transform.crs_from_enu(np.column_stack([xy, np.full(len(xy), site.level_m)]))
     at = np.array(outline.grid.locate(in_crs)) - 0.5
     inside = np.zeros(site.inset.shape, np.bool_)
     inside[*blocks.T] = ndimage.map_coordinates(outline.inside.astype(np.float32), at, order=1) > 0.5
+    if site.subject:
+        inside[*blocks.T] |= site.subject.contains(xy)
     return site if site.is_from_ground or not inside.any() else replace(site, inset=_measure_inset(inside))
 
 

@@ -22,17 +22,25 @@ from pipeline.meshes.views import MeshPhoto
 
 
 def texture_tiles(
-    tiles: Sequence[MeshTile], photos: Sequence[MeshPhoto], shows: Bools, voxel_m: float, texel_m: float, work: Work
+    tiles: Sequence[MeshTile],
+    photos: Sequence[MeshPhoto],
+    shows: Bools,
+    voxel_m: float,
+    texel_m: float,
+    work: Work,
+    fine_texel_m: float = 0.0,
 ) -> float:
     """Stores the parts of each tile; returns the area that no photo shows.
 
-    `shows` (photos, tiles) says which photos may show a tile.
+    `shows` (photos, tiles) says which photos may show a tile. `fine_texel_m` is for the tiles of fine voxels.
     """
     candidates = [np.flatnonzero(column).tolist() for column in shows.T]
     with TemporaryDirectory(dir=work.scratch, ignore_cleanup_errors=True) as name:
         folder = Path(name)
         jobs = ((tile, [photos[k] for k in some]) for tile, some in zip(tiles, candidates, strict=True))
-        plans = work.map_each(partial(_plan_tile, folder, voxel_m, texel_m), jobs, "views", total=len(tiles))
+        plans = work.map_each(
+            partial(_plan_tile, folder, voxel_m, (texel_m, fine_texel_m)), jobs, "views", total=len(tiles)
+        )
         wanted: dict[int, dict[str, Cutouts]] = defaultdict(dict)
         for tile, some, cutouts in zip(tiles, candidates, plans, strict=True):
             for source, found in cutouts.items():
@@ -44,10 +52,10 @@ def texture_tiles(
 
 
 def _plan_tile(
-    folder: Path, voxel_m: float, texel_m: float, job: tuple[MeshTile, Sequence[MeshPhoto]]
+    folder: Path, voxel_m: float, texels_m: tuple[float, float], job: tuple[MeshTile, Sequence[MeshPhoto]]
 ) -> dict[int, Cutouts]:
     tile, photos = job
-    plan = TexturePlan.choose(tile.mesh(), photos, voxel_m, texel_m)
+    plan = TexturePlan.choose(tile.mesh(), photos, voxel_m, texels_m[tile.is_fine])
     save_part(folder / tile.name, plan)
     return plan.list_cutouts()
 

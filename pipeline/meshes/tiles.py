@@ -31,7 +31,7 @@ _FAR_SIZES = 100.0
 class MeshTile:
     """The triangles in one cube."""
 
-    key: tuple[int, ...]  # the level, 0 for the finest; and the numbers along x, y and z
+    key: tuple[int, ...]  # the level, 0 for the finest; the numbers along x, y and z; and maybe that of a fine piece
     folder: Path
     box: Floats  # (2, 3) around it and its children
     triangles: int
@@ -54,6 +54,11 @@ class MeshTile:
     def name(self) -> str:
         """Its key as a text."""
         return "_".join(map(str, self.key))
+
+    @property
+    def is_fine(self) -> bool:
+        """Whether it is a piece of the subject, from finer voxels."""
+        return any(self.key[4:])
 
     def mesh(self) -> Mesh:
         """Its triangles in one piece."""
@@ -92,8 +97,8 @@ def build_levels(
     The new tiles go into `folder`; by default, beside the others.
     """
     folder = folder or tiles[0].folder
-    least = np.min([tile.key[1:] for tile in tiles], axis=0)
-    level, keys = 0, [tuple(tile.key[1:] - least) for tile in tiles]
+    least = np.min([tile.key[1:4] for tile in tiles], axis=0)
+    level, keys = 0, [tuple(tile.key[1:4] - least) for tile in tiles]
     while len(tiles) > 1 or not level:
         families: defaultdict[tuple[int, ...], list[MeshTile]] = defaultdict(list)
         level += 1

@@ -18,7 +18,7 @@ from pipeline.meshes.kernels import draw_triangles, project_points
 from pipeline.meshes.site import MeshSite
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.readers.photos.image_decoding import decode_reduced
-from pipeline.stereo.depth_files import read_depth_map
+from pipeline.stereo.depth_files import read_depth_map, read_sky
 from pipeline.stereo.views import PinholeView
 
 UNSEEN = 128
@@ -28,6 +28,10 @@ UNSEEN = 128
 _VIEW_PX = 640, 2048
 # Depths with a larger sigma, as a share, are guesses for sky and water.
 _WORST_SIGMA = 0.05
+# The sigma of this best share of the depths of a map comes from poses and lenses. This much of it stays.
+_BEST_SHARE, _LEAST_SIGMA = 0.1, 0.002
+# What a photo looks through counts as a depth of so many voxels, with this sigma. It keeps this margin from the rest.
+_ENDLESS, _FREE_SIGMA, _SKY_MARGIN = 1e6, 1.0, np.ones((3, 3), np.uint8)
 # A photo reaches this many times as far as the usual one, and at least twice as far as its own usual depth.
 _REACH = 4.0
 # A depth that is this many voxels, or three sigmas, from the mesh shows something else.
@@ -48,12 +52,20 @@ class MeshPhoto:
     stem: Path  # of the files
     reach_m: float  # depth beyond which it does not count
     gain: Singles | None = None  # (rows, columns, 3) factors all over the photo that balance its exposure
+    sky: Path | None = None  # the mask of its sky
 
     def store_depths(self, voxel_m: float) -> None:
-        """Stores the depths and sigmas of its map, in voxels."""
+        """Stores the depths and sigmas of its map, in voxels. The sky, and what is beyond its reach, are endless."""
         if self.depth_map:
             bands, camera = np.dstack(read_depth_map(self.depth_map)), self.view.camera
-            bands[~((bands[..., 1] < _WORST_SIGMA * bands[..., 0]) & (bands[..., 0] < self.reach_m))] = np.nan
+            depth_m, sigma_m = bands[..., 0], bands[..., 1]
+            _remove_shared_sigma(depth_m, sigma_m)
+            is_free = depth_m - 3.0 * sigma_m > self.reach_m
+            bands[~((sigma_m < _WORST_SIGMA * depth_m) & (depth_m < self.reach_m))] = np.nan
+            if self.sky:
+                is_free |= read_sky(self.sky)
+            # The poses may be a little off.
+            bands[cv2.erode(is_free.view(np.uint8), _SKY_MARGIN) > 0] = _ENDLESS * voxel_m, _FREE_SIGMA * voxel_m
             u, v = self.view.pixels_in_photo()
             u, v = (u + 0.5) * (bands.shape[1] / camera.width) - 0.5, (v + 0.5) * (len(bands) / camera.height) - 0.5
             found = cv2.remap(bands, u, v, cv2.INTER_NEAREST, borderValue=(np.nan, np.nan))
@@ -99,16 +111,31 @@ class MeshPhoto:
         return picture if hidden is None else np.where(hidden[..., None], np.uint8(UNSEEN), picture)
 
 
-def place_photos(flight: Flight, depth_maps: Mapping[str, Path], site: MeshSite, folder: Path) -> Iterator[MeshPhoto]:
+def _remove_shared_sigma(depth_m: Singles, sigma_m: Singles) -> None:
+    """Takes from the sigmas what poses and lenses give all of them. The maps share that, and so agree far better."""
+    shares = sigma_m[::4, ::4] / depth_m[::4, ::4]
+    if len(known := shares[np.isfinite(shares)]):
+        shared = np.float32(max(np.quantile(known, _BEST_SHARE) ** 2 - _LEAST_SIGMA**2, 0.0))
+        np.sqrt(np.maximum(sigma_m**2 - shared * depth_m**2, np.minimum(sigma_m, _LEAST_SIGMA * depth_m) ** 2), sigma_m)
+
+
+def place_photos(
+    flight: Flight,
+    depth_maps: Mapping[str, Path],
+    site: MeshSite,
+    folder: Path,
+    skies: Mapping[str, Path] | None = None,
+) -> Iterator[MeshPhoto]:
     """The photos with a refined pose; their files will be in `folder`."""
     velocities = flight.velocities()
     for number, (name, pose) in enumerate(flight.refined_poses.items()):
         camera = flight.cameras[name]
-        side_px = max(camera.width, camera.height) / camera.focal_px * 2.0 * site.distance_m / site.voxel_m
+        side_px = max(camera.width, camera.height) / camera.focal_px * 2.0 * site.distance_m / site.finest_m
         small = camera.resize(*shrunk_size(camera.width, camera.height, int(np.clip(side_px, *_VIEW_PX))))
         view = PinholeView.from_camera(small, pose, velocities.get(name, np.zeros(3)), 0)
         reach_m = _REACH * max(site.distance_m, float(pose.centre[2]) - site.level_m)
-        yield MeshPhoto(view, camera.focal_px, flight.images[name], depth_maps.get(name), folder / str(number), reach_m)
+        files = depth_maps.get(name), folder / str(number)
+        yield MeshPhoto(view, camera.focal_px, flight.images[name], *files, reach_m, sky=(skies or {}).get(name))
 
 
 def projection_matrix(view: PinholeView, corner: Floats | float = 0.0, unit_m: float = 1.0) -> Floats:

@@ -5,18 +5,19 @@ Distances are positive in the air. The surface model adds a weak vote to each vo
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
 import shapely
 from scipy import ndimage
-from skimage.measure import marching_cubes
 
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
-from pipeline.meshes.kernels import BLOCK, add_distances, average_distances, blur_line
+from pipeline.meshes.details import FineCube
+from pipeline.meshes.kernels import BLOCK, add_distances, average_distances
+from pipeline.meshes.marching import blur_distances, find_cut_cubes, march_cubes
 from pipeline.meshes.site import MARGIN, RIM, MeshSite
 from pipeline.meshes.triangles import Mesh, number_pieces
 from pipeline.meshes.views import MeshPhoto, may_show, projection_matrix
@@ -30,8 +31,6 @@ _LEAST_SLOPE = 0.5
 _STEP_VOXELS, _STEP_WIDTH = 3.0, 7
 # Elsewhere, a voxel is known from this weight on: that of one depth with a sigma of two voxels.
 _LEAST_WEIGHT = 0.25
-# Sigma of the blur of the distances, voxels.
-_BLUR_VOXELS = 0.7
 # Loose pieces with fewer triangles are noise.
 _LEAST_TRIANGLES = 800
 
@@ -45,15 +44,25 @@ class DistanceVolume:
     surface: Surface
     transform: FrameTransform  # to its CRS
     area: shapely.Geometry | None  # in this CRS
+    fine_photos: Sequence[MeshPhoto] = ()  # the same, as a `FineCube` needs them
 
     def extract(self, tile: tuple[int, int]) -> Iterator[tuple[int, Mesh]]:
-        """The triangles of the cubes above one another in a tile, with their numbers along z."""
+        """The triangles of the cubes above one another in a tile, with their numbers along z.
+
+        The fine columns are left out.
+        """
+        return ((layer, mesh) for layer, mesh, _ in self.extract_cubes(tile) if len(mesh.triangles))
+
+    def extract_cubes(self, tile: tuple[int, int]) -> Iterator[tuple[int, Mesh, Iterable[Mesh]]]:
+        """As `extract`, each with the pieces of its fine columns."""
         site, count = self.site, self.site.tile // BLOCK + 1
         first = np.array([*tile, 0]) * site.tile
         heights, inside = self._read_columns(first)
         if not inside.any():
             return
         x, y = (np.minimum(first[k] // BLOCK + np.arange(count), site.lowest.shape[k] - 1) for k in range(2))
+        is_fine = np.zeros((count, count), np.bool_) if site.is_fine is None else site.is_fine[np.ix_(x, y)]
+        is_fine = is_fine.repeat(BLOCK, 0).repeat(BLOCK, 1)
         of_blocks = heights.reshape(count, BLOCK, count, BLOCK) // BLOCK
         lowest = np.fmin(site.lowest[np.ix_(x, y)], np.fmin.reduce(of_blocks, axis=(1, 3))) - 1
         highest = np.fmax(site.highest[np.ix_(x, y)], np.fmax.reduce(of_blocks, axis=(1, 3))) + 1
@@ -64,10 +73,12 @@ class DistanceVolume:
             first[2] = z[0] * BLOCK
             is_near = is_used[..., None] & (lowest[..., None] <= z) & (z <= highest[..., None])
             distances, known = self._fuse(first, is_near, heights)
-            mesh = _march(distances, known & inside[..., None], int(first[2] - layer * site.tile), site.tile)
-            if len(mesh.triangles):
-                in_voxels = mesh.vertices + np.array([*tile, layer]) * site.tile + MARGIN
-                yield layer, Mesh(site.corner + in_voxels * site.voxel_m, mesh.triangles)
+            known &= inside[..., None]
+            mesh = _march(distances, known, is_fine, int(first[2] - layer * site.tile), site.tile)
+            in_voxels = mesh.vertices + np.array([*tile, layer]) * site.tile + MARGIN
+            cube = FineCube(site, self.fine_photos, first.copy(), distances, known, is_fine)
+            pieces = cube.extract() if is_fine.any() else ()
+            yield layer, Mesh(site.corner + in_voxels * site.voxel_m, mesh.triangles), pieces
 
     def _read_columns(self, first: Ints) -> tuple[Singles, Bools]:
         """For the columns of voxels of a tile: the height that closes them, in voxels, or NaN; and which belong."""
@@ -87,7 +98,9 @@ class DistanceVolume:
             eyes = np.array([photo.view.pose.centre for photo in self.photos])
             apart_m = np.linalg.norm(places[MARGIN::BLOCK, MARGIN::BLOCK, None, :2] - eyes[:, :2], axis=3)
             highest_m = np.max(eyes[:, 2] - _LEAST_SLOPE * apart_m, axis=2)
-            heights_m[heights_m > highest_m.repeat(BLOCK, 0).repeat(BLOCK, 1)] = np.nan
+            is_above = heights_m > highest_m.repeat(BLOCK, 0).repeat(BLOCK, 1)
+            # A subject stands free, so nothing hangs above it.
+            heights_m[is_above & ~site.subject.contains(places) if site.subject else is_above] = np.nan
         if site.is_from_ground and self.photos:
             # A step of the surface is the outline of an object here, and no wall: it would hang down as a sheet.
             rise_m = ndimage.morphological_gradient(found_m, (_STEP_WIDTH, _STEP_WIDTH))
@@ -112,18 +125,7 @@ class DistanceVolume:
         numbers[is_near] = np.arange(len(blocks))
         distances, known = np.empty(shape, np.float32), np.empty(shape, bool)
         average_distances(sums, numbers, heights, (int(first[2]), _CLOSING_WEIGHT, _LEAST_WEIGHT), distances, known)
-        return _blur(distances), known
-
-
-def _blur(distances: Singles) -> Singles:
-    """A Gaussian blur that is right but for the two outer layers. It uses up the given array."""
-    weights = np.exp(-0.5 * (np.arange(3) / _BLUR_VOXELS) ** 2)
-    weights = (weights / (weights @ (1, 2, 2))).astype(np.float32)
-    blurred = np.zeros_like(distances)
-    for stride in distances.strides:
-        blur_line(distances.ravel(), stride // distances.itemsize, weights, blurred.ravel())
-        distances, blurred = blurred, distances
-    return distances
+        return blur_distances(distances), known
 
 
 def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
@@ -135,26 +137,17 @@ def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
     return cells.height_m[at], cells.is_known[at] & (wanted == (row, column)).all(axis=0)
 
 
-def _march(distances: Singles, known: Bools, skipped: int, size: int) -> Mesh:
+def _march(distances: Singles, known: Bools, is_fine: Bools, skipped: int, size: int) -> Mesh:
     """The triangles of a cube with `size` voxels and a margin, in its voxels. The arrays lack its lowest layers."""
     core, below = (slice(MARGIN, 1 - MARGIN),) * 3, ((0, 0), (0, 0), (skipped, 0))
-    distances, known = distances[core], known[core]
-    is_air = has_air = distances > 0.0
-    for axis in range(3):
-        before, after = ((slice(None),) * axis + (part,) for part in (slice(-1), slice(1, None)))
-        known, is_air = known[before] & known[after], is_air[before] & is_air[after]
-        has_air = has_air[before] | has_air[after]
-    if not (is_cut := known & has_air & ~is_air).any():
-        return Mesh(np.zeros((0, 3)), np.zeros((0, 3), np.int64))
-    top = np.flatnonzero(is_cut.any(axis=(0, 1)))[-1] + 1
+    is_cut = find_cut_cubes(distances[core], known[core]) & ~is_fine[MARGIN:-MARGIN, MARGIN:-MARGIN, None]
+    top = np.flatnonzero(is_cut.any(axis=(0, 1))).max(initial=0) + 1
     # With the same origin in all tiles, shared vertices are rounded in the same way.
-    distances = np.pad(distances[..., : top + 1], below)
-    # The mask names each cube by its last corner.
-    mask = np.pad(is_cut[..., :top], np.add(below, (1, 0)))
-    vertices, triangles, _, _ = marching_cubes(distances, 0.0, mask=mask)  # type: ignore[no-untyped-call]
-    mesh = Mesh(vertices.astype(np.float64), triangles.astype(np.int64))
+    mesh = march_cubes(np.pad(distances[core][..., : top + 1], below), np.pad(is_cut[..., :top], below))
+    if not len(mesh.triangles):
+        return mesh
     pieces = number_pieces(mesh.triangles)
     is_kept = np.bincount(pieces) >= min(_LEAST_TRIANGLES, len(pieces) // 2)
     # A piece at the border may go on in the next tile.
-    is_kept[pieces[(vertices % size == 0.0).any(axis=1)[triangles].any(axis=1)]] = True
+    is_kept[pieces[(mesh.vertices % size == 0.0).any(axis=1)[mesh.triangles].any(axis=1)]] = True
     return mesh.select(is_kept[pieces])

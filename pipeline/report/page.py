@@ -382,7 +382,7 @@ def build_other_sections(run: RunData) -> list[Section]:
         Section(
             "masks",
             "Masks",
-            "Masks, and legs or texts that stay in place, keep parts of the photos out of the map.",
+            "Masks, the sky, and legs or texts that stay in place keep parts of the photos out of the map.",
             figures=tuple(photo_figures.mask_figures(run)),
         ),
         Section(

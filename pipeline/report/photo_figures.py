@@ -19,9 +19,10 @@ import pyarrow.parquet as pq
 from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow imports all its formats
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.run_folder import DENSE_DEPTH
 from pipeline.engine.tables import table_errors
 from pipeline.flight import numpy_column, numpy_columns
-from pipeline.geometry.arrays import Bytes, Floats
+from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.images.cache import read_preview
 from pipeline.images.fixed_pattern import hidden_pixels
 from pipeline.images.reading import resize_quickly, shrunk_size
@@ -37,6 +38,7 @@ from pipeline.report.figures import (
     round_up,
 )
 from pipeline.report.run_data import RunData, rows_by_value
+from pipeline.stereo.depth_files import read_sky, sky_path
 
 WIDEST_PX = 640
 _QUALITY = 78
@@ -138,7 +140,11 @@ def image_panel(
 
 
 def mask_figures(run: RunData) -> list[Figure]:
-    """One photo with what is left out of it; none if nothing is masked."""
+    """One photo with what its mask leaves out, and one with its sky; none of a kind that the run lacks."""
+    return [*_draw_mask(run), *_draw_sky(run)]
+
+
+def _draw_mask(run: RunData) -> list[Figure]:
     by_pattern = {image.pattern: name for name, image in run.images.items() if image.pattern}
     found = []
     for name in list(by_pattern.values())[:: len(by_pattern) // _COMPARED_MASKS + 1]:
@@ -147,18 +153,36 @@ def mask_figures(run: RunData) -> list[Figure]:
         with suppress(OSError):
             hidden = hidden_pixels(run.images[name], shrunk_size(camera.width, camera.height, WIDEST_PX))
             if hidden is not None and hidden.any():
-                found.append((name, (camera.width, camera.height), hidden))
+                found.append((name, hidden))
     if not found:
         return []
     # The mask that shows most of both parts.
-    name, full, hidden = min(found, key=lambda one: abs(one[2].mean() - 0.5))
+    name, hidden = min(found, key=lambda one: abs(one[1].mean() - 0.5))
+    return [_draw_hidden(run, name, hidden, "mask", "")]
+
+
+def _draw_sky(run: RunData) -> list[Figure]:
+    if not (shares := run.recorded.dense.sky_shares if "dense" in run.records else {}):
+        return []
+    # The largest sky is the most likely to include a wall.
+    name = max(shares, key=shares.__getitem__)
+    try:
+        is_sky = read_sky(sky_path(run.paths["dense"] / DENSE_DEPTH, name))
+    except InputError:
+        return []
+    hidden = shrink_photo(is_sky * np.uint8(255)) > 127
+    return [_draw_hidden(run, name, hidden, "sky", " If it is no sky, set dense.mask_sky=false.")]
+
+
+def _draw_hidden(run: RunData, name: str, hidden: Bools, kind: str, remark: str) -> Figure:
+    full = run.flight.cameras[name].width, run.flight.cameras[name].height
     try:
         photo = resize_quickly(read_preview(run.images[name], run.cache), hidden.shape[::-1])
     except InputError:
-        photo = darkened_photo(None, full)
+        photo = np.full((*hidden.shape, 3), _PLAIN_GREY, np.uint8)
     picture = np.where(hidden[..., None], photo // 2 + _MASK_TINT, photo)
-    caption = f"{name}, as stored. The magenta part, {hidden.mean():.0%} of it, is left out of the map."
-    return [image_panel("mask", "A photo with its mask", caption, picture, full, _WIDEST_PX)]
+    caption = f"{name}, as stored. The magenta part, {hidden.mean():.0%} of it, is left out of the map.{remark}"
+    return image_panel(kind, f"A photo with its {kind}", caption, picture, full, _WIDEST_PX)
 
 
 _COMPARED_MASKS = 50

@@ -1,9 +1,7 @@
 """Gives the pixels between the confirmed depths a depth too, with a sigma that grows with the doubt.
 
-These guesses are only for the maps. What lies at infinity, and what no other photo covers, stays empty.
-
-A wide, bright gap above the horizon that reaches the rim is sky if its guess is beyond 10 m, and else the wall of a
-room. Such a wall, and a wide area with texture but no match, such as waves, get a sigma of a third of the depth.
+These guesses are only for the maps. The sky, what lies at infinity, and what no other photo covers stay empty.
+A wall that may be sky, and a wide area with texture but no match, such as waves, get a sigma of a third of the depth.
 """
 
 from __future__ import annotations
@@ -35,11 +33,14 @@ from pipeline.geometry.lanes import (
     to_float,
     where,
 )
-from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths
+from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, enlarge_samples
+from pipeline.stereo.edge_kernels import EDGE_PX
+from pipeline.stereo.edges import ColourView, NearPhotos, search_edges
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.sky import find_sky
 from pipeline.stereo.sweep import GreyView
-from pipeline.stereo.sweep_kernels import WINDOW, map_pixel, parallax_rate
-from pipeline.stereo.views import PinholeView, PixelMapping, grid_pixels
+from pipeline.stereo.sweep_kernels import WINDOW, map_pixel, parallax_rate, take_quantiles
+from pipeline.stereo.views import PinholeView, PixelMapping
 
 # Depths belong to one surface if they differ by less than this parallax, px.
 _SAME_PX = 1.0
@@ -49,10 +50,10 @@ _GUESS_PX = 0.4
 _QUANTILE = 0.4
 # Pixels look alike if they differ by fewer grey levels than this. There, the weight of a neighbour is halved.
 _LIKE_GREY = 8.0
-# Weight in the median at an edge of a pixel on which the maps disagree.
-_UNAGREED = 0.2
 # Roughness and failed matches are judged in areas of this share of the longer side.
 _AREA = 0.035
+# Amid confirmed samples, more roughness than this share of the depth comes from an edge nearby, and does not count.
+_INNER_ROUGHNESS = 0.02
 # Steps down and across to the eight neighbours. The last one is opposite to the first, and so on.
 _DIRECTIONS = np.array([step for step in product((-1, 0, 1), repeat=2) if any(step)])
 # Steps of parallax, for the search for patches.
@@ -60,6 +61,10 @@ _LEVELS_PER_PX = 16.0
 # The bits of a pixel's kind, for `_fill`.
 _MEASURED, _AGREED, _TEXTURED = 1, 2, 4
 _NO_PLANE = f32(1e-30)
+# The inverse depth that stands for the sky.
+_SKY = f32(1e-9)
+# What gets it farther from the sky than this square reaches is only unknown.
+_SKY_REACH = np.ones((25, 25), np.uint8)
 _WINDOW = np.ones((WINDOW, WINDOW), np.uint8)
 
 
@@ -70,6 +75,9 @@ class CompleteDepths:
     inverse: Singles  # 1/m; 0 where unknown
     sigma: Singles  # Of matches and guesses, as a share of the depth
     largest_sigma: float  # Of a depth that is published, likewise
+    is_overruled: Bools | None = None  # The samples that are sky, or belong to another surface than the search found
+    is_sky: Bools | None = None  # Of the pixels
+    is_confirmed: Bools | None = None  # Of the samples
 
     def within(self, view: PinholeView, range_m: float) -> CompleteDepths:
         """Without the depths beyond a range."""
@@ -86,6 +94,8 @@ class CompleteDepths:
             for one in (coarse.inverse, coarse.sigma)
         )
         is_surer = (inverse > 0.0) & ((self.inverse == 0.0) | (sigma < self.sigma))
+        if self.is_sky is not None:
+            is_surer &= ~self.is_sky
         return replace(
             self, inverse=np.where(is_surer, inverse, self.inverse), sigma=np.where(is_surer, sigma, self.sigma)
         )
@@ -93,6 +103,13 @@ class CompleteDepths:
     def sample(self) -> AnyArray:
         """Inverse depths (height / STRIDE, width / STRIDE), known wherever a pixel of the sample is."""
         return cv2.dilate(self.inverse, np.ones((STRIDE, STRIDE), np.uint8), anchor=(0, 0))[::STRIDE, ::STRIDE]
+
+    def resample_sky(self, view: PinholeView) -> Bools | None:
+        """The sky (height, width) of the resized photo; None if it has none."""
+        if self.is_sky is None or not self.is_sky.any():
+            return None
+        u, v = view.pixels_in_view()
+        return cv2.remap(self.is_sky.view(np.uint8), u, v, cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE) > 0
 
     def resample(self, view: PinholeView, shared: Singles) -> Singles:
         """Depths and sigmas (2, height, width) of the resized photo, m; NaN where unknown.
@@ -103,15 +120,33 @@ class CompleteDepths:
         look_up = partial(cv2.remap, map1=u, map2=v, interpolation=cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
         nearest, between = look_up(self.inverse), look_up(self.inverse, interpolation=cv2.INTER_LINEAR)
         roughness = measure_roughness(self.inverse[::STRIDE, ::STRIDE])
+        if self.is_confirmed is not None:
+            is_inner = cv2.erode(self.is_confirmed.view(np.uint8), _WINDOW) > 0
+            np.minimum(roughness, _INNER_ROUGHNESS**2, out=roughness, where=is_inner)
         variance = shared**2 + roughness
-        sigma = look_up(np.sqrt(self.sigma**2 + _enlarge(variance)))
+        sigma = look_up(np.sqrt(self.sigma**2 + enlarge_samples(variance)))
         # Poses and lenses have the same errors in all maps, so they decide nothing.
-        is_sure = look_up(self.sigma**2 + _enlarge(roughness)) < self.largest_sigma**2
+        is_sure = look_up(self.sigma**2 + enlarge_samples(roughness)) < self.largest_sigma**2
         inside = (np.minimum(u, v) > -1.0) & (u < view.pinhole.width + 1) & (v < view.pinhole.height + 1)
         # Across an edge, an interpolation would leave the surface.
         inverse = np.where(np.abs(between - nearest) < 0.005 * nearest, between, nearest)
         depth_m = 1.0 / np.where(inside & (inverse > 0.0) & is_sure & np.isfinite(sigma), inverse, np.nan)
         return np.stack([depth_m, sigma * depth_m])
+
+
+@dataclass(frozen=True, slots=True)
+class _Matches:
+    """What the search and the other maps say of the pixels (height, width) of a view."""
+
+    inverse: Singles  # 1/m
+    sigma: Singles  # 1/m
+    rate: Singles  # Pixels of parallax per inverse depth; 0 where no other photo covers the pixel
+    agreed: Bools  # Another map agrees, be it only with a guess
+    confirmed: Bools  # `check_depths` has kept a sample on the same surface
+    measured: Bools  # Confirmed, at infinity, or a sharp match that other maps share. All other pixels are guessed
+    at_infinity: Bools
+    textured: Bools
+    unmatched: Bools  # In a wide area with texture but no match
 
 
 def complete_depths(
@@ -121,64 +156,97 @@ def complete_depths(
     others: Sequence[tuple[PinholeView, RawDepths]],
     up: Floats,
     options: DenseOptions = DENSE_OPTIONS,
+    photos: NearPhotos | None = None,
 ) -> CompleteDepths:
-    """The whole map of a view; `others` are those in which it was searched, and `up` (3,) is a unit vector."""
-    inverse, (sigma, support) = np.abs(raw.inverse), map(_enlarge, raw.samples)
+    """The whole map of a view; `others` are those in which it was searched, and `up` (3,) is a unit vector.
+
+    Without `photos`, the edges and the sky are found from the grey values of this view alone.
+    """
+    samples = np.s_[::STRIDE, ::STRIDE]
+    photos = photos or NearPhotos(ColourView.from_grey(ref, checked.inverse))
+    matches = _judge_matches(ref, raw, checked, others, options)
+    covered, has_depth = (matches.rate > 0.0) & (ref.grey > 0), matches.measured & ~matches.at_infinity
+    inverse, sigma = _guess_gaps(matches, ref.grey, options)
+    sky = find_sky(photos, inverse[samples], has_depth[samples], up, options)
+    # Where the photos cannot tell, infinity lies within three sigma.
+    cannot_tell = enlarge_samples(sky.is_alike) | (matches.unmatched & ~matches.measured)
+    sigma = np.maximum(sigma, cannot_tell * inverse / f32(3))
+
+    # The sky takes part in the search at the edges, as the farthest surface.
+    is_sky = enlarge_samples(sky.is_sky) & (ref.grey > 0)
+    inverse = np.maximum(inverse, 2 * _SKY) * (covered & np.isfinite(sigma))
+    inverse[is_sky] = _SKY
+    step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
+    sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, step, options)
+    is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
+    is_sky = (sharp == _SKY) & (cv2.dilate(is_sky.view(np.uint8), _SKY_REACH) > 0)
+
+    # With several sources, other photos show a far place better.
+    confirmed, parallax_px = matches.confirmed & ~is_moved, sharp * matches.rate
+    is_far = _reach_infinity(parallax_px, covered & (sharp > _SKY), options)
+    is_far |= parallax_px < (options.far_px if others[1:] else 0.0)
+    is_known = (sharp > _SKY) & (confirmed | ~is_far)
+    share = np.where(is_known, np.maximum(sigma, doubt), f32(0)) / np.maximum(sharp, _SKY)
+    largest_sigma = options.largest_sigma if others[1:] else np.inf
+    return CompleteDepths(
+        sharp * is_known,
+        share.astype(f32),
+        largest_sigma,
+        is_moved[samples],
+        is_sky,
+        np.ascontiguousarray(confirmed[samples]),
+    )
+
+
+def _judge_matches(
+    ref: GreyView,
+    raw: RawDepths,
+    checked: CheckedDepths,
+    others: Sequence[tuple[PinholeView, RawDepths]],
+    options: DenseOptions,
+) -> _Matches:
+    inverse, (sigma, support) = np.abs(raw.inverse), map(enlarge_samples, raw.samples)
     agree, rate = np.zeros((2, *inverse.shape), f32)
     for other, theirs in others:
         _compare_parallax(inverse, ref.view.mapping_to(other), theirs.inverse, agree, rate)
-    step, parallax_px = 1.0 / np.maximum(rate, 1e-6), inverse * rate
+    parallax_px = inverse * rate
     levels = (np.minimum(parallax_px, 2000.0) * _LEVELS_PER_PX + 1.0).astype(np.int16)
-    covered, agreed = (rate > 0.0) & (ref.grey > 0), _in_patches(levels, agree > 0.0, options.smallest_patch)
+    agreed = _in_patches(levels, agree > 0.0, options.smallest_patch)
 
-    # Confirmed: `check_depths` has kept a sample on the same surface.
-    mean = _interpolate_samples(checked.inverse, inverse, _SAME_PX * step)
+    mean = _interpolate_samples(checked.inverse, inverse, _SAME_PX / np.maximum(rate, 1e-6))
     confirmed = agreed & (mean > 0.0)
     cv2.copyTo(mean, confirmed.view(np.uint8), inverse)
-    cv2.copyTo(mean * _enlarge(checked.sigma), confirmed.view(np.uint8), sigma)
+    cv2.copyTo(mean * enlarge_samples(checked.sigma), confirmed.view(np.uint8), sigma)
 
     # Clear: confirmed, or well supported on a surface that is too large for chance.
-    supported = covered & (support > options.least_support)
+    supported = (rate > 0.0) & (ref.grey > 0) & (support > options.least_support)
     at_infinity, large = supported & (parallax_px < options.infinity_px), STRIDE**2 * options.smallest_pair_patch
     clear = confirmed | _in_patches(levels, at_infinity | (supported & agreed), large)
     textured = cv2.morphologyEx(ref.grey, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > _LIKE_GREY
     unmatched = _find_unmatched(textured & ~clear, options)
 
-    # Measured: confirmed, at infinity, or a sharp match that other maps share. All other pixels are guessed.
     sharp = cv2.blur(np.minimum(sigma * rate, 1.0), _WINDOW.shape) < options.match_sigma_px / len(others) ** 0.5
     shared = at_infinity | (sharp & (agree >= min(len(others), 2)))
     measured = confirmed | _in_patches(levels, shared & (clear | ~unmatched), options.smallest_patch)
-    kinds = measured * np.uint8(_MEASURED) | agreed * np.uint8(_AGREED) | (textured & ~unmatched) * np.uint8(_TEXTURED)
-    flat = inverse.ravel(), step.ravel(), kinds.ravel(), ref.grey.astype(f32).ravel()
-    inverse, spread = _fill(*flat, _count_steps(measured), inverse.shape[1]).reshape(2, *inverse.shape)
-    gap_px = cv2.distanceTransform((~measured | at_infinity).astype(np.uint8), cv2.DIST_L2, 3).clip(max=sum(rate.shape))
-    like_sky, sky = _find_sky(ref, inverse, gap_px, up, options)
+    return _Matches(inverse, sigma, rate, agreed, confirmed, measured, at_infinity, textured, unmatched)
+
+
+def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[Singles, Singles]:
+    """The inverse depths (height, width) of all pixels, and their sigmas."""
+    measured, step = matches.measured, 1.0 / np.maximum(matches.rate, 1e-6)
+    kinds = measured * np.uint8(_MEASURED) | matches.agreed * np.uint8(_AGREED)
+    kinds |= (matches.textured & ~matches.unmatched) * np.uint8(_TEXTURED)
+    flat = matches.inverse.ravel(), step.ravel(), kinds.ravel(), grey.astype(f32).ravel()
+    inverse, spread = _fill(*flat, _count_steps(measured), grey.shape[1]).reshape(2, *grey.shape)
+    is_gap = ~measured | matches.at_infinity
+    gap_px = cv2.distanceTransform(is_gap.view(np.uint8), cv2.DIST_L2, 3).clip(max=sum(grey.shape))
     doubt = np.sqrt(((_GUESS_PX + options.guess_growth * gap_px) * step) ** 2 + spread**2)
-    # Where the photos cannot tell, infinity lies within three sigma.
-    sigma = np.where(measured, sigma, np.maximum(doubt, (like_sky | unmatched) * inverse / 3))
-
-    infinite = _reach_infinity(inverse * rate, covered, options) & ~confirmed
-    empty = ~covered | infinite | (sky & ~measured) | ~np.isfinite(sigma)
-    if others[1:]:
-        # Other photos show these places better.
-        too_far = (inverse * rate < options.far_px) & ~confirmed
-        hidden = textured & (spread > _SAME_PX * step) & (gap_px <= options.hidden_gap_px)
-        empty |= too_far | hidden | _find_edges(inverse, step, options)
-    else:
-        edges = cv2.morphologyEx(inverse, cv2.MORPH_GRADIENT, _WINDOW) > _SAME_PX * step
-        inverse = _snap_edges(inverse, edges, agreed, ref.grey, options.snap_radius_px)
-    share = np.where(empty, 0.0, sigma) / np.maximum(inverse, 1e-9)
-    return CompleteDepths(inverse * ~empty, share.astype(f32), options.largest_sigma if others[1:] else np.inf)
-
-
-def _enlarge(samples: AnyArray) -> AnyArray:
-    """The value of its sample for each pixel."""
-    return cv2.resize(samples, None, fx=STRIDE, fy=STRIDE, interpolation=cv2.INTER_NEAREST)
+    return inverse, np.where(measured, matches.sigma, doubt)
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:
     """For each pixel, the mean of the samples around it, or else the nearest one; 0 if both differ from `own`."""
-    nearest, weights = _enlarge(np.where(samples > 0.0, samples, np.nan)), np.full(STRIDE, 1.0 / STRIDE)
+    nearest, weights = enlarge_samples(np.where(samples > 0.0, samples, np.nan)), np.full(STRIDE, 1.0 / STRIDE)
     mean = cv2.sepFilter2D(nearest, -1, weights, weights, anchor=(0, 0))
     out = np.zeros_like(own)
     for values in (nearest, mean):
@@ -197,12 +265,6 @@ def _reach_infinity(parallax_px: Singles, covered: Bools, options: DenseOptions)
     return cv2.dilate(at_infinity.astype(np.uint8), _WINDOW, iterations=2) > 0
 
 
-def _find_edges(inverse: Singles, step: Singles, options: DenseOptions) -> Bools:
-    """The pixels on both sides of a step in depth; each may show both surfaces."""
-    bend = np.maximum(*(np.abs(cv2.Sobel(inverse, -1, k, 2 - k, ksize=1)) for k in (0, 2)))
-    return (bend > 2.0 * _SAME_PX * step) & (bend / options.edge_step > inverse)
-
-
 def _find_unmatched(failed: Bools, options: DenseOptions) -> Bools:
     """The areas in which most pixels failed to match: waves, things that move, or depths outside the search."""
     square = np.ones((2 * int(_AREA * max(failed.shape)) + 1,) * 2, np.uint8)
@@ -210,29 +272,6 @@ def _find_unmatched(failed: Bools, options: DenseOptions) -> Bools:
     if not unmatched.any():
         return unmatched
     return cv2.dilate(unmatched.astype(np.uint8), square) > 0
-
-
-def _find_sky(ref: GreyView, inverse: Singles, gap_px: AnyArray, up: Floats, options: DenseOptions) -> list[Bools]:
-    """The wide, bright gaps above the horizon that reach the rim of the photo; and those of them beyond a room."""
-    grey, inverse, gap_px = (values[::STRIDE, ::STRIDE] for values in (ref.grey, inverse, gap_px))
-    radius_px = options.sky_radius * max(ref.grey.shape)
-    cores = (gap_px > radius_px) & (grey > 0)
-    camera = ref.view.pinhole
-    corners = camera.rays(grid_pixels(camera, 2)) @ ref.view.pose.rotation.T
-    if not cores.any() or np.all(corners @ up <= 0.0):
-        return [np.zeros(ref.grey.shape, np.bool_)] * 2
-    count, labels = cv2.connectedComponents(cores.astype(np.uint8))
-
-    def mean(values: AnyArray) -> Floats:
-        return np.bincount(labels[cores], values, count) / np.maximum(np.bincount(labels[cores], minlength=count), 1)
-
-    rays = ref.view.points(STRIDE * np.argwhere(cores)[:, ::-1], np.ones(cores.sum())) - ref.view.pose.centre
-    at_rim = mean(cv2.erode(grey, _WINDOW, borderValue=0)[cores] == 0) > 0.0
-    like_sky = at_rim & (mean(rays @ up) > 0.0) & (mean(grey[cores]) > cv2.mean(grey, grey)[0])
-    found = like_sky, like_sky & (mean(inverse[cores]) * options.room_m < 1.0)
-    # From its core, a gap grows back to the measured depths.
-    square = np.ones((2 * int(min(radius_px, gap_px.max()) / STRIDE) + WINDOW,) * 2, np.uint8)
-    return [_enlarge(cv2.dilate(gaps[labels].astype(np.uint8), square)) > 0 for gaps in found]
 
 
 def measure_roughness(inverse: Singles) -> AnyArray:
@@ -299,7 +338,7 @@ def _fill(inverse: Singles, step: Singles, kinds: Bytes, grey: Singles, steps: A
             plane = _span_plane(values, steps, i, same)
             keep = (kind & _AGREED > 0) & (lowest - same < own) & (own < highest + same)
             keep = keep & ((kind & _TEXTURED > 0) | (plane < _NO_PLANE))
-            guess = where(plane < _NO_PLANE, _take_quantiles(values, weights, f32(_QUANTILE) * total), plane)
+            guess = where(plane < _NO_PLANE, take_quantiles(values, weights, f32(_QUANTILE) * total), plane)
             value = where(keep | (kind & _MEASURED > 0), own, guess)
             for k in range(0, 8 * LANES, LANES):
                 square = square + load(weights, k) * (load(values, k) - value) * (load(values, k) - value)
@@ -333,18 +372,6 @@ def _span_line(values: Singles, steps: AnyArray, i: int, k: int) -> Lanes:
     return where(a * b > 0, (load(values, k * LANES) * b + load(values, (7 - k) * LANES) * a) / (a + b), f32(np.nan))
 
 
-@in_place
-def _take_quantiles(values: Singles, weights: Singles, limit: Lanes) -> Lanes:
-    """In each lane, the largest value below which the weights sum to at most the limit."""
-    found = zero = limit * f32(0)
-    for k in range(0, len(values), LANES):
-        value, below = load(values, k), zero
-        for other in range(0, len(values), LANES):
-            below = below + where(load(values, other) < value, load(weights, other), zero)
-        found = where((limit >= below) & (load(weights, k) > 0), most(found, value), found)
-    return found
-
-
 @compiled
 def _count_steps(measured: Bools) -> AnyArray:
     """(8, height * width) steps to the next measured pixel in each direction; 0 if there is none."""
@@ -366,34 +393,6 @@ def _count_steps(measured: Bools) -> AnyArray:
 
 
 @compiled
-def _snap_edges(inverse: Singles, edges: Bools, agreed: Bools, grey: Bytes, radius: int) -> Singles:
-    """Moves edges to those of the photo: a pixel takes the median of the depths around it that look like it."""
-    out, side = inverse.copy(), 2 * radius + 1
-    values, weights = np.empty(side**2, f32), np.empty(side**2, f32)
-    for y in range(radius, len(inverse) - radius):
-        for x in range(radius, inverse.shape[1] - radius):
-            if edges[y, x]:
-                for k in range(side**2):
-                    at = y - radius + k // side, x - radius + k % side
-                    values[k] = inverse[at]
-                    weights[k] = _weigh(f32(grey[at]) - f32(grey[y, x])) * f32(1.0 if agreed[at] else _UNAGREED)
-                out[y, x] = _take_quantile(values, weights, f32(0.5) * weights.sum())
-    return out
-
-
-@compiled
 def _weigh(apart: Any) -> Any:
     """The weight of a neighbour whose grey differs by so much."""
     return f32(1) / (f32(1) + apart * apart * f32(_LIKE_GREY**-2.0))
-
-
-@compiled
-def _take_quantile(values: Singles, weights: Singles, limit: Any) -> Any:
-    """The largest value below which the weights sum to at most the limit."""
-    found = f32(0)
-    for k in range(len(values)):
-        below = f32(0)
-        for other in range(len(values)):
-            below += weights[other] * f32(values[other] < values[k])
-        found = max(found, values[k]) if below <= limit and weights[k] else found
-    return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
@@ -39,6 +39,10 @@ class CheckedDepths:
     is_best: Bools  # Whether the sample is kept, and none of these maps shows the place in more detail
     spacing: AnyArray | None = None  # Between a sample and the next one of its kind, in samples; by default 1
 
+    def without(self, is_wrong: Bools) -> CheckedDepths:
+        """Drops some samples."""
+        return replace(self, inverse=self.inverse * ~is_wrong, is_best=self.is_best & ~is_wrong)
+
 
 @dataclass(frozen=True, slots=True)
 class RawDepths:
@@ -52,6 +56,11 @@ class RawDepths:
         """A result of `search_depths`, in which what no other map could confirm is a guess."""
         usable = (found[2] >= options.least_support / _MOST_MAPS) & (found[1] / options.checked_sigma < found[0])
         return cls(np.where(usable, found[0], -found[0]), np.ascontiguousarray(found[1:, ::STRIDE, ::STRIDE]))
+
+
+def enlarge_samples(samples: AnyArray) -> AnyArray:
+    """The value of its sample for each pixel."""
+    return cv2.resize(samples, None, fx=STRIDE, fy=STRIDE, interpolation=cv2.INTER_NEAREST)
 
 
 def check_depths(

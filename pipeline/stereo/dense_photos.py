@@ -30,7 +30,16 @@ from pipeline.stereo.completion import CompleteDepths, complete_depths
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths
 from pipeline.stereo.dense_errors import SharedErrors, estimate_shared_errors, group_cells
 from pipeline.stereo.dense_tiles import DENSE_POINT, TileShare, list_shares, sort_by_tile
-from pipeline.stereo.depth_files import DEPTH_BITS, SIGMA_BITS, depth_map_path, round_bits, write_depth_map
+from pipeline.stereo.depth_files import (
+    DEPTH_BITS,
+    SIGMA_BITS,
+    depth_map_path,
+    round_bits,
+    sky_path,
+    write_depth_map,
+    write_sky,
+)
+from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, search_depths
@@ -41,6 +50,8 @@ from pipeline.stereo.views import PinholeView
 _ACROSS_PX = 0.3
 # A point with a larger sigma from the matches, as a share of its depth, gets the worst quality.
 _DOUBTFUL = 0.02
+# The search at the edges also takes this number of near photos, which look into narrow gaps.
+_NEAR_SOURCES = 1
 _CHECKED = ("inverse", "sigma", "n_maps", "is_best")
 _UP = np.array([0.0, 0.0, 1.0])
 
@@ -52,6 +63,7 @@ class PhotoYield:
     filled: float  # Share of its pixels with a depth
     shares: list[TileShare]
     spacings_m: AnyArray  # Of every thousandth point
+    sky: float = 0.0  # Share of its pixels
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,11 +138,12 @@ class DenseJob:
         """Step 4: checks the foliage, writes the map, and stores the points that this photo shows best."""
         name = plan.frame_id
         if not self._file(name, "points").exists():
-            filled, points = self._write_map(plan)
-            self._save(name, filled=np.array([filled]), points=sort_by_tile(points, self.tile_m))
+            of_pixels, points = self._write_map(plan)
+            self._save(name, filled=np.array(of_pixels), points=sort_by_tile(points, self.tile_m))
         shares = list(list_shares(self._file(name, "points"), self.tile_m))
         spacings_m = self._load(name, "points")["spacing_m"][::1000].copy()
-        return PhotoYield(float(self._load(name, "filled")[0]), shares, spacings_m)
+        filled, sky = self._load(name, "filled").tolist()
+        return PhotoYield(filled, shares, spacings_m, sky)
 
     def _check(self, plan: ViewPlan) -> CheckedDepths:
         name = plan.frame_id
@@ -150,13 +163,20 @@ class DenseJob:
         if not checked.inverse.any():
             return None
         nearest = [(self.views[other], self._raw(other)) for other in plan.neighbours[: len(plan.sources)]]
-        whole = complete_depths(self.load_view(name), self._raw(name), fine, nearest, _UP, self.options)
+        sources = [self._load_colours(other) for other in plan.neighbours[: len(plan.sources) + _NEAR_SOURCES]]
+        photos = NearPhotos(self._load_colours(name), sources, plan.seeds)
+        whole = complete_depths(photos.ref.photo, self._raw(name), fine, nearest, _UP, self.options, photos)
+        if whole.is_overruled is not None and whole.is_sky is not None:
+            checked = checked.without((whole.is_overruled & (fine.inverse > 0.0)) | whole.is_sky[::STRIDE, ::STRIDE])
+        if not checked.inverse.any():
+            return None
         return checked, (whole.with_foliage(coarse) if coarse else whole).within(self.views[name], self.map_range_m)
 
-    def _write_map(self, plan: ViewPlan) -> tuple[float, AnyArray]:
+    def _write_map(self, plan: ViewPlan) -> tuple[tuple[float, float], AnyArray]:
+        """Returns the shares of its pixels with a depth and with sky, and its points."""
         name, view = plan.frame_id, self.views[plan.frame_id]
         if (found := self._complete(plan)) is None:
-            return 0.0, np.zeros(0, DENSE_POINT)
+            return (0.0, 0.0), np.zeros(0, DENSE_POINT)
         checked, whole = found
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
@@ -171,11 +191,15 @@ class DenseJob:
         bands = whole.resample(view, shared)
         with finished_file(depth_map_path(self.maps, plan.frame_id), self.scratch) as path:
             write_depth_map(path, *bands, has_unit=has_unit(self.transform.crs))
+        if (sky := whole.resample_sky(view)) is not None:
+            with finished_file(sky_path(self.maps, name), self.scratch) as path:
+                write_sky(path, sky)
         points = self._make_points(name, checked, cell[checked.is_best[kept]], anchors, errors)
         tones = ((self.views[other], self._load(other, "tones")) for other in plan.neighbours)
         colour = balance_colours(view, self._load(name, "colour"), inverse, self._load(name, "tones"), tones)
         points["red"], points["green"], points["blue"] = colour[checked.is_best].T
-        return np.count_nonzero(bands[0] > 0.0) / bands[0].size, points
+        filled = np.count_nonzero(bands[0] > 0.0) / bands[0].size
+        return (filled, 0.0 if sky is None else float(sky.mean())), points
 
     def _make_points(
         self, name: str, checked: CheckedDepths, cell: Ints, anchors: Floats, errors: SharedErrors
@@ -207,6 +231,9 @@ class DenseJob:
         in_photo = to_full_pixels(in_map, (view.camera.width, view.camera.height), (camera.width, camera.height))
         points["u"], points["v"] = round_bits(in_photo.T, DEPTH_BITS)
         return points
+
+    def _load_colours(self, name: str) -> ColourView:
+        return ColourView(self.load_view(name), self._load(name, "colour"), self._load(name, "checked_inverse"))
 
     def _raw(self, name: str) -> RawDepths:
         return RawDepths(self._load(name, "inverse"), self._load(name, "samples"))

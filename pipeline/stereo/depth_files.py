@@ -1,16 +1,18 @@
-"""Reads and writes depth maps: TIFF files with the bands depth_m and sigma_depth_m."""
+"""Reads and writes depth maps: TIFF files with the bands depth_m and sigma_depth_m; and masks of the sky."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import cv2
 import numpy as np
 import rasterio
 from rasterio.errors import NotGeoreferencedWarning, RasterioError
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.library_warnings import ignore_warnings
-from pipeline.geometry.arrays import AnyArray, Floats, Singles
+from pipeline.engine.run_folder import DENSE_SKY
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 
 BANDS = ("depth_m", "sigma_depth_m")
 # Significant bits that are stored: the error is below 0.004 % of a depth and 2 % of a sigma. The rest is noise.
@@ -20,6 +22,30 @@ DEPTH_BITS, SIGMA_BITS = 14, 5
 def depth_map_path(folder: Path, frame_id: str) -> Path:
     """The file of a frame; a frame_id with slashes gives subfolders."""
     return folder / f"{frame_id}.tif"
+
+
+def sky_path(maps: Path, frame_id: str) -> Path:
+    """The mask of a frame's sky, beside the folder of the depth maps. A frame without sky has no such file."""
+    return maps.with_name(DENSE_SKY) / f"{frame_id}.png"
+
+
+def write_sky(path: Path, is_sky: Bools) -> None:
+    """Writes a PNG in which the sky is black, as in the user's masks."""
+    path.write_bytes(cv2.imencode(".png", ~is_sky * np.uint8(255), [cv2.IMWRITE_PNG_BILEVEL, 1])[1].tobytes())
+
+
+def read_sky(path: Path) -> Bools:
+    """What `write_sky` wrote."""
+    try:
+        mask = cv2.imdecode(np.frombuffer(path.read_bytes(), np.uint8), cv2.IMREAD_GRAYSCALE)
+    except (OSError, cv2.error):
+        mask = None
+    if mask is None:
+        raise InputError(
+            "E-DENSE-02", "cannot read a depth map", where=str(path), found="a missing or damaged mask of the sky",
+            hint="write it again: epitransfer dense RUN",
+        )  # fmt: skip
+    return np.asarray(mask == 0)
 
 
 def round_bits(values: AnyArray, bits: int) -> Singles:

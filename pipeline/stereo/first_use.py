@@ -8,6 +8,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import RawDepths, check_depths
+from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS
 from pipeline.stereo.sweep import GreyView, search_depths
@@ -38,6 +39,8 @@ def compile_checks() -> None:
     """The loops that check and complete a map."""
     ref, src, _ = _make_views()
     raw = RawDepths.from_search(np.ones((3, *ref.grey.shape), np.float32))
-    complete_depths(ref, raw, check_depths(ref.view, raw, [(src.view, raw)], np.inf), [(src.view, raw)], np.eye(3)[2])
+    checked = check_depths(ref.view, raw, [(src.view, raw)], np.inf)
     seeds = ref.view.points(grid_pixels(ref.view.pinhole, 3), np.full(9, _SIDE_PX))
+    own, other = (ColourView.from_grey(one, checked.inverse) for one in (ref, src))
+    complete_depths(ref, raw, checked, [(src.view, raw)], np.eye(3)[2], photos=NearPhotos(own, [other], seeds))
     sweep_foliage(ref, [src], seeds, 0.0 * raw.samples[0], 0, DENSE_OPTIONS)

@@ -10,7 +10,7 @@ from pipeline.engine.rules import rule
 
 @dataclass(frozen=True, slots=True)
 class DenseOptions:
-    """The rules in the order of their steps: search, walls, checks, completion and foliage."""
+    """The rules in the order of their steps: search, walls, checks, completion, sky, edges and foliage."""
 
     # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
     # With one source, the limit is half of that: there, a wrong slope spoils plain surfaces.
@@ -56,18 +56,22 @@ class DenseOptions:
     unmatched_share: float = rule(0.85, off=inf)
     # A place with less parallax, px, is at infinity. It stays empty, with all windows that overlap its own.
     infinity_px: float = rule(0.5, off=0.0)
-    # A bright gap at the rim and above the horizon may be sky, if its radius exceeds this share of the longer side.
+    # The sky is left out. This is the setting `dense.mask_sky`.
+    sky: bool = True
+    # A smooth region at the rim and above the horizon may be sky, if it is wider than this share of the longer side.
     sky_radius: float = rule(0.02, off=inf)
-    # Such a gap stays empty beyond this depth, m. A nearer one may be the wall of a room, and gets a large sigma.
+    # The other photos must show this share of it alike at infinity.
+    sky_agreement: float = rule(0.35, off=0.0)
+    # Within this depth, m, photos from almost the same place cannot tell it from a wall. It gets a large sigma.
     room_m: float = rule(10.0, off=0.0)
-    # With one source, edges move to those of the photo, by a weighted median with this radius, px.
-    snap_radius_px: int = rule(3, off=0)
+    # The surroundings of edges are searched again, each pixel with the sources that see it.
+    edge_search: bool = rule(True, off=False)
+    # Outlines move to those of the photo, by a weighted median with this radius, px.
+    snap_radius_px: int = rule(6, off=0)
     # With several sources, an unconfirmed depth with less parallax, px, stays empty: it may move with the camera.
     far_px: float = rule(3.0, off=0.0)
-    # With several sources, both pixels at a step by this share of the depth stay empty: each may show both surfaces.
-    edge_step: float = rule(0.08, off=inf)
-    # With several sources, a textured gap between different depths stays empty up to this radius, px: it is hidden.
-    hidden_gap_px: float = rule(8.0, off=0.0)
+    edge_step: float = 0.08  # Has no effect; only for released programs
+    hidden_gap_px: float = 8.0  # Has no effect; only for released programs
     # With several sources, a depth with a larger own sigma, as a share, stays empty: other photos show it better.
     largest_sigma: float = rule(0.4, off=inf)
     # With several sources, wide places that have texture and yet no match are swept again in coarse, wide windows.

@@ -17,6 +17,7 @@ from pipeline.geometry.transfer import VirtualView, transfer_depths_with_sigma
 from pipeline.images.reading import resize_image
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import STRIDE, RawDepths, check_depths
+from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.views import PinholeView, count_levels, resize_for_map
@@ -70,7 +71,9 @@ def compute_pair_map(pair: OrientedPair, max_image_px: int | None, options: Dens
     searches = (search_depths(a, [b], seeds, levels, options) for a, b in ((ref, src), (src, ref)))
     raw, other = (RawDepths.from_search(found, options) for found in searches)
     checked = check_depths(ref.view, raw, [(src.view, other)], np.inf, options)
-    whole = complete_depths(ref, raw, checked, [(src.view, other)], _guess_up(pose), options)
+    theirs = check_depths(src.view, other, [(ref.view, raw)], np.inf, options)
+    both = NearPhotos(ColourView.from_grey(ref, checked.inverse), [ColourView.from_grey(src, theirs.inverse)], seeds)
+    whole = complete_depths(ref, raw, checked, [(src.view, other)], _guess_up(pose), options, both)
     bands = whole.resample(ref.view, _pose_errors(ref.view, src.view, pair.relative, whole.sample()))
     size = pair.camera.width, pair.camera.height
     return PairDepthMap(

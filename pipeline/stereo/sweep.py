@@ -85,7 +85,7 @@ def search_depths(
     # Each level has an eighth of the cells of the one before.
     excess = max(count * plane.size / _MOST_CELLS, count * len(sources) / _EFFORT if sources[1:] else 0.0, 1.0)
     first = min(int(np.ceil(np.log2(excess) / 3.0)), levels)
-    tones = np.array([_match_tones(ref, src, seeds) for src in sources], np.float32)
+    tones = np.array([match_tones(ref, src, seeds) for src in sources], np.float32)
     pyramid = [_Level(ref, sources, tones, plane, step, options)]
     for _ in range(max(first, 1)):
         pyramid.append(pyramid[-1].halve())
@@ -133,7 +133,18 @@ def measure_parallax_step(ref: PinholeView, sources: Sequence[PinholeView], seed
     return 1.0 / (ref.pinhole.fx * float(np.mean(across_m)))
 
 
-def _match_tones(ref: GreyView, src: GreyView, seeds: Floats) -> tuple[float, float]:
+def pack_sources(ref: GreyView, sources: Sequence[GreyView]) -> tuple[AnyArray, Singles]:
+    """The packed corners (n, rows, columns) of some views, padded to one size, and the mappings (n, 3, 6) into them."""
+    corners = np.zeros((len(sources), *np.max([src.grey.shape for src in sources], axis=0)), np.uint32)
+    mappings = np.array([ref.view.mapping_to(src.view) for src in sources])
+    for src, out, mapping in zip(sources, corners, mappings, strict=True):
+        kernels.pack_corners_into(src.grey, out)
+        # The rolling shutter counts rows from the middle of the padded array.
+        mapping[:, 3] += mapping[:, 5] * (len(out) - len(src.grey)) / 2
+    return corners, mappings
+
+
+def match_tones(ref: GreyView, src: GreyView, seeds: Floats) -> tuple[float, float]:
     """Gain and offset that take the grey values of src to those of ref, from the surroundings of the seeds."""
     greys, corners = [], np.array([(-3, -3), (-3, 3), (3, -3), (3, 3)], np.float32)
     for photo in (ref, src):
@@ -169,13 +180,7 @@ class _Level:
     ) -> None:
         self._options = options
         self.plane, self.step, self._ref, self._sources, self._tones = plane, step, ref, sources, tones
-        corners = np.zeros((len(sources), *np.max([src.grey.shape for src in sources], axis=0)), np.uint32)
-        mappings = np.array([ref.view.mapping_to(src.view) for src in sources])
-        for src, out, mapping in zip(sources, corners, mappings, strict=True):
-            kernels.pack_corners_into(src.grey, out)
-            # The rolling shutter counts rows from the middle of the padded array.
-            mapping[:, 3] += mapping[:, 5] * (len(out) - len(src.grey)) / 2
-        self.warps = corners, mappings
+        self.warps = pack_sources(ref, sources)
         # The less parallax the scene has, the steeper is a surface that changes by one pixel of it.
         self._slope = _SLOPE_COST * float(np.log1p(ref.view.pinhole.fx * step / max(plane.mean(), step)))
         self._jump = _JUMP * self._slope

@@ -264,3 +264,15 @@ def smooth_rows(values: Singles, radius: int, tolerance: float) -> Singles:
         for x in range(width):
             change[x] = own[x] + change[x] / count[x]
     return out
+
+
+@in_place
+def take_quantiles(values: Singles, weights: Singles, limit: Lanes) -> Lanes:
+    """In each lane, the largest value below which the weights sum to at most the limit."""
+    found = zero = limit * f32(0)
+    for k in range(0, len(values), LANES):
+        value, below = load(values, k), zero
+        for other in range(0, len(values), LANES):
+            below = below + where(load(values, other) < value, load(weights, other), zero)
+        found = where((limit >= below) & (load(weights, k) > 0), most(found, value), found)
+    return found

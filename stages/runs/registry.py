@@ -123,7 +123,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        11,
+        12,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -179,7 +179,7 @@ _STAGES = (
     ),
     Stage(
         "mesh",
-        3,
+        4,
         settings.MeshConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["mesh"],),

@@ -490,6 +490,7 @@ class DenseConfig(StageConfig):
     maps: Literal["needed", "all"] | None = Field(
         None, description="needed: no map for a photo whose places three others show as well; default: all"
     )
+    mask_sky: bool = Field(True, description="Find the sky, and leave it out of depth maps, points and textures")
 
 
 class SurfaceConfig(StageConfig):
@@ -541,6 +542,7 @@ class MeshConfig(StageConfig):
     """Options of the mesh."""
 
     cell_m: _Cell = Field(None, description="Edge of a voxel; default: twice the distance between the points (m)")
+    extent: Literal["site", "subject"] = Field("site", description="subject: only what the photos of an orbit look at")
 
 
 class ScoreConfig(_SourceConfig):

@@ -52,7 +52,7 @@ _SMALLEST_PX, _AFFORDABLE_PX = 128, 1600
 
 
 def run(config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPTIONS) -> str:
-    """Writes `dense/depth`, `dense/sky` and `dense/points`."""
+    """Writes `dense`: the depth maps, their local sigmas and skies, and the points."""
     job, plans = plan_photos(config, context)
     side_px = max(max(one.camera.width, one.camera.height) for one in job.views.values())
     smaller_px = min(max(side_px // 2, _SMALLEST_PX), _AFFORDABLE_PX)

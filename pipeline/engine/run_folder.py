@@ -36,7 +36,7 @@ DATASETS = frozenset({
     "sensitivity", *PRODUCTS.values(),
 })  # fmt: skip
 # The folders in `dense`.
-DENSE_DEPTH, DENSE_POINTS, DENSE_SKY = "depth", "points", "sky"
+DENSE_DEPTH, DENSE_POINTS, DENSE_SKY, DENSE_LOCAL = "depth", "points", "sky", "local"
 # The raster in `products/orthophoto`.
 ORTHOPHOTO_FILE = "orthophoto.tif"
 _FORMAT_1_SUFFIXES = frozenset({".parquet", ".json", ".html", ".jpg", ".png", ".npy", ".npz"})

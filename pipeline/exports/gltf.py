@@ -36,6 +36,8 @@ _MOST_BYTES = 4_000_000_000
 _COMPONENT_TYPES = {"float32": 5126, "uint32": 5125}
 _VERTEX_BUFFER, _INDEX_BUFFER, _LINEAR, _MIPMAPS, _CLAMP = 34962, 34963, 9729, 9987, 33071
 _UNLIT = "KHR_materials_unlit"
+# A camera looks down on the subject at this angle, from so many of its radii, with this field of view.
+_LOOK_RAD, _LOOK_RADII, _FIELD_RAD = 0.35, 3.0, 0.6
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,7 @@ def describe_mesh(model: MeshModel, verdict: Judgement | None) -> dict[str, obje
     return {
         "max_error_m": math.ceil(1000.0 * max(tile.error_m for tile in model.tiles)) / 1000.0,
         "cell_m": round(model.site.voxel_m, 6),
+        "finest_cell_m": round(model.site.finest_m, 6),
         "texel_m": round(model.texel_m, 6),
         "unseen_share": round(model.unseen_share, 4),
         **verdict_fields(verdict),
@@ -93,7 +96,28 @@ def write_gltf(model: MeshModel, path: Path, name: str, work: Work, verdict: Jud
         gltf = Gltf(stream, model.site.voxel_m)
         for part in frame.convert(model):
             gltf.add(part)
-        gltf.write(path, frame.describe() | describe_mesh(model, verdict))
+        gltf.write(path, frame.describe() | describe_mesh(model, verdict) | _describe_subject(model, frame))
+
+
+def _describe_subject(model: MeshModel, frame: ModelFrame) -> dict[str, Any]:
+    """The ball around the subject in the coordinates of the file; nothing if the mesh has none, or is cut beside it."""
+    subject, (low, high) = model.site.subject, model.box
+    if subject is None or not np.all((low[:2] < subject.centre[:2]) & (subject.centre[:2] < high[:2])):
+        return {}
+    centre = frame.model_from_crs @ (model.transform.crs_from_enu(subject.centre) - frame.origin)
+    return {"subject": {"centre": centre.round(3).tolist(), "radius_m": round(subject.radius_m, 3)}}
+
+
+def _aim_camera(nodes: list[object], subject: Mapping[str, Any], extras: Mapping[str, object]) -> dict[str, object]:
+    """The parts of a document with a camera that looks at the subject from the south."""
+    sine, cosine, distance_m = math.sin(_LOOK_RAD), math.cos(_LOOK_RAD), _LOOK_RADII * subject["radius_m"]
+    place = np.add(subject["centre"], (0.0, distance_m * sine, distance_m * cosine))
+    turn = [-math.sin(_LOOK_RAD / 2.0), 0.0, 0.0, math.cos(_LOOK_RAD / 2.0)]
+    return {
+        "cameras": [{"type": "perspective", "perspective": {"yfov": _FIELD_RAD, "znear": 0.01 * distance_m}}],
+        "nodes": [*nodes, {"name": "camera", "camera": 0, "translation": place.tolist(), "rotation": turn}],
+        "scenes": [{"nodes": [0, len(nodes)], "extras": extras}],
+    }
 
 
 class Gltf:
@@ -130,7 +154,7 @@ class Gltf:
     def write(self, path: Path, extras: Mapping[str, object]) -> None:
         """Writes the file."""
         size = self._stream.tell()
-        document = {
+        document: dict[str, Any] = {
             # Some programs keep the extras of the asset, others those of the scene.
             "asset": {"version": "2.0", "generator": "EpiTransfer", "extras": extras},
             "scenes": [{"nodes": [0], "extras": extras}], "scene": 0, "nodes": [{"name": "surface", "mesh": 0}],
@@ -138,6 +162,8 @@ class Gltf:
             "samplers": [{"magFilter": _LINEAR, "minFilter": _MIPMAPS, "wrapS": _CLAMP, "wrapT": _CLAMP}],
             **self._lists,
         }  # fmt: skip
+        if isinstance(subject := extras.get("subject"), dict):
+            document |= _aim_camera(document["nodes"], subject, extras)
         text = json.dumps(document, separators=(",", ":")).encode()
         text += b" " * (-len(text) % 4)
         self._stream.seek(0)

@@ -13,7 +13,7 @@ from itertools import product
 import numpy as np
 from scipy import ndimage
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
+from pipeline.geometry.arrays import AnyArray, Bools, Ints, Singles
 from pipeline.meshes.kernels import BLOCK, add_distances
 from pipeline.meshes.marching import blur_distances, find_cut_cubes, march_cubes
 from pipeline.meshes.site import MARGIN, MeshSite
@@ -26,7 +26,6 @@ _PIECE_VOXELS = 192
 _MOST_SHARPENING = 3
 # The weight of the usual voxels: that of one depth with a sigma of two units.
 _PRIOR_WEIGHT = 0.25
-_CUBE = np.ones((3, 3, 3), np.bool_)
 
 
 def choose_unit(site: MeshSite) -> float:
@@ -48,15 +47,16 @@ class FineCube:
     def extract(self) -> Iterator[Mesh]:
         """The triangles of the fine columns, in pieces."""
         is_known = ndimage.minimum_filter(self.known, 2, origin=-1)[:-1, :-1, :-1] & self.is_fine[:-1, :-1, None]
-        is_near = ndimage.binary_dilation(find_cut_cubes(self.distances, self.known), _CUBE)
+        is_near = ndimage.maximum_filter(find_cut_cubes(self.distances, self.known), 3)
         is_inner = ndimage.minimum_filter(self.is_fine, 2)
+        is_wanted = is_known & is_near
         size = _PIECE_VOXELS // self.site.detail
         ends = np.array(self.distances.shape) - MARGIN
         for start in product(*(range(MARGIN, end, size) for end in ends)):
             at = tuple(map(slice, start, np.minimum(np.add(start, size), ends)))
-            for box in ndimage.find_objects((is_known[at] & is_near[at]).view(np.uint8)):
+            for box in ndimage.find_objects(is_wanted[at].view(np.uint8)):
                 low, high = np.array([(part.start, part.stop) for part in box]).T + start
-                yield self._extract_box(low, high, is_known & is_near, is_near, is_inner)
+                yield self._extract_box(low, high, is_wanted, is_near, is_inner)
 
     def _extract_box(self, low: Ints, high: Ints, is_wanted: Bools, is_near: Bools, is_inner: Bools) -> Mesh:
         """The triangles between two voxels."""
@@ -65,7 +65,7 @@ class FineCube:
         around = tuple(map(slice, low - 1, high + 2))
         scale = np.float32(self.site.voxel_m / choose_unit(self.site))
         prior = _enlarge(scale * self.distances[around], detail)
-        fused = blur_distances(self._fuse(prior, low - 1, is_near))
+        fused = blur_distances(self._fuse(prior, low - 1, is_near[around]))
         trust = _enlarge(is_inner[around[:2]].astype(np.float32), detail)[..., None]
         core = (slice(detail, -detail),) * 3
         distances = prior[core] + trust[core[:2]] * (fused[core] - prior[core])
@@ -78,7 +78,7 @@ class FineCube:
         return Mesh(self.site.corner + in_fine * (self.site.voxel_m / detail), mesh.triangles)
 
     def _fuse(self, prior: Singles, low: Ints, is_near: Bools) -> Singles:
-        """The distances of the fine voxels from the usual voxel `low` on."""
+        """The distances of the fine voxels from the usual voxel `low` on; `is_near` begins there too."""
         detail, fine_m, unit_m = self.site.detail, self.site.voxel_m / self.site.detail, choose_unit(self.site)
         # Blocks are the same in all pieces.
         first = (self.first + low) * detail
@@ -87,12 +87,12 @@ class FineCube:
         fused = np.pad(prior, np.column_stack([before, after]))
         by_block = fused.reshape(*(size for count in fused.shape for size in (count // BLOCK, BLOCK)))
         by_block = by_block.transpose(0, 2, 4, 1, 3, 5)
-        middles = [
-            (start + BLOCK * np.arange(count) + BLOCK // 2) // detail - own
-            for start, count, own in zip(first - before, by_block.shape, self.first, strict=False)
-        ]
-        inside = (np.clip(middle, 0, count - 1) for middle, count in zip(middles, is_near.shape, strict=True))
-        numbers = np.argwhere(is_near[np.ix_(*inside)])
+        for axis, count in enumerate(by_block.shape[:3]):
+            # A block is near if any of its voxels is.
+            starts = BLOCK * np.arange(count) - before[axis]
+            voxels = ((starts[:, None] + np.arange(BLOCK)) // detail).clip(0, is_near.shape[axis] - 1)
+            is_near = is_near.take(voxels, axis).any(axis + 1)
+        numbers = np.argwhere(is_near)
         blocks = np.ascontiguousarray(first - before + BLOCK * numbers)
         sums = np.full((len(blocks), 2, BLOCK**3), _PRIOR_WEIGHT, np.float32)
         sums[:, 0] *= by_block[*numbers.T].reshape(len(blocks), BLOCK**3).clip(-1.0, 1.0)
@@ -106,7 +106,7 @@ class FineCube:
         return np.ascontiguousarray(fused[tuple(map(slice, before, before + prior.shape))])
 
 
-def _enlarge(values: AnyArray, factor: int) -> Floats:
+def _enlarge(values: AnyArray, factor: int) -> Singles:
     """Interpolates along all axes, with `factor` steps from one value to the next."""
     for axis in reversed(range(values.ndim)):
         shape = list(values.shape)

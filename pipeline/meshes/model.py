@@ -24,7 +24,7 @@ from pipeline.meshes.exposure import CELLS, ToneSample, fit_gains
 from pipeline.meshes.site import MeshSite, cut_site, survey_site
 from pipeline.meshes.texturing import texture_tiles
 from pipeline.meshes.tiles import MeshTile
-from pipeline.meshes.triangles import join_meshes, number_pieces, simplify
+from pipeline.meshes.triangles import number_pieces, simplify
 from pipeline.meshes.views import MeshPhoto, may_show, place_photos
 from pipeline.meshes.volume import DistanceVolume
 from pipeline.points.geoparquet import PointDataset
@@ -35,8 +35,10 @@ from pipeline.rasters.surface import Surface
 _KEPT_SHARE, _LONGEST_PX = 1 / 8, 192
 # Fine voxels keep this part of that share: most of their triangles are flat.
 _FINE_SHARE = 0.5
-# In a model from the ground, a loose piece needs this share of the area of the largest one.
+# In a model from the ground, and on a subject, a loose piece needs this share of the area of the largest one.
 _LEAST_PIECE = 0.03
+# From the numbers of a voxel along x, y and z to a single one.
+_VOXEL_KEY = np.array([1 << 40, 1 << 20, 1])
 # What a laptop shows with ease in one file. In a town, a column of voxels gives 4.5 triangles.
 _USUAL_TRIANGLES, _USUAL_TEXELS, _TRIANGLES_PER_COLUMN = 3e6, 100e6, 4.5
 
@@ -51,7 +53,7 @@ class MeshInputs:
     surface: Surface
     depth_maps: Mapping[str, Path] = field(default_factory=dict)  # by frame_id
     spacing_m: float = 0.0  # of the dense points
-    skies: Mapping[str, Path] = field(default_factory=dict)  # the masks of the photos that have sky
+    maps: Path | None = None  # the folder of the depth maps
     only_subject: bool = False  # leaves out what the photos do not look at
 
 
@@ -97,7 +99,7 @@ def build_mesh(
     )  # fmt: skip
     if (outline := inputs.surface.site) and outline.holes is not None:
         site = cut_site(site, outline, inputs.transform)
-    photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch, inputs.skies))
+    photos = list(place_photos(inputs.flight, inputs.depth_maps, site, work.scratch, inputs.maps))
     measuring = [photo for photo in photos if photo.depth_map]
     list(work.map_each(partial(MeshPhoto.store_depths, voxel_m=site.voxel_m), measuring, "depth maps"))
     fine = [replace(photo, stem=Path(f"{photo.stem}-fine")) for photo in measuring if site.detail > 1]
@@ -117,9 +119,8 @@ def build_mesh(
             expected="cells that are much smaller than the site",
             hint="leave out --cell, or choose another" if voxel_m else "epitransfer dense RUN",
         )  # fmt: skip
-    if site.is_from_ground:
-        tiles = _drop_scraps([tile for tile in tiles if not tile.is_fine]) + [tile for tile in tiles if tile.is_fine]
-    tiles = [tile for tile in tiles if not tile.is_fine] + _drop_scraps([tile for tile in tiles if tile.is_fine])
+    if site.is_from_ground or site.detail > 1:
+        tiles = _drop_scraps(tiles, site)
     for photo in fine:
         photo.remove_files()
     boxes = np.array([tile.box for tile in tiles])
@@ -147,7 +148,10 @@ def _shape_tile(volume: DistanceVolume, share: float, folder: Path, tile: tuple[
             if not len(whole.triangles):
                 continue
             if number:
-                mesh, error_m = simplify(whole, share * _FINE_SHARE, site.finest_m, longest_m / site.detail * 2.0)
+                # The border stays, and a narrow piece would collapse onto it. It has 2 v - t edges, by Euler's formula.
+                border_share = 2.0 * len(whole.vertices) / len(whole.triangles) - 1.0
+                kept = min(share * _FINE_SHARE + 2.0 * max(border_share, 0.0), 1.0)
+                mesh, error_m = simplify(whole, kept, site.finest_m, 2.0 * longest_m / site.detail)
             else:
                 mesh, error_m = simplify(whole, share, site.voxel_m, longest_m)
             if len(mesh.triangles):
@@ -156,15 +160,17 @@ def _shape_tile(volume: DistanceVolume, share: float, folder: Path, tile: tuple[
     return tiles
 
 
-def _drop_scraps(tiles: Sequence[MeshTile]) -> list[MeshTile]:
-    """The tiles without small loose pieces, such as bits of the background and of the sky."""
-    if not tiles:
-        return []
+def _drop_scraps(tiles: Sequence[MeshTile], site: MeshSite) -> list[MeshTile]:
+    """The tiles without small loose pieces, such as bits of the background. From the air, only fine pieces go."""
     meshes = [tile.mesh() for tile in tiles]
-    whole = join_meshes(meshes)
-    pieces = number_pieces(whole.triangles)
-    areas_m2 = np.bincount(pieces, whole.areas)
-    is_kept = areas_m2[pieces] >= _LEAST_PIECE * areas_m2.max()
+    # Fine and usual triangles share no vertex, so all that meet in a voxel are joined.
+    voxels = [((mesh.vertices - site.corner) / site.voxel_m + 0.25).astype(np.int64) for mesh in meshes]
+    keys = [(own @ _VOXEL_KEY)[mesh.triangles] for own, mesh in zip(voxels, meshes, strict=True)]
+    pieces = number_pieces(np.unique(np.concatenate(keys), return_inverse=True)[1].reshape(-1, 3))
+    may_go = np.repeat([tile.is_fine or site.is_from_ground for tile in tiles], [tile.triangles for tile in tiles])
+    of_triangles = np.concatenate([mesh.areas for mesh in meshes])
+    areas_m2 = np.bincount(pieces, of_triangles)
+    is_kept = ~may_go | (areas_m2[pieces] >= _LEAST_PIECE * np.bincount(pieces, of_triangles * may_go).max())
     kept = []
     for tile, mesh, own in zip(
         tiles, meshes, np.split(is_kept, np.cumsum([one.triangles for one in tiles])), strict=False

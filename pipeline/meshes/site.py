@@ -69,7 +69,7 @@ class MeshSite:
     is_from_ground: bool = False  # of an object or a courtyard, and not of a landscape from above
     subject: Subject | None = None
     detail: int = 1  # fine voxels along the edge of a usual one
-    is_fine: Bools | None = None  # the columns of blocks that have them
+    is_built: Bools | None = None  # the columns with the walls of the subject; only these have fine voxels
 
     @property
     def finest_m(self) -> float:
@@ -147,7 +147,8 @@ def survey_site(
     in_subject = subject.contains(corner[:2] + (np.dstack(np.indices(count.shape)) + 0.5) * BLOCK * voxel_m)
     if only_subject:
         site = replace(site, inset=_measure_inset(inside & in_subject))
-    return _refine_subject(site, subject, in_subject & (count > 0), highest - lowest) if is_refined else site
+    detail = min(math.ceil(voxel_m / (_FINE_PIXELS * subject.pixel_m)), _MOST_DETAIL) if is_refined else 1
+    return replace(site, detail=detail, is_built=_find_walls(in_subject & (count > 0), highest - lowest))
 
 
 def _require_subject(subject: Subject | None, places: Floats) -> Subject:
@@ -160,14 +161,10 @@ def _require_subject(subject: Subject | None, places: Floats) -> Subject:
     return subject
 
 
-def _refine_subject(site: MeshSite, subject: Subject, has_points: Bools, spans: Ints) -> MeshSite:
-    """Gives fine voxels to the walls of the subject, to what they enclose, and to their foot."""
-    detail = min(math.ceil(site.voxel_m / (_FINE_PIXELS * subject.pixel_m)), _MOST_DETAIL)
-    if detail < 2 or not has_points.any():
-        return site
-    walls = has_points & (spans >= _WALL_SHARE * spans[has_points].max())
-    is_fine = ndimage.binary_fill_holes(ndimage.binary_dilation(walls, np.ones((3, 3), np.bool_)))
-    return replace(site, detail=detail, is_fine=is_fine)
+def _find_walls(has_points: Bools, spans: Ints) -> Bools:
+    """The columns of the walls, with what they enclose and with their foot."""
+    walls = has_points & (spans >= _WALL_SHARE * spans[has_points].max(initial=0))
+    return np.asarray(ndimage.binary_fill_holes(ndimage.binary_dilation(walls, np.ones((3, 3), np.bool_))))
 
 
 def cut_site(site: MeshSite, outline: SiteOutline, transform: FrameTransform) -> MeshSite:

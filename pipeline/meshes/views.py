@@ -18,7 +18,7 @@ from pipeline.meshes.kernels import draw_triangles, project_points
 from pipeline.meshes.site import MeshSite
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.readers.photos.image_decoding import decode_reduced
-from pipeline.stereo.depth_files import read_depth_map, read_sky
+from pipeline.stereo.depth_files import local_sigma_path, read_depth_map, read_local_sigma, read_sky, sky_path
 from pipeline.stereo.views import PinholeView
 
 UNSEEN = 128
@@ -28,8 +28,8 @@ UNSEEN = 128
 _VIEW_PX = 640, 2048
 # Depths with a larger sigma, as a share, are guesses for sky and water.
 _WORST_SIGMA = 0.05
-# The sigma of this best share of the depths of a map comes from poses and lenses. This much of it stays.
-_BEST_SHARE, _LEAST_SIGMA = 0.1, 0.002
+# The poses of neighbouring maps make them differ by this share of the depth.
+_POSE_SIGMA = 0.002
 # What a photo looks through counts as a depth of so many voxels, with this sigma. It keeps this margin from the rest.
 _ENDLESS, _FREE_SIGMA, _SKY_MARGIN = 1e6, 1.0, np.ones((3, 3), np.uint8)
 # A photo reaches this many times as far as the usual one, and at least twice as far as its own usual depth.
@@ -53,13 +53,17 @@ class MeshPhoto:
     reach_m: float  # depth beyond which it does not count
     gain: Singles | None = None  # (rows, columns, 3) factors all over the photo that balance its exposure
     sky: Path | None = None  # the mask of its sky
+    local: Path | None = None  # the local sigmas of its depths
 
     def store_depths(self, voxel_m: float) -> None:
         """Stores the depths and sigmas of its map, in voxels. The sky, and what is beyond its reach, are endless."""
         if self.depth_map:
             bands, camera = np.dstack(read_depth_map(self.depth_map)), self.view.camera
             depth_m, sigma_m = bands[..., 0], bands[..., 1]
-            _remove_shared_sigma(depth_m, sigma_m)
+            if self.local:
+                # The maps share the errors of poses and lenses, and so agree far better than their sigmas say.
+                shares = np.hypot(read_local_sigma(self.local, depth_m.shape), np.float32(_POSE_SIGMA))
+                np.minimum(sigma_m, shares * depth_m, out=sigma_m)
             is_free = depth_m - 3.0 * sigma_m > self.reach_m
             bands[~((sigma_m < _WORST_SIGMA * depth_m) & (depth_m < self.reach_m))] = np.nan
             if self.sky:
@@ -111,31 +115,32 @@ class MeshPhoto:
         return picture if hidden is None else np.where(hidden[..., None], np.uint8(UNSEEN), picture)
 
 
-def _remove_shared_sigma(depth_m: Singles, sigma_m: Singles) -> None:
-    """Takes from the sigmas what poses and lenses give all of them. The maps share that, and so agree far better."""
-    shares = sigma_m[::4, ::4] / depth_m[::4, ::4]
-    if len(known := shares[np.isfinite(shares)]):
-        shared = np.float32(max(np.quantile(known, _BEST_SHARE) ** 2 - _LEAST_SIGMA**2, 0.0))
-        np.sqrt(np.maximum(sigma_m**2 - shared * depth_m**2, np.minimum(sigma_m, _LEAST_SIGMA * depth_m) ** 2), sigma_m)
-
-
 def place_photos(
     flight: Flight,
     depth_maps: Mapping[str, Path],
     site: MeshSite,
     folder: Path,
-    skies: Mapping[str, Path] | None = None,
+    maps: Path | None = None,
 ) -> Iterator[MeshPhoto]:
-    """The photos with a refined pose; their files will be in `folder`."""
+    """The photos with a refined pose; their files will be in `folder`. `maps` is the folder of the depth maps."""
     velocities = flight.velocities()
     for number, (name, pose) in enumerate(flight.refined_poses.items()):
         camera = flight.cameras[name]
-        side_px = max(camera.width, camera.height) / camera.focal_px * 2.0 * site.distance_m / site.finest_m
+        side_px = (
+            max(camera.width, camera.height)
+            / camera.focal_px
+            * 2.0
+            * site.distance_m
+            / max(site.finest_m, 0.5 * site.voxel_m)
+        )
         small = camera.resize(*shrunk_size(camera.width, camera.height, int(np.clip(side_px, *_VIEW_PX))))
         view = PinholeView.from_camera(small, pose, velocities.get(name, np.zeros(3)), 0)
         reach_m = _REACH * max(site.distance_m, float(pose.centre[2]) - site.level_m)
         files = depth_maps.get(name), folder / str(number)
-        yield MeshPhoto(view, camera.focal_px, flight.images[name], *files, reach_m, sky=(skies or {}).get(name))
+        # Earlier versions wrote neither of these.
+        beside = (find(maps, name) if maps else None for find in (sky_path, local_sigma_path))
+        sky, local = (path if path and path.exists() else None for path in beside)
+        yield MeshPhoto(view, camera.focal_px, flight.images[name], *files, reach_m, sky=sky, local=local)
 
 
 def projection_matrix(view: PinholeView, corner: Floats | float = 0.0, unit_m: float = 1.0) -> Floats:

@@ -16,7 +16,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.meshes.details import FineCube
-from pipeline.meshes.kernels import BLOCK, add_distances, average_distances
+from pipeline.meshes.kernels import BAND_VOXELS, BLOCK, add_distances, average_distances
 from pipeline.meshes.marching import blur_distances, find_cut_cubes, march_cubes
 from pipeline.meshes.site import MARGIN, RIM, MeshSite
 from pipeline.meshes.triangles import Mesh, number_pieces
@@ -27,7 +27,7 @@ from pipeline.rasters.surface import Surface
 _CLOSING_WEIGHT = 0.06
 # It counts only where a photo is this steeply above it. A ceiling, or the top of a wall, says nothing on what is below.
 _LEAST_SLOPE = 0.5
-# From the ground, it closes only floors: they lie low, and rise by less than this within a window of this width.
+# From the ground, it closes only floors and the roof of a subject. They rise by less than this in a window so wide.
 _STEP_VOXELS, _STEP_WIDTH = 3.0, 7
 # Elsewhere, a voxel is known from this weight on: that of one depth with a sigma of two voxels.
 _LEAST_WEIGHT = 0.25
@@ -61,8 +61,9 @@ class DistanceVolume:
         if not inside.any():
             return
         x, y = (np.minimum(first[k] // BLOCK + np.arange(count), site.lowest.shape[k] - 1) for k in range(2))
-        is_fine = np.zeros((count, count), np.bool_) if site.is_fine is None else site.is_fine[np.ix_(x, y)]
-        is_fine = is_fine.repeat(BLOCK, 0).repeat(BLOCK, 1)
+        is_built = np.zeros((count, count), np.bool_) if site.is_built is None else site.is_built[np.ix_(x, y)]
+        is_built = is_built.repeat(BLOCK, 0).repeat(BLOCK, 1)
+        is_fine = is_built & (site.detail > 1)
         of_blocks = heights.reshape(count, BLOCK, count, BLOCK) // BLOCK
         lowest = np.fmin(site.lowest[np.ix_(x, y)], np.fmin.reduce(of_blocks, axis=(1, 3))) - 1
         highest = np.fmax(site.highest[np.ix_(x, y)], np.fmax.reduce(of_blocks, axis=(1, 3))) + 1
@@ -73,6 +74,10 @@ class DistanceVolume:
             first[2] = z[0] * BLOCK
             is_near = is_used[..., None] & (lowest[..., None] <= z) & (z <= highest[..., None])
             distances, known = self._fuse(first, is_near, heights)
+            if is_built.any():
+                above_m = site.corner[2] + (first[2] + np.arange(known.shape[2])) * site.voxel_m - site.level_m
+                _thicken(distances, known, is_built[..., None] & (above_m > BAND_VOXELS * site.voxel_m))
+            distances = blur_distances(distances)
             known &= inside[..., None]
             mesh = _march(distances, known, is_fine, int(first[2] - layer * site.tile), site.tile)
             in_voxels = mesh.vertices + np.array([*tile, layer]) * site.tile + MARGIN
@@ -94,17 +99,19 @@ class DistanceVolume:
         # In a bay of the outline, its continued heights close the walls that hide this bay.
         heights_m = np.where(is_known | (inset > 2.0), found_m, np.nan)
         heights_m += site.level_m - in_crs[..., 2] * metres_per_unit(self.transform.crs)[2]
+        in_subject = site.subject.contains(places) if site.subject else np.zeros_like(inside)
         if self.photos:
             eyes = np.array([photo.view.pose.centre for photo in self.photos])
             apart_m = np.linalg.norm(places[MARGIN::BLOCK, MARGIN::BLOCK, None, :2] - eyes[:, :2], axis=3)
             highest_m = np.max(eyes[:, 2] - _LEAST_SLOPE * apart_m, axis=2)
             is_above = heights_m > highest_m.repeat(BLOCK, 0).repeat(BLOCK, 1)
             # A subject stands free, so nothing hangs above it.
-            heights_m[is_above & ~site.subject.contains(places) if site.subject else is_above] = np.nan
+            heights_m[is_above & ~in_subject] = np.nan
         if site.is_from_ground and self.photos:
             # A step of the surface is the outline of an object here, and no wall: it would hang down as a sheet.
             rise_m = ndimage.morphological_gradient(found_m, (_STEP_WIDTH, _STEP_WIDTH))
-            is_floor = (rise_m < _STEP_VOXELS * site.voxel_m) & (heights_m < site.level_m)
+            top_m = np.where(in_subject, max(photo.view.pose.centre[2] for photo in self.photos), site.level_m)
+            is_floor = (rise_m < _STEP_VOXELS * site.voxel_m) & (heights_m < top_m)
             heights_m[~is_floor] = np.nan
         return ((heights_m - site.corner[2]) / site.voxel_m).astype(np.float32), inside
 
@@ -125,7 +132,19 @@ class DistanceVolume:
         numbers[is_near] = np.arange(len(blocks))
         distances, known = np.empty(shape, np.float32), np.empty(shape, bool)
         average_distances(sums, numbers, heights, (int(first[2]), _CLOSING_WEIGHT, _LEAST_WEIGHT), distances, known)
-        return blur_distances(distances), known
+        return distances, known
+
+
+def _thicken(distances: Singles, known: Bools, is_raised: Bools) -> None:
+    """Makes unknown voxels beside solid ones solid: at a flat angle, a photo knows less than one voxel of a roof."""
+    is_solid = known & (distances < 0.0)
+    for axis in range(3):
+        along = np.moveaxis(is_solid, axis, 0)
+        along[1:] |= along[:-1]
+        along[:-1] |= along[1:]
+    is_solid &= is_raised
+    np.copyto(distances, -1.0 / BAND_VOXELS, where=is_solid & ~known)
+    known |= is_solid
 
 
 def sample_surface(surface: Surface, places: Floats) -> tuple[Singles, Bools]:
@@ -150,4 +169,7 @@ def _march(distances: Singles, known: Bools, is_fine: Bools, skipped: int, size:
     is_kept = np.bincount(pieces) >= min(_LEAST_TRIANGLES, len(pieces) // 2)
     # A piece at the border may go on in the next tile.
     is_kept[pieces[(mesh.vertices % size == 0.0).any(axis=1)[mesh.triangles].any(axis=1)]] = True
+    # So may one beside the fine columns.
+    at_fine = ndimage.maximum_filter(is_fine, 3)[*(mesh.vertices[:, :2].astype(np.int64) + MARGIN).T]
+    is_kept[pieces[at_fine[mesh.triangles].any(axis=1)]] = True
     return mesh.select(is_kept[pieces])

@@ -170,13 +170,24 @@
     if (isOn) model ??= loadModel();
   }
 
+  // The first view of a GLB file that names a subject.
+  async function aimAtSubject(file) {
+    const length = new DataView(await file.slice(12, 16).arrayBuffer()).getUint32(0, true);
+    const { subject } = JSON.parse(await file.slice(20, 20 + length).text()).asset.extras;
+    if (!subject) return {};
+    return {
+      "camera-target": subject.centre.map((value) => `${value}m`).join(" "),
+      "camera-orbit": `0deg 70deg ${3.5 * subject.radius_m}m`,
+    };
+  }
   async function loadModel() {
     byId("model").textContent = "Loading the model…";
     try {
       const [, ...parts] = await Promise.all([Data.run("model-viewer-umd.min"), ...site.model.map(Data.load)]);
-      const viewer = create("model-viewer"), options = {
-        src: URL.createObjectURL(new Blob(parts)), alt: "The 3D model", "camera-controls": "", "interaction-prompt": "none",
+      const file = new Blob(parts), viewer = create("model-viewer"), options = {
+        src: URL.createObjectURL(file), alt: "The 3D model", "camera-controls": "", "interaction-prompt": "none",
         "camera-orbit": "0deg 55deg 80%", "min-camera-orbit": "auto auto 2%", "tone-mapping": "none",
+        ...(await aimAtSubject(file)),
       };
       for (const option of Object.entries(options)) viewer.setAttribute(...option);
       viewer.addEventListener("error", () => { byId("model").textContent = "This browser cannot show the model."; });

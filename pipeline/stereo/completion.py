@@ -116,6 +116,10 @@ class CompleteDepths:
 
         `shared` is the sigma of each sample from poses and lenses, as a share of its depth.
         """
+        return self.resample_with_local(view, shared)[0]
+
+    def resample_with_local(self, view: PinholeView, shared: Singles) -> tuple[Singles, AnyArray]:
+        """As `resample`; and the sigmas (height, width) of the matches and guesses alone, as shares of the depths."""
         u, v = view.pixels_in_view()
         look_up = partial(cv2.remap, map1=u, map2=v, interpolation=cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
         nearest, between = look_up(self.inverse), look_up(self.inverse, interpolation=cv2.INTER_LINEAR)
@@ -123,15 +127,16 @@ class CompleteDepths:
         if self.is_confirmed is not None:
             is_inner = cv2.erode(self.is_confirmed.view(np.uint8), _WINDOW) > 0
             np.minimum(roughness, _INNER_ROUGHNESS**2, out=roughness, where=is_inner)
-        variance = shared**2 + roughness
-        sigma = look_up(np.sqrt(self.sigma**2 + enlarge_samples(variance)))
+        local = look_up(self.sigma)
+        own_variance = local**2 + look_up(enlarge_samples(roughness))
+        sigma = np.sqrt(own_variance + look_up(enlarge_samples(np.square(shared, dtype=f32))))
         # Poses and lenses have the same errors in all maps, so they decide nothing.
-        is_sure = look_up(self.sigma**2 + enlarge_samples(roughness)) < self.largest_sigma**2
+        is_sure = own_variance < self.largest_sigma**2
         inside = (np.minimum(u, v) > -1.0) & (u < view.pinhole.width + 1) & (v < view.pinhole.height + 1)
         # Across an edge, an interpolation would leave the surface.
         inverse = np.where(np.abs(between - nearest) < 0.005 * nearest, between, nearest)
         depth_m = 1.0 / np.where(inside & (inverse > 0.0) & is_sure & np.isfinite(sigma), inverse, np.nan)
-        return np.stack([depth_m, sigma * depth_m])
+        return np.stack([depth_m, sigma * depth_m]), local
 
 
 @dataclass(frozen=True, slots=True)

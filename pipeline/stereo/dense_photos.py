@@ -34,9 +34,11 @@ from pipeline.stereo.depth_files import (
     DEPTH_BITS,
     SIGMA_BITS,
     depth_map_path,
+    local_sigma_path,
     round_bits,
     sky_path,
     write_depth_map,
+    write_local_sigma,
     write_sky,
 )
 from pipeline.stereo.edges import ColourView, NearPhotos
@@ -188,9 +190,11 @@ class DenseJob:
         shared[kept] = errors.depth_share[cell]
         # Without a sigma, as at the very rim of a lens, a depth is not published.
         checked = replace(checked, is_best=checked.is_best & np.isfinite(shared))
-        bands = whole.resample(view, shared)
+        bands, local = whole.resample_with_local(view, shared)
         with finished_file(depth_map_path(self.maps, plan.frame_id), self.scratch) as path:
             write_depth_map(path, *bands, has_unit=has_unit(self.transform.crs))
+        with finished_file(local_sigma_path(self.maps, name), self.scratch) as path:
+            write_local_sigma(path, local)
         if (sky := whole.resample_sky(view)) is not None:
             with finished_file(sky_path(self.maps, name), self.scratch) as path:
                 write_sky(path, sky)

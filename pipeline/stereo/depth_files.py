@@ -1,4 +1,4 @@
-"""Reads and writes depth maps: TIFF files with the bands depth_m and sigma_depth_m; and masks of the sky."""
+"""Reads and writes depth maps: TIFF files with the bands depth_m and sigma_depth_m; and two images beside them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rasterio.errors import NotGeoreferencedWarning, RasterioError
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.library_warnings import ignore_warnings
-from pipeline.engine.run_folder import DENSE_SKY
+from pipeline.engine.run_folder import DENSE_LOCAL, DENSE_SKY
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 
 BANDS = ("depth_m", "sigma_depth_m")
@@ -36,16 +36,38 @@ def write_sky(path: Path, is_sky: Bools) -> None:
 
 def read_sky(path: Path) -> Bools:
     """What `write_sky` wrote."""
+    return np.asarray(_read_image(path) == 0)
+
+
+def local_sigma_path(maps: Path, frame_id: str) -> Path:
+    """The sigmas of the matches and guesses of a map, beside the folder of the depth maps."""
+    return maps.with_name(DENSE_LOCAL) / f"{frame_id}.png"
+
+
+def write_local_sigma(path: Path, shares: Singles) -> None:
+    """Writes a PNG of half the size. A pixel p is the largest share of the depth in its place: 2 ** (-p / 2)."""
+    largest = cv2.dilate(cv2.patchNaNs(shares.copy(), 0.0), np.ones((2, 2), np.uint8), anchor=(0, 0))[::2, ::2]
+    levels = np.rint(-2.0 * np.log2(largest.clip(2.0**-10, 1.0))).astype(np.uint8)
+    path.write_bytes(cv2.imencode(".png", levels)[1].tobytes())
+
+
+def read_local_sigma(path: Path, shape: tuple[int, ...]) -> Singles:
+    """What `write_local_sigma` wrote, for a map of this height and width."""
+    shares = np.exp2(np.float32(-0.5) * _read_image(path))
+    return np.asarray(shares.repeat(2, axis=0).repeat(2, axis=1)[: shape[0], : shape[1]])
+
+
+def _read_image(path: Path) -> AnyArray:
     try:
-        mask = cv2.imdecode(np.frombuffer(path.read_bytes(), np.uint8), cv2.IMREAD_GRAYSCALE)
+        image = cv2.imdecode(np.frombuffer(path.read_bytes(), np.uint8), cv2.IMREAD_GRAYSCALE)
     except (OSError, cv2.error):
-        mask = None
-    if mask is None:
+        image = None
+    if image is None:
         raise InputError(
-            "E-DENSE-02", "cannot read a depth map", where=str(path), found="a missing or damaged mask of the sky",
+            "E-DENSE-02", "cannot read a depth map", where=str(path), found="a missing or damaged image",
             hint="write it again: epitransfer dense RUN",
         )  # fmt: skip
-    return np.asarray(mask == 0)
+    return image
 
 
 def round_bits(values: AnyArray, bits: int) -> Singles:

@@ -34,7 +34,7 @@ _SEED_SQUARE, _MOST_SEED_PX = np.ones((41, 41), np.uint8), 30.0
 # The surface behind an edge is a rival within this square.
 _BEHIND_SQUARE = np.ones((7, 7), np.uint8)
 # A score counts as if one more source gave this one. For a rival, it is at most this share of the pixel's own score.
-_UNSEEN_SCORE, _UNSEEN_SHARE = 0.45, 0.6
+_UNSEEN_SCORE, _UNSEEN_SHARE = 0.45, 0.7
 # Added to the score of a sure depth.
 _SURE_GAIN = 0.03
 # One in so many diagonals of pixels is scored, away from edges.

@@ -61,7 +61,7 @@ class DenseOptions:
     # A smooth region at the rim and above the horizon may be sky, if it is wider than this share of the longer side.
     sky_radius: float = rule(0.02, off=inf)
     # The other photos must show this share of it alike at infinity.
-    sky_agreement: float = rule(0.35, off=0.0)
+    sky_agreement: float = rule(0.5, off=0.0)
     # Within this depth, m, photos from almost the same place cannot tell it from a wall. It gets a large sigma.
     room_m: float = rule(10.0, off=0.0)
     # The surroundings of edges are searched again, each pixel with the sources that see it.

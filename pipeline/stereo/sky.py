@@ -34,6 +34,8 @@ _DIP, _MOST_BELOW = 0.09, 0.1
 _MOST_MEASURED = 0.2
 # Two colours are alike if their logarithms differ by less than this in their mean, and by less than this from it.
 _SAME_EXPOSURE, _SAME_HUE = 0.4, 0.12
+# A measured thing in its place counts against a region with this weight.
+_BLOCKED_WEIGHT = 0.1
 # Added to colours, so that the ratios of dark ones stay tame.
 _DARK = 10.0
 # The comparison takes every so many rows and columns of samples.
@@ -71,7 +73,8 @@ def find_sky(photos: NearPhotos, inverse: Singles, is_measured: Bools, up: Float
 
     is_sky = sizes > (options.sky_radius * max(grey.shape)) ** 2
     is_sky &= np.bincount(regions[cv2.erode(is_inside.view(np.uint8), _SQUARE, iterations=2) == 0], None, count) > 0
-    is_sky &= (average(sines) > 0.0) & (average(sines < -_DIP) < _MOST_BELOW) & (average(is_measured) < _MOST_MEASURED)
+    is_sky &= (average(sines) > 0.0) & (average(sines < -_DIP) < _MOST_BELOW)
+    is_sky &= average(is_measured) < _MOST_MEASURED
     is_sky &= _rate_infinity(photos, colour, regions * (is_sky[regions] & is_inner), count) >= options.sky_agreement
     is_alike = np.zeros_like(is_sky)
     apart_m = [np.linalg.norm(one.photo.view.pose.centre - view.pose.centre) for one in photos.sources]
@@ -107,12 +110,13 @@ def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: i
         pixels = src.photo.view.project(src.photo.view.pose.centre + rays)[0]
         shown = np.flatnonzero(src.photo.view.pinhole.contains(pixels))
         u, v = pixels[shown].astype(np.int64).T
-        is_inside = src.photo.grey[v, u] > 0
         at, theirs = (rows[shown], columns[shown]), cv2.GaussianBlur(src.colour, (3, 3), 0.0)
         in_src = v // STRIDE, u // STRIDE
         is_same = (_measure_changes(theirs)[in_src] < _SMOOTH_LEVELS) & _are_alike(colour[at], theirs[in_src])
-        same += np.bincount(regions[at], is_same & is_inside, count)
-        seen += np.bincount(regions[at], is_inside, count)
+        # What the source has measured there may stand before the sky.
+        weights = (src.photo.grey[v, u] > 0) * np.where((src.checked[in_src] > 0.0) & ~is_same, _BLOCKED_WEIGHT, 1.0)
+        same += np.bincount(regions[at], is_same * weights, count)
+        seen += np.bincount(regions[at], weights, count)
     return (same + 1.0) / (seen + 1.0)
 
 

@@ -9,7 +9,7 @@ from pipeline.geodesy.crs import FrameTransform
 from pipeline.meshes.model import MeshInputs
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.surface import Surface
-from pipeline.stereo.depth_files import depth_map_path, sky_path
+from pipeline.stereo.depth_files import depth_map_path
 from stages.runs.surfaces import load_mapped_photos, load_posed_photos
 
 
@@ -27,5 +27,4 @@ def load_mesh_inputs(
         return MeshInputs(flight, points, transform, surface)
     facts, maps = require(folder.facts.dense), folder.output_path("dense") / DENSE_DEPTH
     files = {name: depth_map_path(maps, name) for name in flight.refined_poses if name not in facts.frames_without_map}
-    skies = {name: sky_path(maps, name) for name in facts.sky_shares}
-    return MeshInputs(flight, points, transform, surface, files, facts.spacing_m, skies)
+    return MeshInputs(flight, points, transform, surface, files, facts.spacing_m, maps)

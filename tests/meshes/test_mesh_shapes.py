@@ -9,14 +9,16 @@ import trimesh
 
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.engine.work import Work
+from pipeline.flight import Flight
 from pipeline.images.fixed_pattern import FixedPattern
 from pipeline.meshes import model as model_module
 from pipeline.meshes import site, textures
 from pipeline.meshes.model import build_mesh
+from pipeline.meshes.subject import find_subject
 from pipeline.meshes.tiles import build_levels
 from pipeline.meshes.views import decode_texture
 from pipeline.points.selection import select_area
-from tests.support.scenes.box_scenes import BRIDGE, CAMERA, ROOM, TOWER, BoxScene, look_from
+from tests.support.scenes.box_scenes import BRIDGE, CAMERA, ROOM, TOWER, BoxScene, look_from, orbit
 from tests.support.scenes.town_photos import store_photo
 
 
@@ -204,3 +206,23 @@ def test_cells_that_are_too_large_or_too_small(bridge, tmp_path):
         build(bridge, tmp_path, 500.0)
     with pytest.raises(UsageError, match=r"--cell 0\.0\d+ or more"):
         build(bridge, tmp_path, 1e-4)
+
+
+def test_photos_that_look_down_side_by_side_have_no_subject():
+    poses = {str(x): look_from((x, x % 3, 30.0), (x + 0.1, x % 3, 0.0)) for x in range(0, 40, 4)}
+    ground = np.random.default_rng(0).uniform((-20.0, -20.0, 0.0), (60.0, 20.0, 1.0), (2000, 3))
+    assert find_subject(Flight({}, dict.fromkeys(poses, CAMERA), {}, poses), ground) is None
+
+
+def test_an_oblique_grid_has_no_subject_but_an_arc_has():
+    ground = np.random.default_rng(0).uniform((-120.0, -120.0, 0.0), (120.0, 120.0, 1.0), (20_000, 3))
+    places = [(x, y) for x in range(-60, 61, 30) for y in range(-60, 61, 30)]
+    headings = np.array([(20.0, 0.0), (0.0, 20.0), (-20.0, 0.0), (0.0, -20.0)])
+    grid = [look_from((*at, 30.0), (*(at + headings[k % 4]), 0.0)) for k, at in enumerate(places)]
+    of_grid, of_arc = (
+        find_subject(Flight({}, dict.fromkeys(poses, CAMERA), {}, poses), ground)
+        for poses in (dict(enumerate(grid)), dict(enumerate(orbit(30.0, 20.0, 24, (0.0, 0.0, 0.0))[:9])))
+    )
+    assert of_grid is None
+    np.testing.assert_allclose(of_arc.centre, 0.0, atol=1e-6)
+    assert of_arc.pixel_m == pytest.approx(np.hypot(30.0, 20.0) / CAMERA.fx, rel=0.15)

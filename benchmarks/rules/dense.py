@@ -27,13 +27,14 @@ from pipeline.depth.pair_depth import orient_pair
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Bytes
 from pipeline.points.geoparquet import PointDataset
-from pipeline.stereo.depth_files import read_depth_map
+from pipeline.stereo.depth_files import read_depth_map, read_sky
 from pipeline.stereo.options import DenseOptions
 from pipeline.stereo.pair_map import PairDepthMap, compute_pair_map
 from tests.support.flights import write_small_flight
 from tests.support.scenes.suburb import Plant, build_suburb, list_cameras, name_inputs, write_suburb
 
 _KITTI_PHOTOS = slice(20, 32)
+_STREET_PHOTOS = slice(2, 12)
 _SKY_ROWS = 60
 _THING = np.s_[120:200, 100:220]
 
@@ -135,6 +136,15 @@ def _measure_kitti(name: str, options: DenseOptions, folder: Path) -> Figures:
     }
 
 
+def _measure_street(name: str, options: DenseOptions, folder: Path) -> Figures:
+    """Its white walls reach the rim of the photos."""
+    (folder / "photos").mkdir(exist_ok=True)
+    for file in sorted((CACHE / name / "photos").iterdir())[_STREET_PHOTOS]:
+        shutil.copy2(file, folder / "photos")
+    run, _cpu_s = _run_dense(["--photos", folder / "photos"], 1200, options, folder)
+    return {"taken for sky %": 100.0 * np.mean([read_sky(file).mean() for file in (run / "dense" / "sky").iterdir()])}
+
+
 def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
     if not (folder / "camera.yaml").exists():
         dense_town.render(folder)
@@ -183,6 +193,8 @@ _SUBURB, _PLANTS = "rendered suburb", ["m² of plants with a point", "points ove
 _AREAS = [f"delivery_area_{number}{side}" for number in (1, 2, 3) for side in "ls"]
 _BAD, _OFF = ["bad %"], ["points over 10 % off %"]
 _WOODS = "`brighton`, half of `weedon`"
+_EDGES, _SIDES = "`art`, the town, 7 pairs", ["gross, roof's side %", "gross, ground's side %"]
+_STREET = "10 photos of `lund`"
 _HALF = "the 12 pairs of this table"
 
 SUITE = Suite(
@@ -192,6 +204,7 @@ SUITE = Suite(
         _ETH3D: Trial([*_AREAS, "forest_1s", "forest_2s"], _measure_pair),
         _PLAIN: Trial(["Adirondack", "Motorcycle", "delivery_area_2l"], _measure_plain_pair),
         _KITTI: Trial(["kitti"], _measure_kitti),
+        _STREET: Trial(["lund"], _measure_street),
         _TOWN: Trial(["town"], _measure_town),
         _SUBURB: Trial(["10"], _measure_suburb),
         _HORIZON: Trial(["example"], _measure_horizon),
@@ -221,10 +234,11 @@ SUITE = Suite(
         "unmatched_share": Evidence(_HALF, {_MOVING: ["beyond two sigma %"]}),
         "infinity_px": Evidence("the horizon", {_HORIZON: ["pixels of sky with a depth"]}),
         "sky_radius": Evidence("not recorded", {_CLEAR: ["sky with a depth %"]}),
+        "sky_agreement": Evidence("`lund`, `orbit`, rendered orbits", {_STREET: ["taken for sky %"]}),
         "room_m": Evidence("not tuned", {_ETH3D: [*_BAD, "filled %"]}),
-        "snap_radius_px": Evidence(_HALF, {_MIDDLEBURY: _BAD}),
+        "edge_search": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
+        "snap_radius_px": Evidence(_EDGES, {_TOWN: _SIDES, _MIDDLEBURY: _BAD}),
         "far_px": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
-        "edge_step": Evidence("the town, `kitti`", {_TOWN: ["gross, roof's side %"]}),
         "hidden_gap_px": Evidence("the town, `kitti`", {_TOWN: ["gross, walls %"]}),
         "largest_sigma": Evidence("not recorded", {_KITTI: ["AbsRel"]}),
         "foliage": Evidence(

@@ -10,7 +10,7 @@ from pipeline.meshes.kernels import blur_line
 from pipeline.meshes.triangles import Mesh
 
 # Sigma of the blur of the distances, voxels.
-_BLUR_VOXELS = 0.7
+_BLUR_VOXELS = 0.6
 
 
 def blur_distances(distances: Singles) -> Singles:

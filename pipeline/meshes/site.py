@@ -144,7 +144,7 @@ def survey_site(
     )  # fmt: skip
     if subject is None:
         return site
-    in_subject = subject.contains(corner[:2] + (np.dstack(np.indices(count.shape)) + 0.5) * BLOCK * voxel_m)
+    in_subject = subject.contains(corner[:2] + (np.moveaxis(np.indices(count.shape), 0, 2) + 0.5) * BLOCK * voxel_m)
     if only_subject:
         site = replace(site, inset=_measure_inset(inside & in_subject))
     detail = min(math.ceil(voxel_m / (_FINE_PIXELS * subject.pixel_m)), _MOST_DETAIL) if is_refined else 1

@@ -171,7 +171,7 @@ def complete_depths(
     photos = photos or NearPhotos(ColourView.from_grey(ref, checked.inverse))
     matches = _judge_matches(ref, raw, checked, others, options)
     covered, has_depth = (matches.rate > 0.0) & (ref.grey > 0), matches.measured & ~matches.at_infinity
-    inverse, sigma = _guess_gaps(matches, ref.grey, options)
+    inverse, sigma, is_hidden = _guess_gaps(matches, ref.grey, options)
     sky = find_sky(photos, inverse[samples], has_depth[samples], up, options)
     # Where the photos cannot tell, infinity lies within three sigma.
     cannot_tell = enlarge_samples(sky.is_alike) | (matches.unmatched & ~matches.measured)
@@ -182,15 +182,16 @@ def complete_depths(
     inverse = np.maximum(inverse, 2 * _SKY) * (covered & np.isfinite(sigma))
     inverse[is_sky] = _SKY
     step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
-    sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, step, options)
+    is_hidden &= len(others) > 1
+    sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, is_hidden, step, options)
     is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
     is_sky = (sharp == _SKY) & (cv2.dilate(is_sky.view(np.uint8), _SKY_REACH) > 0)
 
-    # With several sources, other photos show a far place better.
     confirmed, parallax_px = matches.confirmed & ~is_moved, sharp * matches.rate
-    is_far = _reach_infinity(parallax_px, covered & (sharp > _SKY), options)
-    is_far |= parallax_px < (options.far_px if others[1:] else 0.0)
-    is_known = (sharp > _SKY) & (confirmed | ~is_far)
+    is_open = _reach_infinity(parallax_px, covered & (sharp > _SKY), options)
+    # With several sources, other photos show a far place better.
+    is_open |= parallax_px < (options.far_px if others[1:] else 0.0)
+    is_known = (sharp > _SKY) & (confirmed | ~is_open)
     share = np.where(is_known, np.maximum(sigma, doubt), f32(0)) / np.maximum(sharp, _SKY)
     largest_sigma = options.largest_sigma if others[1:] else np.inf
     return CompleteDepths(
@@ -236,17 +237,19 @@ def _judge_matches(
     return _Matches(inverse, sigma, rate, agreed, confirmed, measured, at_infinity, textured, unmatched)
 
 
-def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[Singles, Singles]:
-    """The inverse depths (height, width) of all pixels, and their sigmas."""
+def _guess_gaps(matches: _Matches, grey: Bytes, options: DenseOptions) -> tuple[Singles, Singles, Bools]:
+    """The inverse depths (height, width) of all pixels and their sigmas; and those that only this photo may show."""
     measured, step = matches.measured, 1.0 / np.maximum(matches.rate, 1e-6)
     kinds = measured * np.uint8(_MEASURED) | matches.agreed * np.uint8(_AGREED)
     kinds |= (matches.textured & ~matches.unmatched) * np.uint8(_TEXTURED)
-    flat = matches.inverse.ravel(), step.ravel(), kinds.ravel(), grey.astype(f32).ravel()
-    inverse, spread = _fill(*flat, _count_steps(measured), grey.shape[1]).reshape(2, *grey.shape)
+    flat: list[AnyArray] = [matches.inverse.ravel(), step.ravel(), kinds.ravel(), grey.astype(f32).ravel()]
+    found = _fill(flat[0], flat[1], flat[2], flat[3], _count_steps(measured), grey.shape[1])
+    inverse, spread = found.reshape(2, *grey.shape)
     is_gap = ~measured | matches.at_infinity
     gap_px = cv2.distanceTransform(is_gap.view(np.uint8), cv2.DIST_L2, 3).clip(max=sum(grey.shape))
     doubt = np.sqrt(((_GUESS_PX + options.guess_growth * gap_px) * step) ** 2 + spread**2)
-    return inverse, np.where(measured, matches.sigma, doubt)
+    is_hidden = matches.textured & (spread > _SAME_PX * step) & (gap_px <= options.hidden_gap_px)
+    return inverse, np.where(measured, matches.sigma, doubt), is_hidden
 
 
 def _interpolate_samples(samples: Singles, own: Singles, tolerance: Singles) -> AnyArray:

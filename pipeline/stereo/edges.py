@@ -37,6 +37,8 @@ _BEHIND_SQUARE = np.ones((7, 7), np.uint8)
 _UNSEEN_SCORE, _UNSEEN_SHARE = 0.45, 0.7
 # Added to the score of a sure depth.
 _SURE_GAIN = 0.03
+# A guess that may be hidden needs this score.
+_LEAST_SCORE = 0.25
 # One in so many diagonals of pixels is scored, away from edges.
 _DIAGONALS = 6
 # The costs, in scores, of a change by one pixel of parallax and of an edge; and the contrast that halves the latter.
@@ -71,24 +73,36 @@ class NearPhotos:
 
 
 def search_edges(
-    photos: NearPhotos, inverse: Singles, is_sure: Bools, step: float, options: DenseOptions
+    photos: NearPhotos, inverse: Singles, is_sure: Bools, is_hidden: Bools, step: float, options: DenseOptions
 ) -> tuple[Singles, Singles]:
     """The inverse depths (height, width) with sharp edges, and the sigmas that the doubt on their sides adds.
 
     `inverse` is 0 where it is unknown, and `step` is one pixel of parallax. Only pixels that are sure become rivals.
+    One that may be hidden from the sources becomes unknown if they do not support its depth.
     """
-    colours = _convert_colours(cv2.pyrUp(photos.ref.colour), photos.ref.photo.grey)
-    found = inverse
-    if options.edge_search and photos.sources:
+    colours = _convert_colours(np.asarray(cv2.pyrUp(photos.ref.colour)), photos.ref.photo.grey)
+    found, sources = inverse, _pack_sources(photos) if photos.sources else None
+    if options.edge_search and sources:
         surfaces = np.array([inverse, _spread_far(inverse, is_sure, colours, step), _look_behind(inverse, step)])
         is_rival = [(cv2.absdiff(surface, inverse) > EDGE_PX * step) & (inverse > 0.0) for surface in surfaces[1:]]
         for surface, mask in zip(surfaces[1:], is_rival, strict=True):
             cv2.copyTo(inverse, (~mask).view(np.uint8), surface)
-        supports = _rate_surfaces(_pack_sources(photos), _as_words(colours), surfaces, is_rival, is_sure, step)
+        supports = _rate_surfaces(sources, _as_words(colours), surfaces, is_rival, is_sure, step)
         found = _choose(surfaces, supports, colours, step) * (inverse > 0.0)
     if options.snap_radius_px:
         found = _snap_outlines(found, _as_words(colours), step, options.snap_radius_px)
-    return found, _measure_doubt(found, inverse, step)
+    doubt = _measure_doubt(found, inverse, step)
+    if sources and is_hidden.any():
+        found = found * ~_find_unsupported(sources, _as_words(colours), found, is_hidden, step)
+    return found, doubt
+
+
+def _find_unsupported(sources: PackedSources, words: AnyArray, inverse: Singles, asked: Bools, step: float) -> Bools:
+    """Those of some pixels that score poorly, together with their neighbours among them."""
+    places, excess = np.flatnonzero(asked), np.zeros(inverse.shape, f32)
+    total, count = score_pixels(words, inverse, _list_pixels(places, words.shape[1]), sources, f32(step))
+    excess.ravel()[places] = (total / np.maximum(count, 1.0))[: len(places)] - _LEAST_SCORE
+    return asked & (cv2.blur(excess, (3, 3)) < 0.0)
 
 
 def _measure_doubt(found: Singles, before: Singles, step: float) -> Singles:
@@ -141,9 +155,9 @@ def _pack_sources(photos: NearPhotos) -> PackedSources:
     shape = len(corners), corners.shape[1] // STRIDE, corners.shape[2] // STRIDE
     checked, words = np.zeros(shape, f32), np.zeros(shape, np.uint32)
     for number, one in enumerate(photos.sources):
-        at = number, *map(slice, one.checked.shape)
-        checked[at] = one.checked
-        words[at] = _as_words(_convert_colours(one.colour, one.colour[..., 0]))
+        rows, columns = one.checked.shape
+        checked[number, :rows, :columns] = one.checked
+        words[number, :rows, :columns] = _as_words(_convert_colours(one.colour, one.colour[..., 0]))
     tones = np.array([match_tones(ref, one, np.asarray(photos.seeds)) for one in greys], f32)
     return PackedSources(corners, mappings, tones, checked, words)
 

@@ -71,7 +71,8 @@ class DenseOptions:
     # With several sources, an unconfirmed depth with less parallax, px, stays empty: it may move with the camera.
     far_px: float = rule(3.0, off=0.0)
     edge_step: float = 0.08  # Has no effect; only for released programs
-    hidden_gap_px: float = 8.0  # Has no effect; only for released programs
+    # With several sources, a textured gap between different depths stays empty up to this radius, px: it is hidden.
+    hidden_gap_px: float = rule(8.0, off=0.0)
     # With several sources, a depth with a larger own sigma, as a share, stays empty: other photos show it better.
     largest_sigma: float = rule(0.4, off=inf)
     # With several sources, wide places that have texture and yet no match are swept again in coarse, wide windows.

@@ -77,7 +77,7 @@ def find_sky(photos: NearPhotos, inverse: Singles, is_measured: Bools, up: Float
     is_sky &= average(is_measured) < _MOST_MEASURED
     is_sky &= _rate_infinity(photos, colour, regions * (is_sky[regions] & is_inner), count) >= options.sky_agreement
     is_alike = np.zeros_like(is_sky)
-    apart_m = [np.linalg.norm(one.photo.view.pose.centre - view.pose.centre) for one in photos.sources]
+    apart_m = [float(np.linalg.norm(one.photo.view.pose.centre - view.pose.centre)) for one in photos.sources]
     if np.median(apart_m or [0.0]) < _NEAR_SHARE * options.room_m:
         is_alike = is_sky & (average(grey) > np.mean(grey[is_inside]))
         is_sky = is_alike & (average(inverse) * options.room_m < 1.0) & (average(changes) < _PLAIN_LEVELS)

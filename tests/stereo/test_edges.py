@@ -47,7 +47,7 @@ def search(grown_px, paint=(), options=DENSE_OPTIONS):
         ref, [one for one, _ in others], ref.photo.view.points(grid_pixels(CAMERA, 5), np.full(25, 20.0))
     )
     grown = cv2.dilate(truth, np.ones((1, 2 * grown_px + 1), np.uint8))
-    found, sigma = search_edges(photos, grown, np.ones(truth.shape, bool), STEP, options)
+    found, sigma = search_edges(photos, grown, truth > 0.0, truth < 0.0, STEP, options)
     return np.abs(found - truth) / STEP, sigma / STEP
 
 

@@ -5,11 +5,13 @@ BIN := $(VENV)/bin
 JOBS ?= $(shell $(BIN)/python -c 'from pipeline.engine.machine import default_jobs; print(default_jobs())' 2>/dev/null || echo 1)
 CORE := $(VENV)/.core
 WEBMAP := $(VENV)/.webmap
+QUICK := $(VENV)/.quick
 READY := $(VENV)/.ready
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
 REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
 	solar tower lund halt monstree kitchen berlin
 SLOW := slow or real
+COMPILE = $(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
 override OUT := $(value OUT)
@@ -27,7 +29,7 @@ help:
 	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
-	@echo "make test-slow               run the other tests: the slow ones, and those on real data"
+	@echo "make test-slow               run the other tests: the slow ones, and those with real data or PyTorch"
 	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
@@ -56,19 +58,23 @@ help:
 	@echo "make clean                   delete .venv; examples and runs stay"
 
 # Installs dependencies again only when these files change. The other sources are used in place.
-# The core is enough to process photos; everything else needs all packages.
+# The core is enough to process photos, and the quick tests need no large package; everything else needs all.
 $(CORE): pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
-	$(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
 	touch $@
 
 $(WEBMAP): $(CORE)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[webmap]'
 	touch $@
 
+# The tests import a small part of these packages, and Python compiles that part then.
+$(QUICK): $(CORE)
+	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[test]'
+	touch $@
+
 $(READY): $(CORE)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[dev]'
+	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[dev]'
 	touch $@
 
 example/workflow.toml: | $(CORE)
@@ -91,18 +97,21 @@ data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 # COVERAGE=1 also measures the share of lines that the tests reach, and fails below that in pyproject.toml.
-test: $(READY)
+# It includes the quick tests of the networks, and so needs PyTorch.
+test: $(if $(COVERAGE),$(READY),$(QUICK))
+	$(COMPILE)
 ifdef COVERAGE
 	$(BIN)/coverage erase
 	$(BIN)/coverage run $(PYTEST) $(if $(ALL),,-m 'not ($(SLOW))')
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered
 else
-	$(BIN)/python $(PYTEST) -m 'not ($(SLOW))'
+	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or torch)'
 endif
 
 test-slow: $(READY)
-	$(BIN)/python $(PYTEST) -m '$(SLOW)'
+	$(COMPILE)
+	$(BIN)/python $(PYTEST) -m '$(SLOW) or torch' --durations 20
 
 # Other vector instructions give other last digits. No test may depend on them.
 test-narrow: $(READY)

@@ -59,6 +59,22 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Does not even import the modules of PyTorch if their tests are left out."""
+    expression = config.getoption("markexpr")
+    if expression.startswith("not ") and "torch" in expression and collection_path.suffix == ".py":
+        return "\nimport torch\n" in collection_path.read_text("utf-8") or None
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Gives the mark `torch` to the tests of the modules that import it."""
+    for item in items:
+        if hasattr(item.module, "torch"):
+            item.add_marker("torch")
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Lists the skipped tests by their reason, and says how to get the real data."""
     files: defaultdict[str, list[str]] = defaultdict(list)

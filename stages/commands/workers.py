@@ -1,11 +1,13 @@
 """Imports and compiles what worker processes need, once for all of them."""
 
-import operator
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from pkgutil import resolve_name
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 import pyarrow as pa
 
@@ -14,9 +16,10 @@ import stages.fuse
 import stages.ingest
 import stages.match
 import stages.refine  # noqa: F401
+from pipeline.engine.estimates import measure_slowness
 from pipeline.engine.executors import keep_freed_memory, local_executor
 from pipeline.engine.machine import default_jobs
-from pipeline.engine.progress import say
+from pipeline.engine.progress import ProgressReporter, format_duration, run_counted, say
 from pipeline.fusion import flight_fusion
 from pipeline.geometry.compiled import is_on_disk
 from pipeline.matching import patch_kernels, point_search, tracker
@@ -33,19 +36,26 @@ def _compile_late(place: str) -> None:
     resolve_name(place)()
 
 
-# Each call compiles some loops, or reads them from disk; with the commands that need them. The slowest come first.
-_KERNELS: dict[Callable[[], None], set[str]] = {
-    partial(_compile_late, "pipeline.stereo.first_use:compile_search"): {"dense"},
-    partial(_compile_late, "pipeline.stereo.first_use:compile_checks"): {"dense"},
-    patch_kernels.compile_kernels: {"match"},
-    partial(_compile_late, "pipeline.simulation.renderer:compile_kernels"): {"example"},
-    partial(_compile_late, "pipeline.rasters.first_use:compile_kernels"): {"surface", "report"},
-    flight_fusion.compile_kernels: {"depth", "fuse"},
-    partial(track_kernels.compile_kernels, _quiet): {"ingest", "refine"},
-    point_search.compile_kernels: {"match"},
-    partial(tracker.compile_kernels, _quiet): {"match"},
-    quick_sift.compile_kernels: {"ingest"},
-    sparse_cholesky.compile_kernels: {"ingest", "refine"},
+class _Loops(NamedTuple):
+    """Some compiled loops."""
+
+    users: set[str]  # the commands that need them
+    seconds: int  # to compile them, on a core for which `measure_slowness` is 1
+
+
+# Each call compiles some loops, or reads them from disk. The slowest come first.
+_KERNELS: dict[Callable[[], None], _Loops] = {
+    partial(_compile_late, "pipeline.stereo.first_use:compile_search"): _Loops({"dense"}, 16),
+    partial(_compile_late, "pipeline.stereo.first_use:compile_checks"): _Loops({"dense"}, 4),
+    patch_kernels.compile_kernels: _Loops({"match"}, 4),
+    partial(_compile_late, "pipeline.simulation.renderer:compile_kernels"): _Loops({"example"}, 3),
+    partial(_compile_late, "pipeline.rasters.first_use:compile_kernels"): _Loops({"surface", "report"}, 2),
+    flight_fusion.compile_kernels: _Loops({"depth", "fuse"}, 2),
+    partial(tracker.compile_kernels, _quiet): _Loops({"match"}, 2),
+    partial(track_kernels.compile_kernels, _quiet): _Loops({"ingest", "refine"}, 2),
+    point_search.compile_kernels: _Loops({"match"}, 1),
+    quick_sift.compile_kernels: _Loops({"ingest"}, 1),
+    sparse_cholesky.compile_kernels: _Loops({"ingest", "refine"}, 1),
 }
 _loaded: set[Callable[[], None]] = set()
 
@@ -71,20 +81,35 @@ def load_kernels(names: Collection[str], jobs: int) -> None:
 
     Workers that start later inherit them. Any other loop is compiled at its first call, by one process for all.
     """
-    calls = [call for call, users in _KERNELS.items() if call not in _loaded and users & {*names}]
+    calls = [call for call, loops in _KERNELS.items() if call not in _loaded and loops.users & {*names}]
     _loaded.update(calls)
     # An error here appears again in the stage, which reports it.
     with suppress(Exception):
         if missing := [call for call in calls if not is_on_disk(call)]:
-            say("compiling some loops for this machine; this takes some seconds, and only once")
-            if (count := min(jobs, len(missing))) > 1:
-                with local_executor(count) as executor:
-                    executor.prepare(__name__)
-                    list(executor.map(operator.call, missing))
-            for call in missing:
-                call()
+            _compile_missing(missing, min(jobs, len(missing)))
+
+
+def _compile_missing(calls: Sequence[Callable[[], None]], jobs: int) -> None:
+    seconds = [_KERNELS[call].seconds for call in calls]
+    wall_s = measure_slowness() * max(sum(seconds) / jobs, *seconds)
+    say(f"compiling some loops for this machine; this takes about {format_duration(wall_s)}, and only once")
+    with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        counter = Path(folder, "done")
+        # The bar moves by the usual time of each call.
+        shards = [[call] * count for call, count in zip(calls, seconds, strict=True)]
+        run = partial(run_counted, counter, _call_first)
+        with local_executor(jobs) as executor:
+            executor.prepare(__name__)
+            with ProgressReporter().progress("compile", "steps", sum(seconds), counter):
+                list(executor.map(run, shards))
+    for call in calls:
+        call()
+
+
+def _call_first(calls: Sequence[Callable[[], None]]) -> None:
+    calls[0]()
 
 
 def compile_all() -> None:
     """Prepares an installation for all stages and for the example."""
-    load_kernels([name for users in _KERNELS.values() for name in users], default_jobs())
+    load_kernels([name for loops in _KERNELS.values() for name in loops.users], default_jobs())

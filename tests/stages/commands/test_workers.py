@@ -31,10 +31,10 @@ def test_other_processes_compile_what_the_stages_need_once(tmp_path):
 
 def test_the_loops_of_dense_are_ready_before_its_workers_start():
     code = """
-from pipeline.stereo import completion, consistency, sweep_kernels, walls
+from pipeline.stereo import consistency, edge_kernels, sweep_kernels, walls
 from stages.commands import workers
 workers.load_kernels(["dense"], 1)
-for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, completion._snap_edges:
+for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, edge_kernels.score_pixels:
     print(len(loop.signatures))
 """
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == ["1"] * 4

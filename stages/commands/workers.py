@@ -57,6 +57,8 @@ _KERNELS: dict[Callable[[], None], _Loops] = {
     quick_sift.compile_kernels: _Loops({"ingest"}, 1),
     sparse_cholesky.compile_kernels: _Loops({"ingest", "refine"}, 1),
 }
+# What the compiler itself needs to start, likewise.
+_START_S = 4
 _loaded: set[Callable[[], None]] = set()
 
 
@@ -91,7 +93,7 @@ def load_kernels(names: Collection[str], jobs: int) -> None:
 
 def _compile_missing(calls: Sequence[Callable[[], None]], jobs: int) -> None:
     seconds = [_KERNELS[call].seconds for call in calls]
-    wall_s = measure_slowness() * max(sum(seconds) / jobs, *seconds)
+    wall_s = measure_slowness() * (_START_S + max(sum(seconds) / jobs, *seconds))
     say(f"compiling some loops for this machine; this takes about {format_duration(wall_s)}, and only once")
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         counter = Path(folder, "done")

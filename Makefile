@@ -29,7 +29,7 @@ help:
 	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
-	@echo "make test-slow               run the other tests: the slow ones, and those with real data or PyTorch"
+	@echo "make test-slow               run the other tests: the slow ones, and those with real data or large packages"
 	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
@@ -97,7 +97,7 @@ data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 # COVERAGE=1 also measures the share of lines that the tests reach, and fails below that in pyproject.toml.
-# It includes the quick tests of the networks, and so needs PyTorch.
+# It includes the quick tests that need large packages, such as PyTorch.
 test: $(if $(COVERAGE),$(READY),$(QUICK))
 	$(COMPILE)
 ifdef COVERAGE
@@ -106,12 +106,12 @@ ifdef COVERAGE
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered
 else
-	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or torch)'
+	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or large)'
 endif
 
 test-slow: $(READY)
 	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m '$(SLOW) or torch' --durations 20
+	$(BIN)/python $(PYTEST) -m '$(SLOW) or large' --durations 20
 
 # Other vector instructions give other last digits. No test may depend on them.
 test-narrow: $(READY)

@@ -3,11 +3,13 @@
 import gc
 import multiprocessing
 import os
+import re
 import shutil
 import socket
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -45,6 +47,7 @@ settings.register_profile("project", deadline=None, derandomize=not fuzzing.muta
 settings.load_profile("project")
 
 _NO_REAL_DATA = "needs real data"
+_LARGE_IMPORT = re.compile(r"^import (torch|huggingface_hub|distributed|s3fs)\b", re.MULTILINE)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -59,20 +62,25 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+@cache
+def _imports_large(module: Path) -> bool:
+    return bool(_LARGE_IMPORT.search(module.read_text("utf-8")))
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Does not even import the modules of PyTorch if their tests are left out."""
+    """Does not even import the modules that need large packages, if their tests are left out."""
     expression = config.getoption("markexpr")
-    if expression.startswith("not ") and "torch" in expression and collection_path.suffix == ".py":
-        return "\nimport torch\n" in collection_path.read_text("utf-8") or None
+    if expression.startswith("not ") and "large" in expression and collection_path.suffix == ".py":
+        return _imports_large(collection_path) or None
     return None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Gives the mark `torch` to the tests of the modules that import it."""
+    """Gives the mark `large` to the tests of the modules that import such a package."""
     for item in items:
-        if hasattr(item.module, "torch"):
-            item.add_marker("torch")
+        if _imports_large(item.path):
+            item.add_marker("large")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -42,6 +42,7 @@ def test_windows_gets_at_most_61_processes(monkeypatch: pytest.MonkeyPatch) -> N
     assert [executors.ProcessExecutor(jobs)._jobs for jobs in (8, 64)] == [8, 61]
 
 
+@pytest.mark.large
 def test_a_public_bucket_needs_no_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)

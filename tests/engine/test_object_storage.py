@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import s3fs
 
 from pipeline.engine.tables import read_table
 from tests.support import flights
 from tests.support.flights import epitransfer_process, outputs
 from tests.support.servers.object_storage import Storage, storage_with
 
-s3fs = pytest.importorskip("s3fs")
 FOLDER = "flights/June 1+2"
 
 

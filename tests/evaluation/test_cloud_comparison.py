@@ -396,6 +396,7 @@ class TestDistances:
         np.testing.assert_array_equal(theirs.count, other["num_samples1"])
         np.testing.assert_allclose((ours.mean_m - theirs.mean_m)[both], distance[both], atol=1e-9)
 
+    @pytest.mark.large
     def test_as_py4dgeo_propagates_errors_in_common(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """Its scanner, at the origin, errs by angles alone; a cylinder's mean is as uncertain as its points."""
         monkeypatch.chdir(tmp_path)

@@ -170,8 +170,9 @@ def test_no_seam_crosses_a_roof(tmp_path: Path) -> None:
     xy = np.mgrid[0.05:40:0.2, 0.05:20:0.2].reshape(2, -1).T
     z = 4.0 * np.all(np.abs(xy - (10.0, 5.0)) < 3.0, axis=1)
     xy, found = read(with_points(town, np.column_stack([xy, z])).write())
-    # A seam may run along the foot of the wall, and is blended over two cells.
-    assert np.ptp(found[np.all(np.abs(xy - (10.0, 5.0)) < 2.6, axis=1)]) < 0.01
+    # A seam may run along the wall, and is blended over two cells. The drape's medians round the corners.
+    is_roof = np.linalg.norm(np.maximum(np.abs(xy - (10.0, 5.0)) - 1.3, 0.0), axis=1) < 1.5
+    assert np.ptp(found[is_roof]) < 0.01
     assert np.ptp(found[np.all(np.abs(xy - (30.0, 5.0)) < 2.8, axis=1)]) > 0.5
 
 

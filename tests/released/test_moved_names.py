@@ -19,6 +19,7 @@ LINES = (PROJECT / "tests" / "data" / "released_names.txt").read_text("utf-8").s
 RELEASED = {module: names for module, *names in map(str.split, LINES[1:])}
 
 
+@pytest.mark.large
 def test_every_released_name_is_in_its_old_place():
     gone = []
     for module, names in RELEASED.items():
@@ -31,6 +32,7 @@ def test_every_released_name_is_in_its_old_place():
     assert gone == [], "add these to pipeline/_released/moved.py"
 
 
+@pytest.mark.large
 def test_the_table_leads_from_released_places_to_the_same_objects_in_todays():
     for old, new in MOVED.items():
         module, _, name = old.partition(":")

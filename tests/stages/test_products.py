@@ -14,6 +14,7 @@ import pytest
 import rasterio
 import shapely
 from rasterio.warp import reproject
+from scipy import ndimage
 
 from pipeline.classes import class_map
 from pipeline.engine.run_folder import RunFolder
@@ -176,15 +177,17 @@ def test_terminal_pages_and_pdf_have_the_same_line_on_the_gaps(bare_run):
         *(one.read_text("utf-8") for one in (folder / "site/index.html", bare_run / "report/index.html")),
     ):
         assert gaps["text"] in text
-    # The photos show the whole site, so its gaps are where the orthophoto has a pixel and the surface no height.
+    # The photos show the whole site. Both rasters have its outline, to a cell, and neither has a hole.
     with rasterio.open(folder / "a.tif") as photo, rasterio.open(folder / "s.tif") as surface:
         has_height = surface.read_masks(1) > 0
         grids = {"src_transform": photo.transform, "dst_transform": surface.transform}
         resampled = np.zeros(surface.shape, np.uint8)
         reproject(photo.read_masks(1), resampled, src_crs=photo.crs, dst_crs=surface.crs, **grids)
     has_pixel = resampled > 0
-    assert gaps["without_pixel"] == 0.0
-    assert gaps["without_height"] == pytest.approx(1.0 - has_height.sum() / (has_pixel | has_height).sum(), rel=0.3)
+    assert has_height[ndimage.binary_erosion(has_pixel)].all()
+    assert has_pixel[ndimage.binary_erosion(has_height)].all()
+    assert np.array_equal(ndimage.binary_fill_holes(has_height), has_height)
+    assert gaps["without_pixel"] == gaps["without_height"] == 0.0
 
 
 @pytest.mark.parametrize("deleted", ["products", "products/surface", ".epitransfer/cache"])

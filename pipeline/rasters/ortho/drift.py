@@ -82,9 +82,12 @@ def estimate_drift(site: CoarseSite, samples: Sequence[Singles]) -> Drift:
     terms = _list_terms(seen.values[:, 1:])
     tilt = terms[:, :_TILT]
     columns = np.column_stack([seen.values[:, 0], tilt, np.einsum("nij,nj->ni", axes[seen.photos], tilt)])
-    weights = solve_balance(replace(seen, values=columns[:, :1], terms=terms), len(samples), WIDE).weights
+    first = solve_balance(replace(seen, values=columns[:, :1], terms=terms), len(samples), WIDE)
+    # Damped steps reach the falloff in the corners slowly, so the second balance goes on from the first.
+    falloff = first.factors[_TILT:, 0]
+    columns[:, 0] -= terms[:, _TILT:] @ falloff
     # The balance is linear, so that of any slopes follows from those of these columns.
-    seen = replace(seen, values=columns, weights=weights, terms=terms[:, _TILT:])
+    seen = replace(seen, values=columns, weights=first.weights, terms=terms[:, _TILT:])
     balance = solve_balance(seen, len(samples), WIDE, is_robust=False)
     overlaps = _list_overlap_residuals(seen, balance)
     slopes, covariance = _fit_slopes(overlaps, balance.offsets, [view.photo for view in site.views])
@@ -93,7 +96,7 @@ def estimate_drift(site: CoarseSite, samples: Sequence[Singles]) -> Drift:
     locations = [view.measuring_photo.image.location for view in site.views]
     return Drift(
         dict(zip(locations, (offsets - np.median(offsets)).tolist(), strict=True)),
-        np.append(slopes[:_TILT], balance.factors @ without),
+        np.append(slopes[:_TILT], falloff + balance.factors @ without),
         dict(zip(locations, slopes[_TILT:] @ axes, strict=True)),
         _measure_noise(overlaps[0] @ without),
         _spread_sigma(site, seen, balance, covariance),

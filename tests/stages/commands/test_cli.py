@@ -155,12 +155,12 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("name", WRONG)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.large] * (name == "bad_scheduler")) for name in WRONG]
+)
 def test_a_wrong_command_line_is_explained(
     name: str, small_flight: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    if name == "bad_scheduler":
-        pytest.importorskip("distributed")
     places = {"workflow": small_flight / "workflow.toml", "run": tmp_path / "run", "nowhere": tmp_path / "nowhere"}
     code, out, err = spoken(capsys, *(argument.format(**places) for argument in WRONG[name]))
     assert code == 2
@@ -391,6 +391,7 @@ def _impatient(client: Any, address: str, **_: object) -> Any:
     return client(address, timeout=0.5)
 
 
+@pytest.mark.large
 def test_a_scheduler_that_does_not_answer(
     small_flight: Path,
     closed_port: int,

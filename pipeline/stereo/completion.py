@@ -184,7 +184,8 @@ def complete_depths(
     step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
     is_hidden &= len(others) > 1
     sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, is_hidden, step, options)
-    is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
+    # A guess that moves says nothing of the sample at its place, which may lie on a steep wall.
+    is_moved = (matches.confirmed & (np.abs(sharp - inverse) > EDGE_PX * step)) | (sharp == _SKY)
     is_sky = (sharp == _SKY) & (cv2.dilate(is_sky.view(np.uint8), _SKY_REACH) > 0)
 
     confirmed, parallax_px = matches.confirmed & ~is_moved, sharp * matches.rate

@@ -33,7 +33,7 @@ _FALSE_MATCHES = 77_777
 
 
 def _plant_false_links(graph: ViewGraph, link_neighbours: Callable[[ViewGraph], None]) -> None:
-    """Copies every twelfth link to an earlier photo, as if two places looked alike."""
+    """Copies every twelfth pair to an earlier photo, as if two places looked alike."""
     link_neighbours(graph)
     for link in graph.list_links()[::12]:
         if link.src >= 2:
@@ -41,7 +41,7 @@ def _plant_false_links(graph: ViewGraph, link_neighbours: Callable[[ViewGraph], 
 
 
 def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figures:
-    """A case of the replay; with ",false" at its end, some false links are planted."""
+    """A case of the replay; with ",false" at its end, some false pairs are planted."""
     planted = mock.patch.object(
         ViewGraph, "link_neighbours", partialmethod(_plant_false_links, ViewGraph.link_neighbours)
     )
@@ -59,8 +59,8 @@ def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figur
         "wrong photos": scores["wrong"],
         "error %": scores.get("error %", np.nan),
         "maps with a scale 50 % off": float(not -33.0 < scores.get("scale %", 0.0) < 50.0),
-        "links": tables["overlaps"].num_rows,
-        "false links": tables["overlaps"]["n_tie_points"].to_pylist().count(_FALSE_MATCHES),
+        "pairs": tables["overlaps"].num_rows,
+        "false pairs": tables["overlaps"]["n_tie_points"].to_pylist().count(_FALSE_MATCHES),
         "tie points twice too far": np.count_nonzero(depths > 2.0 * np.median(depths)) if len(depths) else 0,
         "attitudes replaced": len(overruled.get("attitudes_deg", ())),
         "positions replaced": len(overruled.get("positions_m", ())),
@@ -77,7 +77,7 @@ def _measure_ingest(name: str, options: OrientationOptions, folder: Path) -> Fig
     if run_command(words, folder / "log", ingest=options):
         raise SystemExit(f"{name} gave no poses; see {folder / 'log'}")
     counts = RunFolder(folder / "run").facts.ingest.orientation
-    return {"photos linked": counts.frames_oriented, "links": counts.overlaps}
+    return {"photos joined": counts.frames_oriented, "pairs": counts.overlaps}
 
 
 def _summarize(rows: Sequence[Figures]) -> Figures:
@@ -167,7 +167,7 @@ SUITE = Suite(
         "single strips": _replay("sheffield,100-108", "h20t,16-24"),
         "weedon": _replay("weedon"),
         "brighton, orbit without poses": _replay("brighton", "orbit,bare"),
-        "false links": _replay("h20t,16-48,false", "sheffield,100-132,false", "weedon,false"),
+        "false pairs": _replay("h20t,16-48,false", "sheffield,100-132,false", "weedon,false"),
         "one altitude 150 m off": _replay("weedon,altitude"),
         "yaw 53° off": _replay("h20t,16-48,yaw"),
         "positions of other photos": _replay("h20t,16-48,other", "brighton,other"),
@@ -192,18 +192,18 @@ SUITE = Suite(
         "generated videos": Trial([*_VIDEOS], _measure_video, _summarize),
     },
     {
-        "fixed_content": Evidence("deer", {"deer": ["photos linked", "links"]}),
-        "pattern_stretches": Evidence("deer", {"deer": ["photos linked", "links"]}),
+        "fixed_content": Evidence("deer", {"deer": ["photos joined", "pairs"]}),
+        "pattern_stretches": Evidence("deer", {"deer": ["photos joined", "pairs"]}),
         "plenty_matches": Evidence(_UNKNOWN, {"h20t, 32 of sheffield": ["CPU s"]}),
         "shared_neighbours": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
         "plausible_pose": Evidence(_UNKNOWN, {"deer, replayed": _SIZE, "that park without poses": _SIZE}),
         "second_pass": Evidence("lund, tower, halt", {_TOWERS: _SIZE, "three wide pairs, each alone": ["oriented"]}),
         "idle_rounds": Evidence("chia, swindale, three samples", {"chia": ["CPU s", "photos in the largest part"]}),
-        "resection_points": Evidence("no data: as many as a link needs", {_TOWERS: _SIZE}),
-        "predicted_pairs": Evidence("swindale", {"brighton, orbit without poses": ["links", "error %"]}),
+        "resection_points": Evidence("no data: as many as a pair needs", {_TOWERS: _SIZE}),
+        "predicted_pairs": Evidence("swindale", {"brighton, orbit without poses": ["pairs", "error %"]}),
         "least_joint_cover": Evidence("tower, halt", {_TOWERS: _SIZE}),
         "repeated_scenes": Evidence("the orchard", {"an orchard": _SHAPE}),
-        "least_agreeing_share": Evidence("no data", {"false links": ["false links", "error %"]}),
+        "least_agreeing_share": Evidence("no data", {"false pairs": ["false pairs", "error %"]}),
         "vertical_edges": Evidence("berlin, lund, kitchen", {"berlin, kitchen": ["tilt error deg"]}),
         "zoom_factor": Evidence("copies of three samples", {"monstree with a zoom of 1.5": ["lenses", "error %"]}),
         "confirming_miss_deg": Evidence(_UNKNOWN, {"single strips": ["CPU s"]}),
@@ -214,7 +214,7 @@ SUITE = Suite(
         "weak_share": Evidence("the solar park", {_PARK: _SHAPE, "that park without poses": _SHAPE}),
         "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["error %"]}),
         "false_link_sigmas": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
-        "link_error_px": Evidence(_UNKNOWN, {"false links": ["false links"]}),
+        "link_error_px": Evidence(_UNKNOWN, {"false pairs": ["false pairs"]}),
         "other_flight_share": Evidence(_UNKNOWN, {"positions of other photos": ["refused"]}),
         "largest_scale_sigma": Evidence(
             "no data: three sigmas from no scale", {"positions 30 m off, no attitudes": ["maps with a scale 50 % off"]}

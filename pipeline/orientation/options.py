@@ -22,7 +22,7 @@ class OrientationOptions:
     shared_neighbours: int = rule(3, off=0)
     # A match is false if it is this many times as far as the plane of a flat scene: it is one module or row off.
     behind_plane: float = rule(2.0, off=inf)
-    # Of two poses that fit a link about equally, the one near the log wins, since two poses explain flat ground.
+    # Of two poses that fit a pair about equally, the one near the log wins, since two poses explain flat ground.
     plausible_pose: bool = rule(True, off=False)
     # Two poses explain flat ground. The second is kept if its mean cost is at most this much higher.
     twin_cost: float = rule(0.4, off=-inf)
@@ -34,31 +34,31 @@ class OrientationOptions:
     idle_rounds: float = rule(3, off=inf)
     # A photo that is left over gets its pose by resection if this many points of the model agree with it.
     resection_points: float = rule(15, off=inf)
-    # Photos that overlap under their poses are matched near the predicted places, unless a few links join them.
+    # Photos that overlap under their poses are matched near the predicted places, unless a few pairs join them.
     predicted_pairs: bool = rule(True, off=False)
-    # Unless points or a position confirm it, a single weak link joins a photo or a part only if it turns by less than
+    # Unless points or a position confirm it, a single weak pair joins a photo or a part only if it turns by less than
     # 45 deg, and its matches spread over this share of both images. Matches on one small object fit many poses.
     least_joint_cover: float = rule(0.025, off=-inf)
-    # If many links contradict the log, the photos are matched again near the places that it predicts.
+    # If many pairs contradict the log, the photos are matched again near the places that it predicts.
     repeated_scenes: bool = rule(True, off=False)
-    # A link is dropped if third photos see a smaller share of its points where it puts them.
+    # A pair is dropped if third photos see a smaller share of its points where it puts them.
     least_agreeing_share: float = rule(0.3, off=0.0)
     # The log is the start of the later stages if its rays miss each other by less, deg. That saves time.
     confirming_miss_deg: float = rule(0.6, off=0.0)
     # Photos are tried with those that look alike, in up to this many rounds, unless all have positions that fit.
     similar_rounds: int = rule(4, off=0)
-    # A link with fewer matches has less say, by their square. Equal modules or rows of crops give many such links.
+    # A pair with fewer matches has less weight, by their square. Equal modules or rows of crops give many such pairs.
     full_vote_matches: float = rule(100, off=1)
-    # A link with less than this share of the say of others at its photos is not trusted against them.
+    # A pair with less than this share of the weight of others at its photos is not trusted against them.
     weak_share: float = rule(0.1, off=0.0)
     # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
     loose_share: float = rule(0.06, off=inf)
-    # A link that misses the coarse poses by more sigmas is false.
+    # A pair that misses the coarse poses by more sigmas is false.
     false_link_sigmas: float = rule(8.0, off=inf)
-    # A link is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
+    # A pair is dropped if its rays miss each other by more under the initial poses, in pixels of a 640 px image.
     link_error_px: float = rule(2.0, off=inf)
     misled_share: float = 0.04  # Has no effect; only for released programs
-    # The log is of another flight if more than this share of the links contradict it, and photos end far from it.
+    # The log is of another flight if more than this share of the pairs contradict it, and photos end far from it.
     other_flight_share: float = rule(0.15, off=inf)
     # Positions do not place a model if they leave a larger sigma of its scale, as a share.
     largest_scale_sigma: float = rule(0.33, off=inf)

@@ -184,8 +184,9 @@ def complete_depths(
     step = 1.0 / float(np.median(matches.rate[::8, ::8][covered[::8, ::8]].tolist() or [1.0]))
     is_hidden &= len(others) > 1
     sharp, doubt = search_edges(photos, inverse, has_depth | is_sky, is_hidden, step, options)
-    # A guess that moves says nothing of the sample at its place, which may lie on a steep wall.
-    is_moved = (matches.confirmed & (np.abs(sharp - inverse) > EDGE_PX * step)) | (sharp == _SKY)
+    is_moved = (np.abs(sharp - inverse) > EDGE_PX * step) | (sharp == _SKY)
+    # A steep wall is too narrow for this search, so its samples stay. Its pixels form no patch.
+    is_overruled = (is_moved & matches.confirmed & matches.agreed) | (sharp == _SKY)
     is_sky = (sharp == _SKY) & (cv2.dilate(is_sky.view(np.uint8), _SKY_REACH) > 0)
 
     confirmed, parallax_px = matches.confirmed & ~is_moved, sharp * matches.rate
@@ -199,7 +200,7 @@ def complete_depths(
         sharp * is_known,
         share.astype(f32),
         largest_sigma,
-        is_moved[samples],
+        is_overruled[samples],
         is_sky,
         np.ascontiguousarray(confirmed[samples]),
     )
@@ -221,7 +222,7 @@ def _judge_matches(
     agreed = _in_patches(levels, agree > 0.0, options.smallest_patch)
 
     mean = _interpolate_samples(checked.inverse, inverse, _SAME_PX / np.maximum(rate, 1e-6))
-    confirmed = agreed & (mean > 0.0)
+    confirmed = mean > 0.0
     cv2.copyTo(mean, confirmed.view(np.uint8), inverse)
     cv2.copyTo(mean * enlarge_samples(checked.sigma), confirmed.view(np.uint8), sigma)
 

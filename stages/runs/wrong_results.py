@@ -114,6 +114,11 @@ WRONG_RESULTS = (
         "0.3.0", EXPORT,
     ),
     WrongResult(
+        "dense points and meshes from photos with sky",
+        "A tower could wear a cap of sky, 14 m high",
+        "0.3.0", EXPORT,
+    ),
+    WrongResult(
         "of temperatures",
         "**The correction could remove a real gradient, or add a ramp of several kelvins**",
         "0.3.0", EXPORT,

@@ -33,11 +33,12 @@ EDGE_PX = 3.0
 """A larger step of parallax between two pixels is an edge."""
 # The rows and columns of a window: every second pixel of 5 by 5. Its centre is tap 6.
 _WINDOW = np.array([(row, column) for row in range(-2, 3) for column in range(-2, 3) if (row + column) % 2 == 0]).T
-_DOWN, _ACROSS = _WINDOW.astype(np.int32)
+# Code that uses an array with gaps could not be kept on the disk.
+_DOWN, _ACROSS = np.ascontiguousarray(_WINDOW, np.int32)
 _TAPS = _WINDOW.shape[1]
 # Those of a median: every second row and column of a disc.
 _DISC = np.array([(row, column) for row in range(-3, 4) for column in range(-3, 4) if row**2 + column**2 <= 10]).T
-_DISC_DOWN, _DISC_ACROSS = _DISC.astype(np.int32)
+_DISC_DOWN, _DISC_ACROSS = np.ascontiguousarray(_DISC, np.int32)
 _DISC_TAPS = _DISC.shape[1]
 # This difference of colour halves the weight of a pixel in a window, and that of one in a median twice.
 _WINDOW_LIKENESS, _MEDIAN_LIKENESS = 7.0, 20.0

@@ -111,7 +111,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("flights", nargs="*", default=["chia", "brighton", "seneca"])
     parser.add_argument("--out", type=Path, default=Path("runs/chain"))
-    parser.add_argument("--against", default="a798512", metavar="COMMIT")
+    parser.add_argument("--against", default="e237652", metavar="COMMIT")
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")
     options = parser.parse_args()

@@ -244,4 +244,4 @@ def colour_limits(values: AnyArray) -> tuple[float, float]:
 def apply_colormap(values: Floats, low: float, high: float, scale: Bytes) -> Bytes:
     """The (n, 3) RGB colours of finite values; the first colour is for `low`, the last for `high`."""
     share = (values - low) / (high - low) if high > low else np.full(len(values), 0.5)
-    return scale[np.clip(np.round(share * 255.0), 0, 255).astype(np.int64)]
+    return scale.take(np.clip(np.round(share * 255.0), 0, 255).astype(np.uint8), axis=0)

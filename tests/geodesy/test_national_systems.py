@@ -3,7 +3,12 @@
 Expected values: `echo LAT LON 100 EPOCH | cs2cs -d 4 EPSG:SOURCE EPSG:TARGET`, PROJ 9.9.0 with PROJ-data 1.24.
 """
 
+import json
+import os
+import subprocess
+import sys
 from dataclasses import asdict
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -26,6 +31,7 @@ from pipeline.geodesy.vertical_datums import Geoid
 from pipeline.points.reprojection import run_transform
 from stages.runs.settings import IngestConfig
 
+TESTS = Path(__file__).parents[1]
 ORIGIN = np.zeros(3)
 TP01, VIRGINIA, SYDNEY = (49.92226393730, -6.29977752014), (37.5, -78.3), (-33.9, 151.0)
 without_grids = pytest.mark.skipif(bool(downloaded_grids()), reason="grids are installed")
@@ -80,19 +86,24 @@ def test_after_a_plain_installation(code: int, place: Place, expected: Place) ->
     assert found.enu_from_crs(np.array(expected)) == pytest.approx(ORIGIN, abs=0.005)
 
 
-@pytest.mark.skipif(not downloaded_grids(), reason="needs national grids, from `epitransfer grids`")
-@pytest.mark.parametrize(("code", "source", "place", "epoch", "expected"), WITH_GRIDS)
-def test_with_national_grids(code: str, source: int, place: Place, epoch: float | None, expected: Place) -> None:
-    for datum in [f"EPSG:{source}"] + ["auto"] * (epoch is None):
-        try:
-            found = to(code, place, datum, epoch)
-        except MissingInformationError as error:
-            if not error.hint.startswith("epitransfer grids"):
-                raise
-            pytest.skip(error.hint)
-        if found.operation.missing_grids:
-            pytest.skip(f"needs {found.operation.missing_grids}")
-        assert found.crs_from_enu(ORIGIN) == pytest.approx(expected, abs=0.001)
+def convert_with_grids(code: str, source: int, place: Place, epoch: float | None) -> list[list[float]]:
+    found = [to(code, place, datum, epoch) for datum in [f"EPSG:{source}"] + ["auto"] * (epoch is None)]
+    assert not any(one.operation.missing_grids for one in found)
+    return [one.crs_from_enu(ORIGIN).tolist() for one in found]
+
+
+@pytest.mark.slow
+def test_with_national_grids() -> None:
+    """In a process of its own, since PROJ looks for the folder of the grids only once."""
+    code = (
+        "from tests.geodesy.test_national_systems import WITH_GRIDS, convert_with_grids\n"
+        "print([convert_with_grids(*one[:4]) for one in WITH_GRIDS])"
+    )
+    environment = os.environ | {"PROJ_USER_WRITABLE_DIRECTORY": str(TESTS / "data" / "grids")}
+    printed = subprocess.check_output([sys.executable, "-c", code], cwd=TESTS.parent, env=environment)
+    for (system, *_, expected), results in zip(WITH_GRIDS, json.loads(printed), strict=True):
+        for found in results:
+            assert found == pytest.approx(expected, abs=0.001), system
 
 
 def test_positions_in_itrf_are_shifted_with_their_epoch() -> None:

@@ -1,6 +1,7 @@
 """Compiled loops check no index and may reorder sums. Python runs their source on the same arguments, as an oracle."""
 
 import copy
+import subprocess
 import sys
 from collections import defaultdict
 from dataclasses import replace
@@ -179,3 +180,10 @@ def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
                 # single precision, which keeps a digit less.
                 slack = {"score_tiles": 1.0, "find_peaks": 3e-3 * size}.get(loop.__name__, 1e-4 * size)
                 np.testing.assert_allclose(ours, theirs, rtol=1e-3, atol=slack, err_msg=loop.__name__)
+
+
+@pytest.mark.slow
+def test_a_second_process_compiles_nothing():
+    command = [sys.executable, "-c", "from stages.commands import workers; workers.compile_all()"]
+    subprocess.run(command, check=True)
+    assert subprocess.run(command, check=True, capture_output=True, text=True).stderr == ""

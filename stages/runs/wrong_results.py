@@ -115,7 +115,7 @@ WRONG_RESULTS = (
     ),
     WrongResult(
         "dense points and meshes from photos with sky",
-        "A tower could wear a cap of sky, 14 m high",
+        "A tower could wear a cap of sky, 14 m high. Run `dense` again first",
         "0.3.0", EXPORT,
     ),
     WrongResult(

@@ -16,7 +16,7 @@ _STAGE_SECONDS = {
     "refine": (0.04, 0.0),
     "depth": (0.014, 0.0),
     "fuse": (0.03, 0.0),
-    "dense": (0.4, 0.035),
+    "dense": (0.5, 0.045),
     "score": (0.1, 0.0),
     "sensitivity": (0.2, 0.0),
     "report": (0.01, 0.0),
@@ -25,7 +25,7 @@ _STAGE_SECONDS = {
     "export terrain": (0.045, 0.0),
     "export classes": (0.04, 0.0),
     "export dense": (0.04, 0.0),
-    "export mesh": (0.2, 0.012),
+    "export mesh": (0.23, 0.014),
     "export webmap": (0.05, 0.005),
 }
 # The steps of the products that need others, or take about as long. The rest takes little time.

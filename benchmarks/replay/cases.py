@@ -22,7 +22,7 @@ _QUATERNION = ("qw", "qx", "qy", "qz")
 
 _FLIGHTS = "weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation"
 _SAMPLES = "solar tower lund halt monstree kitchen berlin room"
-_COPIES = "tower-tag3 tower-tag6 tower-tag8 tower-zoom monstree-zoom"
+_COPIES = "tower-tag3 tower-tag6 tower-tag8 tower-zoom monstree-zoom halt-zoom kitchen-zoom"
 _WITHOUT_POSES = "weedon h20t chia lewis sheffield,0-100 seneca,0-100 swindale brighton river orbit lund"
 _DAMAGED = (
     "h20t,16-48,yaw weedon,altitude brighton,other h20t,16-48,other sheffield,100-132,focal weedon,doubtful "

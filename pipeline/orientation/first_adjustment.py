@@ -32,6 +32,8 @@ _TRACKS, _SHARD = 200, 24
 _WIDEST, _DONE = 40.0, 0.5
 # Factor by which matches overstate what they know of a lens: their errors are alike in all photos.
 _INFLATION = 10.0
+# The terms of a lens that are not symmetric about the middle of the image.
+_ASYMMETRIC = ("cx", "cy", "p1", "p2")
 # A camera looks down if the cosine of its tilt is higher.
 DOWNWARD = 0.9
 
@@ -117,6 +119,9 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
         return focal_shares(some, np.sqrt(np.diag(some.covariances(state, of_matches).block(some.key_of_lens))))
 
     held = free_focals(np.zeros(len(given), np.bool_))
+    # Beside a guessed focal length, these terms would fit the bends of a rough start, and keep them.
+    is_late = np.outer(given >= GUESSED_FOCAL_SIGMA, np.isin(LENS_PARAMETERS, _ASYMMETRIC)).ravel()
+    held = replace(held, lenses=replace(lenses, sigma=np.where(is_late, 0.0, sigma)))
     covariances = held.covariances(state, held.solve(state, _WIDEST, done, least_gain=_DONE * held.n_frames))
     # The photos may contradict the given distortion, as those of a fisheye do.
     sigma *= (factors := held.lenses.prior_factors(state.lens, covariances.block(held.key_of_lens)))

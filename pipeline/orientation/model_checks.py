@@ -108,10 +108,15 @@ def _agrees_with_poses(link: Link, ref: FirstPose, src: FirstPose) -> bool:
 
 def fits_poses(model: Reconstruction, link: Link, options: OrientationOptions) -> bool:
     """Whether most rays of a link meet."""
-    ref, src = model.poses[link.ref], model.poses[link.src]
+    miss_rad = measure_miss(link, model.poses[link.ref], model.poses[link.src])
+    return miss_rad < options.link_error_px * model.measure_pixel(link.ref)
+
+
+def measure_miss(link: Link, ref: FirstPose, src: FirstPose) -> float:
+    """The median angle by which the rays of a link miss each other, rad."""
     in_ref, in_src = link.rays(ref.camera, src.camera)
     _, miss_rad = intersect_rays(in_ref @ ref.rotation.T, in_src @ src.rotation.T, src.centre - ref.centre)
-    return bool(np.median(np.nan_to_num(miss_rad, nan=np.pi)) < options.link_error_px * model.measure_pixel(link.ref))
+    return float(np.median(np.nan_to_num(miss_rad, nan=np.pi)))
 
 
 def _share_agreeing(model: Reconstruction) -> Floats:

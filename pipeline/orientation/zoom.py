@@ -5,28 +5,35 @@ A bundle adjustment with one focal length per photo shows the changes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
 
 from pipeline.engine.work import Work
+from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import LensSigmas
+from pipeline.geometry.cameras import Camera, LensSigmas
 from pipeline.orientation.first_adjustment import adjust_first_poses, is_nadir
 from pipeline.orientation.lens_checks import Row
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import Orientation
+from pipeline.orientation.model_adjustment import SETTLED_FOCAL
+from pipeline.orientation.model_checks import measure_miss
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.parts import stack_poses
 from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
 
-# With fewer photos, their focal lengths are too weak to compare.
-_FEWEST_PHOTOS = 6
+# Two photos do not determine a focal length for each.
+_FEWEST_PHOTOS = 3
+# A zoom with fewer photos may not determine its focal length alone.
+_DETERMINING_PHOTOS = 6
 # The time grows with the square of the unknown focal lengths. Beyond this number, successive photos share one.
 _MOST_FOCALS = 40
 # A change of the focal length must exceed this many of its sigmas.
 _CHANGE_SIGMAS = 2.0
+# After a zoom, one adjustment ends in a long, flat valley of the cost. The next ones follow it.
+_MOST_ADJUSTMENTS = 6
 # Equal cameras share their lens, so those of the adjustment differ by this step.
 _APART_PX = 1e-6
 
@@ -41,17 +48,15 @@ def separate_zoomed_photos(
         if given["sigma_focal"] < GUESSED_FOCAL_SIGMA or not _can_show_zoom(found, names, options):
             continue
         try:
-            focals_px, sigmas = _adjust_each_focal(work, found, names, options)
+            zooms, of_zooms_px = _find_zooms(work, found, names, options)
         except np.linalg.LinAlgError:
             continue
-        zooms = label_zooms(np.log(focals_px), sigmas, np.log(options.zoom_factor))
         if not zooms.any():
             continue
-        of_zooms_px = [float(np.median(focals_px[zooms == zoom])) for zoom in range(zooms.max() + 1)]
         own_ids = [camera_id, *(f"{camera_id}-zoom{zoom}" for zoom in range(1, len(of_zooms_px)))]
         for own_id, focal_px, count in zip(own_ids, of_zooms_px, np.bincount(zooms), strict=True):
             # A guess is adjusted freely, but its photos are left out unless they determine it.
-            sigma = given["sigma_focal"] if count >= _FEWEST_PHOTOS else DOUBTFUL_FOCAL_SIGMA
+            sigma = given["sigma_focal"] if count >= _DETERMINING_PHOTOS else DOUBTFUL_FOCAL_SIGMA
             lens = {"fx": focal_px, "fy": focal_px * given["fy"] / given["fx"], "sigma_focal": sigma}
             cameras[own_id] = given | lens | {"camera_id": own_id, "source": SOURCE}
         for name, zoom in zip(names, zooms.tolist(), strict=True):
@@ -92,15 +97,47 @@ def _can_show_zoom(found: Orientation, names: Sequence[str], options: Orientatio
     return not is_nadir(first.rotation, logged.rotation)
 
 
-def _adjust_each_focal(
+def _find_zooms(
     work: Work, found: Orientation, names: Sequence[str], options: OrientationOptions
-) -> tuple[Floats, Floats]:
-    """The focal lengths (n,) of some photos in px, and their sigmas as shares. Only the matches count."""
+) -> tuple[Ints, list[float]]:
+    """The number (n,) of the zoom of each of some photos, and the focal length of each zoom in px.
+
+    The distortion of a lens that several zooms share imitates these. Without a true distortion, the focal lengths
+    imitate that. So both lenses are tried, and the one that fits the matches better counts.
+    """
+    adjusted = found.flight.first_poses[names[0]].camera
+    given = replace(found.flight.cameras[names[0]], fx=adjusted.fx, fy=adjusted.fy)
+    # A barrel as strong as that of a fisheye is the lens's own.
+    is_barrel = bool(adjusted.distortion) and adjusted.distortion[0] < -options.other_model_k1
+    fits = (_fit_zooms(work, found, names, lens, options) for lens in ([adjusted] if is_barrel else [adjusted, given]))
+    poses, zooms = min(fits, key=lambda fit: _measure_miss(found, fit[0]))
+    focals_px = np.array([poses[name].camera.fx for name in names])
+    return zooms, [float(np.median(focals_px[zooms == zoom])) for zoom in range(zooms.max() + 1)]
+
+
+def _fit_zooms(
+    work: Work, found: Orientation, names: Sequence[str], lens: Camera, options: OrientationOptions
+) -> tuple[dict[str, FirstPose], Ints]:
+    """All poses, with a focal length of their own for some photos; and the zooms (n,) of these. Only matches count."""
     poses = {name: replace(pose, replaced=(True, True, True)) for name, pose in found.flight.first_poses.items()}
-    for k, name in enumerate(names):
-        camera, group = poses[name].camera, k * _MOST_FOCALS // len(names)
-        poses[name] = replace(poses[name], camera=replace(camera, fx=camera.fx + _APART_PX * group))
+    focals_px = lens.fx + _APART_PX * (np.arange(len(names)) * _MOST_FOCALS // len(names))
+    for name, focal_px in zip(names, focals_px.tolist(), strict=True):
+        poses[name] = replace(poses[name], camera=replace(lens, fx=focal_px))
     only_focal = dict.fromkeys(poses, LensSigmas(GUESSED_FOCAL_SIGMA, 0.0, 0.0, 0.0, 0.0))
-    flight = replace(found.flight, first_poses=poses, lens_sigmas=only_focal)
-    adjusted, sigmas = adjust_first_poses(work, flight, [one.link for one in found.links], {}, options)
-    return np.array([adjusted[name].camera.fx for name in names]), np.array([sigmas[name] for name in names])
+    for _ in range(_MOST_ADJUSTMENTS):
+        flight = replace(found.flight, first_poses=poses, lens_sigmas=only_focal)
+        poses, sigmas = adjust_first_poses(work, flight, [one.link for one in found.links], {}, options)
+        before_px, focals_px = focals_px, np.array([poses[name].camera.fx for name in names])
+        if np.abs(focals_px / before_px - 1.0).max() < SETTLED_FOCAL:
+            break
+    shares = np.array([sigmas[name] for name in names])
+    return poses, label_zooms(np.log(focals_px), shares, np.log(options.zoom_factor))
+
+
+def _measure_miss(found: Orientation, poses: Mapping[str, FirstPose]) -> float:
+    """By how much the rays of a pair usually miss each other, px."""
+    names, misses_px = list(found.flight.logged_poses), []
+    for link in (one.link for one in found.links):
+        ref, src = poses[names[link.ref]], poses[names[link.src]]
+        misses_px.append(ref.camera.focal_px * measure_miss(link, ref, src))
+    return float(np.mean(misses_px))

@@ -104,6 +104,11 @@ WRONG_RESULTS = (
         "0.3.0", "ingest", RunTraits.is_free_network,
     ),
     WrongResult(
+        "of photos without tags from a zoom lens",
+        "The zoom could pass for a distortion, and bend the model",
+        "0.3.0", "ingest", RunTraits.has_guessed_lens,
+    ),
+    WrongResult(
         "with classes",
         "Fences, sheds and walls could count as vegetation",
         "0.3.0", EXPORT,

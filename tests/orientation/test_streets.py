@@ -1,5 +1,6 @@
 """Photos from the hand in a rendered street with equal windows; the truth is where they were rendered."""
 
+import cv2
 import numpy as np
 import pandas as pd
 import pytest
@@ -49,13 +50,32 @@ def test_equal_windows_do_not_join_two_ends_of_a_street(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_zoom_among_photos_without_tags_is_another_lens(tmp_path):
-    truth, focals_px = walk_along(STEP_M * np.arange(12), yaw_deg=15.0), FOCAL_PX * np.repeat([1.0, 1.5], 6)
+@pytest.mark.parametrize("counts", [(6, 6), (2, 3)])
+def test_a_zoom_among_photos_without_tags_is_another_lens(counts, tmp_path):
+    focals_px = FOCAL_PX * np.repeat([1.0, 1.5], counts)
+    truth = walk_along(STEP_M * np.arange(len(focals_px)), yaw_deg=15.0)
     numbers, off_m, _ = orient(write_street(tmp_path / "photos", truth, focals_px), truth)
-    assert (len(numbers), off_m < 0.1) == (12, True)
+    assert (len(numbers), off_m < 0.1) == (len(focals_px), True)
     lenses = pd.read_parquet(tmp_path / "run/first_cameras.parquet").set_index("camera_id")
     frames = pd.read_parquet(tmp_path / "run/frames.parquet").sort_values("frame_id")
     assert lenses.fx[frames.camera_id].to_numpy() == pytest.approx(focals_px, rel=0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("barrel", [0.1, 0.3])
+def test_a_distorted_lens_without_tags_is_no_zoom(barrel, tmp_path):
+    truth = walk_along(STEP_M * np.arange(6), yaw_deg=15.0)
+    photos = write_street(tmp_path / "photos", truth, np.full(6, FOCAL_PX))
+    for file in photos.iterdir():
+        picture = cv2.imread(str(file))
+        middle = (np.array(picture.shape[:2]) - 1.0) / 2.0
+        offsets = np.indices(picture.shape[:2]) - middle[:, None, None]
+        stretch = 1.0 + barrel * np.sum(offsets**2, axis=0) / FOCAL_PX**2
+        rows, columns = (offsets * stretch / stretch.max() + middle[:, None, None]).astype(np.float32)
+        cv2.imwrite(str(file), cv2.remap(picture, columns, rows, cv2.INTER_CUBIC))
+    numbers, off_m, _ = orient(photos, truth)
+    assert (len(numbers), off_m < 0.1) == (6, True)
+    assert len(pd.read_parquet(tmp_path / "run/first_cameras.parquet")) == 1
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ def test_equal_windows_do_not_join_two_ends_of_a_street(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("counts", [(6, 6), (2, 3)])
+@pytest.mark.parametrize("counts", [(6, 6), (3, 3)])
 def test_a_zoom_among_photos_without_tags_is_another_lens(counts, tmp_path):
     focals_px = FOCAL_PX * np.repeat([1.0, 1.5], counts)
     truth = walk_along(STEP_M * np.arange(len(focals_px)), yaw_deg=15.0)

@@ -13,7 +13,7 @@ import numpy as np
 from pipeline.engine.work import Work
 from pipeline.flight import FirstPose
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.geometry.cameras import Camera, LensSigmas
+from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas, lens_parameters
 from pipeline.orientation.first_adjustment import adjust_first_poses, is_nadir
 from pipeline.orientation.lens_checks import Row
 from pipeline.orientation.log_checks import SOURCE
@@ -108,7 +108,7 @@ def _find_zooms(
     adjusted = found.flight.first_poses[names[0]].camera
     given = replace(found.flight.cameras[names[0]], fx=adjusted.fx, fy=adjusted.fy)
     # A barrel as strong as that of a fisheye is the lens's own.
-    is_barrel = bool(adjusted.distortion) and adjusted.distortion[0] < -options.other_model_k1
+    is_barrel = lens_parameters(adjusted)[LENS_PARAMETERS.index("k1")] < -options.other_model_k1
     fits = (_fit_zooms(work, found, names, lens, options) for lens in ([adjusted] if is_barrel else [adjusted, given]))
     poses, zooms = min(fits, key=lambda fit: _measure_miss(found, fit[0]))
     focals_px = np.array([poses[name].camera.fx for name in names])

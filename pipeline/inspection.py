@@ -137,6 +137,8 @@ def _known_fields(item: Any) -> dict[str, Any]:
         value = getattr(item, name)
         if isinstance(value, np.ndarray):
             value = _finite_range(value) if value.ndim == 1 else []
+        if isinstance(value, float) and np.isnan(value):
+            continue
         value = list(value) if isinstance(value, tuple) else value
         if any(value) if isinstance(value, list) else value:
             out[name] = value

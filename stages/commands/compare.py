@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -17,6 +16,7 @@ from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder, write_json
 from pipeline.engine.verdict import Judgement, join_judgements, verdict_fields, warn_of_verdict
 from pipeline.engine.versions import source_digest
+from stages.commands.json_output import format_json
 from stages.runs.results import check_same_results, digest_results, has_dense_points, open_points
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def command(
     """
     found, judgement = write_comparison(before, after, out, with_site=not no_site, jobs=choose_jobs(jobs))
     remark = warn_of_verdict(judgement)
-    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}{remark}")
+    typer.echo(format_json(found) if as_json else f"{out}: {found['summary']}{remark}")
 
 
 def judge_comparison(before: Path, after: Path) -> Judgement | None:

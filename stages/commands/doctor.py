@@ -20,6 +20,7 @@ from pipeline.geodesy.grids import downloaded_grids
 from pipeline.geodesy.vertical_datums import Geoid
 from pipeline.matching.networks.weights import NETWORKS_BY_MATCHER, find_weights
 from pipeline.readers.gps_time import LEAP_SECONDS_VALID_UNTIL
+from stages.commands.json_output import format_json
 
 PACKAGES = ("numpy", "numba", "scipy", "opencv-python-headless", "pyarrow", "pyproj", "laspy", "lazrs", "pydantic")
 CHECKED_GEOIDS = ("egm96", "egm2008")
@@ -51,7 +52,7 @@ def command(as_json: Annotated[bool, typer.Option("--json", help="One JSON objec
         "disk_free_gib": round(shutil.disk_usage(Path.cwd()).free / 2**30, 1),
     }
     if as_json:
-        typer.echo(json.dumps(found))
+        typer.echo(format_json(found))
         return
     for name, value in found.items():
         if isinstance(value, dict):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -19,6 +18,7 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import is_unusable, refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
 from stages.commands.export_requests import Export, ExportRequest, check_request
+from stages.commands.json_output import format_json
 
 if TYPE_CHECKING:
     from pipeline.engine.config import Configuration
@@ -88,7 +88,7 @@ def command(
     )  # fmt: skip
     remark = warn_of_verdict(done.verdict)
     fields = asdict(done) | verdict_fields(done.verdict)
-    typer.echo(json.dumps(fields, default=str) if as_json else f"{done.path}: {done.summary}{remark}")
+    typer.echo(format_json(fields) if as_json else f"{done.path}: {done.summary}{remark}")
 
 
 def export_product(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import Annotated, Any
@@ -12,6 +11,7 @@ import typer
 from pipeline.engine.estimates import Workload, list_export_steps, measure_slowness
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.progress import format_duration
+from stages.commands.json_output import format_json
 from stages.runs.registry import OPTIONAL_STAGES, STAGES
 
 _USUAL_PRODUCTS = ("orthophoto", "surface", "terrain", "contours", "dense")
@@ -33,7 +33,7 @@ def command(
     found = [item for name in source for item in describe(name, read, [one for one in source if one != name])]
     estimate = _estimate_run([item for item in found if item["kind"] == "photos"])
     if as_json:
-        typer.echo(json.dumps({"sources": found, "estimate": estimate}, allow_nan=False))
+        typer.echo(format_json({"sources": found, "estimate": estimate}))
         return
     for item in found:
         typer.echo("\n".join(format_source(item)))

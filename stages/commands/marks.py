@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -11,6 +10,7 @@ import typer
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import warn_of_verdict
+from stages.commands.json_output import format_json
 
 
 def command(
@@ -36,7 +36,7 @@ def command(
     """
     found = find_marks(run, points, out, crs=crs, jobs=choose_jobs(jobs))
     remark = warn_of_verdict(RunFolder(run).judgement)
-    typer.echo(json.dumps(found) if as_json else f"{out}: {found['summary']}{remark}")
+    typer.echo(format_json(found) if as_json else f"{out}: {found['summary']}{remark}")
 
 
 def find_marks(run: Path, points: str, out: Path, *, crs: str | None = None, jobs: int = 1) -> dict[str, Any]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -28,6 +27,7 @@ from pipeline.matching.networks.weights import (
     missing_file_error,
     weights_locations,
 )
+from stages.commands.json_output import format_json
 from stages.runs.earlier_settings import MATCHERS, NETWORKS
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
@@ -51,7 +51,7 @@ def list_weights(as_json: AsJson = False) -> None:
     ]
     if as_json:
         looked = [{"folder": str(place.path), "origin": place.origin} for place in weights_locations()]
-        typer.echo(json.dumps({"looked_in": looked, "files": files, "models": models}))
+        typer.echo(format_json({"looked_in": looked, "files": files, "models": models}))
         return
     for known, entry in zip(KNOWN, files, strict=True):
         typer.echo(f"{known.file}  {entry['found'] or 'missing'}")
@@ -140,7 +140,7 @@ def verify(
              **({"found": error.found, "expected": error.expected} if error else {})}
             for entry, error in zip(found, errors, strict=True)
         ]  # fmt: skip
-        typer.echo(json.dumps({"files": rows}))
+        typer.echo(format_json({"files": rows}))
     else:
         for entry, error in zip(found, errors, strict=True):
             typer.echo(f"{'differs' if error else 'ok':<9}{entry.path}")

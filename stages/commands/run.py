@@ -19,6 +19,7 @@ from pipeline.engine.verdict import Judgement, gap_fields, is_unusable, refuse_u
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from stages.commands.export import add_exports, check_export_crs, check_exports
 from stages.commands.export_requests import Export
+from stages.commands.json_output import format_json
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 from stages.runs.workflow import (
@@ -92,7 +93,7 @@ def run(
     answer = describe_accuracy(folder.manifest["stages"]) if judgement else ""
     if as_json:
         typer.echo(
-            json.dumps(
+            format_json(
                 {
                     "run": str(folder.root),
                     **verdict_fields(judgement),
@@ -347,7 +348,7 @@ def _run_stage(
     feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
     if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
         typer.echo(f"note: the report is out of date; update it: epitransfer run --out {quote(folder.root)}", err=True)
-    typer.echo(json.dumps(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
+    typer.echo(format_json(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

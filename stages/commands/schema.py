@@ -11,6 +11,7 @@ import typer
 from pipeline.engine.errors import UsageError
 from schemas import TABLES, TableSchema
 from schemas.curves import CURVES
+from stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
 
@@ -25,7 +26,7 @@ def schema(
         raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
     chosen = [known[table]] if table else list(TABLES.values())
     if as_json:
-        typer.echo(json.dumps({schema.name: _schema_as_dict(schema) for schema in chosen}))
+        typer.echo(format_json({schema.name: _schema_as_dict(schema) for schema in chosen}))
         return
     for schema in chosen:
         typer.echo(f"{schema.name} (version {schema.version}): {schema.meaning}")
@@ -67,7 +68,7 @@ def config(
                 "meaning": info.description or "",
             }
     if as_json:
-        typer.echo(json.dumps(found))
+        typer.echo(format_json(found))
         return
     for name, settings in found.items():
         typer.echo(f"[{name}]")

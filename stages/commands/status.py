@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +11,7 @@ from pipeline.engine.config import Configuration
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import gap_fields, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands.json_output import format_json
 from stages.runs.archived_runs import describe_earlier_points
 from stages.runs.registry import STAGES
 from stages.runs.rerun_advice import RerunAdvice
@@ -41,7 +41,7 @@ def command(
         written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
-        typer.echo(json.dumps({"run": str(folder.root), **written, **judged, **found}))
+        typer.echo(format_json({"run": str(folder.root), **written, **judged, **found}))
         return
     if answer:
         typer.echo(f"{answer}\n")

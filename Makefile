@@ -22,7 +22,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-narrow test-data test-windows coverage fuzz lint bench bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
+.PHONY: help example run season data test test-slow cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -30,6 +30,7 @@ help:
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
 	@echo "make test-slow               run the other tests: the slow ones, and those with real data or large packages"
+	@echo "make cases                   run the checks in ../shared/cases, if it exists (CASES='files flights/px4' for some)"
 	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
@@ -112,6 +113,10 @@ endif
 test-slow: $(READY)
 	$(COMPILE)
 	$(BIN)/python $(PYTEST) -m '$(SLOW) or large' --durations 20
+
+cases: $(READY)
+	$(COMPILE)
+	$(BIN)/python -m tests.support.cases $(CASES) --jobs $(JOBS)
 
 # Other vector instructions give other last digits. No test may depend on them.
 test-narrow: $(READY)

@@ -38,6 +38,7 @@ help:
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
+	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-logs              compare all log formats"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
@@ -146,6 +147,12 @@ lint: $(READY)
 bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.speed.kernels
 	$(BIN)/python -m benchmarks.simulated.match_errors example
+
+# Takes about ten CPU minutes, and half an hour the first time. OPTIONS='--only dji room' runs some.
+bench-jobs: $(READY)
+	$(call claim,runs/jobs)
+	$(MAKE) data FLIGHTS='chia seneca euroc'
+	$(BIN)/python -m benchmarks.jobs.jobs_table "$${OUT:-runs/jobs}" --jobs $(JOBS) $(OPTIONS)
 
 bench-poses: $(READY)
 	$(BIN)/python -m benchmarks.speed.big_flight

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, run_checks
-from pipeline.engine.facts import BaselineModel, HeightErrors, IngestFacts, RefineFacts, ScoreFacts
+from pipeline.engine.facts import BaselineModel, HeightErrors, IngestFacts, RefineFacts, ScoreFacts, require
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
@@ -22,7 +22,6 @@ from pipeline.evaluation.depth_samples import MapSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference, check_lidar_transforms
 from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
-from pipeline.evaluation.registration import USUAL_LIDAR_M
 from pipeline.evaluation.scoring import (
     Scores,
     ScoringJob,
@@ -40,11 +39,10 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
-from pipeline.refinement.control.surface_shift import SEARCH_M
+from pipeline.refinement.control.registration import USUAL_LIDAR_M
 from stages.runs.loading import load_flight
 from stages.runs.results import has_dense_points
 from stages.runs.score_inputs import (
-    check_heights,
     evaluate_control_points,
     load_cloud_scoring,
     load_dense_samples,
@@ -53,14 +51,17 @@ from stages.runs.score_inputs import (
     load_lidar_reference,
     load_match_samples,
     read_tiles,
+    resolve_range,
 )
-from stages.runs.score_registration import register_run
+from stages.runs.score_registration import join_heights, register_run
 from stages.runs.settings import ScoreConfig
 
-# Frames in one shard share the LiDAR around them. Slow frames get small shards, so that progress is shown.
-_FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 4, 20, 8, 2
+# Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
+_AERIAL_PER_SHARD, _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 100, 4, 20, 8, 2
 # Shares of the depths far behind the reference that point to wrong units, and to things that moved.
 _BEHIND_IMAGES, _BEHIND_SCANS = 0.5, 0.05
+# For a shift that is still to be found, returns are read so much further around the map, as a share of the range.
+_SHIFT_SHARE = 0.25
 # A shard holds all points within range of its frames.
 _DENSE_PER_TILE = 100_000
 
@@ -81,57 +82,47 @@ def run(config: ScoreConfig, context: Context) -> str:
     if config.control_points is not None:
         datum, sigma_m = config.control_height_datum, config.control_sigma_m
         shift, at_control, checkpoints = evaluate_control_points(context, config.control_points, datum, sigma_m)
-    reference: LidarReference | DepthImages
     account = read_tiles(context, config.lidar, config.lidar_height_datum, config.lidar_crs) if config.lidar else None
-    if config.depth_images is not None:
-        kind, tiles = "depth images", None
-        reference = load_depth_images(context, config.depth_images, config.depth_units_per_m, config.max_range_m)
-    else:
-        kind = "sweeps" if config.lidar is None else "tiles"
-        margin_m = float(np.linalg.norm(shift.translation_m)) if shift else 2.0 * SEARCH_M * config.find_shift
-        reference, tiles = load_lidar_reference(
-            context, config.lidar, config.lidar_height_datum, views, config.max_range_m, margin_m, config.lidar_crs,
-            config.lidar_classes, account,
-        )  # fmt: skip
+    reference, tiles = _load_reference(config, context, views, account, shift)
     lidar_sigma_m = config.lidar_sigma_m or USUAL_LIDAR_M
-    registered = register_run(context, reference, tiles, views, lidar_sigma_m, _find_held_out_block(context, tiles))
+    registered = register_run(
+        context, reference, tiles, views, config.lidar_sigma_m, _find_held_out_block(context, tiles)
+    )
+    heights = ScoreFacts(registration=registered.errors)
+    if isinstance(reference, LidarReference) and tiles:
+        heights |= join_heights(context, registered, reference, tiles, views, shift)
+        reference = reference.raised(heights.height_removed_m)
+    height_sigma_m = require(registered.above_m).sigma if heights.height_removed_m else None
     if config.find_shift:
         shift = registered.find_shift()
+        shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, heights.height_removed_m))
         sigma = np.sqrt(np.diag(shift.covariance))
         at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
-    job = _scoring_job(config, context, reference, tiles, shift)
-    shard = min(max(len(views) // _SHARDS, _FEWEST_PER_SHARD), _MOST_PER_SHARD)
-    if config.baselines or config.correspondence == "dense":
-        shard = _SLOW_PER_SHARD
+    job = replace(_scoring_job(config, context, reference, tiles, shift), height_sigma_m=height_sigma_m)
+    shard = _size_shards(config, tiles, len(views))
     found = score_run(context, job, views, folder, shard)
     n_matches, n_visible, n_scored = (
         sum(getattr(score, name) for score in found[0].frames) for name in ("n_matches", "n_visible", "n_scored")
     )
     blind = _find_blind_frames(context, views, found[0])
     if not n_scored:
-        raise EmptyResultError(
-            "E-SCORE-04", "no matched point has a reference depth to compare with",
-            found=f"{n_matches:,} matched points; the photos see {n_visible:,} points of the reference",
-            expected=f"reference points up to {config.max_range_m:g} m from the camera (score.max_range_m)",
-            hint="check that the depth images fit the photos pixel by pixel, and check score.depth_units_per_m"
-            if tiles is None
-            else "check coordinate system and height datum of LiDAR and flight (ingest.height_datum, ingest.geoid)",
-        )  # fmt: skip
-    if tiles is not None and shift is None:
-        check_heights(context, tiles, views, folder / "pixels.parquet")
+        raise _no_reference_error(config, reference, n_matches, n_visible)
     _warn_if_behind(context, reference, share_behind(found[0].frames))
     metrics = {
         **run_metrics(job, found[0]),
         "truth": {
-            "kind": kind,
+            "kind": "tiles" if config.lidar else "sweeps" if tiles else "depth images",
             "correspondence": config.correspondence,
-            "max_range_m": config.max_range_m,
+            "max_range_m": reference.max_range_m,
+            "height_removed_m": heights.height_removed_m,
             "n_matches": n_matches,
             "n_with_reference": n_scored,
             "error": reference_metrics(job.accuracy, found[0].frames),
             **({"held_out_block_m": job.held_out_block_m} if job.held_out_block_m else {}),
         },
-        "registration": registered.errors.to_json(),
+        "registration": require(heights.registration).to_json(),
+        "height_zero_m": heights.height_zero.value if heights.height_zero else None,
+        "height_zero_sigma_m": heights.height_zero.sigma if heights.height_zero else None,
         **at_control,
     }
     metrics["coverage"] = _measure_coverage(context, job, metrics, account, registered.points)
@@ -146,11 +137,11 @@ def run(config: ScoreConfig, context: Context) -> str:
         # The last scores are those of the points as delivered, without the shift by control points.
         heights=HeightErrors.of(height_accuracy(found[-1].frames)),
         within_2_sigma=metrics["calibration"]["within_2_sigma"],
-        registration=registered.errors,
         reference_sigma_m=[LEVEL_PER_VERTICAL * lidar_sigma_m, lidar_sigma_m],
         scored_share=metrics["coverage"]["scored_share"] if job.cloud else None,
+        no_reference_share=metrics["coverage"]["no_reference_share"],
     )
-    context.record_facts(facts)
+    context.record_facts(facts | heights)
     context.record_item_counts(len(views), 0)
     summary = summarize_scores(metrics)
     if has_dense_points(context.folder.root) and context.input_path("dense").exists():
@@ -159,6 +150,45 @@ def run(config: ScoreConfig, context: Context) -> str:
     (folder / "metrics.json").write_text(to_json(metrics), encoding="utf-8")
     summary += summarize_classes(metrics.get("dense", metrics)["by_class"])
     return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(job)}"
+
+
+def _load_reference(
+    config: ScoreConfig,
+    context: Context,
+    views: Sequence[FrameView],
+    account: TileAccount | None,
+    shift: ReferenceShift | None,
+) -> tuple[LidarReference | DepthImages, LidarSurvey | None]:
+    range_m = resolve_range(context, config.max_range_m)
+    if config.depth_images is not None:
+        return load_depth_images(context, config.depth_images, config.depth_units_per_m, range_m), None
+    margin_m = float(np.hypot(*shift.translation_m[:2])) if shift else _SHIFT_SHARE * range_m * config.find_shift
+    return load_lidar_reference(
+        context, config.lidar, config.lidar_height_datum, views, range_m, margin_m, config.lidar_crs,
+        config.lidar_classes, account,
+    )  # fmt: skip
+
+
+def _size_shards(config: ScoreConfig, tiles: LidarSurvey | None, frames: int) -> int:
+    if config.baselines or config.correspondence == "dense":
+        return _SLOW_PER_SHARD
+    if tiles and tiles.from_above:
+        return _AERIAL_PER_SHARD
+    return min(max(frames // _SHARDS, _FEWEST_PER_SHARD), _MOST_PER_SHARD)
+
+
+def _no_reference_error(
+    config: ScoreConfig, reference: LidarReference | DepthImages, n_matches: int, n_visible: int
+) -> EmptyResultError:
+    hint = "check that the tiles cover the map; if their CRS is wrong, set score.lidar_crs"
+    if isinstance(reference, DepthImages):
+        hint = "check that the depth images fit the photos pixel by pixel, and check score.depth_units_per_m"
+    return EmptyResultError(
+        "E-SCORE-04", "no matched point has a reference depth to compare with",
+        found=f"{n_matches:,} matched points; the photos see {n_visible:,} points of the reference",
+        expected=f"reference points up to {reference.max_range_m:g} m from the camera (score.max_range_m)",
+        hint=hint if config.max_range_m == "auto" else f"--set score.max_range_m=auto; or {hint}",
+    )  # fmt: skip
 
 
 def _measure_coverage(
@@ -229,11 +259,11 @@ def _scoring_job(
     return ScoringJob(
         reference,
         load_dense_samples(context, config.dense_matcher) if dense else load_match_samples(context),
-        config.max_range_m,
+        reference.max_range_m,
         baselines,
         load_flight(context, "images").images if config.baselines else {},
         shift,
-        load_cloud_scoring(context, tiles, config.max_range_m, config.lidar_sigma_m),
+        load_cloud_scoring(context, tiles, reference.max_range_m, config.lidar_sigma_m),
         accuracy.with_stated(config.registration_sigma_px, config.lidar_sigma_m),
         _find_held_out_block(context, tiles),
     )

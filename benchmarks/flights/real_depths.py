@@ -42,7 +42,7 @@ class MeasuredSet:
         sections = {
             "ingest": {"photos": photos, "logs": self.log, "camera": self.log.with_name("camera.yaml")},
             **{stage: settings.get(stage, {}) for stage in STAGES[1:-1]},
-            "score": {"depth_images": self.depth_images, "depth_units_per_m": self.units_per_m},
+            "score": {"depth_images": self.depth_images, "depth_units_per_m": self.units_per_m, "max_range_m": 100.0},
         }
         lines = []
         for stage, keys in sections.items():

@@ -14,8 +14,8 @@ import numpy as np
 import pandas as pd
 
 from pipeline.evaluation.map_errors import leave_unregistered, measure_map_errors
-from pipeline.evaluation.registration import USUAL_LIDAR_M, find_own_covariances, register_map
 from pipeline.refinement.control.reference_surface import ReferenceSurface
+from pipeline.refinement.control.registration import find_own_covariances, register_map
 from pipeline.simulation.site import ORIGIN, grid_from_enu
 from tests.support.flights import epitransfer
 from tests.support.truth.flight_truth import FlightTruth
@@ -24,7 +24,7 @@ from tests.support.truth.tied_sites import SiteKind, write_site
 from tests.support.truth.true_points import list_true_points
 
 _NAMES = (*PARAMETERS, "horizontal_m")
-_RANGE_M = 100.0  # the default of score.max_range_m
+_RANGE_M = 100.0  # as in the paper
 _WRONG_M = 1.0  # a point with a larger error of its own is a wrong match, and no part of the truth
 
 
@@ -40,7 +40,7 @@ def register_site(site: Path, seed: int) -> list[tuple[float, float]]:
     is_right = np.linalg.norm(own_m - np.nanmedian(own_m, axis=0), axis=1) < _WRONG_M + 0.03 * np.hypot(*points.T[:2])
     points = plant_similarity(points, draw_similarity(np.random.default_rng([seed, 83])))
     distance_m = float(np.median(np.linalg.norm(sights, axis=1)))
-    surface = ReferenceSurface(laspy.read(site / "tile.laz").xyz - origin, USUAL_LIDAR_M, distance_m)
+    surface = ReferenceSurface(laspy.read(site / "tile.laz").xyz - origin, None, distance_m)
     fit = register_map(surface, points, find_own_covariances(sights, table["sigma_local_m"].to_numpy()[near]))
     found = measure_map_errors(fit, distance_m) if fit else leave_unregistered("")
     truth = measure_similarity(points[is_right], true[is_right], points.mean(axis=0))

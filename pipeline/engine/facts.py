@@ -682,10 +682,15 @@ class ScoreFacts(StageFacts):
     registration: MapRegistration | None = None
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
     scored_share: float | None = None  # of the points
+    no_reference_share: float | None = None  # likewise
+    height_removed_m: float = 0.0  # by which the tiles were raised; only `registration` includes it
+    height_zero: Estimate | None = None  # of the map in the tiles, m, if no datum connects their heights
+    height_gap_cause: str | None = None  # why they were raised, if one does
     unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 
 
-_MEASURED_ERRORS = ("heights", "within_2_sigma", "registration", "scored_share")
+_MEASURED_ERRORS = ("heights", "within_2_sigma", "registration", "scored_share", "height_zero", "height_gap_cause")
+NO_FIT = "too little of the ground and roofs fits the reference"
 OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
 
 

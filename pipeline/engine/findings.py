@@ -9,7 +9,7 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
-from pipeline.engine.facts import ControlFit, Estimate, ModelPlacement, PlacedBy, RunFacts, SurveyError, require
+from pipeline.engine.facts import NO_FIT, ControlFit, Estimate, ModelPlacement, PlacedBy, RunFacts, SurveyError, require
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
@@ -39,6 +39,8 @@ _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still s
 _MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
 _MOST_CHANGED = 0.3  # of the ground and roofs may differ from a reference that holds the map
+_LEAST_SCORED = 0.5  # of the points; a smaller part does not stand for the map
+_HELD_OUT = 0.25  # of a map that is tied to a reference; only this part can be scored
 _MOST_NAMES = 8  # more would not be read, and the metadata of some formats are short
 
 
@@ -68,6 +70,9 @@ class Doubt(StrEnum):
     CHECKPOINTS = "checkpoints are off"
     LENGTHS = "known lengths are off"
     MISPLACED = "map is off the reference"
+    OTHER_HEIGHTS = "heights differ from the reference"
+    UNREGISTERED = "map does not fit the reference"
+    LITTLE_SCORED = "little of the map is scored"
     SIGMAS = "sigmas too small"
 
 
@@ -237,6 +242,31 @@ def _small_sigmas(facts: RunFacts) -> str | None:
     return f"only {100.0 * share:.0f} % of the errors against the reference are within two sigmas (expected: 95 %)"
 
 
+def describe_small_score(facts: RunFacts) -> str | None:
+    """Why the score is no check of the whole map; None if it is one."""
+    scored, without = facts.score.scored_share, facts.score.no_reference_share
+    possible = _HELD_OUT if facts.refine.reference else 1.0
+    if scored is None or scored >= _LEAST_SCORED * possible:
+        return None
+    found = f"only {100.0 * scored:.1f} % of the points were compared"
+    if without is None:
+        return found
+    if without > possible - scored - without:
+        return f"{found}; the reference has no returns at most others"
+    return f"{found}; most others lie beyond the range of the score"
+
+
+def _other_heights(facts: RunFacts) -> str | None:
+    above_m, cause = facts.score.height_removed_m, facts.score.height_gap_cause
+    found = f"the map lies {abs(above_m):.1f} m {'above' if above_m > 0.0 else 'below'} the LiDAR"
+    return cause and f"{found}, which the scores leave out. The likely cause is {cause}"
+
+
+def _unregistered(facts: RunFacts) -> str | None:
+    found = facts.score.registration
+    return "no shift brings its ground and roofs onto those of the LiDAR" if found and found.problem == NO_FIT else None
+
+
 def _misplaced(facts: RunFacts) -> str | None:
     """Each part of the registration against the predicted sigmas. A reference may be shifted, but is not turned."""
     found, expected = facts.score.registration, facts.fuse.accuracy
@@ -255,7 +285,7 @@ def _misplaced(facts: RunFacts) -> str | None:
     parts = {
         "east_m": (found.east_m, level_m, across_m),
         "north_m": (found.north_m, level_m, across_m),
-        "up_m": (found.up_m, expected.shared_m, up_m),
+        "up_m": (None if facts.score.height_gap_cause else found.up_m, expected.shared_m, up_m),
         "turn_deg": (found.by_turn_m, level_m, 0.0),
         "tilt_deg": (found.by_tilt_m, expected.within_m, 0.0),
         "scale_percent": (found.by_scale_m, level_m, 0.0),
@@ -517,6 +547,21 @@ FINDINGS = {
         "Check the CRS and the height datum of score.lidar. If these are right, rely on the measured errors, not on "
         "the predicted ones.",
         _misplaced,
+    ),
+    Doubt.OTHER_HEIGHTS: Finding(
+        "The whole map lies far above or below an independent survey.",
+        "To give the map the heights of the LiDAR, set refine.reference.",
+        _other_heights,
+    ),
+    Doubt.UNREGISTERED: Finding(
+        "The map does not fit an independent survey, so its position could not be checked.",
+        "Check the place, the CRS, the unit and the date of score.lidar. In closed woods, use checkpoints.",
+        _unregistered,
+    ),
+    Doubt.LITTLE_SCORED: Finding(
+        "Only a small part of the map was compared with an independent survey.",
+        "Give score.lidar the tiles of the whole site, and leave score.max_range_m at auto.",
+        describe_small_score,
     ),
     Doubt.SIGMAS: Finding(
         "The measured errors are larger than the predicted ones.",

@@ -39,7 +39,7 @@ def describe_parameters(found: MapRegistration) -> dict[str, str]:
     return texts
 
 
-def describe_registration(found: MapRegistration) -> Iterator[str]:
+def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> Iterator[str]:
     """Sentences on the horizontal error, the parameters, and what remains without them."""
     if found.problem:
         yield f"The position of the map is not determined: {found.problem}."
@@ -51,7 +51,7 @@ def describe_registration(found: MapRegistration) -> Iterator[str]:
         yield f"The middle of the map is {', '.join(shifts)}."
     if others := [text for name, text in texts.items() if name not in SHIFTS]:
         yield f"The map is {', '.join(others)}."
-    if missing := [label for name, label in _NAMES.items() if name not in texts]:
+    if missing := [label for name, label in _NAMES.items() if name not in texts and (has_datum or name != "up_m")]:
         yield f"Not determined, because too few slopes and walls fit: {', '.join(missing)}."
     if found.remaining and (left_m := found.remaining.heights.sigma_m) is not None:
         yield f"After the registration, ground and roofs scatter by {format_length(left_m)}."

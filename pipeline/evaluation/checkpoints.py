@@ -76,7 +76,7 @@ def shift_reference(found: tuple[Floats, Floats] | None, spacing_m: float) -> Re
         raise EmptyResultError(
             "E-SCORE-09", "no shift of the LiDAR was found", where="score.find_shift",
             expected="open ground or roofs that both the map and the LiDAR show",
-            hint="check that the tiles show this site, or use score.control_points",
+            hint="check that the tiles show this site; to score without a shift: --set score.find_shift=false",
         )  # fmt: skip
     # An edge lies anywhere between two returns, and all points on it share that error.
     of_edges = np.diag([1.0, 1.0, 0.0]) * spacing_m**2 / 12.0

@@ -12,7 +12,6 @@ from pipeline.evaluation.cloud_comparison import (
     NEIGHBOURS,
     PointCloud,
     RandomSample,
-    build_tree,
     fit_surfaces,
     hash_rows,
     is_near_return,
@@ -32,9 +31,7 @@ _KNOWN = [one for group in _GROUPS.values() for one in group]
 _COMPARED = [*_KNOWN, PointClass.WATER]
 # One point of each cube counts, so that places with many points weigh no more than others.
 _CUBE_M = 0.5
-_MOST_PER_SHARD = 20_000
-# Returns farther from all points of a shard are nobody's neighbours.
-_REACH_M = 10.0
+_MOST_PER_SHARD = 50_000
 # Vegetation explains the errors if their mean square falls below this share without it, on at least so many points.
 _LEFT_SHARE, _LEAST_POINTS = 0.5, 30
 
@@ -46,21 +43,19 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     """
     if near.classes is None or points.labels is None or not len(points.labels):
         return None
+    if len(near.returns) < NEIGHBOURS or not np.isin(near.classes, _KNOWN).any():
+        return None
     key = hash_rows(voxel_indices(points.p_in_enu_m, _CUBE_M))
     rows = np.unique(key, return_index=True)[1][:_MOST_PER_SHARD]
     p = points.p_in_enu_m[rows]
-    around = np.all((near.returns > p.min(axis=0) - _REACH_M) & (near.returns < p.max(axis=0) + _REACH_M), axis=1)
-    returns, classes = near.returns[around], near.classes[around]
-    if len(returns) < NEIGHBOURS or not np.isin(near.classes, _KNOWN).any():
-        return None
-    tree = build_tree(returns)
+    returns, classes, tree = near.returns, near.classes, near.tree
     surface = fit_surfaces(p, returns, tree, near.spacing_m)
     nearest = tree.query(p)[1]
     error_m = np.where(surface.is_surface, surface.signed_m, p[:, 2] - returns[nearest, 2])
     is_covered = is_near_return(surface, near.spacing_m)
     if near.field is not None:
         # A wall has no returns, so its points have no error.
-        is_covered |= is_outside_column(p, returns, near.spacing_m)
+        is_covered |= is_outside_column(p, returns, near.spacing_m, near.plan_tree)
     values = np.column_stack([classes[nearest], points.labels[rows], error_m])[is_covered]
     key = key[rows][is_covered]
     return RandomSample.draw(key, np.zeros_like(key), values)

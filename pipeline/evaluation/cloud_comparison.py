@@ -20,7 +20,7 @@ from pipeline.classes.options import CLASS_OPTIONS
 from pipeline.classes.points import CLASS_COLUMNS, Classifier, leave_unclassified
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.lidar_store import LidarSurvey, box_in_crs
-from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns
+from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns, build_tree, measure_roughness
 from pipeline.flight import numpy_column
 from pipeline.geodesy.crs import FrameTransform, MetricTransform
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
@@ -30,6 +30,7 @@ from pipeline.points.geoparquet import COVARIANCE, PointDataset, coordinates, co
 from pipeline.readers.lidar.decoding import run_decoder, sample_covariances
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.refinement.control.reference_surface import is_held_out
+from pipeline.refinement.control.registration import USUAL_LIDAR_M
 
 NEIGHBOURS = 16
 """Returns that a plane is fitted to: enough to see that it is no plane, and on which side of an edge they lie."""
@@ -41,8 +42,8 @@ _REACH_SPACINGS = 3.5
 _OFF_CENTRE = 0.5
 # Returns that are almost in a line do not define a plane.
 _LEAST_ROUNDNESS = 0.02
-# Largest residual of a plane: this share of the smaller extent, but at least the noise of LiDAR.
-_LARGEST_SPREAD, _NOISE_M = 0.15, 0.05
+# Largest residual of a plane: this share of the smaller extent, but at least what the noise explains.
+_LARGEST_SPREAD = 0.15
 # A point away from the plane may have its nearest return further along the plane, by 4 sigmas of noise.
 _FAR_NOISES = 4.0
 # Number of points per block; 20 MB.
@@ -66,15 +67,16 @@ class LocalSurface:
 
 def fit_surfaces(points_in_enu_m: Floats, returns_in_enu_m: Floats, tree: cKDTree, spacing_m: float) -> LocalSurface:
     """Fits a plane to the returns (m, 3) near each point (n, 3), ENU m; `tree` is that of the returns."""
+    rough_m = measure_roughness(tree)
     blocks = [
-        _fit_block(points_in_enu_m[first : first + _SURFACE_BLOCK], returns_in_enu_m, tree, spacing_m)
+        _fit_block(points_in_enu_m[first : first + _SURFACE_BLOCK], returns_in_enu_m, tree, spacing_m, rough_m)
         for first in range(0, max(len(points_in_enu_m), 1), _SURFACE_BLOCK)
     ]
     return LocalSurface(*(np.concatenate(parts) for parts in zip(*blocks, strict=True)))
 
 
 def _fit_block(
-    points: Floats, returns: Floats, tree: cKDTree, spacing_m: float
+    points: Floats, returns: Floats, tree: cKDTree, spacing_m: float, rough_m: float
 ) -> tuple[Floats, Floats, Floats, Bools]:
     distance, rows = (np.asarray(found) for found in tree.query(points, k=NEIGHBOURS))
     near = returns[rows]
@@ -86,21 +88,16 @@ def _fit_block(
     extent = value[:, 1] + value[:, 2]
     spread = np.sqrt(value[:, 0] * NEIGHBOURS / (NEIGHBOURS - 3))
     reach = np.sqrt((_REACH_SPACINGS * spacing_m) ** 2 + 2.0 * np.abs(signed) * _FAR_NOISES * spread)
-    sound: Bools = is_planar(spread, np.sqrt(value[:, 1]))
+    sound: Bools = is_planar(spread, np.sqrt(value[:, 1]), rough_m)
     sound &= value[:, 1] * value[:, 2] > (_LEAST_ROUNDNESS * extent) ** 2
     sound &= np.einsum("ni,ni->n", aside, aside) <= _OFF_CENTRE**2 * extent
     sound &= np.linalg.norm(near - foot[:, None, :], axis=2).max(axis=1) <= reach
     return distance[:, 0], signed, normal, sound
 
 
-def build_tree(returns: Floats) -> cKDTree:
-    """Returns far outnumber the points that search them, so a quick build matters most."""
-    return cKDTree(returns, balanced_tree=False, compact_nodes=False)
-
-
-def is_planar(spread_m: Floats, extent_m: Floats) -> Bools:
+def is_planar(spread_m: Floats, extent_m: Floats, rough_m: float = USUAL_LIDAR_M) -> Bools:
     """(n,) whether returns form a plane, from their RMS distance from it and their shortest RMS extent along it."""
-    return spread_m <= np.maximum(_LARGEST_SPREAD * extent_m, _NOISE_M)
+    return spread_m <= np.maximum(_LARGEST_SPREAD * extent_m, rough_m)
 
 
 MOST_KEPT = 1 << 18
@@ -167,8 +164,8 @@ CYLINDER_HALF_LENGTH_M = 2.0
 QUANTILE_95 = 1.959963984540054
 """Of the normal distribution, two-sided."""
 
-# Cylinder radius in spacings, which gives about a dozen returns, and its lower limit.
-_RADIUS_SPACINGS, _LEAST_RADIUS_M = 2.0, 0.25
+# Cylinder radius in spacings, which gives about a dozen returns.
+_RADIUS_SPACINGS = 2.0
 # Smallest number of reference returns per cylinder.
 _LEAST_RETURNS = 4
 # Number of core points per block.
@@ -221,13 +218,14 @@ def m3c2_distances(
     reference: PointCloud,
     spacing_m: float,
     translation_covariance: Floats | None = None,
+    tree: cKDTree | None = None,
 ) -> RandomSample:
     """Distance and level of detection, m, at the core points among the `own` (n,) fused points of a shard of frames."""
-    radius = max(_RADIUS_SPACINGS * spacing_m, _LEAST_RADIUS_M)
+    radius = max(_RADIUS_SPACINGS * spacing_m, CORE_SPACING_M / 4.0)
     if len(reference.p_in_enu_m) < NEIGHBOURS or not len(points.p_in_enu_m) or not np.isfinite(spacing_m):
         nothing = np.zeros(0, np.uint64)
         return RandomSample.draw(nothing, nothing, np.zeros((0, 2)))
-    tree = build_tree(reference.p_in_enu_m)
+    tree = tree or build_tree(reference.p_in_enu_m)
     surface = fit_surfaces(points.p_in_enu_m, reference.p_in_enu_m, tree, spacing_m)
     # Skip walls without returns; they would be averaged with the ground below.
     points, own, normal = points.select(surface.is_surface), own[surface.is_surface], surface.normal[surface.is_surface]
@@ -238,7 +236,7 @@ def m3c2_distances(
     ours = cylinder_statistics(points, cKDTree(p), p[core], normal, radius)
     theirs = cylinder_statistics(reference, tree, p[core], normal, radius)
     # The RMS extent of a disc along a diameter is half its radius.
-    one_surface = is_planar(theirs.spread_m, np.full(len(core), radius / 2.0))
+    one_surface = is_planar(theirs.spread_m, np.full(len(core), radius / 2.0), measure_roughness(tree))
     found = np.flatnonzero((ours.count >= 1) & (theirs.count >= _LEAST_RETURNS) & one_surface)
     variance = ours.variance + theirs.variance
     if translation_covariance is not None:
@@ -379,10 +377,17 @@ def compare_with_reference(
     `points_in_enu_m` and `reference_in_enu_m` are all fused points and returns near the frames; `own` marks the points
     of this shard. `seen_in_enu_m` are the returns that its frames see, and may contain duplicates.
     """
+    near = NearbyReturns(reference_in_enu_m, spacing_m, None, math.inf)
+    return _compare(points_in_enu_m, own, near, seen_in_enu_m, from_above=from_above)
+
+
+def _compare(
+    points_in_enu_m: Floats, own: Bools, near: NearbyReturns, seen_in_enu_m: Floats, *, from_above: bool
+) -> CloudSums:
     voxels = hash_rows(voxel_indices(points_in_enu_m, VOXEL_M))
     _, cube, size = np.unique(voxels, return_inverse=True, return_counts=True)
     weight = 1.0 / size[cube.reshape(-1)][own]
-    distance, observed = _distance_to_reference(points_in_enu_m[own], reference_in_enu_m, spacing_m, from_above)
+    distance, observed = _distance_to_reference(points_in_enu_m[own], near, from_above)
     weight, distance = weight[observed], distance[observed]
     return CloudSums(
         int(observed.sum()),
@@ -393,19 +398,23 @@ def compare_with_reference(
     )
 
 
-def _distance_to_reference(points: Floats, returns: Floats, spacing: float, from_above: bool) -> tuple[Floats, Bools]:
+def _distance_to_reference(points: Floats, near: NearbyReturns, from_above: bool) -> tuple[Floats, Bools]:
     """Distance of each point to the reference, and whether the reference covers the point."""
-    if len(returns) < NEIGHBOURS or not np.isfinite(spacing):
+    if len(near.returns) < NEIGHBOURS or not np.isfinite(near.spacing_m):
         return np.full(len(points), np.nan), np.zeros(len(points), np.bool_)
-    surface = fit_surfaces(points, returns, build_tree(returns), spacing)
-    near = is_near_return(surface, spacing)
+    surface = fit_surfaces(points, near.returns, near.tree, near.spacing_m)
     if not from_above:
-        return surface.distance_m, near | (surface.is_surface & (np.abs(surface.signed_m) <= TOLERANCES_M[-1]))
-    observed: Bools = near & surface.is_surface
-    rest = np.flatnonzero(~observed)
-    if len(rest):
-        observed[rest] = is_outside_column(points[rest], returns, spacing)
-    return surface.distance_m, observed
+        is_over_plane = surface.is_surface & (np.abs(surface.signed_m) <= TOLERANCES_M[-1])
+        return surface.distance_m, is_near_return(surface, near.spacing_m) | is_over_plane
+    # The plan alone decides, so that the errors of a point do not.
+    away_m, rows = map(np.asarray, near.plan_tree.query(points[:, :2], _IN_COLUMN))
+    is_covered = away_m[:, 0] <= _REACH_SPACINGS * near.spacing_m
+    # A wall without returns stands halfway between the nearest higher return and the nearest lower one.
+    is_higher = near.returns[rows, 2] > points[:, 2:]
+    higher_m, lower_m = (away_m.min(axis=1, where=side, initial=np.inf) for side in (is_higher, ~is_higher))
+    to_wall_m = np.abs(higher_m - lower_m) / 2.0
+    is_at_returns = is_near_return(surface, near.spacing_m)
+    return np.where(is_at_returns, surface.distance_m, np.minimum(surface.distance_m, to_wall_m)), is_covered
 
 
 def is_near_return(surface: LocalSurface, spacing_m: float) -> Bools:
@@ -413,9 +422,9 @@ def is_near_return(surface: LocalSurface, spacing_m: float) -> Bools:
     return surface.nearest_m <= _CLOSE_SPACINGS * spacing_m
 
 
-def is_outside_column(points: Floats, returns: Floats, spacing_m: float) -> Bools:
+def is_outside_column(points: Floats, returns: Floats, spacing_m: float, plan_tree: cKDTree | None = None) -> Bools:
     """(n,) whether points lie above or below all returns at their place. An aerial survey knows this space too."""
-    found = build_tree(returns[:, :2]).query(points[:, :2], k=_IN_COLUMN)
+    found = (plan_tree or build_tree(returns[:, :2])).query(points[:, :2], k=_IN_COLUMN)
     distance, rows = (np.asarray(part) for part in found)
     up, own_up = returns[rows, 2], points[:, 2]
     is_outside = (own_up > up.max(axis=1)) | (own_up < up.min(axis=1))
@@ -449,7 +458,9 @@ class FusedPointIndex:
     def from_folder(folder: Path, survey: LidarSurvey) -> FusedPointIndex:
         """The points of a run."""
         points = PointDataset(folder)
-        return FusedPointIndex(tuple(points.files), points.boxes, points.crs.to_wkt(), replace(survey, tiles=()))
+        return FusedPointIndex(
+            tuple(points.files), points.boxes, points.crs.to_wkt(), replace(survey, tiles=(), keeps_heights=False)
+        )
 
     def thin(self, most_per_tile: int) -> FusedPointIndex:
         """Only so many of the points, evenly spread, that no tile has more than this."""
@@ -536,17 +547,15 @@ class CloudScoring:
         returns. There are no distances if the covariance of the returns is unknown.
         """
         own = self.find_own(points, seen, held_out_block_m)
-        visible = np.concatenate([near.returns[one.visible.index] for one in seen])
+        visible = near.returns[np.unique(np.concatenate([one.visible.index for one in seen]))]
         if held_out_block_m:
             visible = visible[is_held_out(visible, held_out_block_m)]
-        sums = compare_with_reference(
-            points.p_in_enu_m, own, near.returns, visible, near.spacing_m, from_above=near.field is not None
-        )
+        sums = _compare(points.p_in_enu_m, own, near, visible, from_above=near.field is not None)
         if self.survey_covariance is None:
             return sums, None
         covariance = np.broadcast_to(self.survey_covariance, (len(near.returns), 3, 3))
         reference = PointCloud(near.returns, covariance, correlated=False)
-        return sums, m3c2_distances(points, own, reference, near.spacing_m, translation_covariance)
+        return sums, m3c2_distances(points, own, reference, near.spacing_m, translation_covariance, near.tree)
 
 
 def return_covariance(tiles: Sequence[LidarTile], stated_sigma_m: float | None) -> Floats | None:

@@ -56,6 +56,10 @@ class TileAccount:
                 f"the returns of {pluralize(len(wrong), 'tile')} lie outside the extent in the header "
                 f"({self._join(wrong)}); their own extent is used"
             )
+        if overruled := [tile for tile in self.found.tiles if tile.overruled]:
+            which = f"{pluralize(len(overruled), 'tile')} ({self._join([tile.path for tile in overruled])})"
+            keys = "score.lidar_crs or score.lidar_height_datum"
+            warnings.append(f"{keys} overrules the header of {which}, which says: {overruled[0].overruled}")
         return warnings
 
     def list_tiles(self, store: ReturnStore, points_in_enu_m: Floats | None = None) -> list[TileUse]:
@@ -65,6 +69,7 @@ class TileAccount:
         reasons |= {path: f"a copy of {self.names[original]}" for path, original in self.found.copies.items()}
         reasons |= {tile.path: "it has no returns" for tile in self.found.tiles if not tile.point_count}
         reasons |= dict.fromkeys(store.rejected, "its returns are noise, withheld, or not of the chosen classes")
+        reasons |= dict(store.set_aside)
         tiles = []
         for path, name in self.names.items():
             state = TileState.USED if path in used else TileState.UNUSABLE if path in reasons else TileState.OUTSIDE

@@ -15,7 +15,7 @@ from pipeline.depth.estimation import DepthLimits, MethodDepths, estimate_depths
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.metrics import has_depth
-from pipeline.evaluation.reference import FrameReference, FrameView
+from pipeline.evaluation.reference import FrameReference, FrameView, MapArea
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.matches import MatchRays, SeenLens
@@ -263,3 +263,29 @@ class DenseSampleSource:
     def _image(self, frame_id: str) -> PairImage:
         read = read_colour if self._flow.uses_colour else read_grey
         return PairImage(self.flight.cameras[frame_id], read(self.flight.images[frame_id]))
+
+
+# One point in each square of this share of their distance stands for the others.
+_SQUARE_SHARE = 0.1
+_NEAREST_QUANTILE = 0.02
+_FRAMES_AT_ONCE = 20
+
+
+def locate_map(source: MatchSampleSource, views: Sequence[FrameView], max_range_m: float) -> MapArea | None:
+    """Where the published depths lie, up to a range; None without any."""
+    places, ranges_m = {}, []
+    for number, view in enumerate(views):
+        if number % _FRAMES_AT_ONCE == 0:
+            of_many = source.for_frames(views[number : number + _FRAMES_AT_ONCE])
+        samples = of_many.select(np.flatnonzero(of_many.frame_id == view.frame_id))
+        sights = (view.camera.rays(samples.pixels) * samples.depth_m[:, :1])[samples.kept[:, 0]]
+        if not len(sights):
+            continue
+        range_m = np.linalg.norm(sights, axis=1)
+        points = view.pose.centre + sights[range_m <= max_range_m] @ view.pose.rotation.T
+        ranges_m.append(np.quantile(range_m, [0.5, _NEAREST_QUANTILE]))
+        column, row = points.T[:2] // (_SQUARE_SHARE * ranges_m[-1][0])
+        places[view.frame_id] = points[np.unique(column + 1j * row, return_index=True)[1]]
+    if not any(map(len, places.values())):
+        return None
+    return MapArea(places, *np.median(ranges_m, axis=0).tolist())

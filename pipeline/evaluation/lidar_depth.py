@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise
 
 import numpy as np
 from scipy import ndimage
 from scipy.spatial import cKDTree
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, plain
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.compiled import in_place
 from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.poses import CameraPose
 
@@ -29,20 +29,30 @@ def view_cone_slope(camera: Camera) -> float:
     return float(_WIDER * slopes.max()) if np.all(np.isfinite(slopes)) else float("inf")
 
 
-_DENSITY_CELL_M = 2.0
+# The density is counted in cells of so many spacings. Their size is found in rounds, from the whole extent down.
+_DENSITY_SPACINGS, _DENSITY_ROUNDS = 6.0, 2
 # Cell size in spacings; such a cell holds about two returns, so few cells on a surface are empty.
 _CELL_SPACINGS = 1.5
-_SMALLEST_CELL_M, _LARGEST_CELL_M = 0.1, 3.0
+_MOST_CELLS = 8_000_000
 # Each round closes gaps two cells wider. Larger gaps (water) block nothing.
 _FILL_ROUNDS = 3
 
 
 def ground_spacing_m(points_in_enu_m: Floats) -> float:
-    """The typical distance between neighbouring returns on the ground: 1 / sqrt(median density) of 2 m cells."""
-    cells = np.floor(points_in_enu_m[:, :2] / _DENSITY_CELL_M).astype(np.int64)
-    cells -= cells.min(axis=0)
-    _, counts = np.unique(cells[:, 0] * (cells[:, 1].max() + 1) + cells[:, 1], return_counts=True)
-    return float(_DENSITY_CELL_M / np.sqrt(np.median(counts)))
+    """The typical distance between neighbouring returns on the ground: 1 / sqrt(median density of cells)."""
+    origin, extent_m = _measure_box(points_in_enu_m)
+    spacing_m = float(extent_m.max() / np.sqrt(len(points_in_enu_m))) or 1.0
+    for _ in range(_DENSITY_ROUNDS):
+        cell_m = _DENSITY_SPACINGS * spacing_m
+        column, row = (((points_in_enu_m[:, i] - origin[i]) / cell_m).astype(np.int64) for i in range(2))
+        _, counts = np.unique(column * (row.max() + 1) + row, return_counts=True)
+        spacing_m = float(cell_m / np.sqrt(np.median(counts)))
+    return spacing_m
+
+
+def _measure_box(points: Floats) -> tuple[Floats, Floats]:
+    """The lower corner (2,) and the extent (2,) in the plan. Axis by axis, this is ten times as quick."""
+    return np.array([axis.min() for axis in points.T[:2]]), np.array([np.ptp(axis) for axis in points.T[:2]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +66,8 @@ class HeightField:
     @staticmethod
     def from_points(points_in_enu_m: Floats, spacing_m: float) -> HeightField:
         """The height field of at least one return (n, 3), ENU m; the spacing comes from `ground_spacing_m`."""
-        cell = float(np.clip(_CELL_SPACINGS * spacing_m, _SMALLEST_CELL_M, _LARGEST_CELL_M))
-        origin = points_in_enu_m[:, :2].min(axis=0)
+        origin, extent_m = _measure_box(points_in_enu_m)
+        cell = max(_CELL_SPACINGS * spacing_m, float(np.sqrt(np.prod(extent_m) / _MOST_CELLS)))
         index = np.floor((points_in_enu_m[:, :2] - origin) / cell).astype(np.int64)
         shape = tuple(int(n) for n in index.max(axis=0) + 1)
         top = np.full(shape, -np.inf)
@@ -68,6 +78,18 @@ class HeightField:
         """The field shifted by (3,) ENU m."""
         return HeightField(self.origin_m + translation_m[:2], self.cell_m, self.top_m + translation_m[2])
 
+    def widened(self) -> HeightField:
+        """The field in which everything reaches one cell further."""
+        return HeightField(self.origin_m, self.cell_m, ndimage.maximum_filter(self.top_m, 3))
+
+    def cast(self, centre: Floats, rays: Floats, lengths: Floats) -> Floats:
+        """(n,) the multiples of rays (n, 3) from a centre (3,) that first meet the field; infinite beyond `lengths`."""
+        per_metre = np.array([1.0 / self.cell_m, 1.0 / self.cell_m, 1.0])
+        start = (centre - np.append(self.origin_m, 0.0)) * per_metre
+        met = np.array(lengths, np.float64)
+        _follow_rays(plain(self.top_m), float(self.top_m.max()), start, plain(rays * per_metre), met)
+        return met
+
     def height_at(self, east_m: Floats, north_m: Floats) -> Floats:
         """(...) height of the cell at each position, ENU m; -inf outside the grid."""
         column = np.floor((east_m - self.origin_m[0]) / self.cell_m).astype(np.int64)
@@ -76,6 +98,30 @@ class HeightField:
         inside = (column >= 0) & (column < columns) & (row >= 0) & (row < rows)
         index = np.where(inside, column * rows + row, 0)
         return np.where(inside, self.top_m.reshape(-1)[index], -np.inf)
+
+
+@in_place
+def _follow_rays(top: Floats, highest: float, start: Floats, rays: Floats, met: Floats) -> None:
+    """Steps along rays by half a cell; x and y count cells. `met` comes with the length of each ray."""
+    for i in range(len(rays)):
+        east, north, up = rays[i, 0], rays[i, 1], rays[i, 2]
+        length = met[i]
+        met[i] = np.inf
+        step = min(0.5 / np.sqrt(east * east + north * north), length)
+        at = max((highest - start[2]) / up, 0.0) if up < 0.0 else 0.0
+        while at < length:
+            x, y = start[0] + at * east, start[1] + at * north
+            if 0.0 <= x < top.shape[0] and 0.0 <= y < top.shape[1]:
+                above = start[2] + at * up - top[int(x), int(y)]
+                if above <= max(-up * step, 0.0):
+                    met[i] = at - above / up if above > 0.0 else at
+                    break
+            at += step
+
+
+def compile_kernels() -> None:
+    """Compiles the loop, or reads it from disk."""
+    HeightField(np.zeros(2), 1.0, np.zeros((2, 2))).cast(np.ones(3), -np.ones((1, 3)), np.full(1, 2.0))
 
 
 def _fill_gaps(top: Floats) -> Floats:
@@ -94,10 +140,10 @@ def _fill_gaps(top: Floats) -> Floats:
 
 # Cells this close in front of a return belong to its own surface.
 _OWN_CELLS = 1.5
-# Tolerance for the noise of LiDAR heights.
-_CLEARANCE_M = 0.1
-# Block sizes that fit into the processor cache.
-_POINTS_AT_ONCE, _RAYS_AT_ONCE = 8192, 64
+# Tolerance for the noise of LiDAR heights, in cells.
+_CLEARANCE_CELLS = 0.2
+# A block that fits into the processor cache.
+_POINTS_AT_ONCE = 8192
 # Size of the z-buffer bins, in spacings of the returns in the image.
 _BIN_SPACINGS = 1.0
 _SMALLEST_BIN_PX = 2.0
@@ -108,6 +154,8 @@ _FEWEST_IN_BINS = 3
 _EDGE_SHARE = 0.08
 # ... and by more than this factor of the fall towards the far side. A slope would have equal changes.
 _EDGE_ASYMMETRY = 3.0
+# A smaller step in depth, in cells, may be the slope of the point's own surface.
+_EDGE_CELLS = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,57 +209,11 @@ def project_into_image(
 
 
 def is_occluded(centre: Floats, points: Floats, field: HeightField, max_range_m: float) -> Bools:
-    """(n,) whether the height field hides points (n, 3) from a camera at `centre` (3,), ENU m.
-
-    The field is sampled along rays of equal azimuth. The running maximum of the slope along a ray is the horizon at
-    each distance, so each point needs only one look-up.
-    """
-    if not len(points):
-        return np.zeros(0, np.bool_)
+    """(n,) whether the height field hides points (n, 3) from a camera at `centre` (3,), ENU m."""
     offset = points - centre
-    ground = np.hypot(offset[:, 0], offset[:, 1])
-    azimuth = np.arctan2(offset[:, 1], offset[:, 0])
-    # The rays are half a cell apart at the largest distance. Angles are relative to the mean direction, to avoid a jump
-    # at +-180 deg.
-    reach = min(max_range_m, float(ground.max())) + field.cell_m
-    middle = np.arctan2(offset[:, 1].sum(), offset[:, 0].sum())
-    azimuth = (azimuth - middle + np.pi) % (2.0 * np.pi)
-    step = 0.5 * field.cell_m / reach
-    first = np.floor(azimuth.min() / step)
-    ray = (azimuth / step - first).astype(np.int64)
-    # Number of samples in front of the point's own surface.
-    before = np.floor((ground - _OWN_CELLS * field.cell_m) / (0.5 * field.cell_m)).astype(np.int64)
-    before = np.clip(before, 0, int(reach / (0.5 * field.cell_m)) + 1)
-    met = np.full(len(points), -np.inf)
-    rows = np.flatnonzero(before > 0)
-    rays, at = np.unique(ray[rows], return_inverse=True)
-    angles = (first + rays + 0.5) * step + middle - np.pi
-    met[rows] = _horizon(centre, field, angles, at, before[rows])
-    return offset[:, 2] < met * ground
-
-
-def _horizon(centre: Floats, field: HeightField, angles: Floats, ray: Ints, samples: Ints) -> Floats:
-    """(n,) steepest slope (rise over horizontal distance) in front of each point.
-
-    Point i is seen along the azimuth `angles[ray[i]]`, rad, with `samples[i]` half cells of the field in front of it.
-    """
-    met = np.empty(len(ray))
-    order = np.argsort(ray, kind="stable")
-    starts = np.searchsorted(ray[order], np.arange(0, len(angles) + _RAYS_AT_ONCE, _RAYS_AT_ONCE))
-    for number, (low, high) in enumerate(pairwise(starts)):
-        rows = order[low:high]
-        some = slice(number * _RAYS_AT_ONCE, (number + 1) * _RAYS_AT_ONCE)
-        if not len(rows):
-            continue
-        distance = (np.arange(int(samples[rows].max())) + 1.0) * 0.5 * field.cell_m
-        tops = field.height_at(
-            centre[0] + distance[None, :] * np.cos(angles[some])[:, None],
-            centre[1] + distance[None, :] * np.sin(angles[some])[:, None],
-        )
-        slope = (tops - centre[2] - _CLEARANCE_M) / distance
-        horizon = np.maximum.accumulate(slope, axis=1)
-        met[rows] = horizon[ray[rows] - some.start, samples[rows] - 1]
-    return met
+    ground_m = np.maximum(np.hypot(offset[:, 0], offset[:, 1]), field.cell_m)
+    lengths = np.minimum(ground_m - _OWN_CELLS * field.cell_m, max_range_m) / ground_m
+    return field.cast(centre + np.array([0.0, 0.0, _CLEARANCE_CELLS * field.cell_m]), offset, lengths) < lengths
 
 
 def _passes_z_buffer(camera: Camera, pixels: Floats, depth: Floats, footprint: Floats) -> Bools:
@@ -278,7 +280,7 @@ class ReferenceDepths:
 
     @classmethod
     def from_planes(
-        cls, count: int, rows: Ints, offset: Floats, inverse: Floats, largest_spread: float = AERIAL_SPREAD
+        cls, count: int, rows: Ints, offset: Floats, inverse: Floats, largest_spread: Floats | float = AERIAL_SPREAD
     ) -> ReferenceDepths:
         """The depths of `count` pixels from a plane through the neighbours of those in `rows` (n,).
 
@@ -347,6 +349,39 @@ def reference_depth(
 ) -> ReferenceDepths:
     """Reference depths at pixels (n, 2) of the original image."""
     return SurfaceSamples(camera, visible.pixels, visible.depth_m, visible.footprint_px, largest_spread).at(pixels)
+
+
+# Returns around the place where a ray meets the survey; the `NEIGHBOURS` are those of them nearest to the ray.
+_CANDIDATES = 20
+
+
+def trace_depths(
+    camera: Camera, pose: CameraPose, rays: Floats, met_m: Floats, tree: cKDTree, spacing_m: float, rough_m: float
+) -> ReferenceDepths:
+    """Reference depths along rays (n, 3) of a camera, which meet the height field of the returns at depths (n,).
+
+    `tree` is that of the returns; those that scatter by less than `rough_m` always form a plane.
+    """
+    rows = np.flatnonzero(np.isfinite(met_m) & (met_m > 0.0))
+    if tree.n < _CANDIDATES or not len(rows):
+        return ReferenceDepths.empty(len(rays))
+    _, near = tree.query(pose.centre + (met_m[rows, None] * rays[rows]) @ pose.rotation.T, _CANDIDATES)
+    in_cam = (tree.data[near] - pose.centre) @ pose.rotation
+    inverse = 1.0 / in_cam[:, :, 2]
+    offset = camera.focal_px * (in_cam[:, :, :2] * inverse[:, :, None] - rays[rows, None, :2])
+    squares = np.einsum("nki,nki->nk", offset, offset)
+    nearest = np.arange(len(rows))[:, None], np.argsort(squares, axis=1)[:, :NEIGHBOURS]
+    reach = np.maximum(_REACH_FOOTPRINTS * camera.focal_px * spacing_m / met_m[rows], _LEAST_REACH_PX)
+    close = squares[nearest][:, -1] <= reach**2
+    rows = rows[close]
+    largest_spread = np.maximum(AERIAL_SPREAD, rough_m / met_m[rows])
+    return ReferenceDepths.from_planes(len(rays), rows, offset[nearest][close], inverse[nearest][close], largest_spread)
+
+
+def is_beside_edge(centre: Floats, points: Floats, widened: HeightField) -> Bools:
+    """(n,) whether the rays to points (n, 3) graze something that is much nearer. A match may show either."""
+    lengths = 1.0 - np.maximum(_EDGE_SHARE, _EDGE_CELLS * widened.cell_m / np.linalg.norm(points - centre, axis=1))
+    return widened.cast(centre, points - centre, lengths) < lengths
 
 
 _MOST_IN_TREE, _ASKED = 500_000, 4_000

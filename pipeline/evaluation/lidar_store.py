@@ -15,8 +15,8 @@ from scipy.spatial import cKDTree
 from pipeline.engine.errors import EmptyResultError, ResourceError
 from pipeline.engine.progress import say
 from pipeline.engine.work import Work
-from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform
-from pipeline.geodesy.enu import EnuFrame, IdentityTransform
+from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransform, crs_height_datum
+from pipeline.geodesy.enu import SEMI_MAJOR_M, EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.readers.lidar.decoding import (
@@ -77,8 +77,8 @@ class CoverageMask:
         return bool(self.within[first[0] : last[0] + 1, first[1] : last[1] + 1].any())
 
 
-# Largest number of returns in memory; 24 bytes each, 190 MiB in total.
-MOST_RETURNS = 8_000_000
+# Largest number of returns in memory; with their search trees, about 100 bytes each.
+MOST_RETURNS = 4_000_000
 # Margin for the curved sides of a box in another CRS.
 _MARGIN_M = 2.0
 
@@ -91,6 +91,8 @@ class LidarSurvey:
     frame: EnuFrame | None = None  # local frame; None for tiles that are already in it
     geoid: GeoidSetting = None  # geoid height in metres, a grid file, or None, as configured
     height_datum: str = LOCAL  # height datum of the frame
+    keeps_heights: bool = False  # whether the heights of the tiles count as those of the frame, whatever their datum
+    set_aside: tuple[tuple[Path, str], ...] = ()  # further tiles at the map, each with the reason not to use it
 
     @property
     def from_above(self) -> bool:
@@ -105,7 +107,10 @@ class LidarSurvey:
         """The transformation from a CRS to the local frame; without a frame on earth, both are the same."""
         if self.frame is None:
             return IdentityTransform()
-        return CrsTransform(CRS.from_wkt(crs_wkt), self.frame, self.height_datum, self.geoid)
+        crs = CRS.from_wkt(crs_wkt)
+        return CrsTransform(
+            crs, self.frame, crs_height_datum(crs) if self.keeps_heights else self.height_datum, self.geoid
+        )
 
     def overlapping(self, centres_in_enu_m: Floats, max_range_m: float) -> tuple[LidarTile, ...]:
         """The tiles that overlap the area within a distance of the cameras (n, 3), ENU m."""
@@ -131,8 +136,8 @@ _RECORD = np.dtype("<f4")
 # East, north, up and class.
 _FIELDS = 4
 _INDEX = np.dtype([("column", "<i4"), ("row", "<i4"), ("piece", "<i4"), ("start", "<i8"), ("count", "<i8")])
-# A return this near to a point, in the plan, may be among those that it is compared with.
-_AT_POINT_M = 1.0
+# A return within so many spacings of a point, in the plan, may be among those that it is compared with.
+_AT_POINT_SPACINGS = 2.0
 _BLOCK = 65_536
 _MARGIN = 0.1
 # Spacing of the returns that is dense enough, in pixels of the nearest camera.
@@ -152,6 +157,8 @@ class ReturnStore:
     tile_names: tuple[str, ...] = ()  # file name without suffix, by piece
     paths: tuple[Path, ...] = ()  # by piece
     rejected: frozenset[Path] = frozenset()  # the tiles of which no return near the cameras has a class that is used
+    set_aside: tuple[tuple[Path, str], ...] = ()  # see `LidarSurvey`
+    raised_m: float = 0.0  # the returns are read so much higher, along their verticals
 
     def list_tiles(self, points_in_enu_m: Floats | None = None) -> set[Path]:
         """The tiles with returns at some of the points (n, 3); without points, those with any returns."""
@@ -161,8 +168,7 @@ class ReturnStore:
         found, tree = set[Path](), cKDTree(points_in_enu_m[:, :2])
         for entry in index:
             if (path := self.paths[entry["piece"]]) not in found:
-                # The cells of a raster may be wide.
-                reach_m = max(_AT_POINT_M, _CELL_M / np.sqrt(entry["count"]))
+                reach_m = _AT_POINT_SPACINGS * _CELL_M / np.sqrt(entry["count"])
                 away_m = tree.query(self._read(entry)[:2].T, distance_upper_bound=reach_m)[0]
                 if np.isfinite(away_m).any():
                     found.add(path)
@@ -182,18 +188,31 @@ class ReturnStore:
         self, centres_in_enu_m: Floats, max_range_m: float, most: int = MOST_RETURNS
     ) -> tuple[Floats, AnyArray]:
         """As `near_cameras`, with their classes (m,)."""
-        index = np.load(self.folder / "index.npy")
-        index = index[_cells_near(index, centres_in_enu_m[:, :2], max_range_m)]
-        index = index[np.lexsort((index["start"], index["piece"], index["row"], index["column"]))]
+        returns, classes = self.read_cells(centres_in_enu_m, max_range_m, most)
+        is_near = cKDTree(centres_in_enu_m[:, :2]).query(returns[:, :2])[0] <= max_range_m
+        return returns[is_near], classes[is_near]
+
+    def read_cells(self, places: Floats, reach_m: float, most: int = MOST_RETURNS) -> tuple[Floats, AnyArray]:
+        """As `read_near`, but with the whole of each ground cell, which is quicker."""
+        index = self._find_cells(places, reach_m)
         stride = max(1, -(-int(index["count"].sum()) // most))
-        parts, classes = [np.zeros((3, 0))], [np.zeros(0, np.uint8)]
-        new_cell = (np.diff(index["column"]) != 0) | (np.diff(index["row"]) != 0)
-        for rows in np.split(np.arange(len(index)), np.flatnonzero(new_cell) + 1) if len(index) else []:
-            points = np.concatenate([self._read(entry) for entry in index[rows]], axis=1)
-            kept = np.flatnonzero(_within_range(points, centres_in_enu_m[:, :2], max_range_m))[::stride]
-            parts.append(points[:3, kept])
-            classes.append(points[3, kept].astype(np.uint8))
-        return np.ascontiguousarray(np.concatenate(parts, axis=1).T), np.concatenate(classes)
+        parts, classes, before = [np.zeros((0, 3))], [np.zeros(0, np.uint8)], 0
+        for entry in index:
+            stored = self._read(entry)[:, -before % stride :: stride]
+            parts.append(stored[:3].T.copy())
+            classes.append(stored[3].astype(np.uint8))
+            before += int(entry["count"])
+        return np.concatenate(parts), np.concatenate(classes)
+
+    def count_near(self, places: Floats, reach_m: float) -> int:
+        """The number of returns in the cells of `read_cells`."""
+        return int(self._find_cells(places, reach_m)["count"].sum())
+
+    def _find_cells(self, places: Floats, reach_m: float) -> AnyArray:
+        index: AnyArray = np.load(self.folder / "index.npy")
+        middles = (np.column_stack([index["column"], index["row"]]) + 0.5) * _CELL_M
+        index = index[cKDTree(places[:, :2]).query(middles, p=np.inf)[0] <= reach_m + _CELL_M / 2.0]
+        return index[np.lexsort((index["start"], index["piece"], index["row"], index["column"]))]
 
     def _read(self, entry: AnyArray) -> Floats:
         count = int(entry["count"])
@@ -202,6 +221,8 @@ class ReturnStore:
             stored = np.fromfile(file, _RECORD, _FIELDS * count).reshape(_FIELDS, count).astype(np.float64)
         stored[0] += float(entry["column"]) * _CELL_M
         stored[1] += float(entry["row"]) * _CELL_M
+        stored[:2] *= 1.0 + self.raised_m / SEMI_MAJOR_M
+        stored[2] += self.raised_m
         return stored
 
 
@@ -221,10 +242,12 @@ def store_returns(
     max_range_m: float,
     folder: Path,
     focal_px: float,
+    nearest_m: float = 0.0,
 ) -> ReturnStore:
-    """Decodes every tile near the cameras (n, 3), ENU m, once, and stores the returns that they may see.
+    """Decodes every tile near some places (n, 3), ENU m, once, and stores the returns within a distance of them.
 
-    Returns that are denser than the pixels of the longest focal length on the highest ground are thinned.
+    Returns that are denser than the pixels of the longest focal length are thinned. `nearest_m` is the distance of
+    the nearest ground from the cameras; without it, the places are the cameras.
     """
     folder.mkdir(parents=True, exist_ok=True)
     masks, fits = {}, {}
@@ -233,7 +256,8 @@ def store_returns(
         if tiles := [tile for tile in local.tiles if tile.crs_wkt == wkt and tile.point_count]:
             masks[wkt] = CoverageMask.around_cameras(centres_in_enu_m, max_range_m, transform)
             top_m = transform.enu_from_crs(np.array([tile.maximum for tile in tiles]))[:, 2].max()
-            spacing_m = min(spacing_m, max(centres_in_enu_m[:, 2].min() - top_m, 0.0) * _SPACING_PX / focal_px)
+            above_m = nearest_m or max(centres_in_enu_m[:, 2].min() - top_m, 0.0)
+            spacing_m = min(spacing_m, above_m * _SPACING_PX / focal_px)
             fits[wkt] = _fit(transform, masks[wkt], tiles) if local.frame is not None else None
     pieces = (p for tile in local.tiles if tile.point_count for p in split_tile(tile, masks[tile.crs_wkt].overlaps))
     items = list(enumerate(pieces))
@@ -258,7 +282,7 @@ def store_returns(
         _name_own_classes(work, seen)
     paths = tuple(piece.tile.path for _, piece in items)
     rejected = frozenset(seen.tiles - {paths[piece] for piece in index["piece"]})
-    return ReturnStore(folder, tuple(path.stem for path in paths), paths, rejected)
+    return ReturnStore(folder, tuple(path.stem for path in paths), paths, rejected, local.set_aside)
 
 
 def write_returns(job: _StoreJob, items: Sequence[tuple[int, TilePiece]]) -> tuple[AnyArray, ReturnCounts]:
@@ -336,25 +360,6 @@ def _density(tile: LidarTile, transform: FrameTransform) -> float:
     box = transform.enu_from_crs(np.array([[x[0], y[0], level], [x[1], y[0], level], [x[0], y[1], level]]))
     sides = np.linalg.norm(box[1:, :2] - box[0, :2], axis=1)
     return float(tile.point_count / max(float(np.prod(sides)), 1.0))
-
-
-def _cells_near(index: AnyArray, places: Floats, reach_m: float) -> Bools:
-    lower = np.column_stack([index["column"], index["row"]]) * _CELL_M
-    near = np.zeros(len(index), np.bool_)
-    for place in places:
-        beside = np.maximum(np.maximum(lower - place, place - lower - _CELL_M), 0.0)
-        near |= np.einsum("ij,ij->i", beside, beside) <= reach_m**2
-    return near
-
-
-def _within_range(points: Floats, places: Floats, reach_m: float) -> Bools:
-    within = np.zeros(points.shape[1], np.bool_)
-    for place in places:
-        east, north = points[0] - place[0], points[1] - place[1]
-        within |= east * east + north * north <= reach_m**2
-        if within.all():
-            break
-    return within
 
 
 def _file(folder: Path, number: int) -> Path:

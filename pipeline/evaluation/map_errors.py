@@ -9,8 +9,8 @@ import numpy as np
 
 from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
 from pipeline.evaluation.metrics import describe_errors
-from pipeline.evaluation.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
 from pipeline.geometry.arrays import Floats
+from pipeline.refinement.control.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
 from pipeline.refinement.control.surface_errors import similarity_terms
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
@@ -19,16 +19,20 @@ _DETERMINED_SHARE = 0.02
 _DEG_PER_RAD, _PERCENT = math.degrees(1.0), 100.0
 
 
-def measure_map_errors(found: Registration, distance_m: float) -> MapRegistration:
-    """The parameters that are determined, and by how much they move the median point."""
-    value, sigma = found.similarity.copy(), np.sqrt(np.diag(found.covariance))
+def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Floats | None = None) -> MapRegistration:
+    """The parameters that are determined, and by how much they move the median point.
+
+    With `grid_from_enu` (2, 2), the shift is along the axes of the map's grid, so that it can correct its coordinates.
+    """
+    to_grid = np.eye(len(found.similarity))
+    if grid_from_enu is not None:
+        to_grid[:2, :2] = grid_from_enu
+    value, sigma = to_grid @ found.similarity, np.sqrt(np.diag(to_grid @ found.covariance @ to_grid.T))
     radius_m = float(np.sqrt(np.mean(np.sum(found.around_m[:, :2] ** 2, axis=1))))
     limit = _DETERMINED_SHARE * distance_m / np.where(np.arange(len(sigma)) <= UP, 1.0, radius_m)
     if sigma[SCALE] >= limit[SCALE]:
         # Without a scale, the height is known only where it was compared, and not above that, among the trees.
-        at_ground = np.eye(len(value))[UP] + found.ground_m * np.eye(len(value))[SCALE]
-        value[UP] = at_ground @ value
-        sigma[UP] = math.sqrt(at_ground @ found.covariance @ at_ground)
+        value[UP], sigma[UP] = found.measure_height()
     is_known = sigma < limit
 
     def estimate(parameter: int, unit: float = 1.0) -> Estimate | None:

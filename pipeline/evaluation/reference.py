@@ -4,52 +4,57 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import date
 from functools import cached_property, partial
 from itertools import accumulate, pairwise
-from pathlib import Path
 
 import numpy as np
-import pyarrow.compute as pc
-import pyarrow.parquet as pq
 from scipy import ndimage
+from scipy.spatial import cKDTree
 
 from pipeline.engine.errors import EmptyResultError, InputError, MissingInformationError, UsageError, run_checks
-from pipeline.engine.facts import IngestFacts, Json
+from pipeline.engine.facts import IngestFacts, Json, require
 from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_depth import (
-    AERIAL_SPREAD,
     CLOSE_RANGE_SPREAD,
     HeightField,
     ReferenceDepths,
     SurfaceSamples,
     VisibleReturns,
     ground_spacing_m,
+    is_beside_edge,
     is_occluded,
+    project_into_image,
     reference_depth,
     surface_spacing_m,
+    trace_depths,
     visible_returns,
 )
-from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, store_returns
-from pipeline.flight import numpy_column, numpy_columns
-from pipeline.geodesy.crs import CrsTransform, height_datum_hint
+from pipeline.evaluation.lidar_store import MOST_RETURNS, LidarSurvey, ReturnStore, store_returns
+from pipeline.evaluation.surveys import choose_survey, connect_heights
+from pipeline.geodesy.crs import height_datum_hint
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
-from pipeline.geodesy.map_datum import MapDatum, frame_at
+from pipeline.geodesy.map_datum import frame_at
 from pipeline.geodesy.vertical_datums import (
-    ELLIPSOIDAL,
     UNCONVERTIBLE,
     UNKNOWN,
-    Geoid,
     describe_heights,
-    is_orthometric,
 )
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
+from pipeline.geometry.planes import fit_normals, measure_noise
 from pipeline.geometry.poses import CameraPose
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import read_depth_image
-from pipeline.readers.lidar.height_rasters import read_height_tile
-from pipeline.readers.lidar.tile_sets import read_tile_set
+from pipeline.readers.lidar.tile_sets import read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile
+from pipeline.refinement.control.limits import OUTLIER_SIGMAS
+from pipeline.refinement.control.surface_shift import SAMPLE_POINTS, SEARCH_M
+
+_RIM_SHARE = 0.2  # of the distance of the scene
+_FEWEST_FRAMES = 16  # fewer frames see hardly fewer returns
+_MOST_PROJECTED = 100_000  # returns; they give a share to 0.2 %, and each frame thousands of pixels
+_IN_PLANE = 12  # returns whose scatter shows their noise
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +68,24 @@ class FrameView:
 
 
 @dataclass(frozen=True, slots=True)
+class MapArea:
+    """Where the depths of a run lie."""
+
+    places: Mapping[str, Floats]  # by frame, some of its points (k, 3), ENU m; each of the others is near one
+    distance_m: float  # of the usual point from its camera
+    nearest_m: float  # of the nearest ones
+
+    @property
+    def reach_m(self) -> float:
+        """The width of a rim that holds the map, even if that lies a little aside."""
+        return max(SEARCH_M, _RIM_SHARE * self.distance_m)
+
+    def list_places(self, frames: Sequence[FrameView]) -> Floats:
+        """(n, 3) those of some frames."""
+        return np.concatenate([self.places.get(frame.frame_id, np.zeros((0, 3))) for frame in frames])
+
+
+@dataclass(frozen=True, slots=True)
 class LidarReference:
     """Returns of tiles or of the run's own sweeps; sent to other processes."""
 
@@ -71,6 +94,26 @@ class LidarReference:
     max_range_m: float  # largest distance from the camera that is scored
     margin_m: float  # largest later shift of the returns
     per_photo: bool = False  # whether a photo sees only the scan of its name, so that moving things are in their place
+    area: MapArea | None = None  # without it, all returns in range of the cameras are read
+
+    def raised(self, up_m: float) -> LidarReference:
+        """The same returns with another zero of their heights."""
+        return replace(self, returns=replace(self.returns, raised_m=up_m))
+
+    def read_under(self, frames: Sequence[FrameView], most: int = MOST_RETURNS) -> tuple[Floats, AnyArray]:
+        """The returns (n, 3) that some frames may see, and their classes (n,)."""
+        read = self.returns.read_cells if self.area else self.returns.read_near
+        return read(*_find_extent(frames, self.area, self.max_range_m, self.margin_m), most)
+
+    def split_frames(self, frames: Sequence[FrameView], most: int) -> list[Sequence[FrameView]]:
+        """Groups of up to `most` neighbouring frames. Each is as large as the memory allows, since it has one index."""
+        count = self.returns.count_near(*_find_extent(frames, self.area, self.max_range_m, self.margin_m))
+        if len(frames) <= most and (count <= MOST_RETURNS or len(frames) <= _FEWEST_FRAMES):
+            return [frames]
+        axis = np.argmax(np.ptp([frame.pose.centre[:2] for frame in frames], axis=0))
+        frames = sorted(frames, key=lambda frame: frame.pose.centre[axis])
+        half = len(frames) // 2
+        return self.split_frames(frames[:half], most) + self.split_frames(frames[half:], most)
 
     def near_frames(self, frames: Sequence[FrameView]) -> NearbyReturns:
         """The returns near some frames; memory depends on these frames, not on the size of the flight."""
@@ -81,8 +124,7 @@ class LidarReference:
             largest = max(scans, key=len)
             spacing = surface_spacing_m(largest) if len(largest) else np.nan
             return NearbyReturns(np.concatenate(scans), spacing, None, self.max_range_m, rows)
-        centres = np.array([frame.pose.centre for frame in frames])
-        returns, classes = self.returns.read_near(centres, self.max_range_m + self.margin_m)
+        returns, classes = self.read_under(frames)
         spacing, field = np.nan, None
         if len(returns) and self.from_above:
             spacing = ground_spacing_m(returns)
@@ -92,9 +134,30 @@ class LidarReference:
         return NearbyReturns(returns, spacing, field, self.max_range_m, classes=classes)
 
 
-@dataclass(frozen=True, slots=True)
+def _find_extent(
+    frames: Sequence[FrameView], area: MapArea | None, max_range_m: float, margin_m: float
+) -> tuple[Floats, float]:
+    """Places (n, 3), and the distance from them within which the frames may see returns."""
+    if area is None:
+        return np.array([frame.pose.centre for frame in frames]), max_range_m + margin_m
+    return area.list_places(frames), area.reach_m + margin_m
+
+
+def build_tree(returns: Floats) -> cKDTree:
+    """Returns far outnumber the points that search them, so a quick build matters most."""
+    return cKDTree(returns, leafsize=32, balanced_tree=False, compact_nodes=False)
+
+
+def measure_roughness(tree: cKDTree) -> float:
+    """The scatter about a plane, m, that the noise of the returns in a tree explains."""
+    _, near = tree.query(tree.data[:: 1 + tree.n // SAMPLE_POINTS], [*range(1, min(tree.n, _IN_PLANE) + 1)])
+    variance = fit_normals(tree.data[near])[2][:, 0] * _IN_PLANE / (_IN_PLANE - 3)
+    return OUTLIER_SIGMAS * measure_noise(np.sqrt(variance))
+
+
+@dataclass(frozen=True)
 class NearbyReturns:
-    """The returns near some frames."""
+    """The returns near some frames, with the indexes that all of these share."""
 
     returns: Floats  # (n, 3) ENU, m
     spacing_m: float
@@ -103,17 +166,61 @@ class NearbyReturns:
     scan_rows: Mapping[str, slice] | None = None  # the returns of each frame, if each has its own scan
     classes: AnyArray | None = None  # (n,) those of the tiles; 0 for a raster
 
+    @cached_property
+    def tree(self) -> cKDTree:
+        """Of the returns."""
+        return build_tree(self.returns)
+
+    @cached_property
+    def plan_tree(self) -> cKDTree:
+        """Of their places in the plan."""
+        return build_tree(self.returns[:, :2])
+
+    @cached_property
+    def _rough_m(self) -> float:
+        return measure_roughness(self.tree)
+
+    @cached_property
+    def _widened(self) -> HeightField:
+        return require(self.field).widened()
+
+    @cached_property
+    def _sample(self) -> tuple[Ints, Floats]:
+        """The rows of some returns from everywhere, and these returns."""
+        rows = np.flatnonzero(np.random.default_rng(0).random(len(self.returns)) < _MOST_PROJECTED / len(self.returns))
+        return rows, self.returns[rows]
+
     def shifted(self, translation_m: Floats) -> NearbyReturns:
         """The returns shifted by (3,) ENU m."""
         field = None if self.field is None else self.field.shifted(translation_m)
         return replace(self, returns=self.returns + translation_m, field=field)
 
     def seen_by(self, frame: FrameView) -> FrameReturns:
-        """The returns that a frame sees."""
+        """The returns that a frame sees; of a large aerial survey, only a random sample."""
+        if self.field is not None:
+            sample, returns = self._sample
+            index, pixels, depth_m = project_into_image(frame.camera, frame.pose, returns, self.max_range_m)
+            seen = ~is_occluded(frame.pose.centre, returns[index], self.field, self.max_range_m)
+            footprint = frame.camera.focal_px * self.spacing_m / depth_m[seen]
+            return FrameReturns(
+                frame, self, VisibleReturns(sample[index[seen]], pixels[seen], depth_m[seen], footprint)
+            )
         rows = slice(0, None) if self.scan_rows is None else self.scan_rows[frame.frame_id]
         near = (self.returns[rows], self.field, self.spacing_m, self.max_range_m)
         visible = visible_returns(frame.camera, frame.pose, *near)
         return FrameReturns(frame, self, replace(visible, index=visible.index + rows.start))
+
+    def trace(self, frame: FrameView, rays: Floats) -> ReferenceDepths:
+        """The depths at which rays (n, 3) of a frame meet an aerial survey."""
+        field, centre = require(self.field), frame.pose.centre
+        in_enu = rays @ frame.pose.rotation.T
+        met_m = field.cast(centre, in_enu, self.max_range_m / np.linalg.norm(rays, axis=1))
+        found = trace_depths(frame.camera, frame.pose, rays, met_m, self.tree, self.spacing_m, self._rough_m)
+        points = centre + (found.depth_m[:, None] * in_enu)[found.valid]
+        # With few returns on a wall or pole, the plane may come from the background. The height field shows this.
+        is_hidden = is_occluded(centre, points, field, self.max_range_m)
+        found.valid[np.flatnonzero(found.valid)] = ~is_hidden & ~is_beside_edge(centre, points, self._widened)
+        return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,16 +243,14 @@ class FrameReturns:
 
     def depths_at(self, pixels: Floats) -> ReferenceDepths:
         """Reference depths from planes through the nearest returns."""
-        camera, pose, field, most = self.frame.camera, self.frame.pose, self.near.field, self.near.max_range_m
         # A feature may be matched in several pairs; compute its reference once.
-        distinct, back = np.unique(pixels, axis=0, return_inverse=True)
-        rays = camera.rays(distinct)
-        found = reference_depth(camera, distinct, self.visible, CLOSE_RANGE_SPREAD if field is None else AERIAL_SPREAD)
-        valid = found.valid & (found.depth_m * np.linalg.norm(rays, axis=1) <= most)
-        if field is not None:
-            # With few returns on a wall or pole, the plane may come from the background. The height field shows this.
-            points = pose.centre + (found.depth_m[:, None] * rays)[valid] @ pose.rotation.T
-            valid[valid] = ~is_occluded(pose.centre, points, field, most)
+        _, first, back = np.unique(pixels[:, 0] + 1j * pixels[:, 1], return_index=True, return_inverse=True)
+        rays = self.frame.camera.rays(pixels[first])
+        if self.near.field is None:
+            found = reference_depth(self.frame.camera, pixels[first], self.visible, CLOSE_RANGE_SPREAD)
+        else:
+            found = self.near.trace(self.frame, rays)
+        valid = found.valid & (found.depth_m * np.linalg.norm(rays, axis=1) <= self.near.max_range_m)
         return replace(found, valid=valid).select(back.ravel())
 
     def pose_sigma(self, pixels: Floats, reference: ReferenceDepths) -> Floats:
@@ -279,7 +384,6 @@ def check_lidar(
             raise missing_reference_error()
         return
     run_checks(
-        lambda: None if is_local(facts) else check_datums([MapDatum.from_facts(facts).frame_heights]),
         lambda: _read_local_tiles(lidar, height_datum, crs, local=is_local(facts)),
         lambda: find_remote_tiles(lidar),
     )
@@ -292,17 +396,17 @@ def check_lidar_transforms(
     geoid: float | str | None,
     crs: str | None = None,
 ) -> None:
-    """As `check_lidar`; also checks that the tiles can be converted to the local frame, which may need a geoid."""
+    """As `check_lidar`; also checks that the tiles can be converted to the local frame."""
     check_lidar(lidar, height_datum, facts, crs)
     if lidar is not None and (origin := IngestFacts.of(facts).origin):
         tiles = _read_local_tiles(lidar, height_datum, crs, local=False)
-        LidarSurvey(tiles, frame_at(origin), geoid, MapDatum.from_facts(facts).frame_heights).transforms()
+        LidarSurvey(tiles, frame_at(origin), geoid, keeps_heights=True).transforms()
 
 
 def _read_local_tiles(
     lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None, *, local: bool
 ) -> tuple[LidarTile, ...]:
-    read = partial(read_height_tile, height_datum=height_datum, local=local, crs=crs)
+    read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
     return read_tile_set(find_tiles(lidar), read, lidar).tiles
 
 
@@ -312,10 +416,10 @@ def is_local(facts: IngestFacts | Json) -> bool:
 
 
 def check_datums(datums: Sequence[str]) -> None:
-    """Raises an error unless the flight has one height datum, which can be compared with that of LiDAR."""
+    """Raises an error unless the flight has one height datum, which can be compared with that of a survey."""
     if len(datums) != 1 or datums[0] in UNCONVERTIBLE:
         raise MissingInformationError(
-            "E-SCORE-02", "the flight's heights cannot be compared with LiDAR heights", where="[score]",
+            "E-SCORE-02", "the flight's heights cannot be compared with surveyed heights", where="[score]",
             found=", ".join(map(describe_heights, datums)) or "no usable photo",
             expected="a known height datum, such as ellipsoidal, egm96, egm2008 or navd88",
             hint=height_datum_hint(datums[0] if datums else UNKNOWN),
@@ -323,17 +427,27 @@ def check_datums(datums: Sequence[str]) -> None:
 
 
 def build_lidar_reference(
-    work: Work, survey: LidarSurvey, views: Sequence[FrameView], max_range_m: float, margin_m: float
+    work: Work,
+    survey: LidarSurvey,
+    views: Sequence[FrameView],
+    max_range_m: float,
+    margin_m: float,
+    area: MapArea | None = None,
+    flown: date | None = None,
 ) -> tuple[LidarReference, LidarSurvey]:
-    """The reference from the returns of a survey, and its tiles near the flight."""
-    centres = np.array([view.pose.centre for view in views])
-    near = replace(survey, tiles=survey.overlapping(centres, max_range_m + margin_m))
+    """The reference from the returns of a survey, and its tiles at the map."""
+    places, reach_m = _find_extent(views, area, max_range_m, margin_m)
+    near = replace(survey, tiles=survey.overlapping(places, reach_m))
     if not near.tiles:
-        raise _no_overlap_error(survey, centres, max_range_m)
+        raise _no_overlap_error(survey, places, round(reach_m))
+    if near.from_above:
+        near = connect_heights(work, choose_survey(work, near, places, flown))
     focal_px = max(view.camera.focal_px for view in views)
-    store = store_returns(work, near, centres, max_range_m + margin_m, work.scratch / "returns", focal_px)
+    store = store_returns(
+        work, near, places, reach_m, work.scratch / "returns", focal_px, area.nearest_m if area else 0.0
+    )
     per_photo = not near.from_above and {view.frame_id for view in views} <= set(store.tile_names)
-    return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo), near
+    return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo, area), near
 
 
 def missing_reference_error() -> UsageError:
@@ -358,7 +472,7 @@ def _no_overlap_error(survey: LidarSurvey, centres_in_enu_m: Floats, max_range_m
     return EmptyResultError(
         "E-SCORE-03", "the LiDAR tiles and the flight do not overlap", where=str(survey.tiles[0].path),
         found=f"LiDAR {_format_extent(survey.frame, np.concatenate(boxes)) if boxes else 'no returns'}",
-        expected=f"within {max_range_m:g} m of the cameras: {_format_extent(survey.frame, flight)}",
+        expected=f"within {max_range_m:g} m of the map: {_format_extent(survey.frame, flight)}",
         hint=f"set score.lidar to the tiles of the flight area, and check {check}",
     )  # fmt: skip
 
@@ -372,58 +486,3 @@ def _format_extent(frame: EnuFrame | None, corners_in_enu_m: Floats) -> str:
         f"latitude {np.min(latitude):.5f} .. {np.max(latitude):.5f}, "
         f"longitude {np.min(longitude):.5f} .. {np.max(longitude):.5f}"
     )
-
-
-# Smaller differences may be errors of the positions or the depths.
-_LEAST_M, _LEAST_SHARE = 5.0, 0.1
-# How well a geoid must explain the difference: barometers and GNSS are some metres off.
-_EXPLAINED_M = 4.0
-_MOST_ROWS = 100_000
-_COLUMNS = ["frame_id", "u", "v", "depth_m", "reference_m"]
-
-
-def compare_heights(
-    work: Work, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path, facts: IngestFacts
-) -> None:
-    """Raises an error if a wrong height datum separates the points from LiDAR; warns about other differences.
-
-    `facts` come from `with_map_datum`.
-    """
-    above_m, height_m = median_height_difference(views, pixels)
-    if survey.frame is None or abs(above_m) < max(_LEAST_M, _LEAST_SHARE * height_m):
-        return
-    found = f"the points lie {abs(above_m):.1f} m {'above' if above_m > 0.0 else 'below'} the LiDAR (median)"
-    if facts.map_datum:
-        work.warn(f"{found}; the scores include this difference. Check the height datums of map and LiDAR")
-        return
-    for transform in survey.transforms().values():
-        if not isinstance(transform, CrsTransform) or not is_orthometric(transform.crs_datum):
-            continue
-        geoid = Geoid.from_setting(survey.geoid, transform.crs_datum)
-        undulation_m = float(geoid.undulation(survey.frame.latitude_deg, survey.frame.longitude_deg))
-        for datum, expected_m in ((transform.crs_datum, -undulation_m), (ELLIPSOIDAL, undulation_m)):
-            if abs(undulation_m) >= _LEAST_M and abs(above_m - expected_m) <= _EXPLAINED_M:
-                raise MissingInformationError(
-                    "E-SCORE-08", "the height datum of the photos is probably wrong",
-                    where="ingest.height_datum", found=f"{found}, and the geoid height is {undulation_m:.1f} m",
-                    expected="points on the LiDAR surface", hint=f"--set ingest.height_datum={datum}",
-                )  # fmt: skip
-    work.warn(f"{found}; the scores include this difference. Check ingest.height_datum, or add score.control_points")
-
-
-def median_height_difference(views: Sequence[FrameView], pixels: Path) -> tuple[float, float]:
-    """How far the points lie above the reference, and the cameras above the points, m; medians, 0 without points."""
-    table = pq.read_table(pixels, columns=_COLUMNS, filters=pc.field("kept"))
-    table = table.take(np.arange(0, table.num_rows, table.num_rows // _MOST_ROWS + 1))
-    names, frame_of = np.unique(numpy_column(table, "frame_id").astype(str), return_inverse=True)
-    uv, (depth, reference) = numpy_columns(table, ("u", "v")), numpy_columns(table, ("depth_m", "reference_m")).T
-    by_name = {view.frame_id: view for view in views}
-    # Height lost per metre of depth.
-    drop = np.zeros(table.num_rows)
-    for number, name in enumerate(names.tolist()):
-        rows, view = frame_of == number, by_name[name]
-        drop[rows] = -(view.camera.rays(uv[rows]) @ view.pose.rotation[2])
-    above = (reference - depth) * drop
-    if not np.isfinite(above).any():
-        return 0.0, 0.0
-    return float(np.nanmedian(above)), float(np.nanmedian(depth * drop))

@@ -219,6 +219,7 @@ class ScoringJob:
     cloud: CloudScoring | None  # compares the points, if they are scored
     accuracy: ReferenceAccuracy = field(default_factory=ReferenceAccuracy)
     held_out_block_m: float | None = None  # if a reference has tied the map: only its unused blocks are scored
+    height_sigma_m: float | None = None  # of the height of the reference, if it was moved to that of the map
 
     @property
     def methods(self) -> tuple[str, ...]:
@@ -239,6 +240,8 @@ class Scores:
 
 def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
     """Scores some frames; with a shift, first with it, then without it. Both exclude control points."""
+    if job.height_sigma_m is not None:
+        views = [replace(view, covariance=block_diag(view.covariance[:5, :5], job.height_sigma_m**2)) for view in views]
     near, samples = job.reference.near_frames(views), job.samples.for_frames(views)
     points = job.cloud.near_frames(views) if job.cloud else None
     # The networks are slow, and their result does not depend on the shift.
@@ -255,7 +258,7 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
             n_visible = len(reference.depth_m)
             frames.append(FrameScore.of(view.frame_id, scored, job.max_range_m, len(mine.pixels), n_visible))
             tables.append(_table(scored))
-        out = Scores(frames, [], [], pa.concat_tables(tables).combine_chunks())
+        out = Scores(frames, [], [], pa.concat_tables(tables))
         if job.cloud and points and isinstance(near, NearbyReturns):
             returns = [one for one in seen if isinstance(one, FrameReturns)]
             cloud, m3c2 = job.cloud.score(points, near, returns, shift_covariance, job.held_out_block_m)
@@ -347,7 +350,7 @@ def _table(scored: ScoredPixels) -> pa.Table:
 
 
 def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder: Path, shard: int) -> list[Scores]:
-    """Scores the frames of a run, `shard` at once, and writes `pixels.parquet`.
+    """Scores the frames of a run, up to `shard` at once, and writes `pixels.parquet`.
 
     With a shift, the first scores and the pixels are those with it, the second scores those without it.
     """
@@ -355,8 +358,11 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     matcher_device = job.samples.matcher.device if isinstance(job.samples, DenseSampleSource) else "cpu"
     # Several processes would only wait for the one GPU.
     here = {job.baselines.device, matcher_device} != {"cpu"}
+    groups = [views[first : first + shard] for first in range(0, len(views), shard)]
+    if isinstance(job.reference, LidarReference) and job.reference.area:
+        groups = job.reference.split_frames(views, shard)
     with pq.ParquetWriter(folder / "pixels.parquet", SCORES.arrow_schema(), compression="zstd") as writer:
-        for parts in context.map(partial(score_frames, job), views, shard=shard, label="frames", here=here):
+        for parts in context.map(partial(_score_groups, job), groups, shard=1, label="groups of frames", here=here):
             SCORES.check(parts[0].pixels)
             writer.write_table(parts[0].pixels)
             for whole, part in zip(found, parts, strict=True):
@@ -364,7 +370,14 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
                 whole.cloud.extend(part.cloud)
                 whole.m3c2.extend(part.m3c2)
                 whole.by_class.extend(part.by_class)
+    order = {view.frame_id: number for number, view in enumerate(views)}
+    for whole in found:
+        whole.frames.sort(key=lambda frame: order[frame.frame_id])
     return found
+
+
+def _score_groups(job: ScoringJob, groups: Sequence[Sequence[FrameView]]) -> list[Scores]:
+    return score_frames(job, [view for group in groups for view in group])
 
 
 def run_metrics(job: ScoringJob, found: Scores) -> dict[str, Any]:

@@ -43,3 +43,9 @@ def fit_normals(near: Floats) -> tuple[Floats, Floats, Floats]:
     around = near - middle[:, None]
     variances, axes = np.linalg.eigh(around.swapaxes(1, 2) @ around / near.shape[1])
     return middle, np.where(axes[:, 2:, 0] < 0.0, -axes[:, :, 0], axes[:, :, 0]), np.maximum(variances, 0.0)
+
+
+def measure_noise(scatter: Floats) -> float:
+    """The noise of a survey, from the scatter (n,) of a dozen neighbours about their plane at many places."""
+    # A low quantile, since trees may cover most of a site. The factor makes it a sigma.
+    return 1.25 * float(np.quantile(scatter, 0.2))

@@ -14,9 +14,7 @@ from pipeline.engine.facts import IngestFacts, RecordedDatum
 from pipeline.geodesy.crs import crs_height_datum
 from pipeline.geodesy.map_datum import MapDatum, frame_at
 from pipeline.geodesy.site_grid import in_map_grid, is_site_grid
-from pipeline.geodesy.vertical_datums import CONTROL
-from pipeline.readers.lidar.height_rasters import read_height_tile
-from pipeline.readers.lidar.tile_sets import TileSet, read_tile_set
+from pipeline.readers.lidar.tile_sets import TileSet, read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile
 
 
@@ -32,7 +30,7 @@ def read_reference_set(
 
     def read(path: Path) -> LidarTile:
         with name_reference_keys():
-            return read_height_tile(path, height_datum or CONTROL, crs=crs)
+            return read_stated_tile(path, height_datum, crs)
 
     return read_tile_set(paths, read, given)
 

@@ -1,8 +1,7 @@
 """Changes of the surface between two flights, with their significance.
 
-The shift between both maps is searched up to half the width of the common area; beyond 12 m it must fit clearly
-better. Cells are about as wide as the patches that share an error. The sigma of a volume is at least what areas of its
-size show on the unchanged ground.
+The second map is registered to the first. Cells are about as wide as the patches that share an error. The sigma of a
+volume is at least what areas of its size show on the unchanged ground.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-import cv2
 import numpy as np
 from pyproj import CRS
 from scipy.ndimage import binary_erosion, convolve, find_objects, label, laplace, uniform_filter
@@ -20,14 +18,16 @@ from scipy.ndimage import binary_erosion, convolve, find_objects, label, laplace
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats, Ints
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.points.geoparquet import PointDataset, PointsWriter, coordinates, geometry_columns
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.grid import Grid, round_up
 from pipeline.rasters.gridding import PointCells, fill_gaps
 from pipeline.rasters.surface import cell_size, check_good_points, covered_tiles, write_grid
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
-from pipeline.refinement.control.surface_shift import SEARCH_M, fit_bend
+from pipeline.refinement.control.reference_surface import STEP_SHARE, ReferenceSurface
+from pipeline.refinement.control.registration import fit_map
+from pipeline.refinement.control.surface_shift import fit_bend
 from schemas import CHANGES
 
 # Changes above this many sigmas are significant; a single cell may be an outlier.
@@ -37,14 +37,11 @@ _FEWEST_CELLS = 50
 # Changed areas may cross any tile, so they are found on one grid. Beyond this size, its cells grow.
 _MOST_CELLS = 4_000_000
 _MOST_FITTED = 200_000
-# Below this correlation, the ground is too plain to show a shift. In few cells, chance reaches more.
-_LEAST_AGREEMENT, _CHANCE_SIGMAS = 0.3, 6.0
-# Rows of trees or panels also fit a row further. A shift beyond SEARCH_M must fit clearly better.
-_FAR_WEIGHT = 0.7
+# So many points of the first map and of the second are registered.
+_MOST_OF_SURFACE, _MOST_REGISTERED = 1_000_000, 12_000
 _FEWEST_SQUARES = 8
 # Where both surfaces are rough, as in trees, it is chance which heights the points have.
 _ROUGH_SIGMAS = 1.5
-_MOST_MOVES, _SMALL_MOVE_CELLS = 6, 0.25
 # A cell without points is filled if five of its eight neighbours have some.
 _FEWEST_NEIGHBOURS = 5
 
@@ -77,7 +74,7 @@ class SurfaceChanges:
     offset: tuple[float, ...] = (0.0, 0.0)  # x and y of a cell in the second map minus those on this grid
     removed_m: Floats | float = 0.0  # (rows, columns) the part of the difference that counts as no change
     misfit: float = 1.0  # scatter of most of the ground, in the sigmas of both maps; `sigma_m` includes it
-    has_same_forms: bool = True  # whether small forms showed the offset; else only wide slopes did
+    has_same_forms: bool = True  # whether the registration determined the offset to within a cell
 
     @property
     def cell_m2(self) -> float:
@@ -182,26 +179,20 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     # In smaller cells, one wrong match would look like several significant changes.
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
-    found, moved = _align(before, after, grid), np.zeros(2)
-    offset = np.zeros(2) if found is None else found
-    # Slopes show only a part of a cell. Without small forms, the second map follows them step by step.
-    for _ in range(_MOST_MOVES):
-        offset = offset + moved
-        first_m, difference, sigma, shared_m2 = _difference(before, after, grid, offset)
-        known = np.isfinite(difference)
-        if known.sum() < _FEWEST_CELLS:
-            middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
-            raise EmptyResultError(
-                "E-COMPARE-01", "the maps have too little common area",
-                found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m; the middles of the maps are "
-                f"{math.dist(*middles) * x_m:.0f} m apart",
-                expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
-            )  # fmt: skip
-        between, moved = _fit_between(first_m, difference, sigma, grid)
-        if found is not None or np.abs(moved).max() < _SMALL_MOVE_CELLS * grid.cell:
-            break
+    offset, offset_sigma = _register(before, after, grid)
+    first_m, difference, sigma, shared_m2 = _difference(before, after, grid, offset)
+    known = np.isfinite(difference)
+    if known.sum() < _FEWEST_CELLS:
+        middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
+        raise EmptyResultError(
+            "E-COMPARE-01", "the maps have too little common area",
+            found=f"{int(known.sum())} common cells of {grid.cell * x_m:.3g} m; the middles of the maps are "
+            f"{math.dist(*middles) * x_m:.0f} m apart",
+            expected=f"at least {_FEWEST_CELLS} common cells", hint="choose two flights over the same place",
+        )  # fmt: skip
+    between, moved = _fit_between(first_m, difference, sigma, grid)
     if np.abs(moved).max() > grid.cell:
-        # The slopes contradict the small forms, or lead nowhere: they are not those of the same ground.
+        # The slopes contradict the registration, or lead nowhere: they are not those of the same ground.
         between, moved = _fit_between(0.0 * first_m, difference, sigma, grid)[0], np.zeros(2)
     change = difference - between
     # The unchanged ground shows whether the sigmas are right.
@@ -212,7 +203,7 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     change, sigma = _fill_lone_cells(change, np.hypot(sigma * max(misfit, 1.0), loose_m))
     return SurfaceChanges(
         grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,),
-        between, misfit, found is not None,
+        between, misfit, bool(np.all(offset_sigma < grid.cell)),
     )  # fmt: skip
 
 
@@ -231,35 +222,29 @@ def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: F
     return layers
 
 
-def _align(before: PointDataset, after: PointDataset, grid: Grid) -> Floats | None:
-    """The shift (2,) at which the small forms of both maps agree best; None if they agree nowhere."""
-    first, offset = _small_forms(before, grid), None
-    least = max(_LEAST_AGREEMENT, _CHANCE_SIGMAS / math.sqrt(1 + np.count_nonzero(first)))
-    # The place of a peak between cells is drawn to the nearest one, so it is found twice.
-    for cells in (min(grid.shape) // 2 + 1, 2):
-        start = np.zeros(2) if offset is None else offset
-        second = _small_forms(after, _moved(grid, start).padded(cells))
-        agreement = cv2.matchTemplate(second, first, cv2.TM_CCORR_NORMED)
-        is_near = np.abs(np.arange(1 - cells, cells)) * grid.cell * metres_per_unit(before.crs)[0] <= SEARCH_M
-        score = agreement[1:-1, 1:-1] * np.where(is_near & is_near[:, None], 1.0, _FAR_WEIGHT)
-        row, column = np.add(np.unravel_index(score.argmax(), score.shape), 1)
-        if not agreement[row, column] > least:
-            break
-        left, peak, right = np.array([agreement[row, column - 1 : column + 2], agreement[row - 1 : row + 2, column]]).T
-        between = np.clip(0.5 * (right - left) / np.maximum(2.0 * peak - left - right, 1e-9), -0.5, 0.5)
-        offset = start + (between + np.array([column, row]) - cells) * (grid.cell, -grid.cell)
-    return offset
+def _register(before: PointDataset, after: PointDataset, grid: Grid) -> tuple[Floats, Floats]:
+    """The shift (2,) of the second map and its sigma (2,), in the unit of the CRS; no shift if nothing fits."""
+    origin, metres = np.array([grid.west, grid.north, 0.0]), before.ground_scale()
+    first, _ = _sample_points(before, _MOST_OF_SURFACE)
+    second, sigma_m = _sample_points(after, _MOST_REGISTERED)
+    if len(first) < _FEWEST_CELLS:
+        return np.zeros(2), np.full(2, np.inf)
+    # A step of the search is a cell.
+    surface = ReferenceSurface((first - origin) * metres, None, grid.cell * metres[0] / STEP_SHARE)
+    found = fit_map(surface, (second - origin) * metres, sigma_m[:, None, None] ** 2 * np.eye(3))
+    if found is None:
+        return np.zeros(2), np.full(2, np.inf)
+    return (found.shift_m / metres)[:2], (np.sqrt(np.diag(found.shift_covariance)) / metres)[:2]
 
 
-def _small_forms(points: PointDataset, grid: Grid) -> AnyArray:
-    """Heights above their surroundings; limited, so that one pile that was moved does not decide."""
-    height: AnyArray = np.full(grid.shape, np.nan, np.float32)
-    for tile in covered_tiles(points, grid):
-        height[grid.slices(tile)] = PointCells.from_points(points, tile).height_m
-    forms = height - cv2.GaussianBlur(fill_gaps(height)[0], (0, 0), 2.0)
-    known = np.isfinite(forms)
-    limit = float(np.quantile(np.abs(forms[known]), 0.9)) if known.any() else 0.0
-    return np.nan_to_num(forms).clip(-limit, limit)
+def _sample_points(points: PointDataset, most: int) -> tuple[Floats, Floats]:
+    """Good points (n, 3) from all over a map, and their own sigmas (n,), m."""
+    parts = []
+    for table in points.within(None, ("sigma_local_m",)):
+        rows = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)[:: 1 + points.rows // most]
+        parts.append(np.column_stack([coordinates(table), table.column("sigma_local_m").to_numpy()])[rows])
+    sample = np.concatenate(parts)
+    return sample[:, :3], sample[:, 3]
 
 
 def _moved(grid: Grid, offset: Floats) -> Grid:

@@ -101,7 +101,7 @@ def describe_limits(changes: SurfaceChanges, *, is_dense: bool) -> list[str]:
             "The sigmas include their whole volume."
         )
     if not changes.has_same_forms:
-        notes.append("No small forms are the same in both maps, so their horizontal shift is uncertain.")
+        notes.append("Too little relief is the same in both maps, so their horizontal shift is uncertain.")
     if not is_dense:
         notes.append("The points are sparse. To see more, compare again after this on both runs: epitransfer dense RUN")
     return notes

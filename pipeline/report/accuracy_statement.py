@@ -9,8 +9,16 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-from pipeline.engine.facts import CheckpointErrors, MapAccuracy, PlacedBy, RunFacts, ScoreFacts, SimilarityErrors
-from pipeline.engine.findings import find_loose_placement
+from pipeline.engine.facts import (
+    NO_FIT,
+    CheckpointErrors,
+    MapAccuracy,
+    PlacedBy,
+    RunFacts,
+    ScoreFacts,
+    SimilarityErrors,
+)
+from pipeline.engine.findings import describe_small_score, find_loose_placement
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
@@ -116,7 +124,9 @@ def describe_accuracy_by_topic(facts: RunFacts, checkpoints: Mapping[str, Any] |
 
 def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic, str]]:
     """Each sentence with its topic."""
-    measured, loose = facts.score.heights, find_loose_placement(facts)
+    small_score = describe_small_score(facts)
+    measured = None if small_score else facts.score.heights
+    loose = find_loose_placement(facts)
     has_place = loose is None or loose.by is PlacedBy.POSITIONS
     within_m = measured.sigma_m if measured else expected.within_m
     how = "Heights" if has_place else "Apart from the size and the tilt of the map, heights"
@@ -128,7 +138,10 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
     if has_place or measured:
         figures = "This figure does" if expected.worst_m is None else "These figures do"
         yield _Topic.MAP, f"{figures} not include a shift of the whole map."
-    yield from ((_Topic.CHECK, text) for text in _describe_score(facts.score))
+    checks = (
+        [f"The score is no check of the whole map: {small_score}."] if small_score else _describe_score(facts.score)
+    )
+    yield from ((_Topic.CHECK, text) for text in checks)
     tied, shared_m, checked = facts.refine.is_tied, expected.shared_m, facts.refine.checkpoints
     yield from ((_Topic.CHECK, text) for text in _describe_tie(facts))
     if checked:
@@ -153,13 +166,19 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
 
 def _describe_score(score: ScoreFacts) -> Iterator[str]:
     registered = score.registration
-    if score.heights:
-        side = "high" if score.heights.shift_m > 0.0 else "low"
-        yield f"The whole map is {format_length(abs(score.heights.shift_m))} too {side}."
+    is_unfit = registered and registered.problem == NO_FIT
+    if zero := score.height_zero:
+        yield "The height of the whole map could not be checked: no known datum connects it to the reference."
+        if not is_unfit:
+            yield f"By the ground, the zero of the map is at {zero.value:.2f} m ± {format_length(zero.sigma)} there."
+    if score.heights and not is_unfit:
+        shift_m = score.heights.shift_m + score.height_removed_m
+        if not zero:
+            yield f"The whole map is {format_length(abs(shift_m))} too {'high' if shift_m > 0.0 else 'low'}."
         share = _percent(score.heights.wrong_share).lower()
         yield f"Without this shift, {share} of the heights are off by more than 1 m."
     if registered and score.scored_share is not None:
-        yield from describe_registration(registered)
+        yield from describe_registration(registered, has_datum=not score.height_zero)
         yield f"{_percent(score.scored_share)} of the points were compared."
 
 

@@ -128,6 +128,8 @@ def headline(numbers: Numbers) -> list[Card]:
     relative = MISSING if own["abs_rel"] is None else f"{format_number(100.0 * own['abs_rel'], 2)} %"
     # With a shift, the reference was moved to the map; `without_control` then has the errors as delivered.
     shift = f" · {_WITHOUT_SHIFT}" if good.get("without_control") else ""
+    if not shift and (good["truth"] or {}).get("height_removed_m"):
+        shift = " · without the height of the whole map"
     detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels{shift}"
     cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
     at_map = good.get("map")
@@ -218,6 +220,8 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
         met = f"{format_number(truth['n_with_reference'])} of {format_number(truth['n_matches'])} matches compared"
         kind = {"tiles": "LiDAR tiles", "sweeps": "LiDAR of the same flight"}.get(truth["kind"], truth["kind"])
         met += ", only in blocks that did not tie the map" if truth.get("held_out_block_m") else ""
+        if removed_m := truth.get("height_removed_m"):
+            met += f"; its heights were moved by {removed_m:+.2f} m, to those of the map"
         yield "Reference", f"{kind}, where visible within {truth['max_range_m']:g} m of the camera; {met}"
     yield from _coverage_lines(good)
     for name in _trained_methods(good):
@@ -246,7 +250,8 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
 def _registration_lines(good: Mapping[str, Any]) -> Iterator[Line]:
     """Earlier versions made no registration."""
     if good.get("registration"):
-        yield "Map against the reference", " ".join(describe_registration(MapRegistration.of(good["registration"])))
+        found, has_datum = MapRegistration.of(good["registration"]), good.get("height_zero_m") is None
+        yield "Map against the reference", " ".join(describe_registration(found, has_datum=has_datum))
 
 
 def _coverage_lines(good: Mapping[str, Any]) -> Iterator[Line]:

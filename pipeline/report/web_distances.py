@@ -8,7 +8,6 @@ import numpy as np
 
 from pipeline.evaluation.cloud_comparison import (
     NEIGHBOURS,
-    build_tree,
     fit_surfaces,
     hash_rows,
     is_near_return,
@@ -16,19 +15,17 @@ from pipeline.evaluation.cloud_comparison import (
     voxel_indices,
 )
 from pipeline.evaluation.lidar_depth import ground_spacing_m, surface_spacing_m
-from pipeline.evaluation.reference import LidarReference
+from pipeline.evaluation.reference import LidarReference, build_tree
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Floats
 
-# Returns farther from all points are nobody's neighbours.
-_REACH_M = 10.0
 # Dense points in a cube of so many spacings of the returns share a plane, whose returns reach about twice as far.
 _CUBE_SPACINGS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class LidarDistances:
-    """The LiDAR of a score, where it lies: no shift of the score moves it."""
+    """The LiDAR of a score, where it lies; only its heights may have the zero of the map."""
 
     reference: LidarReference
     transform: FrameTransform  # to the CRS of the points
@@ -42,7 +39,10 @@ class LidarDistances:
         """
         corners = self.transform.enu_from_crs(np.array([xyz.min(axis=0), xyz.max(axis=0)]))
         middle = corners.mean(axis=0)
-        radius_m = float(np.linalg.norm((corners[1] - middle)[:2])) + _REACH_M
+        area = self.reference.area
+        radius_m = float(np.linalg.norm((corners[1] - middle)[:2])) + (
+            area.reach_m if area else self.reference.max_range_m
+        )
         returns = self.reference.returns.near_cameras(middle[None], radius_m)
         if len(returns) < NEIGHBOURS:
             return np.full(len(xyz), np.nan)

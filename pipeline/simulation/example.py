@@ -162,6 +162,7 @@ methods = ["epitransfer", "dlt", "epitransfer-lateral", "epitransfer-vertical"]
 
 [score]
 lidar = "lidar/*.laz"
+max_range_m = 100.0  # as in the paper
 """
 
 

@@ -41,7 +41,7 @@ from stages.commands.export_report import load_shown_run
 from stages.commands.run_volumes import load_scale_errors
 from stages.runs.registry import STAGES
 from stages.runs.results import check_same_results
-from stages.runs.score_inputs import load_frame_views, load_lidar_reference
+from stages.runs.score_inputs import load_frame_views, load_lidar_reference, resolve_range
 from stages.runs.settings import ScoreConfig
 from stages.runs.surfaces import load_mapped_photos, load_posed_photos, load_transform
 from stages.runs.workflow import stored_configuration, temperature_settings
@@ -165,8 +165,9 @@ def _load_lidar(job: ExportJob, run: RunData) -> LidarDistances | None:
         context = Context(STAGES["score"], folder, configuration, job.work.executor, ProgressReporter(), scratch)
         reference, _ = load_lidar_reference(
             context, config.lidar, config.lidar_height_datum, load_frame_views(context, set(run.mapped)),
-            config.max_range_m, 0.0, config.lidar_crs, config.lidar_classes,
+            resolve_range(context, config.max_range_m), 0.0, config.lidar_crs, config.lidar_classes,
         )  # fmt: skip
+    reference = reference.raised(folder.facts.score.height_removed_m)
     is_tied = folder.facts.refine.reference is not None
     return LidarDistances(reference, load_transform(folder, job.points), job.points.is_dense, is_tied)
 

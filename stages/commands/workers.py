@@ -53,6 +53,7 @@ _KERNELS: dict[Callable[[], None], _Loops] = {
     flight_fusion.compile_kernels: _Loops({"depth", "fuse"}, 2),
     partial(tracker.compile_kernels, _quiet): _Loops({"match"}, 2),
     partial(track_kernels.compile_kernels, _quiet): _Loops({"ingest", "refine"}, 2),
+    partial(_compile_late, "pipeline.evaluation.lidar_depth:compile_kernels"): _Loops({"score"}, 1),
     point_search.compile_kernels: _Loops({"match"}, 1),
     quick_sift.compile_kernels: _Loops({"ingest"}, 1),
     sparse_cholesky.compile_kernels: _Loops({"ingest", "refine"}, 1),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import UTC, date, datetime
 
 from pipeline.engine.facts import (
     Conversion,
@@ -57,6 +58,12 @@ def resolve_nearest(context: Context, setting: float | str) -> float:
 def resolve_farthest(context: Context, setting: float | str) -> float:
     """A setting in metres; for "auto" the farthest distance that `pair` found."""
     return require(context.facts_of(PairFacts).distances).farthest_m if setting == "auto" else float(setting)
+
+
+def load_date(context: Context) -> date | None:
+    """The day of the flight, if a photo has a time."""
+    times_ns = context.read("frames").column("time").drop_null().cast("int64")
+    return datetime.fromtimestamp(times_ns[0].as_py() / 1e9, UTC).date() if len(times_ns) else None
 
 
 def load_map_facts(context: Context) -> IngestFacts:

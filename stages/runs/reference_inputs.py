@@ -13,6 +13,7 @@ from pipeline.engine.facts import Conversion, IngestFacts, PairFacts, RefineFact
 from pipeline.engine.stage import Context
 from pipeline.evaluation.coverage import TileAccount
 from pipeline.evaluation.lidar_store import LidarSurvey, store_returns
+from pipeline.evaluation.surveys import choose_survey
 from pipeline.flight import Flight
 from pipeline.geodesy.conversion_record import record_conversion
 from pipeline.geodesy.crs import CrsTransform, crs_height_datum
@@ -30,6 +31,7 @@ from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
 from pipeline.refinement.control.surface_shift import SEARCH_M
+from stages.runs.loading import load_date
 from stages.runs.settings import RefineConfig
 
 # Points further from every camera, in usual distances of the scene, are too uncertain to tie a map.
@@ -54,9 +56,19 @@ def _place_tiles(tiles: tuple[LidarTile, ...], facts: IngestFacts, geoid: GeoidS
 def load_reference_surface(context: Context, config: RefineConfig, log: Flight) -> ReferenceSurface:
     """The surface near a flight. It gives the map its datum, unless control points have done so."""
     account = _read_tiles(context, config)
-    tiles = account.found.tiles
     facts, geoid = context.facts_of(IngestFacts), context.setting("ingest.geoid")
+    distances = require(context.facts_of(PairFacts).distances)
+    distance_m = distances.scene_m or distances.farthest_m / _REACH
+    centres, reach_m = np.array([pose.centre for pose in log.logged_poses.values()]), _REACH * distance_m + SEARCH_M
     of_control = RefineFacts.of(context.recorded_facts).map_datum
+    datum = of_control or reference_datum(account.found.tiles[0], facts, geoid)
+    in_plan = replace(_place_tiles(account.found.tiles, with_map_datum(facts, datum), geoid), keeps_heights=True)
+    if not (tiles := in_plan.overlapping(centres, reach_m)):
+        raise _other_place_error(in_plan, reach_m)
+    # The scene lies ahead of the cameras.
+    places = centres + distance_m * np.array([pose.rotation[:, 2] for pose in log.logged_poses.values()])
+    chosen = choose_survey(context, replace(in_plan, tiles=tiles), places, load_date(context))
+    tiles = chosen.tiles
     datum = of_control or reference_datum(tiles[0], facts, geoid)
     survey = _place_tiles(tiles, with_map_datum(facts, datum), geoid)
     if not of_control:
@@ -71,13 +83,11 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
             "the reference does not name its height datum, so the map has the same heights, in the unit of x and y, "
             "and names none; to state it: --set refine.reference_height_datum=DATUM"
         )
-    distances = require(context.facts_of(PairFacts).distances)
-    distance_m = distances.scene_m or distances.farthest_m / _REACH
-    centres, reach_m = np.array([pose.centre for pose in log.logged_poses.values()]), _REACH * distance_m + SEARCH_M
     with name_reference_keys():
-        near = tuple(replace(tile, classes=config.reference_classes) for tile in survey.overlapping(centres, reach_m))
+        near = tuple(replace(tile, classes=config.reference_classes) for tile in survey.tiles)
         folder, focal_px = context.scratch / "reference", max(one.focal_px for one in log.cameras.values())
-        store = store_returns(context, replace(survey, tiles=near), centres, reach_m, folder, focal_px)
+        survey = replace(survey, tiles=near, set_aside=chosen.set_aside)
+        store = store_returns(context, survey, centres, reach_m, folder, focal_px, distance_m / 2.0)
     if len(returns := store.near_cameras(centres, reach_m)) < FEWEST_POINTS:
         raise _other_place_error(survey, reach_m)
     context.record_facts(RefineFacts(reference_tiles=account.list_tiles(store), unused_inputs=account.unused))

@@ -89,7 +89,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        26,
+        27,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -190,14 +190,14 @@ _STAGES = (
     ),
     Stage(
         "score",
-        18,
+        19,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
         ("scores",),
         partial(_call, "score", "run"),
         reads_settings=(
-            "ingest.crs", "ingest.geoid", "refine.control_points", "refine.control_height_datum",
+            "ingest.crs", "ingest.geoid", "ingest.height_datum", "refine.control_points", "refine.control_height_datum",
             *_DENSE_MATCH_SETTINGS, *_DEPTH_SETTINGS,
         ),
         reads_facts=("ingest", "pair", "refine"),
@@ -216,7 +216,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        24,
+        25,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -17,7 +17,13 @@ from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
 from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex, return_covariance
 from pipeline.evaluation.coverage import TileAccount
-from pipeline.evaluation.depth_samples import DenseSampleSource, DepthOptions, MatchSampleSource, distinct_values
+from pipeline.evaluation.depth_samples import (
+    DenseSampleSource,
+    DepthOptions,
+    MatchSampleSource,
+    distinct_values,
+    locate_map,
+)
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import (
     DepthImages,
@@ -25,14 +31,14 @@ from pipeline.evaluation.reference import (
     LidarReference,
     build_lidar_reference,
     check_datums,
-    compare_heights,
     is_local,
     missing_reference_error,
 )
+from pipeline.evaluation.surveys import connect_heights
 from pipeline.flight import frame_covariances_from_table, numpy_column, relative_poses_from_table
 from pipeline.geodesy.conversion_record import check_same_conversion, conversion_warnings, rerun_command
 from pipeline.geodesy.crs import CrsTransform
-from pipeline.geodesy.map_datum import frame_at, map_geoid
+from pipeline.geodesy.map_datum import MapDatum, frame_at, map_geoid
 from pipeline.geometry.epipolar import EpipolarTolerance
 from pipeline.geometry.transfer import VirtualView
 from pipeline.georeferencing.control_points import is_checkpoint, load_surveyed_points
@@ -42,14 +48,14 @@ from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_dev
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import find_remote_tiles, find_tiles
 from pipeline.readers.lidar.depth_images import find_depth_images
-from pipeline.readers.lidar.height_rasters import read_height_tile
-from pipeline.readers.lidar.tile_sets import check_extents, read_tile_set
-from pipeline.readers.lidar.tiles import LidarTile, has_other_crs, read_tile
+from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, read_tile_set
+from pipeline.readers.lidar.tiles import LidarTile, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
 from stages.runs.loading import (
     find_control_points,
     load_control_conversion,
+    load_date,
     load_flight,
     load_map_facts,
     resolve_farthest,
@@ -152,15 +158,17 @@ def load_lidar_reference(
     if lidar is None:
         survey = _load_sweeps(context)
     else:
-        tiles = (account or read_tiles(context, lidar, height_datum, crs)).found.tiles
-        datum = flight_height_datum(context)
-        survey = LidarSurvey(tiles) if datum is None else place_tiles(context, tiles, datum)
+        survey = LidarSurvey((account or read_tiles(context, lidar, height_datum, crs)).found.tiles)
+        if not is_local(of_map := load_map_facts(context)):
+            survey = _place_in_plan(context, survey.tiles, MapDatum.from_facts(of_map).frame_heights)
     survey = replace(survey, tiles=tuple(replace(tile, classes=classes) for tile in survey.tiles))
-    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m)
+    area = locate_map(load_match_samples(context), views, max_range_m) if survey.from_above else None
+    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, load_date(context))
+    _warn_of_conversions(context, near)
     facts = ScoreFacts(
         lidar=OWN_SWEEPS if lidar is None else NAMED_TILES,
         lidar_tiles={"given": len(survey.tiles), "used": len(near.tiles)},
-        lidar_heights=sorted({transform.height_note for transform in survey.transforms().values()}),
+        lidar_heights=sorted({transform.height_note for transform in near.transforms().values()}),
         scan_per_photo=reference.per_photo,
     )
     context.record_facts(facts)
@@ -178,33 +186,44 @@ def read_tiles(
     context: Context, lidar: str | tuple[str, ...], height_datum: str | None, crs: str | None
 ) -> TileAccount:
     """The headers of the tiles; warns of the files that cannot be used."""
-    datum, remote = flight_height_datum(context), find_remote_tiles(lidar)
+    local, remote = is_local(load_map_facts(context)), find_remote_tiles(lidar)
     urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
-    read = partial(read_height_tile, height_datum=height_datum, local=datum is None, crs=crs)
+    read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
     found = check_extents(read_tile_set((*find_tiles(lidar), *urls), read, lidar), lidar)
     account = TileAccount.of(found, lidar, urls)
     for text in account.list_warnings():
         context.warn(text)
     if account.unused:
         context.record_facts(ScoreFacts(unused_inputs=account.unused))
-    if crs and datum is None:
+    if crs and local:
         context.warn("score.lidar_crs is not used: the run has only local coordinates")
-    elif crs and (others := [tile.path.name for tile in found.tiles if has_other_crs(tile, crs)]):
-        context.warn(f"score.lidar_crs is not used for {len(others)} tiles that name another CRS, such as {others[0]}")
     return account
 
 
 def place_tiles(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
     """Tiles with the frame and the geoid of a run; warns if their conversion could be more accurate."""
-    facts, control = load_map_facts(context), load_control_conversion(context)
+    survey = connect_heights(context, _place_in_plan(context, tiles, height_datum))
+    _warn_of_conversions(context, survey)
+    return survey
+
+
+def _place_in_plan(context: Context, tiles: tuple[LidarTile, ...], height_datum: str) -> LidarSurvey:
+    facts = load_map_facts(context)
     geoid = map_geoid(context.setting("ingest.geoid"), facts, context.setting("ingest.crs"))
-    check_same_conversion(control, geoid)
-    survey = LidarSurvey(with_map_grid(tiles, facts), frame_at(facts.origin), geoid, height_datum)
+    check_same_conversion(load_control_conversion(context), geoid)
+    return LidarSurvey(with_map_grid(tiles, facts), frame_at(facts.origin), geoid, height_datum, keeps_heights=True)
+
+
+def _warn_of_conversions(context: Context, survey: LidarSurvey) -> None:
     for transform in survey.transforms().values():
         if isinstance(transform, CrsTransform):
-            for text in conversion_warnings(transform, rerun_command("score"), control):
+            for text in conversion_warnings(transform, rerun_command("score"), load_control_conversion(context)):
                 context.warn(f"LiDAR: {text}")
-    return survey
+
+
+def resolve_range(context: Context, setting: float | str) -> float:
+    """`score.max_range_m` in metres; "auto" is the range up to which depths are kept."""
+    return resolve_farthest(context, context.setting("depth.max_range_m") if setting == "auto" else setting)
 
 
 def flight_height_datum(context: Context) -> str | None:
@@ -226,11 +245,6 @@ def find_lidar_shift(
 ) -> ReferenceShift:
     """The shift of the tiles to the points of a run; `sigma_m` is that of their heights."""
     return register_run(context, reference, survey, views, sigma_m, None).find_shift()
-
-
-def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path) -> None:
-    """As `compare_heights`, with the datum of the run."""
-    compare_heights(context, survey, views, pixels, load_map_facts(context))
 
 
 def evaluate_control_points(

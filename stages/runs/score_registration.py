@@ -8,23 +8,28 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from pipeline.engine.errors import UsageError
-from pipeline.engine.facts import MapRegistration, require
+from pipeline.engine.facts import NO_FIT, Estimate, MapRegistration, ScoreFacts, require
 from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, shift_reference
 from pipeline.evaluation.cloud_comparison import FusedPointIndex
+from pipeline.evaluation.height_gap import explain_gap, hides_errors
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.map_errors import leave_unregistered, measure_map_errors
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
-from pipeline.evaluation.registration import Registration, find_own_covariances, register_map
-from pipeline.geometry.arrays import Floats
+from pipeline.geodesy.crs import CrsTransform, MetricTransform, output_transform
+from pipeline.geodesy.map_datum import MapDatum
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
 from pipeline.points.geoparquet import PointDataset
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface, is_held_out
+from pipeline.refinement.control.registration import UP, Registration, find_own_covariances, register_map
+from stages.runs.loading import load_map_facts
 
 # More points do not register a map any better: their neighbours have the same errors.
 _MOST_POINTS = 12_000
+# So many returns give the rough height of a map.
+_ROUGH_RETURNS = 100_000
 _NO_POINTS = "the run has no points yet"
 _NOT_FROM_ABOVE = "the reference is no aerial survey"
-_NO_FIT = "too little of the ground and roofs fits the reference"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +40,14 @@ class RegisteredMap:
     points: Floats | None = None  # (n, 3) ENU, some of those in range; None if the two cannot be compared
     fit: Registration | None = None
     spacing_m: float = 0.0  # of the returns
+    above_m: Estimate | None = None  # of the map's ground; without a fit, of its median point
 
     def find_shift(self) -> ReferenceShift:
         """The shift of the tiles to the map, for `score.find_shift`."""
         if self.points is None:
             raise UsageError(
                 "E-SCORE-10", "score.find_shift needs the points of a flight with GNSS positions",
-                where="score.find_shift", hint="run `epitransfer fuse RUN` first, or remove this setting",
+                where="score.find_shift", hint="run `epitransfer fuse RUN` first, or --set score.find_shift=false",
             )  # fmt: skip
         found = (self.fit.shift_m, self.fit.shift_covariance) if self.fit else None
         return shift_reference(found, self.spacing_m)
@@ -52,14 +58,15 @@ def register_run(
     reference: LidarReference | DepthImages,
     survey: LidarSurvey | None,
     views: Sequence[FrameView],
-    sigma_m: float,
+    sigma_m: float | None,
     held_out_block_m: float | None,
 ) -> RegisteredMap:
-    """`sigma_m` is that of the heights of the tiles. Of a tied map, only the blocks that its tie did not use count."""
+    """`sigma_m` is the stated one of the tiles. Of a tied map, only the blocks that its tie did not use count."""
     if survey is None or not survey.from_above or isinstance(reference, DepthImages):
         return RegisteredMap(leave_unregistered(_NOT_FROM_ABOVE))
+    rough = _measure_rough_height(reference, views)
     if not (folder := context.input_path("points")).exists():
-        return RegisteredMap(leave_unregistered(_NO_POINTS))
+        return RegisteredMap(leave_unregistered(_NO_POINTS), above_m=rough)
     centre_of = {view.frame_id: view.pose.centre for view in views}
     centres = np.array([*centre_of.values()])
     # A quarter of the blocks is held out.
@@ -71,16 +78,67 @@ def register_run(
     sights = cloud.p_in_enu_m - seen_from
     range_m = np.linalg.norm(sights, axis=1)
     is_used = range_m <= reference.max_range_m
-    in_range = cloud.p_in_enu_m[is_used]
+    unfit = RegisteredMap(leave_unregistered(NO_FIT), cloud.p_in_enu_m[is_used], above_m=rough)
     if held_out_block_m:
         is_used &= is_held_out(cloud.p_in_enu_m, held_out_block_m)
-    returns = reference.returns.near_cameras(centres, reference.max_range_m + reference.margin_m)
-    if min(len(returns), int(is_used.sum())) < FEWEST_POINTS:
-        return RegisteredMap(leave_unregistered(_NO_FIT), in_range)
+    if rough is None or is_used.sum() < FEWEST_POINTS:
+        return unfit
     distance_m = float(np.median(range_m[is_used]))
+    # Verticals diverge, so a survey that lies far above the map would seem larger.
+    returns, _ = reference.raised(rough.value).read_under(views)
+    returns[:, UP] -= rough.value
     surface = ReferenceSurface(returns, sigma_m, distance_m)
     # The covariances of the points are mostly what they share, which is the similarity.
     own = find_own_covariances(sights[is_used], require(cloud.sigma_local_m)[is_used])
-    fit = register_map(surface, cloud.p_in_enu_m[is_used], own)
-    errors = measure_map_errors(fit, distance_m) if fit else leave_unregistered(_NO_FIT)
-    return RegisteredMap(errors, in_range, fit, surface.spacing_m)
+    if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own)) is None:
+        return unfit
+    above_m, above_sigma_m = fit.measure_height()
+    above = Estimate(value=above_m, sigma=above_sigma_m)
+    grid_from_enu = MetricTransform(index.survey.transform(index.crs_wkt)).jacobian(fit.middle_m)[:2, :2]
+    return RegisteredMap(
+        measure_map_errors(fit, distance_m, grid_from_enu), unfit.points, fit, surface.spacing_m, above
+    )
+
+
+def _measure_rough_height(reference: LidarReference, views: Sequence[FrameView]) -> Estimate | None:
+    """How far the map lies above the returns at the same places, with the scatter of that; None without overlap."""
+    returns, _ = reference.read_under(views, _ROUGH_RETURNS)
+    if len(returns) < FEWEST_POINTS:
+        return None
+    area = reference.area
+    if area is None:
+        return Estimate(value=0.0, sigma=reference.max_range_m)
+    above_m = ReferenceSurface(returns, None, area.distance_m).measure_gaps(area.list_places(views))
+    if not len(above_m):
+        return None
+    middle_m = float(np.median(above_m))
+    return Estimate(value=middle_m, sigma=SIGMA_PER_MAD * float(np.median(np.abs(above_m - middle_m))))
+
+
+def join_heights(
+    context: Context,
+    registered: RegisteredMap,
+    reference: LidarReference,
+    survey: LidarSurvey,
+    views: Sequence[FrameView],
+    shift: ReferenceShift | None,
+) -> ScoreFacts:
+    """By how much the tiles are raised before the score, and why: their zero is not known, or is plainly wrong."""
+    if (above := registered.above_m) is None or reference.area is None:
+        return ScoreFacts()
+    facts = load_map_facts(context)
+    gap_m = above.value - (float(shift.translation_m[UP]) if shift else 0.0)
+    if survey.keeps_heights:
+        frame, heights = require(survey.frame), MapDatum.from_facts(facts).heights
+        to_map = output_transform("auto", frame, survey.height_datum, survey.geoid, source_datum=heights)
+        if (folder := context.input_path("points")).exists():
+            to_map = CrsTransform(PointDataset(folder).crs, frame, survey.height_datum, survey.geoid)
+        origin_m = MetricTransform(to_map).crs_from_enu(np.zeros(3))[UP]
+        zero = Estimate(value=frame.height_m - origin_m - above.value, sigma=above.sigma)
+        errors = registered.errors | MapRegistration(up_m=None)
+        return ScoreFacts(height_removed_m=gap_m, height_zero=zero, registration=errors)
+    sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views])))
+    if not hides_errors(gap_m, sigma_m, reference.area.distance_m):
+        return ScoreFacts()
+    cause = explain_gap(gap_m, survey, None if facts.map_datum or shift else context.setting("ingest.height_datum"))
+    return ScoreFacts(height_removed_m=gap_m, height_gap_cause=cause)

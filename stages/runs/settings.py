@@ -360,7 +360,7 @@ def _crs_on_earth(value: object) -> str | None:
 _TileCrs = Annotated[
     str | None,
     BeforeValidator(_crs_on_earth),
-    Field(description="CRS of tiles that name none or an invalid one, such as EPSG:32617+5703"),
+    Field(description="CRS of the tiles, whatever their headers say, such as EPSG:32617+5703"),
 ]
 _TileClasses = Annotated[
     tuple[Annotated[int, Field(ge=0, le=255)], ...],
@@ -400,7 +400,7 @@ class RefineConfig(_SourceConfig):
     )
     reference_crs: _TileCrs = None
     reference_classes: _TileClasses = ()
-    reference_height_datum: str | None = _datum_field("the reference if its CRS has none")
+    reference_height_datum: str | None = _datum_field("the reference, whatever its CRS says")
     reference_sigma_m: float = Field(
         0.05, ge=0.001, le=10.0, description="One sigma of the heights of the reference, as its data sheet says (m)"
     )
@@ -554,7 +554,7 @@ class ScoreConfig(_SourceConfig):
     )
     lidar_crs: _TileCrs = None
     lidar_classes: _TileClasses = ()
-    lidar_height_datum: str | None = _datum_field("the tiles if their CRS has none")
+    lidar_height_datum: str | None = _datum_field("the tiles, whatever their CRS says")
     lidar_sigma_m: float | None = Field(
         None,
         gt=0.0,
@@ -587,7 +587,9 @@ class ScoreConfig(_SourceConfig):
         description="Shift the LiDAR tiles to the map by the constant that fits their ground and roofs best, in place "
         "of control points; scores without the shift are reported too",
     )
-    max_range_m: float = Field(100.0, gt=0.0, description="Largest range of a compared depth (m)")
+    max_range_m: AutoDistance = Field(
+        "auto", description="Largest range of a compared depth; auto: depth.max_range_m; the paper uses 100 (m)"
+    )
     correspondence: Literal["sparse", "dense"] = Field(
         "sparse",
         description="Compared pixels. sparse: the matches of the run; dense: all pixels with a reference, matched by "

@@ -104,14 +104,16 @@ class TestAccuracy:
             assert found["accuracy"] == [0.0] * len(TOLERANCES_M)
             assert (found["n_points"], found["n_unobserved"]) == (50, 0)
 
-    def test_walls_and_places_without_returns_are_left_out(self) -> None:
+    def test_the_plan_decides_what_is_covered_and_a_wall_stands_at_its_step(self) -> None:
         ground, roof = grid(SPACING_M), moved(grid(SPACING_M), 12.0, 0.0, 6.0)
         north, up = np.random.default_rng(4).uniform([-4.0, 0.8], [4.0, 5.2], (300, 2)).T
         wall = np.column_stack([np.full(300, 5.8), north, up])
         away = moved(scattered(70, 8.0), 40.0, 0.0, 0.0)
         found = judged(np.concatenate([wall, away]), np.concatenate([ground, roof])).metrics()
-        assert (found["n_points"], found["n_unobserved"]) == (0, 370)
-        assert found["accuracy"] == [None] * len(TOLERANCES_M)
+        assert (found["n_points"], found["n_unobserved"]) == (300, 70)
+        assert found["accuracy"][0] == 1.0
+        aside = judged(moved(wall, -3.0, 0.0, 0.0), np.concatenate([ground, roof])).metrics()
+        assert (aside["n_points"], aside["accuracy"][4]) == (300, 0.0)
 
     def test_among_dense_surfaces_the_nearest_return_stands_in(self) -> None:
         # A thread of returns is no surface; a point beside it is as far from it as it is.

@@ -40,8 +40,7 @@ def overwrite(path, offset, data):
 def score(folder, lidar):
     context = make_context(folder)
     line = STAGES["score"].run(ScoreConfig(lidar=lidar), context)
-    # The depths of this scene are too long on purpose.
-    return scores(context), [text for text in context.warnings if "below the LiDAR" not in text], line
+    return scores(context), context.warnings, line
 
 
 def test_each_file_is_used_outside_the_map_or_unusable_with_a_reason(tmp_path):
@@ -67,7 +66,7 @@ def test_each_file_is_used_outside_the_map_or_unusable_with_a_reason(tmp_path):
              "cut.laz": "E-LIDAR-02", "more.zip": "unpack"}  # fmt: skip
     assert {name: state for name, (state, _) in found.items()} == dict.fromkeys(words, "unusable")
     assert all(word in found[name][1] for name, word in words.items())
-    names = ("more.zip", "bare.laz", "cut.laz", "east.laz")
+    names = ("more.zip", "bare.laz", "cut.laz", "east.laz", "noise.laz")
     assert all(name in text for name, text in zip(names, warnings, strict=True))
     assert "(tiles: 2 used, 1 outside the map, 6 unusable)" in line
     assert metrics["coverage"]["scored_share"] > 0.8

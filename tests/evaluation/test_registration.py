@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from pipeline.evaluation.map_errors import measure_map_errors
-from pipeline.evaluation.registration import find_own_covariances, register_map
 from pipeline.refinement.control.reference_surface import ReferenceSurface
+from pipeline.refinement.control.registration import find_own_covariances, register_map
 from tests.support.scenes.registration_scenes import (
     DISTANCE_M,
     NOISE_M,
@@ -82,11 +82,20 @@ def test_rows_that_repeat_give_no_shift():
 
 
 @slow
-def test_a_map_beyond_the_search_is_not_placed_by_one_house_that_fits_another():
-    planted = PLANTED | {"east_m": 25.0}
-    found, _ = register(town, planted)
-    assert list_open(found) == IN_PLAN
-    assert_right(found, planted)
+@pytest.mark.parametrize("ground", [town, hills])
+@pytest.mark.parametrize("more", [{"east_m": 25.0}, {"north_m": -16.0, "up_m": 2500.0}, {"turn_deg": 5.0}])
+def test_a_map_is_found_far_from_its_place(ground, more):
+    found, _ = register(ground, PLANTED | more)
+    assert not list_open(found)
+    assert_right(found, PLANTED | more)
+
+
+@slow
+@pytest.mark.parametrize("other", [lambda xy: hills(1.4 * xy[:, ::-1]), town, ridges])
+def test_other_ground_gives_no_figure(other):
+    rng = np.random.default_rng(5)
+    surface = ReferenceSurface(draw_returns(other, rng), 0.05, DISTANCE_M)
+    assert register_map(surface, draw_map(hills, rng), np.tile(NOISE_M**2 * np.eye(3), (1200, 1, 1))) is None
 
 
 @slow

@@ -14,7 +14,7 @@ import pyproj
 import pytest
 from laspy.vlrs.known import WktCoordinateSystemVlr
 
-from pipeline.engine.errors import EmptyResultError, EpiTransferError, InputError, MissingInformationError
+from pipeline.engine.errors import EmptyResultError, EpiTransferError, InputError
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.enu import EnuFrame
 from schemas import PAIRS, POSES, SCORES
@@ -165,26 +165,29 @@ def test_range_is_measured_from_the_camera(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("datum", ["takeoff", "unknown"])
-def test_heights_of_no_datum_are_for_the_user_to_say(tmp_path: Path, datum: str) -> None:
+def test_heights_of_no_datum_take_their_zero_from_the_ground(tmp_path: Path, datum: str) -> None:
     context = make_context(tmp_path, datum=datum)
-    with pytest.raises(MissingInformationError, match=r"E-SCORE-02(.|\n)*ingest\.height_datum"):
-        STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
+    STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
+    # Depths that are a tenth too long put the ground so much lower.
+    assert scores(context)["height_zero_m"] == pytest.approx(0.1 * HEIGHT_M - UNDULATION_M, abs=0.01)
+    assert scores(context)["methods"]["epitransfer"]["all"]["abs_rel"] < 2e-4
 
 
 def test_a_tile_elsewhere_is_told_with_both_boxes(tmp_path: Path) -> None:
     lidar = write_lidar(tmp_path / "a.laz", centre=(5000.0, 0.0))
     with pytest.raises(
-        EmptyResultError, match=r"E-SCORE-03(.|\n)*LiDAR latitude 37(.|\n)*cameras: latitude 37\.49"
+        EmptyResultError, match=r"E-SCORE-03(.|\n)*LiDAR latitude 37(.|\n)*map: latitude 37\.(49|50)"
     ) as error:
         STAGES["score"].run(config(lidar), make_context(tmp_path))
     assert error.value.exit_code == 5
 
 
-def test_a_wrong_geoid_leaves_nothing_or_says_so_in_the_scores(tmp_path: Path) -> None:
+def test_a_wrong_geoid_is_found_and_left_out_of_the_scores(tmp_path: Path) -> None:
     context = make_context(tmp_path)
     context.settings["ingest.geoid"] = UNDULATION_M + 200.0
-    with pytest.raises(EmptyResultError, match=r"E-SCORE-04(.|\n)*ingest\.geoid"):
-        STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
+    STAGES["score"].run(config(write_lidar(tmp_path / "a.laz")), context)
+    assert scores(context)["truth"]["height_removed_m"] == pytest.approx(-200.0 - 0.1 * HEIGHT_M, abs=0.01)
+    assert "height datum" in context.recorded["height_gap_cause"]
 
 
 @pytest.mark.slow
@@ -194,7 +197,6 @@ def test_a_wrong_geoid_leaves_nothing_or_says_so_in_the_scores(tmp_path: Path) -
         (lambda path: path.write_bytes(path.read_bytes()[:-3000]), InputError, "E-LIDAR-02"),
         (lambda path: path.write_bytes(b""), InputError, "E-LIDAR-02"),
         (lambda path: path.unlink(), InputError, "E-LIDAR-01"),
-        (lambda path: write_lidar(path, "EPSG:32617"), MissingInformationError, "E-LIDAR-04"),
     ],
 )
 def test_bad_tiles_end_with_their_path_and_exit_code(
@@ -216,15 +218,15 @@ def test_a_stated_height_datum_makes_up_for_a_flat_crs(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("own", "stated"), [(None, "EPSG:32617+5703"), ("EPSG:32617+5703", "EPSG:32618+5703")])
-def test_a_stated_crs_is_used_or_its_loss_reported(tmp_path: Path, own: str | None, stated: str) -> None:
+@pytest.mark.parametrize(("own", "stated"), [(None, "EPSG:32617+5703"), ("EPSG:32618+5703", "EPSG:32617+5703")])
+def test_a_stated_crs_beats_the_header_with_a_warning(tmp_path: Path, own: str | None, stated: str) -> None:
     context = make_context(tmp_path)
     las = laspy.read(write_lidar(tmp_path / "a.laz"))
     las.header.vlrs[0].string = pyproj.CRS(own).to_wkt() if own else ""
     las.write(tmp_path / "a.laz")
     STAGES["score"].run(config(tmp_path / "a.laz", lidar_crs=stated), context)
     assert scores(context)["methods"]["dlt"]["all"]["abs_rel"] == pytest.approx(0.2, abs=2e-4)
-    assert any("score.lidar_crs is not used" in text for text in context.warnings) is (own is not None)
+    assert any("overrules the header" in text for text in context.warnings) is (own is not None)
 
 
 @pytest.mark.slow

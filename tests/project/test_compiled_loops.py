@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 from numba.core.dispatcher import Dispatcher
 
+from pipeline.evaluation.lidar_depth import HeightField
 from pipeline.fusion import flight_fusion
 from pipeline.geometry.cameras import Camera, ray_derivatives
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
@@ -139,6 +140,9 @@ def rasters():
     fill_surface(heights, 0.1, np.zeros(grid.shape))
     heights = fill_surface(heights, 0.1)[0]
     find_hidden([Relief(grid, heights)], rng.uniform((-2, -2, 0), (26, 22, 4), (50, 3)), np.array([30.0, 9.0, 20.0]))
+    HeightField(np.zeros(2), 1.0, heights).cast(
+        np.array([26.0, 9.0, 9.0]), rng.normal(size=(200, 3)), np.full(200, 40.0)
+    )
     sample_cells(heights, grid, grid.padded(2), np.arange(24), np.arange(24), beyond=0.0)
     add_squares(np.full((2, 2, 2, 3), 200, np.uint8), np.array([[0, 1], [0, 1]]), np.zeros((2, 4, 3), np.uint8))
     sights, (x, y) = rng.uniform(-9.0, 9.0, (3, 50)).astype(np.float32), np.float32(rng.uniform(-12.0, 12.0, (2, 5)))

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass, field, replace
+from datetime import date, timedelta
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -40,6 +41,8 @@ _FIELDS = (
     | laspy.DecompressionSelection.FLAGS
 )
 _CLASSES = 256
+# LAS counts GPS time less this adjustment. Some writers claim so, but give the seconds of the week.
+_GPS_EPOCH, _ADJUSTMENT_S, _WEEK_S = date(1980, 1, 6), 1e9, 604_800
 # The extent in a header is tested on the returns of one such chunk, taken from so many all over the tile.
 _USUAL_CHUNK, _TESTED_CHUNKS = 50_000, 5
 # Writers round the extent, by a step of the coordinates and up to this share of it.
@@ -121,6 +124,21 @@ def sample_covariances(tile: LidarTile, count: int) -> Floats | None:
     with convert_tile_errors(tile.path):
         piece = _make_piece(tile, chunks, 0, count)
         return read_covariances(next(_decode_piece(piece, count, laspy.DecompressionSelection.all())))
+
+
+def read_survey_date(tile: LidarTile) -> date | None:
+    """The day of the first return, or else that on which the file was written; None for a raster."""
+    if tile.is_raster:
+        return None
+    header = read_header(tile.path)
+    if header.global_encoding.gps_time_type and "gps_time" in header.point_format.dimension_names:
+        with convert_tile_errors(tile.path):
+            piece = _make_piece(tile, read_chunk_table(tile.path), 0, 1)
+            seconds = float(next(_decode_piece(piece, 1, laspy.DecompressionSelection.all())).gps_time[0])
+        if _WEEK_S < abs(seconds) < _ADJUSTMENT_S:
+            return _GPS_EPOCH + timedelta(seconds=_ADJUSTMENT_S + seconds)
+    written: date | None = header.creation_date
+    return written
 
 
 def find_true_extent(tile: LidarTile) -> LidarTile:

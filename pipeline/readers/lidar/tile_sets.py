@@ -7,9 +7,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pipeline.engine.errors import InputError, MissingInformationError
+from pipeline.geodesy.vertical_datums import CONTROL
 from pipeline.readers.files import as_list
 from pipeline.readers.lidar.decoding import find_true_extent, run_decoder
-from pipeline.readers.lidar.tiles import LidarTile
+from pipeline.readers.lidar.height_rasters import read_height_tile
+from pipeline.readers.lidar.tiles import LidarTile, overrule_header
 
 _TileError = InputError | MissingInformationError
 
@@ -22,6 +24,12 @@ class TileSet:
     errors: dict[Path, _TileError] = field(default_factory=dict)  # of the files that cannot be used
     copies: dict[Path, Path] = field(default_factory=dict)  # the tile that each of these files repeats
     corrected: tuple[Path, ...] = ()  # the tiles whose header has a wrong extent
+
+
+def read_stated_tile(path: Path, height_datum: str | None, crs: str | None, *, local: bool = False) -> LidarTile:
+    """The header of a tile or a raster, with the user's settings. Heights without a datum stay as they are."""
+    tile = read_height_tile(path, height_datum or CONTROL, local=local, crs=crs)
+    return tile if local else overrule_header(tile, height_datum, crs)
 
 
 def read_tile_set(

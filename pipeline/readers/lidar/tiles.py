@@ -22,12 +22,12 @@ from pyproj.database import get_units_map
 from pyproj.exceptions import CRSError
 
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError
-from pipeline.geodesy.crs import add_vertical_datum
+from pipeline.geodesy.crs import add_vertical_datum, crs_height_datum
 from pipeline.geodesy.enu import IdentityTransform, is_engineering
 from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
 from pipeline.geodesy.vertical_datums import CONTROL, ELLIPSOIDAL, VERTICAL_EPSG, parse_height_datum, vertical_in_unit
 from pipeline.geometry.arrays import Floats, Ints, covariances_from_columns
-from pipeline.readers.text.positions_crs import parse_crs_line, stated_height_datum
+from pipeline.readers.text.positions_crs import parse_crs_line
 
 # GeoTIFF keys (OGC 19-008r4, annex B; GeoTIFF 1.0 revision 1.8.2, 6.3.3 and 6.3.4).
 _GEODETIC, _PROJECTED, _VERTICAL, _VERTICAL_UNITS = 2048, 3072, 4096, 4099
@@ -99,10 +99,21 @@ def _same_grid(crs: pyproj.CRS, other: pyproj.CRS) -> bool:
     return horizontal_part(crs).equals(horizontal_part(other), ignore_axis_order=True)
 
 
-def has_other_crs(tile: LidarTile, crs: str) -> bool:
-    """Whether a tile has a CRS of its own that contradicts the one that the user states."""
-    own, given = pyproj.CRS(tile.crs_wkt), parse_crs_line(crs)
-    return not _same_grid(own, given) or stated_height_datum(given) not in {"", stated_height_datum(own)}
+def overrule_header(tile: LidarTile, height_datum: str | None, crs: str | None) -> LidarTile:
+    """The tile with the CRS and the height datum that the user states, whatever its header says."""
+    if not (crs or height_datum):
+        return tile
+    own = pyproj.CRS(tile.crs_wkt)
+    unit = own.axis_info[2].unit_name, own.axis_info[2].unit_conversion_factor
+    stated = parse_crs_line(crs) if crs else own
+    if height_datum and not stated.is_geocentric and not (crs and has_heights(stated)):
+        stated = _with_stated_heights(horizontal_part(stated), height_datum, tile.path, unit)
+    elif not has_heights(stated):
+        stated = add_vertical_datum(stated, crs_height_datum(own), unit)
+    has_same_unit = np.isclose(stated.axis_info[2].unit_conversion_factor, unit[1])
+    if has_same_unit and _same_grid(own, stated) and crs_height_datum(own) == crs_height_datum(stated):
+        return tile
+    return replace(tile, crs_wkt=stated.to_wkt(), overruled=own.name)
 
 
 def check_local_crs(crs: pyproj.CRS | None, path: Path) -> None:
@@ -220,6 +231,7 @@ class LidarTile:
     maximum: tuple[float, ...]
     is_raster: bool = False
     classes: tuple[int, ...] = ()  # Those that are used; by default all but noise
+    overruled: str = ""  # The name of the CRS in the header, if a setting has replaced it
 
     def overlaps(self, lower: Floats, upper: Floats) -> bool:
         """Whether the tile overlaps a horizontal box in its CRS, given by lower and upper corner (2+,)."""

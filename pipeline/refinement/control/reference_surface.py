@@ -9,7 +9,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group, sum_by_group
-from pipeline.geometry.planes import HeightPlanes, fit_heights, fit_normals
+from pipeline.geometry.planes import HeightPlanes, fit_heights, fit_normals, measure_noise
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, MOST_STRETCH, OUTLIER_SIGMAS
 from pipeline.refinement.control.roof_edges import find_roof_edges
@@ -18,12 +18,16 @@ from pipeline.refinement.control.surface_shift import (
     SAMPLE_POINTS,
     find_rival_shifts,
     fit_bend,
-    quadratic_terms,
+    fits_better,
+    list_far_shifts,
     search_shift,
+    search_turn,
 )
 
-LOOSE_M = (0.6, 0.3, 0.15, 0.05)
-"""The horizontal sigma of the points in each round of a fit."""
+LOOSE_STEPS = (0.6, 0.3, 0.15, 0.05)
+"""The horizontal sigma of the points in each round of a fit, in steps of the search."""
+STEP_SHARE = 0.025
+"""A step of the search, as a share of the distance of the scene."""
 FEWEST_POINTS = 30
 """Fewer points show neither their scatter nor a bend."""
 _BLOCK_SHARE = 0.3  # width of a block, as a share of the distance of the scene
@@ -41,7 +45,7 @@ _TILT = 0.1  # a plane with less tilt counts as level, or as upright
 _THIN = 5.0  # the returns of a wall are at least five times as wide as thick
 _STOREY_M = 2.0  # a roof is at least this far above the ground
 _EDGE_SHARE = 0.2  # sigma of the place of an edge, as a share of the spacing of the returns
-_ANY_SHIFT_M = 2.0  # sigma of the horizontal shift before the relief shows it
+_SIGMA_SHARE = 0.001  # of the distance of the scene; photos and a survey do not show the same ground any better
 
 
 def is_held_out(p_in_enu_m: Floats, block_m: float) -> Bools:
@@ -80,11 +84,13 @@ class ReferenceSurface:
     """The returns (n, 3) of a survey from above, ENU m.
 
     `sigma_m` is that of its heights: all share an error of this size, and those of each block may have another one.
-    `distance_m` is the usual distance of the scene from the photos.
+    If it is None, the noise of the returns gives it. `distance_m` is the usual distance of the scene from the photos.
     """
 
-    def __init__(self, returns: Floats, sigma_m: float, distance_m: float) -> None:
-        self.sigma_m, self.distance_m, self.block_m = sigma_m, distance_m, _BLOCK_SHARE * distance_m
+    def __init__(self, returns: Floats, sigma_m: float | None, distance_m: float) -> None:
+        self.distance_m = distance_m
+        self.block_m = _BLOCK_SHARE * distance_m
+        self.step_m = STEP_SHARE * distance_m
         # One return of each small cube, chosen at random.
         mixed = np.random.default_rng(0).permutation(returns)
         cube = ((mixed - mixed.min(axis=0)) / (_SPACING_SHARE * distance_m)).astype(np.int64)
@@ -93,11 +99,11 @@ class ReferenceSurface:
         ]
         self._tree, self._tree_3d = (cKDTree(self._returns[:, :axes], balanced_tree=False) for axes in (2, 3))
         near, reach_m = self._find_returns(mixed[:SAMPLE_POINTS, :2])
-        usual = fit_heights(near[:, :_NEAR])
         self._reach_m = _GAP * float(np.median(reach_m))
         self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / _NEAR))
-        # A low quantile, since trees may cover most of a site.
-        self._noise_m = float(np.clip(1.25 * np.quantile(usual.scatter, 0.2), 0.3 * sigma_m, 2.0 * sigma_m))
+        noise_m = measure_noise(fit_heights(near[:, :_NEAR]).scatter)
+        self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m)
+        self._noise_m = float(np.clip(noise_m, 0.3 * self.sigma_m, 2.0 * self.sigma_m))
 
     def compare(
         self, points: Floats, covariance: Floats, *, loose_m: float = 0.0, most_factor: float = np.inf
@@ -190,45 +196,39 @@ class ReferenceSurface:
             sigma_m[some] = weigh_distances(off_m[some], own_m[some], group, stated_m)
         return sigma_m
 
-    def search(self, points: Floats) -> Floats | None:
-        """As `search_shift`; None if the survey covers too few of the points (n, 3)."""
-        covered = self._select_covered(points)
-        if len(covered) < FEWEST_POINTS:
+    def search(self, points: Floats, *, is_wide: bool = True) -> Floats | None:
+        """As `search_shift`; None if the survey covers too few of the points (n, 3).
+
+        A wide search also tries every place where half of these still lie on the survey.
+        """
+        if len(covered := self._select_covered(points)) < FEWEST_POINTS:
             return None
-        return search_shift(covered, self._tree, self._returns[:, 2], self.sigma_m)
+        survey = self._tree, self._returns[:, 2], self.sigma_m
+        found = search_shift(covered, *survey, self.step_m)
+        for far_m in list_far_shifts(points, self._returns, self.step_m) if is_wide else ():
+            there = self._select_covered(points + far_m) - far_m
+            if 2 * len(there) >= len(covered) and fits_better(there, np.array([far_m, found[0]]), *survey):
+                found = far_m + search_shift(there + far_m, *survey, self.step_m)
+        return found
+
+    def find_turn(self, points: Floats) -> complex:
+        """As `search_turn`, about the middle of points (n, 3) that `search` has shifted."""
+        if len(covered := self._select_covered(points)) < FEWEST_POINTS:
+            return 0j
+        return search_turn(covered, points.mean(axis=0), self._tree, self._returns[:, 2], self.sigma_m, self.step_m)
 
     def find_rivals(self, points: Floats) -> Floats:
         """As `find_rival_shifts`, for points (n, 3) that lie on the surface."""
-        return find_rival_shifts(self._select_covered(points), self._tree, self._returns[:, 2], self.sigma_m)
+        covered = self._select_covered(points)
+        return find_rival_shifts(covered, self._tree, self._returns[:, 2], self.sigma_m, self.step_m)
+
+    def measure_gaps(self, points: Floats) -> Floats:
+        """(m,) how far those of some points (n, 3) that the survey covers lie above the return at their place."""
+        covered = self._select_covered(points)
+        return covered[:, 2] - self._returns[self._tree.query(covered[:, :2])[1], 2]
 
     def _select_covered(self, points: Floats) -> Floats:
-        return points[np.asarray(self._tree.query(points[:, :2])[0]) < self._reach_m]
-
-    def find_shift(self, points: Floats, covariance: Floats) -> tuple[Floats, Floats] | None:
-        """The shift (3,) that brings points onto the surface, and its covariance; None if too few lie on it.
-
-        The map may be tilted, bent and stretched. Where the relief does not show a horizontal shift, it stays small.
-        """
-        if (searched := self.search(points)) is None:
-            return None
-        shift_m, least_m = searched
-        prior = np.append(np.full(2, 1.0 / (_ANY_SHIFT_M**2 + least_m @ least_m)), 0.0)
-        for loose_m in LOOSE_M:
-            found = self.compare(points + shift_m, covariance, loose_m=loose_m)
-            if len(rows := np.flatnonzero(found.unchanged)) < FEWEST_POINTS:
-                return None
-            weight = self.weigh(points, found, rows) ** -2.0
-            # Without a stretch among the unknowns, a shift along a gentle slope would explain it.
-            relief_m = (points[:, 2] - found.trend_m - found.noise_m)[rows]
-            upward, bends = found.upward[rows], np.column_stack([*quadratic_terms(*points[rows, :2].T)[1:], relief_m])
-            design = np.hstack([upward, upward[:, 2:] * (bends - np.average(bends, 0, weight * upward[:, 2]))])
-            normal, gradient = design.T @ (design * weight[:, None]), design.T @ (weight * found.above_m[rows])
-            normal[:3, :3] += np.diag(prior)
-            normal[-1, -1] += MOST_STRETCH**-2.0
-            gradient[:3] += prior * (shift_m - least_m)
-            inverse = np.linalg.pinv(normal, hermitian=True)
-            shift_m = shift_m - (inverse @ gradient)[:3]
-        return shift_m, np.asarray(inverse[:3, :3], np.float64)
+        return points[np.isfinite(self._tree.query(points[:, :2], distance_upper_bound=self._reach_m)[0])]
 
     def _find_returns(self, xy: Floats) -> tuple[Floats, Floats]:
         """The returns (n, k, 3) around n places, nearest first, and the distance (n,) of the last `_NEAR` one."""

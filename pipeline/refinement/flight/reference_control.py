@@ -21,12 +21,12 @@ from pipeline.refinement.control.limits import (
 )
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
-    LOOSE_M,
+    LOOSE_STEPS,
     ReferenceSurface,
     SurfaceComparison,
     is_held_out,
 )
-from pipeline.refinement.control.surface_errors import fit_similarity
+from pipeline.refinement.control.registration import fit_map
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.surface_ties import PairPoints, SurfaceTies
@@ -59,16 +59,16 @@ class ReferenceControl:
         """Moves a solved flight onto the surface and bends it to fit; also returns by how much."""
         _, points, covariance = self._locate(problem, state)
         step = 1 + len(points) // _SHIFT_POINTS
-        if (shifted := self.surface.find_shift(points[::step], covariance[::step])) is None:
+        if (fit := fit_map(self.surface, points[::step], covariance[::step])) is None:
             raise _misfit_error(self.surface.compare(points, covariance))
-        shift_m, sigma_m = shifted[0], np.sqrt(np.diag(shifted[1]))
+        shift_m, sigma_m = -fit.shift_m, np.sqrt(np.diag(fit.shift_covariance))
         first = self.surface.compare(points + shift_m, covariance)
         if problem.control:
             self._check_with_control(shift_m, sigma_m)
         moved_m = np.zeros(3) if problem.control else shift_m
         problem, state = self._with_datums(problem, state, moved_m, sigma_m)
-        for loose_m in LOOSE_M:
-            problem = self.with_planes(problem, state, loose_m)
+        for steps in LOOSE_STEPS:
+            problem = self.with_planes(problem, state, steps * self.surface.step_m)
             problem.solve(state, ROBUST_SCALE, _DONE)
         bend_m = float(np.std(first.trend_m[first.unchanged & ~first.on_wall]))
         return problem, state, ReferenceFit(shift_m=shift_m.round(3).tolist(), bend_m=round(bend_m, 3))
@@ -108,7 +108,7 @@ class ReferenceControl:
 
     def measure_fit(self, problem: BundleProblem, state: AdjustmentState) -> ReferenceFit:
         """How well the final map fits; raises an error if most of it does not."""
-        seen, points, covariance = self._locate(problem, state)
+        _, points, covariance = self._locate(problem, state)
         points = points - state.constant[-3:]
         found = self.surface.compare(points, covariance, most_factor=_MOST_FACTOR)
         # A trend is now a misfit too: the photos did not allow that bend.
@@ -119,8 +119,8 @@ class ReferenceControl:
         held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= FEWEST_CONTROL_POINTS
         is_unused = is_held_out(points, self.surface.block_m)
         checks_m = found.above_m[fits & ~found.on_wall & is_unused]
-        rows = np.flatnonzero((found.unchanged | found.under_edge) & is_unused)
-        unused = self._build_ties(problem, state, seen, points, found, rows) if len(rows) >= FEWEST_POINTS else None
+        # Their heights alone would hide the errors of scale and position.
+        check = fit_map(self.surface, points[is_unused], covariance[is_unused], is_placed=True)
         return ReferenceFit(
             points=len(tied),
             changed_share=round(1.0 - fits.sum() / found.even.sum(), 3),
@@ -128,7 +128,7 @@ class ReferenceControl:
             block_m=self.surface.block_m,
             check_points=len(checks_m),
             check_rmse_m=round(float(np.sqrt(np.mean(checks_m**2))), 4) if len(checks_m) else None,
-            check=_check_similarity(unused, problem, state) if unused else None,
+            check=_record_similarity(check.similarity, check.covariance) if check else None,
         )
 
     def _locate(self, problem: BundleProblem, state: AdjustmentState) -> tuple[PairPoints, Floats, Floats]:
@@ -146,7 +146,8 @@ class ReferenceControl:
         apart_m = np.sqrt(logged_m**2 + shared.drift_sigma_m**2 + (LEVEL_PER_VERTICAL * self.surface.sigma_m) ** 2)
         is_elsewhere = np.any((np.abs(shift_m) > OUTLIER_SIGMAS * np.hypot(apart_m, sigma_m))[:2])
         is_free = is_elsewhere or np.all((_BETTER * sigma_m < logged_m)[:2])
-        level_m, survey_m = SEARCH_M if is_free else _SAME_M, self.surface.sigma_m
+        level_m = max(SEARCH_M, np.hypot(*shift_m[:2])) if is_free else _SAME_M
+        survey_m = self.surface.sigma_m
         effect = np.zeros((problem.n_frames, 6, 6 + len(_OF_TIES)))
         effect[:, 3:, :3] = np.eye(3)
         of_survey_m = LEVEL_PER_VERTICAL * survey_m, LEVEL_PER_VERTICAL * survey_m, survey_m
@@ -172,13 +173,15 @@ class ReferenceControl:
             )  # fmt: skip
 
 
-def _check_similarity(unused: SurfaceTies, problem: BundleProblem, state: AdjustmentState) -> SimilarityErrors:
-    """The errors of scale and position that ties outside the adjustment show. Their heights alone would hide them."""
-    found = unused.seen.triangulate(problem.lenses, state.placed, state.lens, state.turned)
-    # These blocks estimate eaves and smoothing anew.
-    residuals = unused.residuals(found, np.append(np.zeros(len(_OF_TIES)), state.constant[-3:]))
-    points = np.where(np.isnan(found.points), unused.on_plane_m, found.points)
-    return fit_similarity(points, unused.upward, residuals, unused.by_errors * [*_OF_TIES.values()])
+def _record_similarity(found: Floats, covariance: Floats) -> SimilarityErrors:
+    """Of parameters that begin with the shift and end with the scale."""
+    sigma = np.sqrt(np.diag(covariance))
+    return SimilarityErrors(
+        scale=round(found[-1], 6),
+        scale_sigma=float(f"{sigma[-1]:.3g}"),
+        shift_m=found[:2].round(3).tolist(),
+        shift_sigma_m=[float(f"{one:.3g}") for one in sigma[:2]],
+    )
 
 
 def _misfit_error(found: SurfaceComparison) -> InputError | EmptyResultError:
@@ -198,6 +201,6 @@ def _misfit_error(found: SurfaceComparison) -> InputError | EmptyResultError:
     return InputError(
         "E-REFERENCE-03", "the map does not fit the reference: the site has changed, or it shows another place",
         where=KEY, found=f"{fits / even:.0%} of the ground and roofs have the same shape in both",
-        expected=f"at least {LEAST_UNCHANGED:.0%}, after a shift of up to {SEARCH_M:g} m",
+        expected=f"at least {LEAST_UNCHANGED:.0%}, at the place that fits best",
         hint="check the date and the CRS of the reference; if the site has changed, cut the changed part out of it",
     )  # fmt: skip

@@ -9,7 +9,8 @@ from pydantic import ValidationError
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.readers.lidar.tiles import has_other_crs, read_tile, tile_crs
+from pipeline.readers.lidar.tile_sets import read_stated_tile
+from pipeline.readers.lidar.tiles import tile_crs
 from stages.runs.settings import ScoreConfig
 from tests.support.files.lidar_files import some_points, write_tile
 
@@ -25,12 +26,20 @@ def test_the_stated_crs_replaces_an_unusable_one(wkt: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("stated", "differs"), [("32617", False), ("EPSG:32617+5703", False), ("EPSG:32617+5773", True), ("32618", True)]
+    ("datum", "crs", "codes"),
+    [
+        (None, "32617", [32617, 5703]),
+        ("navd88", "EPSG:32617+5703", [32617, 5703]),
+        (None, "EPSG:32617+5773", [32617, 5773]),
+        (None, "32618", [32618, 5703]),
+        ("egm96", None, [32617, 5773]),
+        ("EPSG:6360", "32618", [32618, 6360]),
+    ],
 )
-def test_a_tile_keeps_its_own_crs(tmp_path: Path, stated: str, differs: bool) -> None:
-    tile = read_tile(write_tile(tmp_path / "a.laz", some_points(), "EPSG:32617+5703"), crs=stated)
-    assert [part.to_epsg() for part in CRS(tile.crs_wkt).sub_crs_list] == [32617, 5703]
-    assert has_other_crs(tile, stated) is differs
+def test_a_setting_beats_the_header(tmp_path, datum, crs, codes):
+    tile = read_stated_tile(write_tile(tmp_path / "a.laz", some_points(), "EPSG:32617+5703"), datum, crs)
+    assert [part.to_epsg() for part in CRS(tile.crs_wkt).sub_crs_list] == codes
+    assert bool(tile.overruled) == (codes != [32617, 5703])
 
 
 @pytest.mark.parametrize("stated", ["EPSG:99999", "EPSG:5703", 'LOCAL_CS["a",UNIT["metre",1]]'])

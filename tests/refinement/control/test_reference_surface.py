@@ -12,6 +12,7 @@ from pipeline.geometry.cameras import LensSigmas, adjust_camera
 from pipeline.geometry.poses import CameraPose, PoseSigmas
 from pipeline.refinement.control.agreement import SAME_DATUMS
 from pipeline.refinement.control.reference_surface import ReferenceSurface, is_held_out
+from pipeline.refinement.control.registration import register_map
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.lens_calibration import LensCalibration
@@ -147,19 +148,19 @@ def test_derivatives_of_the_points_equal_their_differences():
 def test_the_shift_of_a_tilted_map_is_found_from_afar(ground):
     rng = np.random.default_rng(1)
     points, covariance = map_points(ground, rng)
-    points[:, 2] += 0.01 * (points[:, 0] - points[:, 0].mean())
-    shift_m, of_shift = survey(ground, rng).find_shift(points - (7.3, -6.6, 98.0), covariance)
-    assert np.allclose(shift_m, (7.3, -6.6, 98.0), atol=0.06)
-    assert np.sqrt(np.diag(of_shift)).max() < 0.1
+    points += np.cross((0.0, -0.01, 0.0), points - points.mean(axis=0))
+    found = register_map(survey(ground, rng), points - (7.3, -6.6, 98.0), covariance)
+    assert np.allclose(-found.shift_m, (7.3, -6.6, 98.0), atol=0.06)
+    assert np.sqrt(np.diag(found.shift_covariance)).max() < 0.1
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ground", [flat, ramp])
 def test_a_plane_shows_no_horizontal_shift_whatever_its_noise(ground):
     rng = np.random.default_rng(2)
-    shift_m, covariance = survey(ground, rng).find_shift(*map_points(ground, rng))
-    assert np.sqrt(np.diag(covariance)[:2]).min() > 1.2
-    assert np.abs(shift_m[:2]).max() < 2.0
+    found = register_map(survey(ground, rng), *map_points(ground, rng))
+    assert np.sqrt(np.diag(found.shift_covariance)[:2]).min() > 1.2
+    assert np.abs(found.shift_m[:2]).max() < 2.0
 
 
 def test_trees_and_changes_do_not_count_as_unchanged():

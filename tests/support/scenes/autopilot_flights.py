@@ -139,7 +139,7 @@ class CopterFlight:
             trigger_s=self.exposure_s,
         )
 
-    def measure_errors(self, run: Path) -> tuple[Floats, Floats]:
+    def measure_errors(self, run: Path, scale: float = 1.0) -> tuple[Floats, Floats]:
         """(n, 3) errors of the points of a run against the places that their pixels show, and their sigmas."""
         points = pd.read_parquet(run / "points")
         to_map, errors = CrsTransform(PointDataset(run / "points").crs, ORIGIN, geoid=UNDULATION_M), []
@@ -147,7 +147,7 @@ class CopterFlight:
             rotation, centre_m = (values[int(name[-4:]) - 1] for values in self.poses)
             rays = LENS.rays(some[["u", "v"]].to_numpy(np.float64)) @ rotation.T
             true_m = centre_m + rays * self.site.cast(centre_m, rays).distance[:, None]
-            off_m = some[["x", "y", "z"]].to_numpy() - to_map.crs_from_enu(true_m)
+            off_m = some[["x", "y", "z"]].to_numpy() - to_map.crs_from_enu(scale * true_m)
             errors.append(np.hstack([off_m, some[["sigma_x_m", "sigma_y_m", "sigma_z_m"]]]))
         off_m, sigma_m = np.hsplit(np.concatenate(errors), 2)
         return off_m, sigma_m

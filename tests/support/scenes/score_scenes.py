@@ -135,7 +135,9 @@ def make_context(folder: Path, *, datum: str = "ellipsoidal", **changes: Any) ->
         "refined_cameras": REFINED_CAMERAS.from_rows([camera_row("c", CAMERA, refined=True)]),
     }
     facts = {"origin": ORIGIN, "height_datum": datum}
-    return FakeContext(RunFolder(folder), tables, {"ingest.geoid": UNDULATION_M}, facts, **changes)
+    return FakeContext(
+        RunFolder(folder), tables, {"ingest.geoid": UNDULATION_M, "depth.max_range_m": 100.0}, facts, **changes
+    )
 
 
 def scores(context: FakeContext) -> dict[str, Any]:

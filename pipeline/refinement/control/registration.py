@@ -1,6 +1,6 @@
 """Registers a map to a survey from above by its ground, slopes, walls and roof edges (point-to-plane ICP with scale).
 
-The planes, edges and weights are those of the tie to a reference. The tie moves the poses; this only measures.
+It moves nothing. The score, the tie to a reference and the changes between two flights all start from it.
 """
 
 from __future__ import annotations
@@ -18,13 +18,19 @@ from pipeline.refinement.control.limits import (
     FREE_M,
     LEAST_OPEN,
     LEAST_UNCHANGED,
+    MISTAKE_SIGMAS,
     MOST_SCALE_ERROR,
     MOST_STRETCH,
     OUTLIER_SIGMAS,
 )
-from pipeline.refinement.control.reference_surface import FEWEST_POINTS, LOOSE_M, ReferenceSurface, SurfaceComparison
+from pipeline.refinement.control.reference_surface import (
+    FEWEST_POINTS,
+    LOOSE_STEPS,
+    ReferenceSurface,
+    SurfaceComparison,
+)
 from pipeline.refinement.control.surface_errors import similarity_terms
-from pipeline.refinement.control.surface_shift import SEARCH_M, quadratic_terms
+from pipeline.refinement.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
 
 EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
 """The parameters of a similarity: a shift in m, a rotation vector in rad, and the error of the scale as a share."""
@@ -34,18 +40,21 @@ USUAL_LIDAR_M = 0.05
 
 _PARAMETERS = 7
 _IN_PLAN, _IN_HEIGHT = [EAST, NORTH, TURN, SCALE], [UP, ABOUT_EAST, ABOUT_NORTH]
-# What the surface does not show may be this large: the sigmas of the parameters before the fit.
-_UNKNOWN = np.array([SEARCH_M, SEARCH_M, FREE_M, 0.1, 0.1, 0.1, MOST_SCALE_ERROR])
-# While planes and edges are searched, what they do not show moves the points by no more than about this.
-_HELD_M = 2.0
-# In a large map, the far parts come within reach of their planes one round after the other; at each `LOOSE_M`.
-_MOST_ROUNDS = 3
+_MOST_TURN_RAD = 0.1
+# While planes and edges are searched, what they do not show moves the points by about so many steps of the search.
+_HELD_STEPS = 2.0
+# In a large map, the far parts come within reach of their planes one round after the other.
+_MOST_ROUNDS = 6
+# Of the search, which tries shifts and turns in turn.
+_SEARCH_ROUNDS = 2
 # A movement is not seen if the noise of the slopes explains a larger share of what resists it.
 _MOST_NOISE = 0.3
 _FREE_SIGMAS = 1e4
+# The forms of other ground correlate less. Among the many far places, chance reaches more.
+_LIKENESS, _FAR_LIKENESS = 0.3, 0.7
 _PLANE_ROUNDS = 10
-# Sigma of the doming of a map before the fit.
-_DOMING_M = 2.0
+# Sigma of the doming of a map before the fit, as a share of the distance of the scene.
+_DOMING_SHARE = 0.05
 # The height of a point on a flatter ray tells little about the error of its depth.
 _FLATTEST_SINE = 0.2
 # These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
@@ -66,6 +75,13 @@ class Registration:
     shift_covariance: Floats  # (3, 3)
     heights_left_m: Floats  # (h,) of the points on ground and roofs, above the survey
     walls_left_m: Floats  # (w,) of the points on walls, before those of the survey
+    fits: bool = True  # whether enough of the map lies on the survey to trust these figures
+
+    def measure_height(self) -> tuple[float, float]:
+        """How far the compared ground lies above the survey, and its sigma, m."""
+        at_ground = np.zeros(_PARAMETERS)
+        at_ground[[UP, SCALE]] = 1.0, self.ground_m
+        return float(at_ground @ self.similarity), float(np.sqrt(at_ground @ self.covariance @ at_ground))
 
 
 def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
@@ -76,22 +92,52 @@ def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
 
 
 def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
-    """Registers points (n, 3), whose own errors have covariances (n, 3, 3); None if too few fit the surface."""
-    if (searched := surface.search(points)) is None:
+    """Registers points (n, 3), whose own errors have covariances (n, 3, 3); None if they do not fit the surface."""
+    found = fit_map(surface, points, covariance)
+    return found if found and found.fits else None
+
+
+def fit_map(
+    surface: ReferenceSurface, points: Floats, covariance: Floats, *, is_placed: bool = False
+) -> Registration | None:
+    """As `register_map`, but with the best similarity even if it fits badly. A map that `is_placed` needs no search."""
+    if len(points) < FEWEST_POINTS:
         return None
+    start = np.zeros((2, _PARAMETERS)) if is_placed else _search_place(surface, points, is_wide=True)
+    found = _fit_from(start, surface, points, covariance)
+    # Rows of trees or panels also fit far away, but give no unique place.
+    is_unique = found and found.fits and np.diag(found.shift_covariance).max() < surface.step_m**2
+    if _is_far(start, surface) and not is_unique:
+        return _fit_from(_search_place(surface, points, is_wide=False), surface, points, covariance)
+    return found
+
+
+def _is_far(start: Floats, surface: ReferenceSurface) -> bool:
+    return bool(np.abs(start[0, :2]).max() > max(SEARCH_M, surface.block_m))
+
+
+def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
+    """`start` is that of `_search_place`."""
+    # 1. Find the height.
     middle_m = points.mean(axis=0)
     around_m = points - middle_m
+    held, expected = start.copy()
+    if len(gaps_m := surface.measure_gaps(middle_m + _undo_similarity(held, around_m))) < FEWEST_POINTS:
+        return None
+    held[UP] = expected[UP] = np.median(gaps_m)
+
+    # 2. Find planes and edges, and fit the similarity to them, in turn.
     radius_m = float(np.sqrt(np.mean(np.sum(around_m[:, :2] ** 2, axis=1))))
     metres_per_unit = np.array([1.0, 1.0, 1.0, radius_m, radius_m, radius_m, radius_m])
-    held_sigma = _UNKNOWN.copy()
-    held_sigma[_IN_PLAN] = _HELD_M / metres_per_unit[_IN_PLAN]
-    held, expected = np.pad(-searched, ((0, 0), (0, _PARAMETERS - 3)))
-    for loose_m in LOOSE_M:
+    unknown = _list_unknown(surface)
+    held_sigma = unknown.copy()
+    held_sigma[_IN_PLAN] = _HELD_STEPS * surface.step_m / metres_per_unit[_IN_PLAN]
+    for loose_m in surface.step_m * np.array(LOOSE_STEPS):
         for _ in range(_MOST_ROUNDS):
             before = held
             moved = middle_m + _undo_similarity(before, around_m)
             found = surface.compare(moved, covariance, loose_m=loose_m)
-            if found.unchanged.sum() < FEWEST_POINTS:
+            if np.sum(found.unchanged & ~found.on_wall) < FEWEST_POINTS:
                 return None
             design, residuals = _linearise(surface, moved, found, middle_m - before[:3])
             held, of_held = _solve(design, residuals, before, expected, held_sigma)
@@ -99,19 +145,21 @@ def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) 
             beyond = np.abs(held - before) - np.sqrt(np.diag(of_held))
             if is_settled := np.max(beyond * metres_per_unit) < loose_m:
                 break
-    fewest = max(LEAST_UNCHANGED * found.even.sum(), LEAST_OPEN * found.covered.sum())
-    if not is_settled or found.unchanged.sum() < fewest:
-        return None
+
+    # 3. Test the fit.
     is_level = found.even & ~found.on_wall
     left_m = found.above_m - similarity_terms(moved - middle_m + before[:3], found.upward) @ (held - before)
     if found.under_edge.any():
         # The eaves of the roofs are no error of the map.
         left_m -= found.under_edge * np.median(left_m[found.under_edge])
-    if not _has_same_relief(moved, found, surface.sigma_m):
-        design = np.hstack([design, design[:, _IN_PLAN] * _UNKNOWN[_IN_PLAN]])
+    scatter_m = SIGMA_PER_MAD * float(np.median(np.abs(left_m[is_level])))
+    has_place, has_height = _judge_fit(surface, moved, found, scatter_m, is_far=_is_far(start, surface))
+    if not has_place:
+        design = np.hstack([design, design[:, _IN_PLAN] * unknown[_IN_PLAN]])
         held, of_held = _solve(design, residuals, before, expected, held_sigma)
-    similarity, of_similarity = _solve(design, residuals, before, expected, _UNKNOWN)
-    scatter_m = SIGMA_PER_MAD * np.median(np.abs(left_m[is_level]))
+
+    # 4. Free what was held, and add the errors that no number of points averages out.
+    similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
     bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
@@ -126,18 +174,61 @@ def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) 
         shift_covariance=of_held[:3, :3] + of_rivals,
         heights_left_m=left_m[is_level],
         walls_left_m=left_m[found.on_wall],
+        fits=bool(is_settled and has_height),
     )
 
 
-def _has_same_relief(points: Floats, found: SurfaceComparison, sigma_m: float) -> bool:
-    """Whether most of what rises from the plane of the site fits. Flat ground fits anywhere, and so does one house."""
-    is_level = found.unchanged & ~found.on_wall
-    terms = np.column_stack(quadratic_terms(*points[:, :2].T)[:3])[is_level]
-    relief_m = _measure_relief(points, found)[is_level]
-    off_m = relief_m - terms @ fit_most(terms, relief_m, geman_mcclure, _PLANE_ROUNDS)
-    fitting = np.sum(np.abs(off_m) > OUTLIER_SIGMAS * sigma_m) + found.on_wall.sum()
+def _judge_fit(
+    surface: ReferenceSurface, points: Floats, found: SurfaceComparison, scatter_m: float, *, is_far: bool
+) -> tuple[bool, bool]:
+    """Whether the fit shows the place of a map, and whether it shows its height and its tilt.
+
+    Small residuals do not prove a place: flat ground fits anywhere, one house fits another, and a tilted and domed
+    map fits many a hill. So the forms of both must be alike.
+    """
+    is_level = found.even & ~found.on_wall
+    is_enough = found.unchanged.sum() >= max(LEAST_UNCHANGED * found.even.sum(), LEAST_OPEN * found.covered.sum())
+    likeness = measure_likeness(points[is_level], found.above_m[is_level], surface.step_m)
+    is_noise = scatter_m < np.median(found.sigma_m[is_level])
+    has_relief = _find_relief(points, found, surface.sigma_m)
+    fitting = np.sum(has_relief & found.unchanged) + found.on_wall.sum()
     changed = np.sum(found.over_plane & ~found.unchanged & ~found.on_wall)
-    return bool(fitting >= LEAST_UNCHANGED * (fitting + changed))
+    is_alike = likeness > _FAR_LIKENESS if is_far else likeness > _LIKENESS or is_noise
+    has_place = fitting >= changed and is_alike
+    # Without its place, a map still has a height over a plane, or over ground that fits as it is.
+    is_plane = has_relief.sum() < LEAST_OPEN * found.over_plane.sum()
+    has_height = has_place or (not is_far and (is_plane or is_noise or likeness > _FAR_LIKENESS))
+    return bool(has_place), bool(has_height and is_enough and found.factor < MISTAKE_SIGMAS)
+
+
+def _search_place(surface: ReferenceSurface, points: Floats, *, is_wide: bool) -> Floats:
+    """(2, 7) the similarity in the plan that fits best, and the smallest one that fits as well."""
+    found, middle_m = np.zeros((2, _PARAMETERS)), points.mean(axis=0)
+    for _ in range(_SEARCH_ROUNDS):
+        found[:, :3] = 0.0
+        turned = middle_m + _undo_similarity(found[0], points - middle_m)
+        if (shifts_m := surface.search(turned, is_wide=is_wide)) is None:
+            break
+        found[:, :3] = -shifts_m
+        if not (change := surface.find_turn(turned + shifts_m[0])):
+            break
+        found[:, [SCALE, TURN]] -= change.real, change.imag
+    return found
+
+
+def _list_unknown(surface: ReferenceSurface) -> Floats:
+    """(7,) the sigmas of the parameters before the fit: what the surface does not show may be this large."""
+    level_m = max(SEARCH_M, surface.block_m)
+    return np.array([level_m, level_m, FREE_M, _MOST_TURN_RAD, _MOST_TURN_RAD, _MOST_TURN_RAD, MOST_SCALE_ERROR])
+
+
+def _find_relief(points: Floats, found: SurfaceComparison, sigma_m: float) -> Bools:
+    """(n,) whether the survey has ground or a roof under a point that is not in the plane of the site."""
+    used = found.unchanged & ~found.on_wall
+    terms = np.column_stack(quadratic_terms(*points[:, :2].T)[:3])
+    relief_m = _measure_relief(points, found)
+    off_m = relief_m - terms @ fit_most(terms[used], relief_m[used], geman_mcclure, _PLANE_ROUNDS)
+    return (np.abs(off_m) > OUTLIER_SIGMAS * sigma_m) & found.over_plane & ~found.on_wall
 
 
 def _measure_relief(points: Floats, found: SurfaceComparison) -> Floats:
@@ -171,7 +262,7 @@ def _linearise(
     relief_m = _measure_relief(points, found)
     around_m = np.column_stack([points[:, :2], relief_m]) - middle_m
     terms = np.column_stack(quadratic_terms(*points[:, :2].T))
-    shapes_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_M * terms[:, 3:]])
+    shapes_m = np.column_stack([MOST_STRETCH * relief_m, _DOMING_SHARE * surface.distance_m * terms[:, 3:]])
     shapes_m = _remove_plane(shapes_m, terms[:, :3], is_level)
     design = np.column_stack(
         [similarity_terms(around_m, found.upward), EAVES_M * found.under_edge, found.upward[:, 2:] * shapes_m]
@@ -180,15 +271,17 @@ def _linearise(
     design = design[rows] / sigma_m[:, None]
     noise = found.slope_sigma[rows] / sigma_m
     by_noise = np.vstack([similarity_terms(around_m[rows], np.outer(noise, axis)) for axis in np.eye(3)[:2]])
-    return np.hstack([design, _find_blind_columns(design, by_noise)]), found.above_m[rows] / sigma_m
+    return np.hstack([design, _find_blind_columns(design, by_noise, _list_unknown(surface))]), found.above_m[
+        rows
+    ] / sigma_m
 
 
-def _find_blind_columns(design: Floats, by_noise: Floats) -> Floats:
+def _find_blind_columns(design: Floats, by_noise: Floats, unknown: Floats) -> Floats:
     """(m, b) the effects of the movements that only the errors of the slopes resist, as along a ridge or one wall.
 
     As free unknowns, they take what these errors seem to tell. `by_noise` (2 m, 7) is their part in the design.
     """
-    normal = design.T @ design + np.diag(_weigh_priors(_UNKNOWN, design.shape[1]))
+    normal = design.T @ design + np.diag(_weigh_priors(unknown, design.shape[1]))
     of_noise = np.zeros_like(normal)
     of_noise[:_PARAMETERS, :_PARAMETERS] = by_noise.T @ by_noise
     noise_share, movements = eigh(of_noise, normal)

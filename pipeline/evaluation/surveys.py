@@ -1,0 +1,106 @@
+"""Tells surveys of the same ground apart by their dates, and connects the heights of one to those of a flight."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import date, timedelta
+
+import numpy as np
+from pyproj import CRS
+
+from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.progress import pluralize
+from pipeline.engine.work import Work
+from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.geodesy.crs import crs_height_datum
+from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
+from pipeline.geometry.arrays import Bools, Floats
+from pipeline.readers.lidar.decoding import read_survey_date, run_decoder
+from pipeline.readers.lidar.tiles import LidarTile
+
+# The strips of one survey are flown within a season.
+_SEASON = timedelta(days=90)
+# Of the places of the map in a tile. Neighbours share fewer, even with a buffer around each.
+_SAME_GROUND = 0.5
+# A survey competes by its date if it covers this share of what the widest one covers.
+_ENOUGH_COVER = 0.9
+
+
+def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date | None) -> LidarSurvey:
+    """Where tiles cover the same places (n, 3) of a map, keeps those of the date nearest to the flight, or the last."""
+    in_crs = {wkt: transform.crs_from_enu(places)[:, :2] for wkt, transform in survey.transforms().items()}
+    covers = {tile: _is_inside(tile, in_crs[tile.crs_wkt]) for tile in survey.tiles}
+
+    def count_layers(tiles: Sequence[LidarTile]) -> Floats:
+        return sum((covers[tile] for tile in tiles), np.zeros(len(places)))
+
+    def list_within(tiles: Sequence[LidarTile], ground: Bools) -> list[LidarTile]:
+        return [tile for tile in tiles if np.sum(ground & covers[tile]) > _SAME_GROUND * covers[tile].sum()]
+
+    if not list_within(survey.tiles, count_layers(survey.tiles) > 1):
+        return survey
+    by_date = _group_by_date(survey.tiles)
+    covered = {day: count_layers(tiles) > 0 for day, tiles in by_date.items()}
+    enough = _ENOUGH_COVER * max(some.sum() for some in covered.values())
+    best, *others = sorted(by_date, key=lambda day: (covered[day].sum() < enough, abs(day - (flown or date.max))))
+    for day in others:
+        # A tile that only adjoins still widens the reference.
+        ground = count_layers([tile for tile in survey.tiles if tile not in by_date[day]]) > 0
+        if rivals := list_within(by_date[day], ground) or by_date[day] * bool(list_within(by_date[best], covered[day])):
+            used = f"that of {_name_date(best)} is used ({_name_tiles(by_date[best])})"
+            reason = f"two surveys cover the same ground; {used}, not that of {_name_date(day)}"
+            survey = _set_aside(work, survey, rivals, reason)
+    if (layers := count_layers(survey.tiles)).sum() > (1.0 + _SAME_GROUND) * np.count_nonzero(layers):
+        work.warn(
+            f"tiles cover the same ground ({_name_tiles(list_within(survey.tiles, layers > 1))}), and no date tells "
+            "them apart, so all are used. If they are of several surveys, name only the files of one"
+        )
+    return survey
+
+
+def connect_heights(work: Work, survey: LidarSurvey) -> LidarSurvey:
+    """Converts the heights of the tiles to those of the flight, if that is possible. Otherwise they keep one datum."""
+    datums = {tile: crs_height_datum(CRS.from_wkt(tile.crs_wkt)) for tile in survey.tiles}
+    if {survey.height_datum, *datums.values()}.isdisjoint(UNCONVERTIBLE):
+        connected = replace(survey, keeps_heights=False)
+        try:
+            connected.transforms()
+        except MissingInformationError as error:
+            work.warn(f"LiDAR: {error.message}, so the height of the whole map is not checked; {error.hint}")
+        else:
+            return connected
+    ((usual, _),) = Counter(datums.values()).most_common(1)
+    if others := [tile for tile in survey.tiles if datums[tile] != usual]:
+        reason = "the other tiles name another height datum; if all have one, set score.lidar_height_datum"
+        return connect_heights(work, _set_aside(work, survey, others, reason))
+    return replace(survey, keeps_heights=True)
+
+
+def _is_inside(tile: LidarTile, xy: Floats) -> Bools:
+    return np.all((xy >= tile.minimum[:2]) & (xy <= tile.maximum[:2]), axis=1)
+
+
+def _group_by_date(tiles: Sequence[LidarTile]) -> dict[date, list[LidarTile]]:
+    """By the first day of each survey; `date.min` for tiles without a date."""
+    dates = {tile: run_decoder(read_survey_date, tile, tile.path) or date.min for tile in tiles}
+    groups: dict[date, list[LidarTile]] = {}
+    for tile in sorted(tiles, key=dates.__getitem__):
+        first = next((day for day in groups if dates[tile] - day < _SEASON), dates[tile])
+        groups.setdefault(first, []).append(tile)
+    return groups
+
+
+def _set_aside(work: Work, survey: LidarSurvey, tiles: Sequence[LidarTile], reason: str) -> LidarSurvey:
+    work.warn(f"{pluralize(len(tiles), 'tile')} not used ({_name_tiles(tiles)}): {reason}")
+    kept = tuple(tile for tile in survey.tiles if tile not in tiles)
+    return replace(survey, tiles=kept, set_aside=(*survey.set_aside, *((tile.path, reason) for tile in tiles)))
+
+
+def _name_date(day: date) -> str:
+    return "an unknown date" if day == date.min else f"{day:%Y-%m}"
+
+
+def _name_tiles(tiles: Sequence[LidarTile]) -> str:
+    return ", ".join(tile.path.name for tile in tiles[:2]) + ", ..." * (len(tiles) > 2)

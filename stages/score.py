@@ -20,7 +20,14 @@ from pipeline.evaluation.cloud_comparison import FusedPointIndex
 from pipeline.evaluation.coverage import TileAccount, measure_coverage, summarize_coverage
 from pipeline.evaluation.depth_samples import MapSampleSource, distinct_values
 from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference, check_lidar_transforms
+from pipeline.evaluation.reference import (
+    DepthImages,
+    FrameView,
+    LidarReference,
+    check_datums,
+    check_lidar_transforms,
+    is_local,
+)
 from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
 from pipeline.evaluation.scoring import (
     Scores,
@@ -33,6 +40,7 @@ from pipeline.evaluation.scoring import (
     summarize_scores,
     to_json,
 )
+from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import load_surveyed_points, with_expected_datum
 from pipeline.matching.networks.weights import find_matcher_weights
@@ -57,7 +65,7 @@ from stages.runs.score_registration import join_heights, register_run
 from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
-_AERIAL_PER_SHARD, _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 100, 4, 20, 8, 2
+_AERIAL_PER_SHARD, _FEWEST_PER_SHARD, _MOST_PER_SHARD, _SHARDS, _SLOW_PER_SHARD = 64, 4, 20, 8, 2
 # Shares of the depths far behind the reference that point to wrong units, and to things that moved.
 _BEHIND_IMAGES, _BEHIND_SCANS = 0.5, 0.05
 # For a shift that is still to be found, returns are read so much further around the map, as a share of the range.
@@ -301,6 +309,8 @@ def preflight(config: ScoreConfig, setting: Callable[[str], Any], facts: Mapping
     def check_control() -> None:
         if config.control_points is not None:
             expected = with_expected_datum(setting, ingested)
+            if not is_local(expected):
+                check_datums([MapDatum.from_facts(expected).frame_heights])
             load_surveyed_points(config.control_points, config.control_height_datum, expected, geoid, "score")
 
     run_checks(check_networks, check_reference, check_control)

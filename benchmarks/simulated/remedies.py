@@ -117,6 +117,18 @@ def _list_cases(flight: Path, out: Path) -> dict[Doubt, tuple[_Settings, _Settin
             {"score.lidar": tile("aside", returns + np.array([8.0, 0.0, 0.0]))},
             {"score.lidar": tile("true", returns)},
         ),
+        Doubt.OTHER_HEIGHTS: (
+            {"score.lidar": (low := tile("low", returns - 170.0 * up))},
+            {"refine.reference": low},
+        ),
+        Doubt.UNREGISTERED: (
+            {"score.lidar": tile("rough", returns + np.outer(np.sin(returns[:, 0] / 4.0), up))},
+            {"score.lidar_sigma_m": 1.0},
+        ),
+        Doubt.LITTLE_SCORED: (
+            {"score.lidar": tile("true", returns), "score.max_range_m": 45},
+            {"score.max_range_m": "auto"},
+        ),
         Doubt.SIGMAS: (
             {"score.lidar": tile("high", returns + 3.0 * up)},
             {"score.lidar": tile("true", returns)},

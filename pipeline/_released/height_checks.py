@@ -9,15 +9,15 @@ import numpy as np
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from pipeline.engine.facts import IngestFacts
+from pipeline.engine.facts import IngestFacts, RefineFacts
 from pipeline.engine.stage import Context
 from pipeline.engine.work import Work
 from pipeline.evaluation.height_gap import explain_gap, hides_errors
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.reference import FrameView
 from pipeline.flight import numpy_column, numpy_columns
+from pipeline.geodesy.map_datum import with_map_datum
 from pipeline.readers.lidar.tiles import LidarTile, overrule_header
-from stages.runs.loading import load_map_facts
 
 _MOST_ROWS = 100_000
 _COLUMNS = ["frame_id", "u", "v", "depth_m", "reference_m"]
@@ -30,7 +30,8 @@ def has_other_crs(tile: LidarTile, crs: str) -> bool:
 
 def check_heights(context: Context, survey: LidarSurvey, views: Sequence[FrameView], pixels: Path) -> None:
     """As `compare_heights`, with the datum of the run."""
-    compare_heights(context, survey, views, pixels, load_map_facts(context))
+    facts = with_map_datum(context.facts_of(IngestFacts), context.facts_of(RefineFacts).map_datum)
+    compare_heights(context, survey, views, pixels, facts)
 
 
 def compare_heights(

@@ -555,7 +555,8 @@ FINDINGS = {
     ),
     Doubt.UNREGISTERED: Finding(
         "The map does not fit an independent survey, so its position could not be checked.",
-        "Check the place, the CRS, the unit and the date of score.lidar. In closed woods, use checkpoints.",
+        "Check the place, the CRS, the unit and the date of score.lidar. If it is rough, state "
+        "score.lidar_sigma_m. In closed woods, use checkpoints.",
         _unregistered,
     ),
     Doubt.LITTLE_SCORED: Finding(

@@ -78,7 +78,7 @@ class CoverageMask:
 
 
 # Largest number of returns in memory; with their search trees, about 100 bytes each.
-MOST_RETURNS = 4_000_000
+MOST_RETURNS = 3_000_000
 # Margin for the curved sides of a box in another CRS.
 _MARGIN_M = 2.0
 

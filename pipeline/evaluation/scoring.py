@@ -241,7 +241,9 @@ class Scores:
 def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
     """Scores some frames; with a shift, first with it, then without it. Both exclude control points."""
     if job.height_sigma_m is not None:
-        views = [replace(view, covariance=block_diag(view.covariance[:5, :5], job.height_sigma_m**2)) for view in views]
+        views = [
+            replace(view, covariance=block_diag(view.covariance[:5, :5], [job.height_sigma_m**2])) for view in views
+        ]
     near, samples = job.reference.near_frames(views), job.samples.for_frames(views)
     points = job.cloud.near_frames(views) if job.cloud else None
     # The networks are slow, and their result does not depend on the shift.

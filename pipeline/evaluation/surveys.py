@@ -34,7 +34,7 @@ def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date |
     covers = {tile: _is_inside(tile, in_crs[tile.crs_wkt]) for tile in survey.tiles}
 
     def count_layers(tiles: Sequence[LidarTile]) -> Floats:
-        return sum((covers[tile] for tile in tiles), np.zeros(len(places)))
+        return np.asarray(np.sum([covers[tile] for tile in tiles], axis=0), np.float64)
 
     def list_within(tiles: Sequence[LidarTile], ground: Bools) -> list[LidarTile]:
         return [tile for tile in tiles if np.sum(ground & covers[tile]) > _SAME_GROUND * covers[tile].sum()]
@@ -45,10 +45,12 @@ def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date |
     covered = {day: count_layers(tiles) > 0 for day, tiles in by_date.items()}
     enough = _ENOUGH_COVER * max(some.sum() for some in covered.values())
     best, *others = sorted(by_date, key=lambda day: (covered[day].sum() < enough, abs(day - (flown or date.max))))
+    ground = covered[best]
     for day in others:
         # A tile that only adjoins still widens the reference.
-        ground = count_layers([tile for tile in survey.tiles if tile not in by_date[day]]) > 0
-        if rivals := list_within(by_date[day], ground) or by_date[day] * bool(list_within(by_date[best], covered[day])):
+        rivals = list_within(by_date[day], ground)
+        ground = ground | covered[day]
+        if rivals:
             used = f"that of {_name_date(best)} is used ({_name_tiles(by_date[best])})"
             reason = f"two surveys cover the same ground; {used}, not that of {_name_date(day)}"
             survey = _set_aside(work, survey, rivals, reason)

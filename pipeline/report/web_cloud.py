@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from pipeline.classes.codes import PointClass
 from pipeline.classes.points import CLASS_COLUMNS, Classifier
-from pipeline.evaluation.cloud_comparison import build_tree
+from pipeline.evaluation.reference import build_tree
 from pipeline.exports.las import SCALE_M
 from pipeline.geodesy.units import extra_decimals, metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Floats

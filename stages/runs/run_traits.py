@@ -14,6 +14,8 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
 
+_EARLIER_RANGE_M = 100.0
+_CORNER_RANGE = 1.3  # per depth, of a usual lens
 _GRS80_SEMI_MAJOR_M = 6378137.0
 # The length of the mean of all headings: 1 for a single heading, and 0 for strips that are flown there and back.
 _ONE_HEADING = 0.5
@@ -131,6 +133,11 @@ class RunTraits:
     def is_scored_by_lidar(self) -> bool:
         """The reference of the scores is no set of depth images."""
         return not self._setting("score", "depth_images")
+
+    def is_beyond_scored_range(self) -> bool:
+        """The score had the earlier default of its range, which did not reach the corners of the usual photo."""
+        distance_m = self.records.get("depth", {}).get("facts", {}).get("distance_m") or 0.0
+        return bool(self._setting("score", "max_range_m") == _EARLIER_RANGE_M < _CORNER_RANGE * distance_m)
 
     def has_own_datum(self) -> bool:
         """The positions, the control points or the reference may have named a datum."""

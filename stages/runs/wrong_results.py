@@ -31,7 +31,8 @@ RELEASES = {
     "1a3fed4": Release("0.2.0 (1a3fed4)", {"ingest": 14, "refine": 18, "fuse": 18, "score": 13}),
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
-    "0.3.0": Release("0.3.0", {"ingest": 24, "refine": 26, "fuse": 24, "score": 18}),
+    "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
+    "next": Release("the version after 0.3.0", {"ingest": 25, "refine": 27, "fuse": 24, "score": 19}),
 }
 
 
@@ -85,6 +86,17 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "scores of a scene that reaches beyond 100 m",
+        "**Only points within 100 m of the camera were scored: 1 % of a map from 110 m, with the verdict `good`**",
+        "next", "score", RunTraits.is_beyond_scored_range, is_sure=True,
+    ),
+    WrongResult(
+        "scores against tiles that are noisy, misplaced, or of several surveys",
+        "A shift of over 12 m, or other ground, gave a false tilt and shift. Surveys were mixed, and the scored share "
+        "depended on the noise of the tiles and the errors of the map",
+        "next", "score", RunTraits.is_scored_by_lidar,
+    ),
     WrongResult(
         "from an autopilot with RTK",
         "**Heights could be those of the barometer: 1.6 m too high, with a sigma of 2 cm.** A second receiver got the"

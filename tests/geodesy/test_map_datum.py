@@ -200,7 +200,7 @@ def test_all_problems_are_raised_together_before_the_long_work(tmp_path: Path, m
         "score": {"lidar": str(tmp_path / "absent.laz")},
     }
     configuration = resolve_configuration([("test", sections)], CONFIG_MODELS)
-    with pytest.raises(EpiTransferError, match=r"(?s)E-CRS-03.*E-SCORE-02.*absent\.laz.*3 problems") as caught:
+    with pytest.raises(EpiTransferError, match=r"(?s)E-CRS-03.*absent\.laz.*2 problems") as caught:
         run_stages(RunFolder(tmp_path / "run"), configuration, list(sections), jobs=1)
     assert caught.value.exit_code == 2
     assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)  # noqa: S301 - our own bytes

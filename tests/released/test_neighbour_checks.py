@@ -37,11 +37,13 @@ def test_the_mount_in_the_hint_gives_the_right_depths(small_flight: Path, tmp_pa
 
 
 @pytest.mark.slow
-def test_the_error_names_the_wrong_datum(small_flight: Path, tmp_path: Path) -> None:
+def test_the_verdict_names_the_wrong_datum(small_flight: Path, tmp_path: Path) -> None:
     result = run("wrong height datum", small_flight, tmp_path)
-    assert result.code == 4
-    assert "E-SCORE-08" in result.said
+    assert result.code == 0
+    assert "Heights differ from the reference" in result.said
     assert "--set ingest.height_datum=navd88" in result.said
+    again = epitransfer("run", "--out", tmp_path / "case/run", "--to", "score", "--set", "ingest.height_datum=navd88")
+    assert (again.returncode, "Heights differ" in again.stdout) == (0, False)
 
 
 @pytest.mark.slow

@@ -28,6 +28,9 @@ def archives(tmp_path):
     return tmp_path
 
 
+MISPLACED = "scores against tiles that are noisy, misplaced, or of several surveys"
+
+
 def advise(run):
     return json.loads(epitransfer("status", run, "--json").stdout)["run_again"]
 
@@ -61,9 +64,10 @@ def test_the_changelog_has_the_rows_of_the_code():
 
 def test_the_stages_tell_all_releases_apart():
     for earlier, later in pairwise(RELEASES.values()):
-        assert all(version < later.stages[name] for name, version in earlier.stages.items())
+        assert earlier.stages != later.stages
+        assert all(version <= later.stages[name] for name, version in earlier.stages.items())
     *_, latest = RELEASES.values()
-    assert all(STAGES[name].version >= version for name, version in latest.stages.items())
+    assert all(STAGES[name].version == version for name, version in latest.stages.items())
     assert all(row.dating_stage in RELEASES[row.release].stages for row in WRONG_RESULTS)
 
 
@@ -91,7 +95,7 @@ def test_status_says_why_an_earlier_run_should_run_again(archives):
 
 
 def test_a_run_of_today_gets_no_advice(small_run):
-    assert advise(small_run) == {"answer": "no", "made_by": "0.3.0", "reasons": [], "exports": []}
+    assert advise(small_run) == {"answer": "no", "made_by": RELEASES["next"].name, "reasons": [], "exports": []}
     assert "again" not in epitransfer("status", small_run).stdout
 
 
@@ -141,4 +145,16 @@ def test_the_oldest_stage_dates_a_run(small_run, tmp_path):
     run = copied(small_run, tmp_path / "run")
     change_manifest(run, lambda manifest: manifest["stages"]["score"].update(version=16))
     advice = advise(run)
-    assert (advice["made_by"], list_maps(run), advice["exports"]) == ("0.2.0 (e237652)", {"scores against LiDAR"}, [])
+    assert (advice["made_by"], list_maps(run), advice["exports"]) == (
+        "0.2.0 (e237652)",
+        {"scores against LiDAR", MISPLACED},
+        [],
+    )
+
+
+@pytest.mark.parametrize(("distance_m", "answer"), [(40.0, "maybe"), (110.0, "yes")])
+def test_an_earlier_score_of_a_high_flight_must_run_again(small_run, tmp_path, distance_m, answer):
+    run = copied(small_run, tmp_path / "run")
+    as_release(run, "0.3.0", {"score.max_range_m": 100.0})
+    change_manifest(run, lambda manifest: manifest["stages"]["depth"]["facts"].update(distance_m=distance_m))
+    assert advise(run)["answer"] == answer

@@ -188,7 +188,7 @@ def _size_shards(config: ScoreConfig, tiles: LidarSurvey | None, frames: int) ->
 def _no_reference_error(
     config: ScoreConfig, reference: LidarReference | DepthImages, n_matches: int, n_visible: int
 ) -> EmptyResultError:
-    hint = "check that the tiles cover the map; if their CRS is wrong, set score.lidar_crs"
+    hint = "check that the tiles cover the map, and check their coordinate system (score.lidar_crs)"
     if isinstance(reference, DepthImages):
         hint = "check that the depth images fit the photos pixel by pixel, and check score.depth_units_per_m"
     return EmptyResultError(

@@ -26,7 +26,7 @@ from pipeline.rasters.gridding import PointCells, fill_gaps
 from pipeline.rasters.surface import cell_size, check_good_points, covered_tiles, write_grid
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS
 from pipeline.refinement.control.reference_surface import STEP_SHARE, ReferenceSurface
-from pipeline.refinement.control.registration import fit_map
+from pipeline.refinement.control.registration import Registration, fit_map
 from pipeline.refinement.control.surface_shift import fit_bend
 from schemas import CHANGES
 
@@ -38,7 +38,7 @@ _FEWEST_CELLS = 50
 _MOST_CELLS = 4_000_000
 _MOST_FITTED = 200_000
 # So many points of the first map and of the second are registered.
-_MOST_OF_SURFACE, _MOST_REGISTERED = 1_000_000, 12_000
+_MOST_OF_SURFACE, _MOST_REGISTERED = 1_000_000, 4_000
 _FEWEST_SQUARES = 8
 # Where both surfaces are rough, as in trees, it is chance which heights the points have.
 _ROUGH_SIGMAS = 1.5
@@ -226,15 +226,20 @@ def _register(before: PointDataset, after: PointDataset, grid: Grid) -> tuple[Fl
     """The shift (2,) of the second map and its sigma (2,), in the unit of the CRS; no shift if nothing fits."""
     origin, metres = np.array([grid.west, grid.north, 0.0]), before.ground_scale()
     first, _ = _sample_points(before, _MOST_OF_SURFACE)
-    second, sigma_m = _sample_points(after, _MOST_REGISTERED)
     if len(first) < _FEWEST_CELLS:
         return np.zeros(2), np.full(2, np.inf)
     # A step of the search is a cell.
     surface = ReferenceSurface((first - origin) * metres, None, grid.cell * metres[0] / STEP_SHARE)
-    found = fit_map(surface, (second - origin) * metres, sigma_m[:, None, None] ** 2 * np.eye(3))
-    if found is None:
+
+    def fit(points: PointDataset, *, is_placed: bool) -> Registration | None:
+        xyz, sigma_m = _sample_points(points, _MOST_REGISTERED)
+        return fit_map(surface, (xyz - origin) * metres, sigma_m[:, None, None] ** 2 * np.eye(3), is_placed=is_placed)
+
+    # Sparse points show edges from one side only. The first map, fitted to itself, measures that bias.
+    found, bias = fit(after, is_placed=False), fit(before, is_placed=True)
+    if found is None or bias is None:
         return np.zeros(2), np.full(2, np.inf)
-    return (found.shift_m / metres)[:2], (np.sqrt(np.diag(found.shift_covariance)) / metres)[:2]
+    return ((found.shift_m - bias.shift_m) / metres)[:2], (np.sqrt(np.diag(found.shift_covariance)) / metres)[:2]
 
 
 def _sample_points(points: PointDataset, most: int) -> tuple[Floats, Floats]:

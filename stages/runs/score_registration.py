@@ -87,7 +87,7 @@ def register_run(
     # Verticals diverge, so a survey that lies far above the map would seem larger.
     returns, _ = reference.raised(rough.value).read_under(views)
     returns[:, UP] -= rough.value
-    surface = ReferenceSurface(returns, sigma_m, distance_m)
+    surface = ReferenceSurface(returns, None, distance_m, sigma_m or 0.0)
     # The covariances of the points are mostly what they share, which is the similarity.
     own = find_own_covariances(sights[is_used], require(cloud.sigma_local_m)[is_used])
     if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own)) is None:
@@ -137,7 +137,7 @@ def join_heights(
         zero = Estimate(value=frame.height_m - origin_m - above.value, sigma=above.sigma)
         errors = registered.errors | MapRegistration(up_m=None)
         return ScoreFacts(height_removed_m=gap_m, height_zero=zero, registration=errors)
-    sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views])))
+    sigma_m = float(np.sqrt(np.median([view.covariance[5, 5] for view in views]) + above.sigma**2))
     if not hides_errors(gap_m, sigma_m, reference.area.distance_m):
         return ScoreFacts()
     cause = explain_gap(gap_m, survey, None if facts.map_datum or shift else context.setting("ingest.height_datum"))

@@ -84,10 +84,11 @@ class ReferenceSurface:
     """The returns (n, 3) of a survey from above, ENU m.
 
     `sigma_m` is that of its heights: all share an error of this size, and those of each block may have another one.
-    If it is None, the noise of the returns gives it. `distance_m` is the usual distance of the scene from the photos.
+    If it is None, the noise of the returns gives it, but it is at least `least_sigma_m`.
+    `distance_m` is the usual distance of the scene from the photos.
     """
 
-    def __init__(self, returns: Floats, sigma_m: float | None, distance_m: float) -> None:
+    def __init__(self, returns: Floats, sigma_m: float | None, distance_m: float, least_sigma_m: float = 0.0) -> None:
         self.distance_m = distance_m
         self.block_m = _BLOCK_SHARE * distance_m
         self.step_m = STEP_SHARE * distance_m
@@ -102,7 +103,7 @@ class ReferenceSurface:
         self._reach_m = _GAP * float(np.median(reach_m))
         self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / _NEAR))
         noise_m = measure_noise(fit_heights(near[:, :_NEAR]).scatter)
-        self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m)
+        self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
         self._noise_m = float(np.clip(noise_m, 0.3 * self.sigma_m, 2.0 * self.sigma_m))
 
     def compare(

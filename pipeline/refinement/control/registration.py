@@ -189,11 +189,12 @@ def _judge_fit(
     is_level = found.even & ~found.on_wall
     is_enough = found.unchanged.sum() >= max(LEAST_UNCHANGED * found.even.sum(), LEAST_OPEN * found.covered.sum())
     likeness = measure_likeness(points[is_level], found.above_m[is_level], surface.step_m)
-    is_noise = scatter_m < np.median(found.sigma_m[is_level])
+    is_noise = scatter_m < float(np.median(found.sigma_m[is_level]))
     has_relief = _find_relief(points, found, surface.sigma_m)
     fitting = np.sum(has_relief & found.unchanged) + found.on_wall.sum()
     changed = np.sum(found.over_plane & ~found.unchanged & ~found.on_wall)
-    is_alike = likeness > _FAR_LIKENESS if is_far else likeness > _LIKENESS or is_noise
+    least_likeness = _FAR_LIKENESS if is_far and not is_noise else _LIKENESS
+    is_alike = likeness > least_likeness or (is_noise and not is_far)
     has_place = fitting >= changed and is_alike
     # Without its place, a map still has a height over a plane, or over ground that fits as it is.
     is_plane = has_relief.sum() < LEAST_OPEN * found.over_plane.sum()

@@ -111,9 +111,10 @@ else
 	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or large)'
 endif
 
+# COVERAGE=1 leaves out what `make test COVERAGE=1` has run.
 test-slow: $(READY)
 	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m '$(SLOW) or large' --durations 20
+	$(BIN)/python $(PYTEST) -m '$(SLOW)$(if $(COVERAGE),, or large)' --durations 20
 
 cases: $(READY)
 	$(COMPILE)

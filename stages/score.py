@@ -103,9 +103,9 @@ def run(config: ScoreConfig, context: Context) -> str:
     height_sigma_m = require(registered.above_m).sigma if heights.height_removed_m else None
     if config.find_shift:
         shift = registered.find_shift()
-        shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, heights.height_removed_m))
         sigma = np.sqrt(np.diag(shift.covariance))
         at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
+        shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, heights.height_removed_m))
     job = replace(_scoring_job(config, context, reference, tiles, shift), height_sigma_m=height_sigma_m)
     shard = _size_shards(config, tiles, len(views))
     found = score_run(context, job, views, folder, shard)

@@ -292,7 +292,6 @@ MOVED = {
     "pipeline.refinement.control.reference_surface:LOOSE_M": "pipeline.refinement.control.reference_surface:LOOSE_STEPS",
     "pipeline.refinement.control.reference_surface:ReferenceSurface.find_shift": "pipeline._released.reference_shift",
     "pipeline.refinement.control.reference_surface:SEARCH_M": "pipeline.refinement.control.surface_shift",
-    "pipeline.refinement.control.surface_errors:fit_similarity": "pipeline._released.reference_shift",
     "pipeline.refinement.cross_validation": "pipeline.refinement.flight.cross_validation",
     "pipeline.refinement.cross_validation:choose_residual_terms": "pipeline._released.adjustment",
     "pipeline.refinement.cross_validation:compare_halves": "pipeline._released.adjustment",

@@ -233,7 +233,9 @@ def _register(before: PointDataset, after: PointDataset, grid: Grid) -> tuple[Fl
 
     def fit(points: PointDataset, *, is_placed: bool) -> Registration | None:
         xyz, sigma_m = _sample_points(points, _MOST_REGISTERED)
-        return fit_map(surface, (xyz - origin) * metres, sigma_m[:, None, None] ** 2 * np.eye(3), is_placed=is_placed)
+        xyz = (xyz - origin) * metres
+        found = fit_map(surface, xyz, sigma_m[:, None, None] ** 2 * np.eye(3), is_placed=is_placed)
+        return found and replace(found, shift_m=found.shift_m - surface.search_finely(xyz - found.shift_m))
 
     # Sparse points show edges from one side only. The first map, fitted to itself, measures that bias.
     found, bias = fit(after, is_placed=False), fit(before, is_placed=True)

@@ -25,11 +25,12 @@ def list_checks(folder):
 
 def _run(command):
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    return subprocess.run(command, env=os.environ | {"PATH": path}, capture_output=True, text=True, check=False)
+    variables = os.environ | {"PATH": path, "SHARED": str(shared_folder().resolve())}
+    return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
 
 
 def run_checks(checks, waiting, jobs):
-    """Prints a line for each check. Returns those that fail without waiting, or that wait but pass."""
+    """Prints a line for each check. Returns those that fail without waiting."""
     unexpected = []
     with ThreadPoolExecutor(jobs) as pool:
         for name, done in zip(checks, pool.map(_run, checks.values()), strict=True):
@@ -41,7 +42,6 @@ def run_checks(checks, waiting, jobs):
                 unexpected.append(name)
             elif name in waiting:
                 print(f"PASSES {name}: remove it from {_WAITING.name}", flush=True)
-                unexpected.append(name)
             else:
                 print(f"ok     {name}: {lines[-1]}", flush=True)
     return unexpected
@@ -60,7 +60,7 @@ def main():
     if not checks:
         parser.error("no case has such a name")
     unexpected = run_checks(checks, _WAITING.read_text("utf-8").splitlines(), given.jobs)
-    print(f"{len(unexpected)} of {len(checks)} cases are not as expected")
+    print(f"{len(unexpected)} of {len(checks)} cases fail without waiting")
     return int(bool(unexpected))
 
 

@@ -228,8 +228,18 @@ class ReferenceSurface:
         covered = self._select_covered(points)
         return covered[:, 2] - self._returns[self._tree.query(covered[:, :2])[1], 2]
 
+    def search_finely(self, points: Floats) -> Floats:
+        """(3,) the best level shift within about a step. Flat roofs show it, although no plane does."""
+        if len(covered := self._select_covered(points)) < FEWEST_POINTS:
+            return np.zeros(3)
+        return np.asarray(search_shift(covered, self._tree, self._returns[:, 2], self.sigma_m, self.step_m / 10.0)[0])
+
+    def covers(self, points: Floats) -> Bools:
+        """(n,) whether the survey has returns at the places of points (n, 3)."""
+        return np.asarray(np.isfinite(self._tree.query(points[:, :2], distance_upper_bound=self._reach_m)[0]))
+
     def _select_covered(self, points: Floats) -> Floats:
-        return points[np.isfinite(self._tree.query(points[:, :2], distance_upper_bound=self._reach_m)[0])]
+        return points[self.covers(points)]
 
     def _find_returns(self, xy: Floats) -> tuple[Floats, Floats]:
         """The returns (n, k, 3) around n places, nearest first, and the distance (n,) of the last `_NEAR` one."""

@@ -1,4 +1,4 @@
-"""What the distances of points from a surface show: their own noise, and the errors of whole blocks.
+"""What the distances of points from a surface show: their own noise, the errors of whole blocks, and a similarity.
 
 The noise and the error of a block are variance components (Förstner 1979).
 """
@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from pipeline.engine.facts import SimilarityErrors
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
-from pipeline.refinement.control.limits import OUTLIER_SIGMAS
+from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
 
 # The stated sigma of the blocks counts like this number of them, and that of the points like this number of points.
 _STATED_BLOCKS, _STATED_POINTS = 2.0, 10
@@ -71,3 +72,23 @@ def similarity_terms(around: Floats, upward: Floats) -> Floats:
     `around` (n, 3) are the points from the middle of the map, and `upward` (n, 3) the derivatives by the points.
     """
     return np.column_stack([upward, np.cross(around, upward), np.sum(upward * around, axis=1)])
+
+
+def fit_similarity(points: Floats, upward: Floats, residuals: Floats, by_others: Floats) -> SimilarityErrors:
+    """The shift, rotation and scale of a map that explain the distances (n,) of its points (n, 3) from a surface.
+
+    Distances are in sigmas. `upward` (n, 3) are their derivatives by the points, and `by_others` (n, k) those by
+    further errors of one sigma.
+    """
+    terms = similarity_terms(points - points.mean(axis=0), upward)
+    design = np.column_stack([terms[:, :-1], by_others, terms[:, -1]])
+    prior = np.append(np.full(3, FREE_M**-2.0), np.ones(design.shape[1] - 3))
+    covariance = np.linalg.inv(design.T @ design + np.diag(prior))
+    found = covariance @ design.T @ residuals
+    sigma = np.sqrt(np.diag(covariance))
+    return SimilarityErrors(
+        scale=round(found[-1], 6),
+        scale_sigma=float(f"{sigma[-1]:.3g}"),
+        shift_m=found[:2].round(3).tolist(),
+        shift_sigma_m=[float(f"{one:.3g}") for one in sigma[:2]],
+    )

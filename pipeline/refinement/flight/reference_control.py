@@ -27,6 +27,7 @@ from pipeline.refinement.control.reference_surface import (
     is_held_out,
 )
 from pipeline.refinement.control.registration import fit_map
+from pipeline.refinement.control.surface_errors import fit_similarity
 from pipeline.refinement.control.surface_shift import SEARCH_M
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.surface_ties import PairPoints, SurfaceTies
@@ -58,8 +59,9 @@ class ReferenceControl:
     ) -> tuple[BundleProblem, AdjustmentState, ReferenceFit]:
         """Moves a solved flight onto the surface and bends it to fit; also returns by how much."""
         _, points, covariance = self._locate(problem, state)
-        step = 1 + len(points) // _SHIFT_POINTS
-        if (fit := fit_map(self.surface, points[::step], covariance[::step])) is None:
+        # Points at the horizon would decide the middle and the size of the map.
+        rows = np.flatnonzero(self.surface.covers(points))[:: 1 + len(points) // _SHIFT_POINTS]
+        if (fit := fit_map(self.surface, points[rows], covariance[rows])) is None:
             raise _misfit_error(self.surface.compare(points, covariance))
         shift_m, sigma_m = -fit.shift_m, np.sqrt(np.diag(fit.shift_covariance))
         first = self.surface.compare(points + shift_m, covariance)
@@ -108,7 +110,7 @@ class ReferenceControl:
 
     def measure_fit(self, problem: BundleProblem, state: AdjustmentState) -> ReferenceFit:
         """How well the final map fits; raises an error if most of it does not."""
-        _, points, covariance = self._locate(problem, state)
+        seen, points, covariance = self._locate(problem, state)
         points = points - state.constant[-3:]
         found = self.surface.compare(points, covariance, most_factor=_MOST_FACTOR)
         # A trend is now a misfit too: the photos did not allow that bend.
@@ -119,8 +121,8 @@ class ReferenceControl:
         held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= FEWEST_CONTROL_POINTS
         is_unused = is_held_out(points, self.surface.block_m)
         checks_m = found.above_m[fits & ~found.on_wall & is_unused]
-        # Their heights alone would hide the errors of scale and position.
-        check = fit_map(self.surface, points[is_unused], covariance[is_unused], is_placed=True)
+        rows = np.flatnonzero((found.unchanged | found.under_edge) & is_unused)
+        unused = self._build_ties(problem, state, seen, points, found, rows) if len(rows) >= FEWEST_POINTS else None
         return ReferenceFit(
             points=len(tied),
             changed_share=round(1.0 - fits.sum() / found.even.sum(), 3),
@@ -128,7 +130,7 @@ class ReferenceControl:
             block_m=self.surface.block_m,
             check_points=len(checks_m),
             check_rmse_m=round(float(np.sqrt(np.mean(checks_m**2))), 4) if len(checks_m) else None,
-            check=_record_similarity(check.similarity, check.covariance) if check else None,
+            check=_check_similarity(unused, problem, state) if unused else None,
         )
 
     def _locate(self, problem: BundleProblem, state: AdjustmentState) -> tuple[PairPoints, Floats, Floats]:
@@ -173,15 +175,13 @@ class ReferenceControl:
             )  # fmt: skip
 
 
-def _record_similarity(found: Floats, covariance: Floats) -> SimilarityErrors:
-    """Of parameters that begin with the shift and end with the scale."""
-    sigma = np.sqrt(np.diag(covariance))
-    return SimilarityErrors(
-        scale=round(found[-1], 6),
-        scale_sigma=float(f"{sigma[-1]:.3g}"),
-        shift_m=found[:2].round(3).tolist(),
-        shift_sigma_m=[float(f"{one:.3g}") for one in sigma[:2]],
-    )
+def _check_similarity(unused: SurfaceTies, problem: BundleProblem, state: AdjustmentState) -> SimilarityErrors:
+    """The errors of scale and position that ties outside the adjustment show. Their heights alone would hide them."""
+    found = unused.seen.triangulate(problem.lenses, state.placed, state.lens, state.turned)
+    # These blocks estimate eaves and smoothing anew.
+    residuals = unused.residuals(found, np.append(np.zeros(len(_OF_TIES)), state.constant[-3:]))
+    points = np.where(np.isnan(found.points), unused.on_plane_m, found.points)
+    return fit_similarity(points, unused.upward, residuals, unused.by_errors * [*_OF_TIES.values()])
 
 
 def _misfit_error(found: SurfaceComparison) -> InputError | EmptyResultError:

@@ -4,8 +4,7 @@ import numpy as np
 import pytest
 
 from pipeline.refinement.control.reference_surface import ReferenceSurface
-from pipeline.refinement.control.registration import register_map
-from pipeline.refinement.control.surface_errors import weigh_distances
+from pipeline.refinement.control.surface_errors import fit_similarity, weigh_distances
 
 HOUSES = np.array([(x, y) for x in (-30.0, 0.0, 30.0) for y in (-30.0, 0.0, 30.0)])
 HALF_M, ROOF_M, EAVES_M, NOISE_M = 6.0, 7.0, 0.4, 0.03
@@ -51,13 +50,19 @@ def test_roof_edges_show_size_and_position_and_roofs_on_flat_ground_count():
     points = 0.99 * points + (0.3, -0.2, 0.0)
     surface = survey(rng)
     found = surface.compare(points, covariance)
+
+    def fit(is_used):
+        rows = np.flatnonzero(is_used)
+        sigma_m = surface.weigh(points, found, rows)
+        eaves = (found.under_edge[rows] / sigma_m)[:, None]
+        return fit_similarity(points[rows], found.upward[rows] / sigma_m[:, None], found.above_m[rows] / sigma_m, eaves)
+
     assert found.unchanged[:1000][points[:1000, 2] > 6.0].mean() > 0.7
-    check = register_map(surface, points, covariance)
-    assert check.similarity[-1] == pytest.approx(-0.01, abs=0.001)
-    assert check.similarity[:2] == pytest.approx([0.3, -0.2], abs=0.07)
-    assert np.diag(check.covariance)[:2].max() < 0.2**2
-    without_walls = register_map(surface, points[:1000], covariance[:1000])
-    assert np.diag(without_walls.covariance)[:2].min() > 10.0**2
+    check = fit(found.unchanged | found.under_edge)
+    assert check.scale == pytest.approx(-0.01, abs=0.001)
+    assert check.shift_m == pytest.approx([0.3, -0.2], abs=0.07)
+    assert max(check.shift_sigma_m) < 0.2
+    assert min(fit(found.unchanged).shift_sigma_m) > 10.0
 
 
 @pytest.mark.parametrize("block_m", [0.01, 0.05, 0.15])

@@ -4,7 +4,9 @@ import json
 import math
 from pathlib import Path
 
+import pandas as pd
 import pytest
+import shapely
 
 from stages.commands.app import COMMANDS
 from stages.commands.json_output import format_json
@@ -13,6 +15,7 @@ from tests.support.files import dji_records
 from tests.support.files.flight_logs import write_logs
 from tests.support.files.video_files import write_video
 from tests.support.flights import copied, epitransfer
+from tests.support.scenes.volume_scenes import areas
 
 
 def answer(*words):
@@ -57,8 +60,8 @@ def test_inspect_answers_for_real_files(shared, kind):
 @pytest.mark.slow
 def test_every_other_command_answers(small_flight, small_run, tmp_path):
     run = copied(small_run, tmp_path / "run")
-    outline = json.loads((run / "points.stac.json").read_text())["geometry"]
-    (tmp_path / "area.geojson").write_text(json.dumps(outline))
+    middle = shapely.Point(pd.read_parquet(run / "points", columns=["x", "y"]).median())
+    areas(tmp_path / "area.geojson", list(middle.buffer(8.0).exterior.coords))
     arguments = {
         "schema": [],
         "config": [],
@@ -67,7 +70,7 @@ def test_every_other_command_answers(small_flight, small_run, tmp_path):
         "status": [run],
         "run": ["--out", run],
         "export": [run, "--to", tmp_path / "points.laz"],
-        "volume": [run, "--area", tmp_path / "area.geojson", "--base", "100"],
+        "volume": [run, "--area", tmp_path / "area.geojson"],
         "compare": [run, small_run, "--out", tmp_path / "changes"],
         "marks": [run, "--points", small_flight / "gcp_list.txt", "--out", tmp_path / "marks"],
         **{name: [run] for name in STAGES},

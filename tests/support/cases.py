@@ -25,7 +25,7 @@ def list_checks(folder):
 
 def _run(command):
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    variables = os.environ | {"PATH": path, "SHARED": str(shared_folder().resolve())}
+    variables = os.environ | {"PATH": path, "MAKEFLAGS": "", "SHARED": str(shared_folder().resolve())}
     return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
 
 

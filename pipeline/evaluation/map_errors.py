@@ -27,7 +27,8 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
     to_grid = np.eye(len(found.similarity))
     if grid_from_enu is not None:
         to_grid[:2, :2] = grid_from_enu
-    value, sigma = to_grid @ found.similarity, np.sqrt(np.diag(to_grid @ found.covariance @ to_grid.T))
+    value = to_grid @ found.similarity
+    sigma = np.sqrt(np.diag(to_grid @ found.covariance @ to_grid.T))
     radius_m = float(np.sqrt(np.mean(np.sum(found.around_m[:, :2] ** 2, axis=1))))
     limit = _DETERMINED_SHARE * distance_m / np.where(np.arange(len(sigma)) <= UP, 1.0, radius_m)
     if sigma[SCALE] >= limit[SCALE]:

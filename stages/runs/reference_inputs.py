@@ -59,7 +59,8 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
     facts, geoid = context.facts_of(IngestFacts), context.setting("ingest.geoid")
     distances = require(context.facts_of(PairFacts).distances)
     distance_m = distances.scene_m or distances.farthest_m / _REACH
-    centres, reach_m = np.array([pose.centre for pose in log.logged_poses.values()]), _REACH * distance_m + SEARCH_M
+    centres = np.array([pose.centre for pose in log.logged_poses.values()])
+    reach_m = _REACH * distance_m + SEARCH_M
     of_control = RefineFacts.of(context.recorded_facts).map_datum
     datum = of_control or reference_datum(account.found.tiles[0], facts, geoid)
     in_plan = replace(_place_tiles(account.found.tiles, with_map_datum(facts, datum), geoid), keeps_heights=True)

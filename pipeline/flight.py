@@ -292,7 +292,7 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
     offsets = numpy_columns(table, OFFSET_SIGMAS)
-    velocity = numpy_columns(table, _VELOCITY)
+    velocity = np.nan_to_num(numpy_columns(table, _VELOCITY))
     return {
         frame_id: MeasuredPose(
             rotation[i],

@@ -26,6 +26,7 @@ from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
 from pipeline.georeferencing.ingest_tables import build_tables
 from pipeline.georeferencing.log_sources import read_sources
 from pipeline.georeferencing.log_streams import LogStreams, clock_problem, select_streams
+from pipeline.georeferencing.offer_checks import tabulate_offers
 from pipeline.georeferencing.photo_heights import AUTO, choose_heights
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
@@ -364,8 +365,8 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
     records = mark_copies(unify_cameras(complete_hemispheres(records)))
     marks, _ = read_exposure_marks(files)
     assignment = assign_marks(records, marks)
-    records = georeference(records, streams, {}, marks=assignment.mark_by_photo).records
-    records = _accept_missing_poses(records, positions=False)
+    placed = georeference(records, streams, {}, marks=assignment.mark_by_photo)
+    records = _accept_missing_poses(placed.records, positions=False)
     found = build_tables(records, marks, root="", height_datum=AUTO, geoid=None, assignment=assignment)
     frames = found.frames
     if sum(not record.image_problem for record in records) >= _LEAST_TO_ORIENT:
@@ -388,7 +389,9 @@ def _check_photos(sources: Sequence[str], logs: Sequence[str], read: PhotoReader
         if len(usable) < _LEAST_TO_ORIENT:
             return "missing: the focal length. Add more photos, or a calibration file: --camera FILE", [], []
         unknown.append(_FOCAL_QUESTION)
-    return "", unknown, [] if has_position.sum() > 1 else [_NO_POSITIONS.format("photos")]
+    notes = tabulate_offers(placed.choices) if streams or marks else []
+    notes += [f"note: {text}" for text in placed.notes]
+    return "", unknown, notes if has_position.sum() > 1 else [_NO_POSITIONS.format("photos")]
 
 
 def _explain_too_few(records: Sequence[PhotoRecord], frames: pa.Table, *, has_logs: bool) -> str:

@@ -167,6 +167,7 @@ def _georeference_photos(
         partial(correct_clock_offset, context, options=inputs.options),
         assignment.mark_by_photo,
         partial(measure_candidates, context, options=inputs.options),
+        config.positions_of,
     )
     if not config.use_positions:
         placed = replace(placed, by_location={one.location: one.without_position() for one in placed.records})
@@ -174,6 +175,7 @@ def _georeference_photos(
         admit_without_attitude(placed.records),
         marks=inputs.marks,
         assignment=assignment,
+        as_read=list(placed.as_read.values()) if config.use_positions else (),
         position_datum=config.position_datum,
         position_epoch=config.position_epoch,
         root=inputs.root,

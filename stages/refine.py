@@ -24,6 +24,7 @@ from pipeline.engine.facts import (
     RefineFacts,
     require,
 )
+from pipeline.engine.findings import describe_flight_shift
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
@@ -69,6 +70,7 @@ from pipeline.refinement.flight.survey_checks import (
     warn_of_few_points,
     with_refined_poses,
 )
+from pipeline.refinement.flight.takeoff_shifts import find_flight_shifts
 from pipeline.refinement.flight_tracks import FlightTracks
 from pipeline.refinement.match_shards import MatchShard, PairRefiner, match_shards
 from pipeline.refinement.pair.refined_pair import FLIGHT, PAIR, RefinedFrame, RefinedPair
@@ -126,9 +128,9 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     context.write("poses", poses_table(frames, final.cameras))
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
-    facts = measure_refinement(statistics, flight)
+    facts = measure_refinement(statistics, flight) | _compare_flights(log, final, ingested, options)
     parameters = flight.systematic_errors if flight else ()
-    warnings = warn_of_refinement(facts, parameters)
+    warnings = [*warn_of_refinement(facts, parameters), *map(describe_flight_shift, facts.flight_shifts)]
     if flight is not None and survey.control:
         of_control, found_wrong = _control_facts(context, survey, flight, datums, str(config.control_points))
         facts, warnings = facts | of_control, [*found_wrong, *warnings]
@@ -150,6 +152,14 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
         context.warn(warning)
     context.record_facts(facts)
     return summary
+
+
+def _compare_flights(
+    log: Flight, final: RefinedFlight, ingested: IngestFacts, options: AdjustmentOptions
+) -> RefineFacts:
+    centres_m = {name: one.placed.centre for name, one in final.frames.items() if one.refined}
+    shifts = [] if ingested.placement else list(find_flight_shifts(log.priors, centres_m, options.takeoff_pause_s))
+    return RefineFacts(flight_shifts=shifts) if shifts else RefineFacts()
 
 
 def _load_survey(

@@ -416,6 +416,14 @@ class CheckpointErrors(Facts):
     points: Sequence[SurveyError] = ()
 
 
+class FlightShift(Facts):
+    """By how much the logged positions of a flight miss those of the first flight of its map."""
+
+    photos: list[str]  # one of the first flight, and one of this
+    shift_m: list[float]  # ENU
+    has_rtk: bool
+
+
 class RefineFacts(StageFacts):
     """How well the poses fit the matches and the surveyed points."""
 
@@ -443,6 +451,7 @@ class RefineFacts(StageFacts):
     pairs_set_aside: dict[str, int] = Field(default_factory=dict)  # by reason
     frames_off_the_log: dict[str, str] = Field(default_factory=dict)  # the reason of each
     overruled_poses: OverruledPoses = Field(default_factory=OverruledPoses)  # those that lost their weight
+    flight_shifts: Sequence[FlightShift] = ()
     information_divided_by: float = 1.0
     control_points: ControlFit | None = None
     site_grid: SiteGrid | None = None

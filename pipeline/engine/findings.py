@@ -9,7 +9,17 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
-from pipeline.engine.facts import NO_FIT, ControlFit, Estimate, ModelPlacement, PlacedBy, RunFacts, SurveyError, require
+from pipeline.engine.facts import (
+    NO_FIT,
+    ControlFit,
+    Estimate,
+    FlightShift,
+    ModelPlacement,
+    PlacedBy,
+    RunFacts,
+    SurveyError,
+    require,
+)
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
@@ -55,6 +65,7 @@ class Doubt(StrEnum):
     ASSUMED_VERTICAL = "assumed vertical"
     FEW_PHOTOS_MAPPED = "few photos mapped"
     SEPARATE_PARTS = "separate parts"
+    BASE_MOVED = "base stations disagree"
     REPEATED_SCENE = "repeated scene"
     DRIFT = "drifting surface"
     ONE_STRIP = "one strip"
@@ -154,6 +165,22 @@ def _separate_parts(facts: RunFacts) -> str | None:
     found = [f"{sum(parts[1:])} photos are not joined to the largest part"] if parts[1:] else []
     found += [f"the joint of {pluralize(hinged, 'photo')} is a single pair"] if hinged else []
     return f"{' and '.join(found)}, so the map may have steps"
+
+
+def describe_flight_shift(shift: FlightShift) -> str:
+    """With its size and its likely cause."""
+    east_m, north_m, up_m = shift.shift_m
+    cause = "a base station with other coordinates" if shift.has_rtk else "another take-off point, or poor GNSS"
+    return (
+        f"the positions of the flight with {shift.photos[1]} are shifted against those with {shift.photos[0]}, by "
+        f"{format_length(math.hypot(east_m, north_m))} horizontally and {up_m:+.2f} m in height. The likely cause is "
+        f"{cause}"
+    )
+
+
+def _base_moved(facts: RunFacts) -> str | None:
+    shifts = [one for one in facts.refine.flight_shifts if one.has_rtk]
+    return describe_flight_shift(shifts[0]) if shifts and not _is_held_by_control(facts) else None
 
 
 def _repeated_scene(facts: RunFacts) -> str | None:
@@ -501,6 +528,11 @@ FINDINGS = {
         "The map has separate parts, with possible steps between them.",
         "Add photos between the parts, or control points in each.",
         _separate_parts,
+    ),
+    Doubt.BASE_MOVED: Finding(
+        "The flights of this map disagree on where the site is, and the map lies between them.",
+        "Give corrected positions of the wrong flight in ingest.logs, or map each flight alone.",
+        _base_moved,
     ),
     Doubt.REPEATED_SCENE: Finding(
         "Parts of the site look alike, such as rows of trees or modules. Some heights may be far off.",

@@ -24,6 +24,8 @@ from pipeline.readers.lidar.tiles import LidarTile
 _SEASON = timedelta(days=90)
 # Of the places of the map in a tile. Neighbours share fewer, even with a buffer around each.
 _SAME_GROUND = 0.5
+# Of the map. Tiles that only touch, or hardly overlap, share less.
+_BUFFERS = 0.02
 # A survey competes by its date if it covers this share of what the widest one covers.
 _ENOUGH_COVER = 0.9
 
@@ -39,7 +41,7 @@ def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date |
     def list_within(tiles: Sequence[LidarTile], ground: Bools) -> list[LidarTile]:
         return [tile for tile in tiles if np.sum(ground & covers[tile]) > _SAME_GROUND * covers[tile].sum()]
 
-    if not list_within(survey.tiles, count_layers(survey.tiles) > 1):
+    if not np.any(count_layers(survey.tiles) > 1):
         return survey
     by_date = _group_by_date(survey.tiles)
     covered = {day: count_layers(tiles) > 0 for day, tiles in by_date.items()}
@@ -49,7 +51,13 @@ def choose_survey(work: Work, survey: LidarSurvey, places: Floats, flown: date |
     for day in others:
         # A tile that only adjoins still widens the reference.
         rivals = list_within(by_date[day], ground)
-        ground = ground | covered[day]
+        kept = [tile for tile in by_date[day] if tile not in rivals and np.any(ground & covers[tile])]
+        if kept and (share := np.mean(ground & (count_layers(kept) > 0))) > _BUFFERS:
+            work.warn(
+                f"the survey of {_name_date(day)} ({_name_tiles(kept)}) overlaps another one on {100.0 * share:.0f} % "
+                "of the map, where both are used. If the ground has changed, name only the files of one"
+            )
+        ground = ground | (count_layers([tile for tile in by_date[day] if tile not in rivals]) > 0)
         if rivals:
             used = f"that of {_name_date(best)} is used ({_name_tiles(by_date[best])})"
             reason = f"two surveys cover the same ground; {used}, not that of {_name_date(day)}"

@@ -158,7 +158,7 @@ def camera_poses(streams: LogStreams, at_ns: Nanoseconds) -> CameraPoses:
         ~where.known & ((at_ns < stream.time_ns[0]) | (at_ns > stream.time_ns[-1])),
         _reasons(at_ns, where, rotation, centre_m, _missing_attitude(streams)),
         f"{streams.log.format_name}: {' + '.join(part.stream for part in (stream, aimed_by) if part)}",
-        _check_gimbal_against_mount(streams, at_ns),
+        check_gimbal_against_mount(streams, at_ns),
         fixed_to_aircraft=track.frame is not None and gimbal is None and streams.log.fixed_wing,
         without_speed=frozenset(np.flatnonzero(np.isnan(velocity[:, 0])).tolist()),
     )
@@ -257,7 +257,8 @@ def _missing_attitude(streams: LogStreams) -> str:
     )
 
 
-def _check_gimbal_against_mount(streams: LogStreams, at_ns: Nanoseconds) -> tuple[str, ...]:
+def check_gimbal_against_mount(streams: LogStreams, at_ns: Nanoseconds) -> tuple[str, ...]:
+    """A warning if the logged gimbal contradicts the mount that replaces it."""
     if not streams.mount_stated or streams.body_from_camera is None or streams.gimbal is None or streams.local:
         return ()
     body = rotations_at(streams.vehicle, at_ns)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -19,7 +20,6 @@ from pipeline.georeferencing.camera_clock import (
     ClockMatch,
     PhotoTimes,
     distances_to_tags,
-    is_gnss_solution,
 )
 from pipeline.georeferencing.exposure_alignment import MARGIN
 from pipeline.georeferencing.log_streams import LogStreams
@@ -261,24 +261,24 @@ def _distance_m(one: LogStreams, one_ns: Nanoseconds, other: LogStreams, other_n
 def _logs_of_flight(
     best: ClockCandidate, candidates: Sequence[ClockCandidate], logs: Sequence[LogStreams]
 ) -> tuple[ClockCandidate, ...]:
-    """The most exact times in each log of the chosen flight, in the order in which they give poses."""
-    found = [best, *(one for one in candidates if not one.match.is_ambiguous and _agree(best, one))]
-    found += [_transfer(best, log) for log in logs if log is not best.streams and _is_same_flight(log, best.streams)]
+    """The most exact times in each log of the chosen flight, best first."""
+    agreeing = [one for one in candidates if _agree(best, one)]
+    # Of the offsets that regular events allow, the chosen one may leave a single one.
+    rivals = Counter(id(one.match.events) for one in agreeing)
+    found = [best, *(one for one in agreeing if not one.match.is_ambiguous or rivals[id(one.match.events)] == 1)]
+    found += [
+        _transfer(one, log)
+        for one in found
+        for log in logs
+        if log is not one.streams and _is_same_flight(log, one.streams)
+    ]
 
-    def preference(one: ClockCandidate) -> tuple[bool, bool, float, int]:
-        streams, used = one.streams, best.covers | (not best.covers.any())
-        # A solution of a receiver, such as from PPK, is given to replace the positions of the autopilot.
-        has_attitude = any((streams.vehicle, streams.gimbal, streams.local))
-        sigma_s = round(float(np.mean(one.match.sigma_s[used])), 3)
-        return (
-            not is_gnss_solution(streams),
-            not has_attitude,
-            sigma_s,
-            -len(streams.track.time_ns if streams.track else ()),
-        )
+    def time_sigma(one: ClockCandidate) -> tuple[float, str]:
+        sigma_s = np.hypot(one.match.sigma_s, one.match.lag_sigma_s)[best.covers | (not best.covers.any())]
+        return round(float(np.median(sigma_s)), 3), one.streams.log.name
 
     by_log: dict[int, ClockCandidate] = {}
-    for one in sorted(found, key=preference):
+    for one in sorted(found, key=time_sigma):
         if (one.streams.local is None) == (best.streams.local is None):
             by_log.setdefault(id(one.streams), one)
     return tuple(by_log.values())

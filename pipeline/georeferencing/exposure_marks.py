@@ -6,15 +6,15 @@ import math
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from statistics import median
 
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.georeferencing.camera_clock import UTC_TIME_SOURCES
+from pipeline.georeferencing.offers import offer_mark
 from pipeline.georeferencing.photo_sets import distance_m
+from pipeline.georeferencing.pose_choice import build_record, choose_poses
 from pipeline.readers.files import parent
 from pipeline.readers.gps_time import leap_seconds
-from pipeline.readers.photos.dji_tags import PhotoPosition, PositionAccuracy, PositionTrust
 from pipeline.readers.photos.mrk import ExposureMark
 from pipeline.readers.photos.photo_records import PhotoRecord
 
@@ -25,8 +25,8 @@ _SAME_TIME_S = 2.0
 _QUARTER_S = 900.0
 # Photo positions are rounded and ignore the lever arm, but lie this close to the right exposure.
 _SAME_PLACE_M = 25.0
-# The tags of an RTK photo come from the same receiver as its mark. A lever arm is shorter than this.
-_SAME_FIX_M = 0.5
+# The tags of an RTK photo come from the same receiver as its mark. Another flight of the same plan misses by more.
+_SAME_FIX_M = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class MarkUse:
     offset_s: float | None = None  # time of the marks minus time of the photos; None if the photos have no time
     residual_s: float | None = None  # root mean square of the photo times about that offset
     problem: str = ""  # why the file is not used
-    note: str = ""  # a warning about a file that is used
+    note: str = ""  # always empty; see `offer_checks`
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ def assign_marks(
     """Gives photos their exposure marks.
 
     Photo and mark must have the same folder and running number. All photos of a file must also agree with their marks
-    in time (within 2 s, apart from the time zone) and in position. If the photos have no time, the counts must agree.
+    in time (within 2 s, apart from a constant) and in position. If the photos have no time, the counts must agree.
     The order alone is never used: one lost photo would shift all later ones.
     """
     of_photo: dict[str, ExposureMark] = {}
@@ -89,22 +89,9 @@ def assign_marks(
 
 def apply_mark(record: PhotoRecord, mark: ExposureMark | None) -> PhotoRecord:
     """Gives a photo the time of its exposure mark; also position, height and sigmas, unless it has better ones."""
-    if mark is None:
+    if mark is None or record.time_source == "mrk":
         return record
-    record = replace(record, time=mark.time, time_source="mrk")
-    if record.trust > PositionTrust.MARK or (position := _mark_position(mark)) is None:
-        return record
-    fix = PositionAccuracy(mark.quality, mark.sigma_east_m, mark.sigma_north_m, mark.sigma_up_m)
-    return replace(
-        record.with_position(position), absolute_m=mark.height_m, absolute_datum=ELLIPSOIDAL, position_accuracy=fix
-    )
-
-
-def _mark_position(mark: ExposureMark) -> PhotoPosition | None:
-    """None if the receiver had no fix."""
-    if not (mark.latitude_deg or mark.longitude_deg):
-        return None
-    return PhotoPosition(mark.latitude_deg, mark.longitude_deg, "mrk position", trust=PositionTrust.MARK)
+    return build_record(choose_poses([record], [[offer_mark(record, mark)]])[0])
 
 
 def _pair_and_check(
@@ -136,24 +123,15 @@ def _repeated_numbers(pairs: Sequence[tuple[PhotoRecord, ExposureMark]]) -> list
 
 def _check_times_and_positions(pairs: Sequence[tuple[PhotoRecord, ExposureMark]], clock_offset_s: float) -> MarkUse:
     """Finds the offset between marks and photos, or why the pairs are wrong."""
-    moved_m, note = [], ""
+    apart_m = []
     for photo, mark in pairs:
-        if photo.position is None or (position := _mark_position(mark)) is None:
-            continue
-        if (apart := distance_m(photo.position, position)) > _SAME_PLACE_M:
-            problem = f"{photo.frame_id} is {apart:.0f} m from exposure {mark.index}: the numbers are shifted"
-            return MarkUse(problem=problem)
-        if photo.trust is PositionTrust.TAGS and photo.position_accuracy.is_rtk:
-            moved_m.append(math.hypot(apart, (photo.absolute_m or mark.height_m) - mark.height_m))
-    if moved_m and median(moved_m) > _SAME_FIX_M:
-        note = (
-            f"its positions are used, but those in the photos are {median(moved_m):.1f} m away. "
-            "If the photos have corrected positions, move this file out of their folder"
-        )
-    return replace(_check_times(pairs, clock_offset_s), note=note)
-
-
-def _check_times(pairs: Sequence[tuple[PhotoRecord, ExposureMark]], clock_offset_s: float) -> MarkUse:
+        if photo.position and (place := offer_mark(photo, mark).place) and place.position:
+            apart_m.append(distance_m(photo.position, place.position))
+            if apart_m[-1] > _SAME_PLACE_M:
+                found = f"{photo.frame_id} is {apart_m[-1]:.0f} m from exposure {mark.index}"
+                return MarkUse(problem=f"{found}: the numbers are shifted")
+    # Several photos at the very places of their marks belong to them, whatever their clock shows.
+    is_certain = len(apart_m) > 2 and max(apart_m) < _SAME_FIX_M
     timed = [(photo, mark, (mark.time - photo.time).total_seconds()) for photo, mark in pairs if photo.time is not None]
     if not timed:
         return MarkUse(len(pairs))
@@ -165,9 +143,9 @@ def _check_times(pairs: Sequence[tuple[PhotoRecord, ExposureMark]], clock_offset
         # This tag may hold GPS time, which a wrong camera clock hides.
         leap_s = leap_seconds(timed[0][1].time)
         left = min(left, left + leap_s, left - leap_s, key=abs)
-    if abs(left) > _SAME_TIME_S:
-        problem = f"photo and exposure times are {left:+.0f} s apart without the time zone: set ingest.clock_offset_s"
-        return MarkUse(problem=problem)
+    if abs(left) > _SAME_TIME_S and not is_certain:
+        found = f"photo and exposure times are {offset:+.0f} s apart"
+        return MarkUse(problem=f"{found}. If they are of one flight: --set ingest.clock_offset_s={offset:.0f}")
     for photo, mark, difference in timed:
         if abs(difference - offset) > _SAME_TIME_S:
             late = f"{difference - offset:+.1f} s"

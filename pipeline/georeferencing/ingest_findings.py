@@ -53,27 +53,14 @@ def _count_position_sources(found: IngestTables) -> dict[str, int]:
     return dict(counts.most_common())
 
 
-def _position_problems(found: IngestTables) -> Iterator[str]:
-    usable = [record for record in found.records if not record.problem]
-    kinds = {record.trust for record in usable}
-    if len(kinds) > 1:
-        sources = ", ".join(f"{count} from {name}" for name, count in _count_position_sources(found).items())
-        worst = min(usable, key=lambda record: record.trust)
-        yield f"the positions have several sources, which may disagree: {sources}. {worst.frame_id} lacks the best one"
-    if PositionTrust.MARK in kinds:
-        yield from (f"{name}: {use.note}" for name, use in sorted(found.marks.files.items()) if use.note)
-    yield from found.warnings
-
-
 def list_problems(
     found: IngestTables, placed: GeoreferencedPhotos, logs: Sequence[LogStreams], unread: Sequence[str]
 ) -> Iterator[str]:
     """Warnings about everything that may make the result worse."""
     unfit = [f"{name}: {use.problem}" for name, use in sorted(found.marks.files.items()) if use.problem]
-    if any(record.trust < PositionTrust.MARK and not record.image_problem for record in placed.records):
-        yield from (f"RTK positions of the .MRK file not used: {text}" for text in [*unread, *unfit])
+    yield from (f"RTK positions of the .MRK file not used: {text}" for text in [*unread, *unfit])
     yield from _log_problems(placed, logs)
-    yield from _position_problems(found)
+    yield from found.warnings
     if lost := placed.unmatched_exposures.get("photos"):
         yield f"{pluralize(len(lost), 'photo')} in the log, but not among your files: {_join_first(lost)}"
     if spare := placed.unmatched_exposures.get("triggers"):
@@ -99,15 +86,17 @@ def _log_problems(placed: GeoreferencedPhotos, logs: Sequence[LogStreams]) -> It
         losses = streams.log.possible_losses if placed.unplaced else streams.log.losses
         yield from (f"{streams.log.name}: {text}" for text in losses)
         if streams.log.name not in placed.used:
-            why = "no photo got a pose from it" if streams.track else "it has no positions"
-            yield f"{streams.log.name} is not used: {why}"
+            why = ": ".join(filter(None, ["no photo got a pose from it", placed.refusals.get(streams.log.name)]))
+            if any(one.place and one.source == streams.log.name for some in placed.offers.values() for one in some):
+                why = "other sources are more accurate"
+            yield f"{streams.log.name} is not used: {why if streams.track else 'it has no positions'}"
     yield from placed.notes
 
 
 def describe_position_sources(placed: GeoreferencedPhotos) -> Iterator[str]:
     """For each log of an autopilot that has placed photos, the source of its positions."""
     for streams in placed.logs:
-        if streams.chosen and streams.log.name in placed.used:
+        if streams.chosen and any(one.position.source == streams.log.name for one in placed.choices):
             name = PurePosixPath(streams.log.name).name
             yield f"the positions of {name} come from {streams.chosen.description}; see ingest.position_source"
 

@@ -78,8 +78,10 @@ def build_tables(
     assignment: MarkAssignment | None = None,
     position_datum: str = AUTO_DATUM,
     position_epoch: float | None = None,
+    as_read: Sequence[PhotoRecord] = (),
 ) -> IngestTables:
-    """Builds the tables from photos, their exposure marks and the clocks of the logs."""
+    """Builds the tables from photos, their exposure marks and the clocks of the logs; `as_read` has their tags."""
+    unmarked = [one if one.placed_by_log else tags for one, tags in zip(records, as_read or records, strict=True)]
     found = assignment or assign_marks(records, marks, clock_offset_s)
     names = frame_ids([relative_to(record.location, root) for record in records])
     placed = [
@@ -121,8 +123,8 @@ def build_tables(
     return IngestTables(
         FRAMES.from_rows(rows),
         cameras,
-        _tracks_table(records, marks, root),
-        _clocks_table(records, found, root, clock_offset_s, log_clocks),
+        _tracks_table(unmarked, marks, root),
+        _clocks_table(unmarked, found, root, clock_offset_s, log_clocks),
         heights,
         found,
         origin,

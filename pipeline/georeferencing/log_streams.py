@@ -72,16 +72,16 @@ class ClockFit:
         return time_ns + np.int64(self.offset_ns) + slow
 
 
-def fit_clock(own_ns: Nanoseconds, other_ns: Nanoseconds, *, late: bool = False) -> ClockFit | None:
-    """Fits a clock to another from (k,) common instants, None without any; `late` times have a varying delay."""
+def fit_clock(own_ns: Nanoseconds, other_ns: Nanoseconds, *, late: bool = False, drift: float = 0.0) -> ClockFit | None:
+    """Fits a clock to another from (k,) common instants, None without any; see `TimeBase` for the keywords."""
     if not len(own_ns):
         return None
     own_ns, other_ns = np.asarray(own_ns, np.int64), np.asarray(other_ns, np.int64)
     difference_ns = other_ns - own_ns
     middle = int(np.median(difference_ns))
     at_ns = int(own_ns[len(own_ns) // 2])
-    rest_s = (difference_ns - middle).astype(np.float64) / 1e9
     time_s = (own_ns - at_ns).astype(np.float64) / 1e9
+    rest_s = (difference_ns - middle).astype(np.float64) / 1e9 - drift * time_s
     off_s = np.abs(rest_s - np.median(rest_s))
     tolerance_s = max(_OUTLIER_MADS * 1.4826 * float(np.median(off_s)), _LEAST_TOLERANCE_S)
     good = off_s <= tolerance_s + LARGEST_DRIFT * float(np.ptp(time_s))
@@ -90,10 +90,11 @@ def fit_clock(own_ns: Nanoseconds, other_ns: Nanoseconds, *, late: bool = False)
     level = float(np.quantile(flat[good], _EARLIEST_SHARE)) if late else float(np.median(flat[good]))
     residual_s = float(np.sqrt(np.mean((flat[good] - level) ** 2)))
     count = int(np.count_nonzero(good))
-    own_sigma_s = max(residual_s / np.sqrt(count), _ANCHOR_SIGMA_S)
+    # A clock with a gross drift has no steady rate, so its residuals do not average out.
+    own_sigma_s = max(residual_s / np.sqrt(1 if drift else count), _ANCHOR_SIGMA_S)
     return ClockFit(
         middle + round(level * 1e9),
-        slope,
+        slope + drift,
         at_ns,
         float(np.hypot(own_sigma_s, _LATE_SIGMA_S)) if late else float(own_sigma_s),
         residual_s,
@@ -171,8 +172,7 @@ class LogStreams:
         if self.clock is None:
             return utc_ns
         guess = utc_ns - self.clock.offset_ns
-        # The drift is parts per million, so one step is exact to a nanosecond.
-        return guess - (self.clock.apply(guess) - utc_ns)
+        return guess - np.rint((self.clock.apply(guess) - utc_ns) / (1.0 + self.clock.drift)).astype(np.int64)
 
     def utc_datetime(self, log_ns: int) -> datetime | None:
         """The UTC of one instant; None if the log's clock has no relation to UTC."""
@@ -238,7 +238,7 @@ def select_streams(
     stated, base = mount.body_from_sensor, log.time_base
     # The UTC in a fix is that of its measurement.
     age_ns = round(1e9 * chosen.clock_delay_s) if chosen and base.late else 0
-    clock = fit_clock(base.anchor_log_ns - age_ns, base.anchor_utc_ns, late=base.late)
+    clock = fit_clock(base.anchor_log_ns - age_ns, base.anchor_utc_ns, late=base.late, drift=base.drift)
     return LogStreams(
         log,
         ClockFit(0, sigma_s=0.001) if base.epoch == "utc" else clock,

@@ -3,25 +3,24 @@
 A filter is smooth, but its height may be that of the barometer, and it trusts no receiver to centimetres. So RTK fixes
 place the photos, and the filter only bridges them (a complementary filter).
 
-A fix is older than its time in the log, and a filter that assumes too short a delay trails the vehicle. Both are moved
-back in time. The error that remains is the stream's `delay_sigma_s`, and an unknown of the adjustment.
+A fix is older than its time in the log. The accelerometers keep the filter on time, so the fixes are moved onto it.
+The error that remains is the stream's `delay_sigma_s`, and an unknown of the adjustment.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import numpy as np
 
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.rotations import ENU_FROM_NED
 from pipeline.readers.flight_log import (
     NS_PER_S,
-    RTK_SIGMA_M,
     AttitudeStream,
     HeightSource,
     Nanoseconds,
@@ -30,6 +29,7 @@ from pipeline.readers.flight_log import (
     find_receivers_in_use,
     interpolate_finite,
 )
+from pipeline.readers.gnss_fixes import PLAIN_SIGMAS_M
 from pipeline.readers.interpolation import find_brackets, interpolate, rotations_at
 
 Preference = Literal["auto", "filter", "receiver"]
@@ -44,6 +44,12 @@ _LONGEST_DELAY_S = 0.3
 _AVERAGED_NS = 10 * NS_PER_S
 # Where fixes are missing, the filter is alone. By default, both firmwares give no fix a smaller sigma than this.
 _UNAIDED_SIGMA_M = 0.5
+# Fewer fixes in flight do not show a delay.
+_FEWEST_FIXES = 20
+# Between the geoids that two receivers have built in.
+_GEOID_SIGMA_M = 0.5
+# A larger step of the fixes against the filter is a glitch.
+_GLITCH_M = 4.0 * PLAIN_SIGMAS_M[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +60,8 @@ class ChosenPositions:
     description: str  # Of their source, for the user
     clock_delay_s: float  # Of the first receiver, whose fixes give the log its UTC
     problem: str = ""  # Why it is not the best source, or not the one that the user asked for
+    receiver: Receiver = field(default_factory=Receiver)  # On whose fixes they rest
+    glitches: tuple[tuple[int, float], ...] = ()  # The time, ns, and the size, m, of each jump of those fixes
 
 
 def choose_positions(
@@ -69,30 +77,34 @@ def choose_positions(
         delay_s = _stated_delay_s(best, 0.0)
         problem = "the log has no positions of the filter" if preference == "filter" else ""
         fixes = _move_to_body(best, delay_s, vehicle, frame)
-        return ChosenPositions(fixes, _describe_fixes(best, delay_s), _stated_delay_s(receivers[0], 0.0), problem)
+        clock_delay_s = _stated_delay_s(receivers[0], 0.0)
+        return ChosenPositions(fixes, _describe_fixes(best, delay_s), clock_delay_s, problem, _receiver(best))
 
     in_use = find_receivers_in_use(fused, receivers)
-    followed = receivers[int(np.argmax(np.bincount(in_use)))]
-    applied_s = _measure_applied_delay(fused, followed, vehicle, frame)
-    # What the filter has not made up for, it trails the vehicle.
-    fused = _move_back(fused, _stated_delay_s(followed, applied_s) - applied_s)
-    delays_s = [_stated_delay_s(one, applied_s) for one in receivers]
+    followed = int(np.argmax(np.bincount(in_use)))
+    delays_s = _measure_delays(fused, receivers, receivers[followed], vehicle, frame)
     at_body = [_move_to_body(one, delay_s, vehicle, frame) for one, delay_s in zip(receivers, delays_s, strict=True)]
-    fused = _widen_sigmas(fused, at_body, in_use, frame)
+    number = next(number for number, one in enumerate(receivers) if one is best)
+    fixes = at_body[number]
 
-    is_rtk = _usual_sigma_m(best, fused, frame) < RTK_SIGMA_M
-    fixes = next(moved for one, moved in zip(receivers, at_body, strict=True) if one is best)
+    # The readers let only a fixed or a float solution state less.
+    has_rtk = np.any(fixes.sigma_horizontal_m[_is_flying(fused, fixes.time_ns, frame)] < PLAIN_SIGMAS_M[0])
     # Heights by a range finder follow the ground, so they would flatten it.
-    is_better = is_rtk or fused.height_source is HeightSource.RANGE_FINDER
+    is_better = has_rtk or fused.height_source is HeightSource.RANGE_FINDER
     wants_fixes = preference == "receiver" or (preference == "auto" and is_better)
-    can_place = _receiver(best).is_timed and find_brackets(fused, fixes.time_ns).known.any()
-    if wants_fixes and can_place:
-        description = f"{_describe_fixes(best, _stated_delay_s(best, applied_s))}, bridged by {fused.stream}"
-        return ChosenPositions(_bridge(fixes, fused, frame), description, delays_s[0])
-    heights = f" and takes its heights from {fused.height_source}" if fused.height_source else ""
-    problem = f"{best.stream} has no fixes with exact times during the flight" if wants_fixes else ""
-    description = f"the filter {fused.stream}, which follows {followed.stream}{heights}"
-    return ChosenPositions(fused, description, delays_s[0], problem)
+    problem = ""
+    if wants_fixes and _receiver(best).is_timed and find_brackets(fused, fixes.time_ns).known.any():
+        stream, remark = _bridge(fixes, _widen_sigmas(fused, at_body, in_use, frame), frame)
+        description = f"{_describe_fixes(best, delays_s[number])}, bridged by {fused.stream}{remark}"
+    else:
+        fixes = at_body[followed]
+        stream, remark = (fused, "") if preference == "filter" else _level_filter(fused, fixes, frame)
+        stream = _widen_sigmas(stream, at_body, in_use, frame)
+        heights = f" and takes its heights from {fused.height_source}" if fused.height_source else ""
+        description = f"the filter {fused.stream}, which follows {fixes.stream}{heights}{remark}"
+        problem = f"{best.stream} has no fixes with exact times during the flight" if wants_fixes else ""
+    glitches = _find_glitches(fixes, fused, frame)
+    return ChosenPositions(stream, description, delays_s[0], problem, _receiver(fixes), glitches)
 
 
 def _describe_fixes(fixes: PositionStream, delay_s: float) -> str:
@@ -120,10 +132,15 @@ def _velocities_m_s(stream: PositionStream, at_ns: Nanoseconds, frame: EnuFrame)
     return (after_m - before_m) / (2.0 * _HALF_NS / NS_PER_S)
 
 
+def _is_flying(path: PositionStream, at_ns: Nanoseconds, frame: EnuFrame) -> Bools:
+    """(k,) whether the vehicle moves; all True if it never does."""
+    moves = np.linalg.norm(_velocities_m_s(path, at_ns, frame), axis=1) > _LEAST_SPEED_M_S
+    return np.asarray(moves | (not moves.any()))
+
+
 def _usual_sigma_m(fixes: PositionStream, path: PositionStream, frame: EnuFrame) -> float:
     """The median horizontal sigma of a receiver while the vehicle flies along a path; infinite if it is unknown."""
-    is_flying = np.linalg.norm(_velocities_m_s(path, path.time_ns, frame), axis=1) > _LEAST_SPEED_M_S
-    at_ns = path.time_ns[is_flying] if is_flying.any() else path.time_ns
+    at_ns = path.time_ns[_is_flying(path, path.time_ns, frame)]
     sigmas_m = interpolate(fixes.sigma_horizontal_m, find_brackets(fixes, at_ns))
     return float(np.quantile(np.where(np.isnan(sigmas_m), np.inf, sigmas_m), 0.5, method="lower"))
 
@@ -136,15 +153,12 @@ def _find_most_accurate(receivers: Sequence[PositionStream], path: PositionStrea
     return next(one for one in accurate if 3 * len(one.time_ns) >= 2 * most)
 
 
-def _move_back(stream: PositionStream, delay_s: float) -> PositionStream:
-    return replace(stream, time_ns=stream.time_ns - round(delay_s * NS_PER_S))
-
-
 def _move_to_body(
     fixes: PositionStream, delay_s: float, vehicle: AttitudeStream | None, frame: EnuFrame
 ) -> PositionStream:
     """The fixes at the time of their measurement, and at the origin of the body, where the filter's positions are."""
-    fixes, antenna_m = _move_back(fixes, delay_s), np.array(_receiver(fixes).antenna_m)
+    fixes = replace(fixes, time_ns=fixes.time_ns - round(delay_s * NS_PER_S))
+    antenna_m = np.array(_receiver(fixes).antenna_m)
     if not antenna_m.any():
         return fixes
     offset_m = rotations_at(vehicle, fixes.time_ns) @ antenna_m @ ENU_FROM_NED.T
@@ -176,18 +190,47 @@ def _subtract(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> 
     )
 
 
-def _measure_applied_delay(
-    fused: PositionStream, followed: PositionStream, vehicle: AttitudeStream | None, frame: EnuFrame
-) -> float:
-    """The delay that a filter has made up for: the time by which it is ahead of the fixes that it follows."""
+def _offsets_m(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> Floats:
+    """(k, 3) each fix minus the filter, ENU."""
+    level_m, ellipsoidal_m, amsl_m = _subtract(fixes, fused, frame)
+    return np.column_stack([level_m[:, :2], np.where(np.isnan(amsl_m), ellipsoidal_m, amsl_m)])
+
+
+def _measure_delays(
+    fused: PositionStream,
+    receivers: Sequence[PositionStream],
+    followed: PositionStream,
+    vehicle: AttitudeStream | None,
+    frame: EnuFrame,
+) -> list[float]:
+    """The time by which the filter is ahead of each receiver. Those that it does not follow differ as stated."""
     behind_m = -_subtract(_move_to_body(followed, 0.0, vehicle, frame), fused, frame)[0]
     velocity = _velocities_m_s(fused, followed.time_ns, frame)
     speed = np.linalg.norm(velocity, axis=1)
     shows = (speed > _LEAST_SPEED_M_S) & np.isfinite(behind_m[:, 0])
-    if not (shows.any() and _receiver(followed).is_timed):
-        return _stated_delay_s(followed, 0.0)
-    delays_s = np.sum(behind_m * velocity, axis=1)[shows] / speed[shows] ** 2
-    return float(np.clip(np.round(np.median(delays_s), 3), 0.0, _LONGEST_DELAY_S))
+    if np.count_nonzero(shows) < _FEWEST_FIXES or not _receiver(followed).is_timed:
+        return [_stated_delay_s(one, 0.0) for one in receivers]
+    ahead_s = np.median(np.sum(behind_m * velocity, axis=1)[shows] / speed[shows] ** 2)
+    further_s = np.nan_to_num([_receiver(one).delay_s - _receiver(followed).delay_s for one in receivers])
+    return [float(one) for one in np.clip(np.round(ahead_s + further_s, 3), 0.0, _LONGEST_DELAY_S)]
+
+
+def _level_filter(fused: PositionStream, fixes: PositionStream, frame: EnuFrame) -> tuple[PositionStream, str]:
+    """Moves heights that miss those of the receiver onto these, and says so. A barometer drifts from power-on."""
+    above_m = _offsets_m(fixes, fused, frame)[:, 2]
+    rows = np.isfinite(above_m + fixes.sigma_vertical_m) & _is_flying(fused, fixes.time_ns, frame)
+    if not rows.any() or abs(up_m := np.median(above_m[rows])) <= np.median(fixes.sigma_vertical_m[rows]):
+        return fused, ""
+    moved = replace(fused, ellipsoidal_m=fused.ellipsoidal_m + up_m, amsl_m=fused.amsl_m + up_m)
+    return moved, f" (moved by {up_m:+.1f} m onto the heights of the fixes)"
+
+
+def _find_glitches(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> tuple[tuple[int, float], ...]:
+    offsets_m = _offsets_m(fixes, fused, frame)
+    known = np.isfinite(offsets_m[:, 0]) & _receiver(fixes).is_timed
+    steps_m = np.linalg.norm(np.nan_to_num(np.diff(offsets_m[known], axis=0)), axis=1)
+    jumps = steps_m > _GLITCH_M
+    return tuple(zip(fixes.time_ns[known][1:][jumps].tolist(), steps_m[jumps].tolist(), strict=True))
 
 
 def _widen_sigmas(
@@ -197,11 +240,10 @@ def _widen_sigmas(
     level_m, up_m = fused.sigma_horizontal_m.copy(), fused.sigma_vertical_m.copy()
     for number, rows in rows_by_group(in_use).items():
         fixes, at_ns = receivers[number], fused.time_ns[rows]
-        apart_m, ellipsoidal_m, amsl_m = _subtract(fixes, fused, frame)
-        above_m = np.where(np.isnan(amsl_m), ellipsoidal_m, amsl_m)
+        apart_m = _offsets_m(fixes, fused, frame)
         for sigma_m, of_fixes_m, squares_m2 in (
             (level_m, fixes.sigma_horizontal_m, np.mean(apart_m[:, :2] ** 2, axis=1)),
-            (up_m, fixes.sigma_vertical_m, above_m**2),
+            (up_m, fixes.sigma_vertical_m, apart_m[:, 2] ** 2),
         ):
             stated_m2 = interpolate_finite(fixes.time_ns, of_fixes_m, at_ns, ends_hold=True) ** 2
             # The receiver's own error explains a part of the distance.
@@ -218,8 +260,8 @@ def _average_around(time_ns: Nanoseconds, values: Floats, at_ns: Nanoseconds) ->
     return np.asarray((sums[last] - sums[first]) / np.maximum(last - first, 1))
 
 
-def _bridge(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> PositionStream:
-    """The samples of the filter, moved onto the fixes, with the sigmas of these."""
+def _bridge(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> tuple[PositionStream, str]:
+    """The samples of the filter, moved onto the fixes, with the sigmas of these; and what the fixes lack."""
     offsets_m = np.column_stack(_subtract(fixes, fused, frame))
     segment_of_fix = fused.segment[find_brackets(fused, fixes.time_ns).left]
     moved_m = np.full((len(fused.time_ns), offsets_m.shape[1]), np.nan)
@@ -238,11 +280,11 @@ def _bridge(fixes: PositionStream, fused: PositionStream, frame: EnuFrame) -> Po
             (is_height_fixed, fixes.sigma_vertical_m, fused.sigma_vertical_m),
         )
     )
+    remark = "" if is_height_fixed.any() else ", which also gives the heights"
+    if is_height_fixed.any() and np.isnan(moved_m[:, 3]).all() and np.isfinite(fused.ellipsoidal_m).any():
+        moved_m[:, 3] = moved_m[:, 4]
+        up_m = np.hypot(up_m, _GEOID_SIGMA_M)
+        remark = f", with the geoid of another receiver, so heights are uncertain by {_GEOID_SIGMA_M} m"
     moved_m = np.nan_to_num(moved_m)
     moved = _shift(fused, moved_m[:, :3], moved_m[:, 3], moved_m[:, 4], frame)
-    # Only the receiver knows by which geoid its two heights differ.
-    has_both = np.isfinite(fixes.ellipsoidal_m).any() or not np.isfinite(fixes.amsl_m).any()
-    ellipsoidal_m = moved.ellipsoidal_m if has_both else np.full(len(moved_m), np.nan)
-    return replace(
-        moved, stream=fixes.stream, ellipsoidal_m=ellipsoidal_m, sigma_horizontal_m=level_m, sigma_vertical_m=up_m
-    )
+    return replace(moved, stream=fixes.stream, sigma_horizontal_m=level_m, sigma_vertical_m=up_m), remark

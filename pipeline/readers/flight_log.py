@@ -20,6 +20,7 @@ from pipeline.readers.calibration_checks import StatedCamera
 
 Nanoseconds = npt.NDArray[np.int64]
 Frame = Literal["ned", "heading", "body"]
+Subject = Literal["antenna", "body", "camera"]
 
 NS_PER_S, NS_PER_MS, NS_PER_US = 1_000_000_000, 1_000_000, 1_000
 CUT = "the file ends in the middle of a record"
@@ -37,6 +38,7 @@ class TimeBase:
     late: bool = False
     source: str = ""  # Message that holds UTC, shown to the user
     problem: str = ""  # Known problem of the clock, or empty
+    drift: float = 0.0  # Growth of UTC minus the log time, s/s, if the clock is far worse than a quartz
 
 
 def _no_values() -> Any:
@@ -72,6 +74,7 @@ class Receiver:
     delay_s: float = math.nan  # By which the firmware takes its fixes to be older than their times; NaN if not logged
     antenna_m: tuple[float, ...] = (0.0, 0.0, 0.0)  # From the origin of the body: forward, right, down
     is_timed: bool = True  # False if its times are those of a radio link, and too rough to place a photo
+    is_antenna_logged: bool = True  # False if the log lacks the parameters for `antenna_m`
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,7 @@ class PositionStream(_OptionalColumns):
     in_use: Floats = field(default_factory=_no_values)  # 1 where the filter follows that receiver, else 0
     height_source: HeightSource | None = None  # Of a filter, if the log says
     delay_sigma_s: float = math.nan  # Of the constant error of the times; NaN if it is unknown for the format
+    subject: Subject = "body"  # A vehicle logs its body; PPK gives an antenna, and a list the camera
 
 
 @dataclass(frozen=True, slots=True)
@@ -475,11 +479,25 @@ def unix_us(moment: datetime) -> int:
 
 def boot_time_base(log_ns: Nanoseconds, utc_ns: Nanoseconds, source: str, *, late: bool) -> TimeBase:
     """The time base of a log with UTC at (k,) times since boot, k > 0, without those that disagree with most others."""
-    offset_ns = utc_ns - log_ns
+    drift = _measure_gross_drift(log_ns, utc_ns - log_ns)
+    offset_ns = utc_ns - log_ns - np.rint(drift * log_ns).astype(np.int64)
     # The lower median: the mean of two anchors that disagree would reject both.
     median_ns = np.sort(offset_ns)[(len(offset_ns) - 1) // 2]
     good = np.abs(offset_ns - median_ns) <= _OFFSET_TOLERANCE_NS
     order = np.argsort(log_ns[good], kind="stable")
     outliers = len(good) - int(np.count_nonzero(good))
     problem = f"{outliers} of {len(good)} {source} messages hold a wrong UTC and were left out" if outliers else ""
-    return TimeBase("boot", log_ns[good][order], utc_ns[good][order], late, source, problem)
+    if drift:
+        problem = f"the autopilot's clock runs {100.0 * abs(drift):.1f} % {'slow' if drift > 0.0 else 'fast'}"
+    return TimeBase("boot", log_ns[good][order], utc_ns[good][order], late, source, problem, drift)
+
+
+def _measure_gross_drift(log_ns: Nanoseconds, offset_ns: Nanoseconds) -> float:
+    """The median slope of the offsets, which a step does not change; 0 if it stays within the tolerance."""
+    step = len(log_ns) // 8
+    if not step:
+        return 0.0
+    spans_ns = np.maximum(log_ns[step:] - log_ns[:-step], 1)
+    drift = float(np.median((offset_ns[step:] - offset_ns[:-step]) / spans_ns))
+    # A receiver that repeats its UTC has a slope of -1.
+    return drift if abs(drift) < 0.5 and abs(drift) * np.ptp(log_ns) > _OFFSET_TOLERANCE_NS else 0.0

@@ -1,7 +1,7 @@
-"""What an autopilot knows of a flight: late fixes, a filter that trails them, and its own source of height.
+"""What an autopilot knows of a flight: late fixes, a filter that makes up for that, and its own source of height.
 
-The delays are those in logs of ArduCopter 4.6.2: its fixes are 0.12 s old when they arrive, and its filter makes up for
-0.055 s of that.
+The delays are like those in flown logs of ArduCopter: its parameters assume 0.12 s, but the fixes are younger, and its
+filter is ahead of them by about their age.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class SimulatedReceiver:
 
     sigma_m: tuple[float, float] = (SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M)  # As it states them: horizontal, vertical
     is_rtk: bool = False
-    delay_s: float = 0.12  # The true age of a fix at its arrival
+    delay_s: float = 0.055  # The true age of a fix at its arrival
     antenna_m: tuple[float, float, float] = (0.0, 0.0, 0.0)  # From the recorded positions: forward, right, down
     error_m: Floats | float = 0.0  # (n, 3) ENU, at the recorded positions
 

@@ -56,7 +56,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        25,
+        26,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
@@ -89,7 +89,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        27,
+        28,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

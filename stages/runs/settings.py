@@ -140,6 +140,11 @@ class IngestConfig(_SourceConfig):
         description="What places the photos in the log of an autopilot: its navigation filter, or the fixes of its "
         "best receiver; auto: the receiver if it has RTK, or if the filter takes its heights from a range finder",
     )
+    positions_of: Literal["auto", "antenna", "camera"] = Field(
+        "auto",
+        description="Whose positions a list or a PPK solution holds; auto: the antenna's in a .pos file, and the "
+        "camera's in a list and in the events of a DJI flight",
+    )
     pose_topic: str | None = Field(
         None, description="Topic of the poses in bags, or of positions and attitudes with a comma; default: the best"
     )

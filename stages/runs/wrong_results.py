@@ -32,7 +32,7 @@ RELEASES = {
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
-    "next": Release("the version after 0.3.0", {"ingest": 25, "refine": 27, "fuse": 24, "score": 19}),
+    "next": Release("the version after 0.3.0", {"ingest": 26, "refine": 28, "fuse": 24, "score": 19}),
 }
 
 
@@ -86,6 +86,18 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "from an autopilot's log or a bag",
+        "**A plain receiver, or a blend of two, could pass for RTK:** heights were 2 m off with a sigma of 0.3 m. "
+        "Positions could be 70 ms early",
+        "next", "ingest", RunTraits.has_log,
+    ),
+    WrongResult(
+        "with PPK",
+        "**With a lever arm, the solution was dropped.** Without one, the antenna counted as the camera. A plain log "
+        "replaced better geotags",
+        "next", "ingest", RunTraits.has_log,
+    ),
     WrongResult(
         "scores of a scene that reaches beyond 100 m",
         "**Only points within 100 m of the camera were scored: 1 % of a map from 110 m, with the verdict `good`**",

@@ -178,6 +178,7 @@ class TestOneFlight:
 
     def test_a_ppk_solution_and_the_attitudes_of_the_autopilot(self) -> None:
         exact = positions(time_ns=positions().time_ns + BEGIN_NS, ellipsoidal_m=positions().ellipsoidal_m + 3.0)
+        exact = replace(exact, subject="antenna")
         ppk = FlightLog("ppk.pos", "solution", {}, TimeBase("utc"), (exact,))
         found = placed(photos(shots(), 37.0), log(attitudes=(attitudes(yaw_deg=40.0),)), ppk)
         assert_at(found, true_m(shots()) + np.array([0.0, 0.0, 3.0]))

@@ -156,12 +156,15 @@ def test_exposure_marks_are_used_where_they_agree(tmp_path: Path) -> None:
     assert {track["stream"] for track in found.rows("tracks")} == {"photo", "mrk"}
 
 
-def test_exposure_marks_that_disagree_are_said_and_left(tmp_path: Path) -> None:
-    marks(flight(tmp_path), offset_s=5.0)
+def test_marks_with_other_times_need_the_same_places_or_the_offset(tmp_path: Path) -> None:
+    marks(flight(tmp_path), offset_s=113.0)
+    assert ingest(tmp_path).rows("frames")[0]["time_source"] == "mrk"
+    (file := tmp_path / "flight.MRK").write_text(file.read_text().replace("-78.3,", "-78.30001,"))
     found = ingest(tmp_path)
     assert found.rows("frames")[0]["height_datum"] == "takeoff"
-    assert "+5 s apart" in found.warnings[0]
-    assert "+5 s apart" in {clock["clock_id"]: clock for clock in found.rows("clocks")}["flight.MRK"]["problem"]
+    assert found.warnings[0].endswith("--set ingest.clock_offset_s=-7087")
+    assert "-7087 s apart" in {clock["clock_id"]: clock for clock in found.rows("clocks")}["flight.MRK"]["problem"]
+    assert ingest(tmp_path, clock_offset_s=-7087).rows("frames")[0]["time_source"] == "mrk"
 
 
 def test_a_damaged_mark_file_stops(tmp_path: Path) -> None:

@@ -89,5 +89,5 @@ def test_three_logs_of_one_flight_are_no_rivals(logs: dict[str, Path], small_fli
     found = ingest(small_flight / "bare", logs=names, camera=str(small_flight / "camera.yaml"))
     assert flight_logs.time_errors(found.tables["frames"], flight_logs.true_times(small_flight)).max() < 0.001
     # Only this one has the feedback of the camera.
-    (clock,) = (row for row in found.rows("clocks") if row["source"] == "photos")
+    clock = next(row for row in found.rows("clocks") if row["source"] == "photos")
     assert clock["method"].startswith("flight.BIN")

@@ -194,12 +194,13 @@ class TestPose:
         assert poses.above_home_m[0] == pytest.approx(49.7, abs=1e-3)
 
     def test_a_lever_arm_without_the_bodys_attitude(self) -> None:
-        # Left out it would shift every photo, and nobody would know.
+        # The gimbal gives the heading.
         streams = (attitudes("gimbal", "ned", pitch_deg=-45.0),)
         found = placed(photos(shots(), 37.0), log(attitudes=streams), mount=Mount(None, (0.5, 0.0, 0.3)))
-        assert all("the log has no vehicle attitude at this time" in record.problem for record in found.records)
-        found = placed(photos(shots(), 37.0), log(attitudes=streams), mount=Mount())
-        assert not any(record.problem for record in found.records)
+        without = placed(photos(shots(), 37.0), log(attitudes=streams), mount=Mount())
+        yaw = np.radians(found.records[0].attitude.yaw_deg)
+        moved_m = enu(found.records[0]) - enu(without.records[0])
+        assert moved_m == pytest.approx([0.5 * np.sin(yaw), 0.5 * np.cos(yaw), -0.3], abs=1e-3)
 
     @pytest.mark.parametrize("at_s", [0.0, 0.03, 119.88, 119.9, 30.5])
     def test_it_moves_at_the_ends_of_a_stream_too(self, at_s: float) -> None:

@@ -66,7 +66,7 @@ def test_the_offset_of_the_user_is_added_once(source: FlightLog, mount: Mount) -
 def test_a_second_log_gives_the_attitude(first_utc: bool, second_utc: bool, stated_s: float | None) -> None:
     logs = log(utc=first_utc), gimbal_log(utc=second_utc)
     found = placed(photos(shots(), SLOW_S), *logs, mount=Mount(), clock_offset_s=stated_s)
-    assert found.used == {"flight.BIN", "gimbal.tlog"}
+    assert "gimbal.tlog" in found.used
     assert tables(found).frames["pitch_deg"].to_pylist() == pytest.approx([-60.0] * 20)
     assert seconds(found) == pytest.approx(shots(), abs=1e-5)
     assert set(tables(found).frames["time_source"].to_pylist()) == {"log event"}

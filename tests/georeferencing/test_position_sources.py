@@ -10,10 +10,12 @@ from pipeline.geodesy.enu import EnuFrame
 from pipeline.georeferencing.bag_topics import select_topics
 from pipeline.georeferencing.camera_pose import camera_poses
 from pipeline.georeferencing.log_streams import select_streams
-from pipeline.readers.flight_log import HeightSource
+from pipeline.georeferencing.photo_poses import LogStamp, georeference
+from pipeline.readers.flight_log import HeightSource, boot_time_base
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.logs.autopilots import Autopilot
 from pipeline.readers.logs.receivers import describe_receiver
+from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.simulation import dataflash_log
 from pipeline.simulation.autopilot import SimulatedAutopilot, SimulatedReceiver
 from pipeline.simulation.site import ORIGIN
@@ -62,7 +64,7 @@ def test_rtk_fixes_place_the_photos(flight, recording, tmp_path, kind, receivers
     off_m, level_m, up_m = measure(flight, streams)
     assert np.abs(off_m).max() < 0.03
     assert (level_m, up_m) == (pytest.approx(0.02), pytest.approx(0.03))
-    assert "120 ms old" in streams.chosen.description
+    assert "55 ms old" in streams.chosen.description
 
 
 @pytest.mark.parametrize("kind", ["BIN", "tlog"])
@@ -79,7 +81,7 @@ def test_a_filter_with_barometric_heights_does_not_get_the_sigma_of_rtk(flight, 
     streams = select_streams(write_and_read(tmp_path, recording, equip(RTK), kind), position_source="filter")
     off_m, _, up_m = measure(flight, streams)
     assert (off_m[:, 2], up_m) == (pytest.approx(BAROMETER_M, abs=0.02),) * 2
-    # It trails by 65 ms in the log, which is 0.3 m.
+    # Its parameters state 65 ms too much, which would be 0.3 m.
     assert np.abs(off_m[:, :2]).max() < 0.03
     assert streams.chosen.description.endswith("heights from the barometer")
 
@@ -91,8 +93,8 @@ def test_a_plain_receiver_places_the_photos_only_on_request_or_beside_a_range_fi
     assert [measure(flight, one)[0][:, 2].mean() for one in choices] == pytest.approx([BAROMETER_M, 1.1, 1.1], abs=0.02)
 
 
-def test_a_stated_delay_counts_and_gives_the_log_its_utc(flight, recording, tmp_path):
-    autopilot = equip(replace(RTK, delay_s=0.2), assumed_delay_s=0.2)
+def test_the_delay_against_the_filter_counts_and_gives_the_log_its_utc(flight, recording, tmp_path):
+    autopilot = equip(replace(RTK, delay_s=0.2), applied_delay_s=0.2)
     streams = select_streams(write_and_read(tmp_path, recording, autopilot))
     assert np.abs(measure(flight, streams)[0]).max() < 0.03
     assert streams.clock.offset_ns == pytest.approx(recording.boot_utc_ns, rel=0, abs=2e6)
@@ -136,7 +138,7 @@ def test_parameters_of_the_second_receiver_in_other_versions(recording, tmp_path
 
 
 def test_mavros_copies_the_sigma_of_rtk_to_the_barometer(flight, recording, tmp_path):
-    autopilot = equip(replace(RTK, antenna_m=(0.0, 0.0, 0.0)), applied_delay_s=0.12)
+    autopilot = equip(replace(RTK, antenna_m=(0.0, 0.0, 0.0)))
     sources = {"global": autopilot.filtered(recording), "raw/fix": autopilot.fixes(recording, 0)}
     rows = []
     for k in recording.gnss_rows:
@@ -152,8 +154,9 @@ def test_mavros_copies_the_sigma_of_rtk_to_the_barometer(flight, recording, tmp_
     assert any("another geoid" in text for text in streams.log.losses)
 
 
-def test_the_second_receiver_of_mavros_places_the_photos(flight, recording, tmp_path):
-    autopilot = equip(PLAIN, replace(RTK, antenna_m=(0.0, 0.0, 0.0)), in_use=1, applied_delay_s=0.12)
+@pytest.mark.parametrize("is_old", [False, True])
+def test_the_second_receiver_of_mavros_places_the_photos(flight, recording, tmp_path, is_old):
+    autopilot = equip(PLAIN, replace(RTK, antenna_m=(0.0, 0.0, 0.0)), in_use=1)
     fused, rows = autopilot.filtered(recording), []
     receivers = [(autopilot.fixes(recording, 0), 3, 1200, 1800), (autopilot.fixes(recording, 1), 6, 20, 30)]
     for k in recording.gnss_rows:
@@ -167,12 +170,14 @@ def test_the_second_receiver_of_mavros_places_the_photos(flight, recording, tmp_
                 lat=round(1e7 * fixes.latitude_deg[k]), lon=round(1e7 * fixes.longitude_deg[k]),
                 alt=round(1e3 * fixes.amsl_m[k]), alt_ellipsoid=round(1e3 * fixes.ellipsoidal_m[k]),
             )  # fmt: skip
+            if is_old and port == 2:
+                message.alt_ellipsoid, message.h_acc, message.v_acc = 2**31 - 1, 2**32 - 1, 2**32 - 1
             rows.append((f"/mavros/gpsstatus/gps{port}/raw", time_ns, message))
     log = read_log(str(bag_files.write_mcap(tmp_path / "bag.mcap", rows)))
     streams, _ = select_topics(log, select_streams, None, None, has_images=False)
     off_m, level_m, up_m = measure(flight, streams, recording.boot_utc_ns)
     assert np.abs(off_m).max() < 0.04
-    assert (level_m, up_m) == (pytest.approx(0.02), pytest.approx(0.03))
+    assert (level_m, up_m) == (pytest.approx(0.02), pytest.approx(0.5 if is_old else 0.03, abs=0.001))
     assert "gps2/raw" in streams.chosen.description
     assert streams.log.losses == ()
 
@@ -190,7 +195,9 @@ def test_an_orbit_that_the_firmware_logged(shared, name):
     folder = optional(shared / "cases/flights/ardupilot_servo_gimbal")
     log = read_log(str(folder / name))
     streams = select_streams(log)
-    found = camera_poses(streams, streams.events[0].time_ns).positions
+    # The filter of this flight trails by 70 ms, and nothing in the log shows that.
+    assert streams.positions.delay_sigma_s > 0.07 / 2
+    found = camera_poses(streams, streams.events[0].time_ns + 70_000_000).positions
     rows = csv.DictReader((folder / "truth.csv").read_text().splitlines())
     truth = np.array([[float(row[k]) for k in ("latitude_deg", "longitude_deg", "height_ellipsoid_m")] for row in rows])
     frame = EnuFrame(*truth[0])
@@ -198,3 +205,47 @@ def test_an_orbit_that_the_firmware_logged(shared, name):
     assert np.abs(off_m - frame.enu_from_geodetic(*truth.T)).max() < 0.06
     # The telemetry begins before the first fix, and the battery was pulled.
     assert log.losses == ()
+
+
+@pytest.mark.parametrize("kind", FORMATS)
+def test_a_plain_fix_that_states_centimetres_is_no_rtk(flight, recording, tmp_path, kind):
+    autopilot = equip(replace(PLAIN, sigma_m=(0.14, 0.23)), height_error_m=20.0)
+    streams = select_streams(write_and_read(tmp_path, recording, autopilot, kind))
+    off_m, level_m, up_m = measure(flight, streams)
+    assert streams.chosen.description.startswith("the filter")
+    assert off_m.mean(axis=0) == pytest.approx(PLAIN.error_m, abs=0.03)
+    assert (level_m, up_m) == (pytest.approx(0.7), pytest.approx(1.4))
+
+
+def test_a_glitch_is_named(flight, recording, tmp_path):
+    is_off = np.abs(recording.position_s - flight.exposure_s[4]) < 1.0
+    log = write_and_read(tmp_path, recording, equip(replace(PLAIN, error_m=np.outer(is_off, [0.0, 0.0, 8.0]))))
+    stamps = {"a": LogStamp(0, round(1e9 * flight.exposure_s[4]))}
+    (note,) = georeference([PhotoRecord("a", "a")], [select_streams(log)], stamps).notes
+    assert "a glitch of the receiver" in note
+
+
+@pytest.mark.parametrize(("heading", "is_rover"), [(1, True), (2, False)])
+def test_px4_names_a_rover_by_its_heading(recording, tmp_path, heading, is_rover):
+    fixes = write_and_read(tmp_path, recording, equip(RTK)).positions[1]
+    found = describe_receiver(fixes, np.full(len(fixes.time_ns), 6), 1, Autopilot({"SENS_GNSS1_HDG": heading}))
+    assert np.isnan(found.sigma_horizontal_m).all() == is_rover
+
+
+def test_a_clock_that_runs_slow_by_percents(recording, tmp_path):
+    log_ns = np.arange(60, 860) * 10**9
+    utc_ns = recording.boot_utc_ns + log_ns * 108 // 100
+    base = boot_time_base(log_ns, utc_ns, "GPS", late=False)
+    streams = select_streams(replace(write_and_read(tmp_path, recording, equip(RTK)), time_base=base))
+    assert base.problem == "the autopilot's clock runs 8.0 % slow"
+    assert np.abs(streams.utc_from_log(log_ns) - utc_ns).max() < 1000
+    assert np.abs(streams.log_from_utc(utc_ns) - log_ns).max() < 1000
+
+
+@pytest.mark.real
+def test_a_blend_and_the_clock_of_px4(shared):
+    folder = optional(shared / "cases/flights/px4_rtk_blended_with_plain_gps")
+    board, radio = (select_streams(read_log(str(folder / f"flight.{kind}"))) for kind in ("ulg", "tlog"))
+    assert (board.positions.stream, board.log.losses) == ("sensor_gps[1]", ())
+    # The clock of the ground station is 1.7 s fast.
+    assert abs(board.clock.offset_ns - radio.clock.offset_ns) < 0.2e9

@@ -76,7 +76,7 @@ def test_events_at_equal_intervals(tmp_path: Path, with_marks: bool) -> None:
         "%  GPST latitude(deg) longitude(deg) height(m) Q ns sdn(m) sde(m) sdu(m)\n"
         + "".join(line.format(18 + 3 * n, *place(n, FILE)) for n in range(-2, 10))
     )
-    found = ingest(tmp_path, logs=str(tmp_path / "a_events.pos"))
+    found = ingest(tmp_path, logs=str(tmp_path / "a_events.pos"), positions_of="camera")
     assert_at(found, FILE)
     assert found.rows("frames")[0]["sigma_north_m"] < 0.02
 

@@ -14,11 +14,10 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import ned_from_frd, rotation_from_quaternion
 from pipeline.georeferencing.log_streams import select_streams
 from pipeline.readers.flight_log import FlightLog
+from pipeline.readers.gnss_fixes import PLAIN_SIGMAS_M
 from pipeline.readers.log_formats import read_log
 from pipeline.simulation.flight import (
     LEVER_ARM_M,
-    SIGMA_HORIZONTAL_M,
-    SIGMA_VERTICAL_M,
     SimulatedLog,
 )
 from pipeline.simulation.renderer import CAMERA
@@ -57,8 +56,8 @@ def check_flight(log: FlightLog, recording: SimulatedLog, body_from_flu: np.ndar
     np.testing.assert_array_equal(positions.time_ns, recording.utc_ns(recording.position_s))
     for name in ("latitude_deg", "longitude_deg", "ellipsoidal_m"):
         np.testing.assert_array_equal(getattr(positions, name), getattr(recording, name))
-    np.testing.assert_allclose(positions.sigma_horizontal_m, SIGMA_HORIZONTAL_M, rtol=1e-15)
-    np.testing.assert_allclose(positions.sigma_vertical_m, SIGMA_VERTICAL_M, rtol=1e-15)
+    np.testing.assert_allclose(positions.sigma_horizontal_m, PLAIN_SIGMAS_M[0], rtol=1e-15)
+    np.testing.assert_allclose(positions.sigma_vertical_m, PLAIN_SIGMAS_M[1], rtol=1e-15)
     assert (logged.camera, logged.stream, logged.frame) == (CAMERA, camera_info, "camera_optical_frame")
     np.testing.assert_array_equal(events.time_ns, recording.utc_ns(recording.trigger_s))
     assert (events.stream, events.feedback) == (camera_info, True)

@@ -45,6 +45,7 @@ from pipeline.readers.flight_log import (
     time_order,
     warn_left_out,
 )
+from pipeline.readers.gnss_fixes import infer_fix_type, limit_sigmas
 
 if TYPE_CHECKING:
     from pipeline.readers.bags.bag_files import Bag, BagTopic
@@ -193,6 +194,8 @@ _Key = tuple[str, str, str]
 # By kind: "fix", "attitude", "pose", "edge" and "static" (the transforms of a tree), "image", "sweep", "calibration",
 # "trigger", "variance".
 _Streams = dict[str, dict[_Key, _Stream]]
+_STATUS_GBAS_FIX = 2
+_INT32_MAX = 2**31 - 1
 
 
 def _store(
@@ -206,26 +209,29 @@ def _store(
 
 
 def _add_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """Latitude, longitude, altitude, horizontal and vertical sigma; NaN without a fix."""
+    """Latitude, longitude, altitude, horizontal and vertical sigma, height above sea level, type; NaN without a fix."""
     status = getattr(message, "status", None)
     place = float(message.latitude), float(message.longitude)
     if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0) or (status is not None and int(status.status) < 0):
         place = math.nan, math.nan
     known, covariance = int(message.position_covariance_type) != 0, message.position_covariance
     east, north, up = (float(covariance[i]) for i in (0, 4, 8)) if known and len(covariance) == 9 else (0.0, 0.0, 0.0)
-    sigmas = (math.sqrt(value) if value > 0.0 else math.nan for value in ((east + north) / 2.0, up))
-    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, float(message.altitude), *sigmas), _frame_id(message))
+    sigmas = [math.sqrt(value) if value > 0.0 else math.nan for value in ((east + north) / 2.0, up)]
+    fix_type = infer_fix_type(sigmas[0], has_base=status is not None and int(status.status) == _STATUS_GBAS_FIX)
+    values = *place, float(message.altitude), *sigmas, math.nan, fix_type
+    _store(to, "fix", (topic, "", ""), log_ns, message, values, _frame_id(message))
 
 
 def _add_raw_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """As `_add_fix`, from MAVLink's integers, in which 0 means unknown."""
+    """As `_add_fix`, from MAVLink's integers, in which 0 and the largest value mean unknown."""
     place = int(message.lat) / E7_PER_DEG, int(message.lon) / E7_PER_DEG
     if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0 and int(message.fix_type) >= FIX_3D):
         place = math.nan, math.nan
     # Drivers that do not know the geoid send both heights equal.
     height_mm = 0 if message.alt_ellipsoid == message.alt else message.alt_ellipsoid
-    lengths_m = (int(value) / MM_PER_M or math.nan for value in (height_mm, message.h_acc, message.v_acc))
-    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, *lengths_m), "")
+    lengths_mm = map(int, (height_mm, message.h_acc, message.v_acc, message.alt))
+    lengths_m = (value / MM_PER_M if 0 < abs(value) < _INT32_MAX else math.nan for value in lengths_mm)
+    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, *lengths_m, int(message.fix_type)), "")
 
 
 def _add_imu(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
@@ -498,13 +504,14 @@ class _FlightLogBuilder:
         fixed = np.isfinite(stream.values[:, 0])
         warn_left_out(self._losses, ~fixed & after_first(fixed), len(fixed), topic, "have no fix")
         time_ns, index = self._sort(topic, stream, fixed)
-        latitude, longitude, altitude, level, up = stream.values[index].T.copy()
-        return PositionStream(
+        latitude, longitude, altitude, level, up, amsl_m, fix_types = stream.values[index].T.copy()
+        fixes = PositionStream(
             stream=topic,
             time_ns=time_ns,
             latitude_deg=latitude,
             longitude_deg=longitude,
             ellipsoidal_m=np.where(np.isfinite(altitude), altitude, np.nan),
+            amsl_m=amsl_m,
             sigma_horizontal_m=level,
             sigma_vertical_m=up,
             segment=segment_numbers(np.cumsum(~fixed)[index]),
@@ -512,6 +519,7 @@ class _FlightLogBuilder:
             # Most drivers stamp a fix, and an image, when it arrives.
             delay_sigma_s=DELAY_SIGMA_S,
         )
+        return limit_sigmas(fixes, fix_types)
 
     def _valid_poses(self, name: str, stream: _Stream, first: int) -> tuple[Nanoseconds, Floats, Floats]:
         """Times, values and quaternions of the messages with a valid quaternion, which begins in column `first`."""

@@ -31,12 +31,17 @@ def describe_mavros(topics: Sequence[PositionStream]) -> tuple[PositionStream, .
         return tuple(topics)
     namespace = fused[0].stream.removesuffix(_FILTER)
     own = [one for one in topics if one.stream.startswith(f"{namespace}/")]
-    measured = [one for one in own if _MEASURED.search(one.stream) and np.isfinite(one.ellipsoidal_m).any()]
-    receivers = [*measured, *(one for one in own if one.stream.endswith(_CONVERTED))]
+    receivers = [one for one in own if _MEASURED.search(one.stream) or one.stream.endswith(_CONVERTED)]
+    # Of equally accurate ones, the first is used.
+    receivers.sort(key=lambda one: (not np.isfinite(one.ellipsoidal_m).any(), has_converted_heights(one)))
     if not receivers:
         return tuple(topics)
     unknown = np.full(len(fused[0].time_ns), np.nan)
     unstated = replace(fused[0], fused=True, sigma_horizontal_m=unknown, sigma_vertical_m=unknown)
+    # A receiver that lacks the ellipsoidal height can be compared only above sea level.
+    geoids_m = np.concatenate([one.ellipsoidal_m - one.amsl_m for one in receivers])
+    if np.isfinite(geoids_m).any():
+        unstated = replace(unstated, amsl_m=unstated.ellipsoidal_m - np.nanmedian(geoids_m))
     return (
         complete_positions(unstated, receivers),
         *(replace(one, receiver=Receiver()) for one in receivers),

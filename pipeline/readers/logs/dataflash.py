@@ -43,7 +43,7 @@ from pipeline.readers.flight_log import (
 from pipeline.readers.gps_time import utc_ns_from_gps
 from pipeline.readers.logs.autopilots import Autopilot, correct_heights, find_firmware, parse_version
 from pipeline.readers.logs.gimbals import correct_gimbals
-from pipeline.readers.logs.receivers import describe_filter, describe_receiver
+from pipeline.readers.logs.receivers import describe_blend, describe_filter, describe_receiver
 
 _BOOT = ("TimeUS", "TimeMS")
 _RECEIVER = ("TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt", "U")
@@ -480,6 +480,8 @@ _JUMP_M, _JUMP_WITHIN_NS = 50.0, NS_PER_S
 # A gap is longer than this, and longer than several sample intervals.
 _GAP_NS, _GAP_SAMPLES = 2 * NS_PER_S, 5
 _METRES_PER_DEGREE = 111_320.0
+# With GPS_AUTO_SWITCH = 2, the blend of both receivers is logged as a third one.
+_BLEND = 2
 # Old firmware, which does not log image numbers, reads the feedback pin only 50 times per second.
 _TICK_NS, _TICK_TOLERANCE_NS, _FEWEST_TICKS = 20_000_000, 500_000, 5
 _TICK_SIGMA_S = 0.020 / math.sqrt(12.0)
@@ -499,6 +501,8 @@ def read_streams(
         backup = split_by_instance(found, "AHR2", ("Roll", "Pitch", "Yaw", "Lat", "Lng"))
     autopilot = Autopilot(found.parameters, parse_version(find_firmware(found.texts)))
     receivers = [_make_fixes(stream, autopilot) for stream in seen]
+    parts = [fixes for number, fixes in receivers if number != _BLEND]
+    receivers = [(number, describe_blend(fixes, parts, number == _BLEND)) for number, fixes in receivers]
     filters = [_make_positions(s, fused=bool(navigation)) for s in navigation or _drop_invalid_positions(backup)]
     filters = [describe_filter(stream, autopilot) for stream in filters]
     fixes, filters = correct_heights(receivers, filters, autopilot, found.losses)

@@ -187,6 +187,7 @@ _ANCHORS = 30
 # Arrival times that differ more from the median are damaged; they have no checksum.
 _STAMP_NS = 10_000_000_000
 _ARRIVAL_WINDOW_NS = 60_000_000_000
+_DATED = ("SYSTEM_TIME", "GPS_RAW_INT", "CAMERA_IMAGE_CAPTURED")
 
 
 def find_restarts(at: Ints, stamp_us: Ints, boot_ms: Ints) -> Ints:
@@ -262,8 +263,10 @@ def _during(span: tuple[int, int], rows: MessageRows | None) -> MessageRows | No
     return rows[first:behind] if rows is not None and behind > first else None
 
 
-def find_time_base(clock: BootClock, system_time: MessageRows | None, gps: MessageRows | None) -> TimeBase:
-    """The time base of a boot, from SYSTEM_TIME, else GPS_RAW_INT, else the clock of the ground station."""
+def find_time_base(
+    clock: BootClock, system_time: MessageRows | None, gps: MessageRows | None, captures: MessageRows | None = None
+) -> TimeBase:
+    """The time base of a boot, from the first of these messages that has UTC, else from the ground station's clock."""
     if system_time is not None:
         rows = system_time[is_unix_time(system_time["time_unix_usec"]) & (system_time["time_boot_ms"] > 0)]
         if len(rows):
@@ -274,6 +277,11 @@ def find_time_base(clock: BootClock, system_time: MessageRows | None, gps: Messa
         if len(rows):
             utc_ns = rows["time_usec"].astype(np.int64) * NS_PER_US
             return boot_time_base(clock.estimate_boot_time(rows), utc_ns, "GPS_RAW_INT", late=True)
+    if captures is not None:
+        rows = captures[is_unix_time(captures["time_utc"]) & (captures["time_boot_ms"] > 0)]
+        if len(rows):
+            # The autopilot has set its clock by a fix, when that arrived.
+            return boot_time_base(boot_ns(rows), rows["time_utc"].astype(np.int64) * NS_PER_US, _DATED[2], late=True)
     return _time_base_from_arrivals(clock)
 
 
@@ -387,7 +395,7 @@ def find_vehicle(telemetry: Telemetry) -> Vehicle | None:
         others, boots = tuple(other for other in autopilots if other != sender), list[Vehicle]()
         for span in _find_boots(timed, _boot_times(telemetry, sender, _POSITION)):
             if clock := make_boot_clock(timed, span):
-                dated = (_during(span, telemetry.rows.get((name, sender))) for name in ("SYSTEM_TIME", "GPS_RAW_INT"))
+                dated = (_during(span, telemetry.rows.get((name, sender))) for name in _DATED)
                 base, losses = find_time_base(clock, *dated), _other_boot_warnings(timed, clock)
                 losses = losses if boots else [*_other_autopilot_warnings(telemetry, others), *losses]
                 # Each boot removes the messages that it has read.

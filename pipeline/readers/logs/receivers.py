@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray
-from pipeline.readers.flight_log import DELAY_SIGMA_S, HeightSource, PositionStream, Receiver
+from pipeline.geometry.arrays import AnyArray, Bools
+from pipeline.readers.flight_log import DELAY_SIGMA_S, HeightSource, PositionStream, Receiver, interpolate_finite
+from pipeline.readers.gnss_fixes import limit_sigmas
 from pipeline.readers.logs.autopilots import Autopilot
 
 # The age of a fix at its arrival, s, by ArduPilot's GPS_TYPE: u-blox, the same as a moving base, Septentrio, MSP,
@@ -22,8 +24,8 @@ _DELAY_BY_DRIVER_S: Mapping[int | None, float] = {
 _ROVER_DRIVERS = frozenset({18, 23})
 # PX4's GPS_UBX_MODE in which the first receiver is such a rover.
 _ROVER_MODES = frozenset({1, 3})
-# MAVLink's GPS_FIX_TYPE, and the usual sigmas of such a fix, horizontal and vertical.
-_RTK_FIXED, _RTK_SIGMAS_M = 6, (0.02, 0.03)
+# PX4's SENS_GNSSn_HDG for such a rover.
+_ROVER_HEADING = 1
 
 _BAROMETER, _RECEIVER, _RANGE_FINDER, _EXTERNAL = HeightSource
 _ARDUPILOT_SOURCES = {1: _BAROMETER, 2: _RANGE_FINDER, 3: _RECEIVER, 4: _EXTERNAL, 6: _EXTERNAL}
@@ -51,17 +53,23 @@ def _find_height_source(autopilot: Autopilot) -> HeightSource | None:
 
 def describe_receiver(fixes: PositionStream, fix_types: AnyArray, number: int, autopilot: Autopilot) -> PositionStream:
     """The fixes of a receiver, counted from 0, with its delay, its antenna and the sigmas that can be believed."""
-    receiver = Receiver(_find_delay_s(number, autopilot), _find_antenna_m(number, autopilot))
+    antenna_m = _find_antenna_m(number, autopilot)
+    receiver = Receiver(_find_delay_s(number, autopilot), antenna_m or (0.0,) * 3, is_antenna_logged=bool(antenna_m))
     fixes = replace(fixes, receiver=receiver, delay_sigma_s=DELAY_SIGMA_S)
     if _is_rover(number, autopilot):
         unknown = np.full(len(fixes.time_ns), np.nan)
         return replace(fixes, sigma_horizontal_m=unknown, sigma_vertical_m=unknown)
-    # Some drivers state no accuracy, and DataFlash logs round a few millimetres to zero.
-    level_m, up_m = (
-        np.where(np.isnan(stated_m) & (fix_types == _RTK_FIXED), usual_m, stated_m)
-        for stated_m, usual_m in zip((fixes.sigma_horizontal_m, fixes.sigma_vertical_m), _RTK_SIGMAS_M, strict=True)
-    )
-    return replace(fixes, sigma_horizontal_m=level_m, sigma_vertical_m=up_m)
+    return limit_sigmas(fixes, fix_types)
+
+
+def describe_blend(blend: PositionStream, parts: Sequence[PositionStream], is_blended: Bools | bool) -> PositionStream:
+    """A blend of receivers states the accuracy of the best one. It gets that of the worst, whose error is in it."""
+    sigmas: dict[str, Any] = {}
+    for name in ("sigma_horizontal_m", "sigma_vertical_m"):
+        own_m = getattr(blend, name)
+        of_parts_m = [interpolate_finite(p.time_ns, getattr(p, name), blend.time_ns, ends_hold=True) for p in parts]
+        sigmas[name] = np.where(is_blended, np.fmax.reduce([own_m, *of_parts_m]), own_m)
+    return replace(blend, **sigmas)
 
 
 def _find_driver(number: int, autopilot: Autopilot) -> int | None:
@@ -69,8 +77,11 @@ def _find_driver(number: int, autopilot: Autopilot) -> int | None:
 
 
 def _is_rover(number: int, autopilot: Autopilot) -> bool:
-    is_px4_rover = number == 0 and autopilot.parameter("GPS_UBX_MODE") in _ROVER_MODES
-    return is_px4_rover or _find_driver(number, autopilot) in _ROVER_DRIVERS
+    return (
+        _find_driver(number, autopilot) in _ROVER_DRIVERS
+        or autopilot.parameter(f"SENS_GNSS{number}_HDG") == _ROVER_HEADING
+        or (number == 0 and autopilot.parameter("GPS_UBX_MODE") in _ROVER_MODES)
+    )
 
 
 def _find_delay_s(number: int, autopilot: Autopilot) -> float:
@@ -85,7 +96,7 @@ def _find_delay_s(number: int, autopilot: Autopilot) -> float:
 
 
 def _find_antenna_m(number: int, autopilot: Autopilot) -> tuple[float, ...]:
-    """Both firmwares count forward, right and down from the origin of the body."""
+    """Both firmwares count forward, right and down from the origin of the body. Empty if it is not logged."""
     prefixes = (
         f"GPS{number + 1}_POS_", f"GPS_POS{number + 1}_",
         f"SENS_GNSS{number}_OFF", f"SENS_GPS{number}_OFF", "EKF2_GPS_POS_",
@@ -94,4 +105,4 @@ def _find_antenna_m(number: int, autopilot: Autopilot) -> tuple[float, ...]:
         offset_m = tuple(autopilot.parameters.get(prefix + axis, math.nan) for axis in "XYZ")
         if np.isfinite(offset_m).any():
             return tuple(np.nan_to_num(offset_m, posinf=0.0, neginf=0.0).tolist())
-    return 0.0, 0.0, 0.0
+    return ()

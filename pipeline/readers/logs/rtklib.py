@@ -16,6 +16,7 @@ from pipeline.engine.text_encodings import decode_text
 from pipeline.geodesy.enu import geodetic_from_ecef
 from pipeline.readers.flight_log import (
     FEEDBACK_SIGMA_S,
+    FIX_3D,
     NS_PER_MS,
     NS_PER_S,
     NS_PER_US,
@@ -27,6 +28,7 @@ from pipeline.readers.flight_log import (
     is_valid_position,
     unix_us,
 )
+from pipeline.readers.gnss_fixes import FIX_FIXED, FIX_FLOAT, FIX_PPP, limit_sigmas
 from pipeline.readers.gps_time import GPS_EPOCH, utc_ns_from_gps
 from pipeline.readers.text.text_table import (
     SPACES,
@@ -42,7 +44,7 @@ from pipeline.readers.text.typed_text import is_number, parse_date_time, split_u
 _CLOCKS = ("gpst", "utc", "jst")
 _GEODETIC, _ECEF = ("latitude", "longitude", "height"), ("x-ecef", "y-ecef", "z-ecef")
 _OPTIONAL = ("q", "sdn", "sde", "sdu", "sdx", "sdy", "sdz")
-_FIXED, _PPP = 1, 6
+_FIXED, _FLOAT, _PPP = 1, 2, 6
 _WEEK_S = 604_800
 _UNSOLVED_EVENT = re.compile(r"(?m)^(.{1,60})Q=0, Time mark is not valid.*$")
 _HINT = "in RTKPOST, write the solution with its header, as Lat/Lon/Height on WGS84"
@@ -107,10 +109,23 @@ def read(location: str) -> FlightLog:
             losses.append(f"{len(unsolved_ns)} of {len(events_ns)} events have no position (Q = 0)")
             # Their positions are not interpolated from those of other events.
             columns["segment"] = np.searchsorted(unsolved_ns, time_ns)
+    fixes = PositionStream(
+        name,
+        time_ns,
+        values["latitude"],
+        values["longitude"],
+        **columns,
+        fused=True,
+        delay_sigma_s=FEEDBACK_SIGMA_S,
+        subject="antenna",
+    )
+    if "q" in values:
+        kinds = [values["q"] == quality for quality in (_FIXED, _FLOAT, _PPP)]
+        fixes = limit_sigmas(fixes, np.select(kinds, [FIX_FIXED, FIX_FLOAT, FIX_PPP], FIX_3D))
     return FlightLog(
         location, "RTKLIB events" if exposures else "RTKLIB solution", {"positions": len(time_ns)},
         TimeBase("utc", source=table.header[0]), exposures=exposures, losses=tuple(losses),
-        positions=(PositionStream(name, time_ns, values["latitude"], values["longitude"], **columns, fused=True),),
+        positions=(fixes,),
     )  # fmt: skip
 
 

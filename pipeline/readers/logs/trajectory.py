@@ -301,7 +301,15 @@ def _position_stream(name: str, rows: TextRows, images: tuple[str, ...], losses:
     if len(without := rows.line[np.isnan(list(heights.values())).all(axis=0)]):
         losses.append(f"{len(without)} of {len(rows.line)} rows have no height; the first is line {without.min()}")
     return PositionStream(
-        name, values["time"], values["y"], values["x"], **heights, **_sigmas(rows), fused=True, image_names=images
+        name,
+        values["time"],
+        values["y"],
+        values["x"],
+        **heights,
+        **_sigmas(rows),
+        fused=True,
+        image_names=images,
+        subject="camera",
     )
 
 

@@ -46,7 +46,7 @@ from pipeline.readers.flight_log import (
 )
 from pipeline.readers.logs.autopilots import FIXED_WING_TYPES, Autopilot, captures_are_feedback, correct_heights
 from pipeline.readers.logs.gimbals import correct_gimbals, gimbal_from_captures, yaw_frames
-from pipeline.readers.logs.receivers import describe_filter, describe_receiver
+from pipeline.readers.logs.receivers import describe_blend, describe_filter, describe_receiver
 
 _FUSED = "vehicle_global_position"
 _RECEIVERS = ("sensor_gps", "vehicle_gps_position", "sensor_gnss", "vehicle_gnss")
@@ -135,11 +135,19 @@ def _read_receivers(
     tables: Sequence[MessageTable], home: tuple[Nanoseconds, Floats] | None, autopilot: Autopilot, losses: list[str]
 ) -> Iterator[PositionStream]:
     """Source: PX4, VehicleGPSPosition.cpp, and EKF2::UpdateGpsSample."""
+    parts: list[PositionStream] = []
     for table in tables:
         if (fixes := _positions(table, home, losses)) is None:
             continue
-        fix_types = table.column("fix_type")[np.searchsorted(table.time_ns, fixes.time_ns)]
-        fixes = describe_receiver(fixes, fix_types, _find_slot(table, tables, autopilot), autopilot)
+        rows = np.searchsorted(table.time_ns, fixes.time_ns)
+        fixes = describe_receiver(
+            fixes, table.column("fix_type")[rows], _find_slot(table, tables, autopilot), autopilot
+        )
+        if table.stream not in _SELECTED:
+            parts.append(fixes)
+        elif len(parts) > 1 and autopilot.parameter("SENS_GPS_MASK") != 0:
+            # A blend has no device.
+            fixes = describe_blend(fixes, parts, ~(table.column("device_id")[rows] > 0))
         # A time of the sample may already make up for the delay, or for a part of it.
         earlier_s = float(np.median(table.column("timestamp") * NS_PER_US - table.time_ns)) / NS_PER_S
         if fixes.receiver and earlier_s > 0.0:
@@ -345,7 +353,10 @@ class _Subscription:
         samples = columns.get("timestamp_sample", stamps)
         time_us = np.where((samples > 0) & (samples <= stamps), samples, stamps)
         good = (stamps > 0) & (stamps < _LAST_US)
-        warn_left_out(losses, ~good, len(good), self.label, "have an impossible time")
+        is_lost = ~good
+        # A driver may announce its topic with one record of zeros.
+        is_lost[0] &= any(self.data[: records.itemsize])
+        warn_left_out(losses, is_lost, len(good), self.label, "have an impossible time")
         time_ns = np.where(good, time_us, 0).astype(np.int64) * NS_PER_US
         # vehicle_gnss nests a whole message of sensor_gnss.
         columns |= {name.removeprefix("receiver."): records[name] for name in columns if name.startswith("receiver.")}

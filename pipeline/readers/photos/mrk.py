@@ -10,6 +10,7 @@ from datetime import datetime
 from pipeline.engine import limits
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
+from pipeline.readers.flight_log import MM_PER_M
 from pipeline.readers.gps_time import utc_from_gps
 
 # An atomic group, because long lines of digits would otherwise take quadratic time.
@@ -32,6 +33,7 @@ class ExposureMark:
     sigma_east_m: float
     sigma_up_m: float
     quality: int  # Type of the fix: 0 none, 16 single, 34 float, 50 fixed
+    lever_arm_m: tuple[float, ...] = ()  # From the antenna to the camera: east, north, up; empty if not logged
 
 
 def read_marks(data: bytes, where: str = "") -> list[ExposureMark]:
@@ -62,13 +64,15 @@ def _mark(line: str, where: str) -> ExposureMark:
     try:
         time = utc_from_gps(int(head[3]), float(head[2]))
         north, east, up = (float(value) for value in sigmas.groups())
+        east_m, north_m, down_m = (labelled.get(axis, 0.0) / MM_PER_M for axis in "env")
+        lever_arm_m = east_m, north_m, -down_m
         mark = ExposureMark(
             int(head[1]), time, labelled["lat"], labelled["lon"], labelled["ellh"], north, east, up,
-            int(labelled.get("q", 0.0)),
+            int(labelled.get("q", 0.0)), lever_arm_m if any(lever_arm_m) else (),
         )  # fmt: skip
     except (ValueError, OverflowError) as error:
         raise _invalid_mrk_error(where, str(error), "a GPS time and finite numbers") from error
-    numbers = (mark.latitude_deg, mark.longitude_deg, mark.height_m, north, east, up)
+    numbers = (mark.latitude_deg, mark.longitude_deg, mark.height_m, north, east, up, *lever_arm_m)
     if not all(map(math.isfinite, numbers)) or abs(mark.latitude_deg) > 90 or abs(mark.longitude_deg) > 180:
         raise _invalid_mrk_error(where, line.strip()[:120], "finite coordinates in degrees")
     return mark

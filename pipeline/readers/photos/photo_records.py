@@ -113,6 +113,7 @@ class PhotoRecord:
         return pose_sigmas(
             self.model, self.position_accuracy, height_datum,
             fixed_to_aircraft=self.fixed_to_aircraft, attitude_deg=self.attitude_sigmas_deg,
+            is_track=bool(self.offset_sigmas),
         )  # fmt: skip
 
     @property

@@ -79,19 +79,20 @@ def pose_sigmas(
     *,
     fixed_to_aircraft: bool = False,
     attitude_deg: tuple[float, float, float] | None = None,
+    is_track: bool = False,
 ) -> LoggedSigmas:
     """The sigmas of a photo's pose; `fixed_to_aircraft` is that of its `PhotoAttitude`.
 
     With RTK, half of the variance is independent between frames; the rest is multipath, the base and the mount. Without
     RTK, neighbouring frames have nearly the same error. An unknown model with an RTK flag counts as a survey drone.
-    `attitude_deg` are the sigmas that the photo states.
+    `attitude_deg` are the sigmas that the photo states. `is_track`: the position is from a log, and so is smooth.
     """
     has_rtk = (fix.rtk_flag or 0) >= RTK_SINGLE
     known = ACCURACY_BY_MODEL.get(model.strip(), SURVEY if has_rtk else CONSUMER)
     kind = FIXED_WING if fixed_to_aircraft else known
     east = north = kind.horizontal_m
     up = kind.vertical_m
-    own = kind.own_position_m
+    own = usual = (known if is_track else kind).own_position_m
     logged = fix.sigma_east_m, fix.sigma_north_m, fix.sigma_up_m
     if has_rtk and all(sigma is not None for sigma in logged):
         east, north, up = (sigma for sigma in logged if sigma is not None)
@@ -103,7 +104,7 @@ def pose_sigmas(
     if height_datum == TAKEOFF:
         # The sigma of an RTK receiver says nothing about the barometer.
         up = kind.barometer_m if fix.is_rtk else min(kind.barometer_m, up)
-        own = (own[0], own[1], kind.own_position_m[2])
+        own = (own[0], own[1], usual[2])
     attitude_deg = attitude_deg or kind.attitude_deg
     own_yaw, own_pitch, own_roll = map(min, kind.own_attitude_deg, attitude_deg)
     return LoggedSigmas(

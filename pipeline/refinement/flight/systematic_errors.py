@@ -162,7 +162,7 @@ def model_systematic_errors(
     gimbal = np.stack([pose.error_axes for pose in poses])
     body = np.stack([level_axes(pose.rotation) for pose in poses])
     heights_m = _barometric_heights(poses, first_m, options.least_climb_m)
-    takeoff = _number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
+    takeoff = number_takeoffs(centre_m, time_s, options.takeoff_pause_s)
 
     measured = np.broadcast_to(measured, (len(poses), 6))
     common = _median_of_measured(np.array([[*at.common.gimbal_rad, *at.receiver_sigma_m] for at in poses]), measured)
@@ -252,7 +252,7 @@ def level_axes(rotation: Floats) -> Floats:
     return np.stack([np.cross([0.0, 0.0, 1.0], right), right, [0.0, 0.0, -1.0]], axis=1)
 
 
-def _number_takeoffs(centre_m: Floats, time_s: Floats, longest_pause_s: float) -> Ints:
+def number_takeoffs(centre_m: Floats, time_s: Floats, longest_pause_s: float) -> Ints:
     """(n,) the take-off of each frame: a new one after a long pause, and for a drone that flies at the same time."""
     takeoff, ends_s = np.zeros(len(time_s), np.int64), list[float]()
     known = np.flatnonzero(np.isfinite(time_s))

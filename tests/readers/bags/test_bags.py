@@ -197,8 +197,8 @@ def test_every_container_and_encoding(tmp_path: Path) -> None:
         assert positions.latitude_deg.tolist() == [45.0 + n * 1e-5 for n in range(6)], path
         assert set(positions.longitude_deg) == {7.25}
         assert set(positions.ellipsoidal_m) == {512.125}
-        np.testing.assert_allclose(positions.sigma_horizontal_m, math.sqrt(0.1), rtol=1e-15)
-        np.testing.assert_allclose(positions.sigma_vertical_m, 0.5, rtol=1e-15)
+        np.testing.assert_allclose(positions.sigma_horizontal_m, math.sqrt(10.0), rtol=1e-15)
+        np.testing.assert_allclose(positions.sigma_vertical_m, 5.0, rtol=1e-15)
         if "/imu" in log.counts:
             (attitudes,) = log.attitudes
             np.testing.assert_allclose(rotation_from_quaternion(attitudes.q_wxyz), [TURN] * 6, atol=1e-15)

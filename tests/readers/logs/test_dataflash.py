@@ -17,12 +17,12 @@ from pymavlink.DFReader import DFReader_binary
 from pipeline.engine.errors import InputError
 from pipeline.geometry.rotations import ned_from_frd, rotation_from_quaternion
 from pipeline.readers.flight_log import FlightLog
+from pipeline.readers.gnss_fixes import PLAIN_SIGMAS_M
 from pipeline.readers.logs import dataflash
 from pipeline.readers.logs.dataflash import is_format, read
 from pipeline.simulation.autopilot import equip_example
 from pipeline.simulation.dataflash_log import FIRMWARE, MESSAGES, encode_dataflash
 from pipeline.simulation.flight import (
-    SIGMA_HORIZONTAL_M,
     SimulatedLog,
 )
 from tests.support.files.big_logs import write_dataflash
@@ -172,8 +172,8 @@ def test_the_library_reads_what_the_simulation_writes(simulated: Path, recording
     written = [max((p for p in pos if p.TimeUS <= m.TimeUS + 8000), key=lambda p: p.TimeUS) for m in cam]
     assert [(m.Lat, m.Lng) for m in cam] == [(p.Lat, p.Lng) for p in written]
     reader = DFReader_binary(str(simulated))
-    # The library's own clock: GPS week and GPS's time of writing, 0.12 + 0.026 s after the sample.
-    assert abs(reader.clock.timebase + 0.146 - recording.boot_utc_ns / 1e9) < 0.001
+    # The library's own clock: GPS week and GPS's time of writing, 0.055 + 0.026 s after the sample.
+    assert abs(reader.clock.timebase + 0.081 - recording.boot_utc_ns / 1e9) < 0.001
     reader.close()
 
 
@@ -189,7 +189,7 @@ def test_positions_are_the_recordings(simulated: Path, recording: SimulatedLog) 
     assert np.allclose(pos.above_home_m, recording.above_home_m, rtol=0, atol=1e-5)
     # The receiver logs centimetres, so the separation is right to one.
     assert np.allclose(pos.ellipsoidal_m, recording.ellipsoidal_m, rtol=0, atol=0.0101)
-    assert np.allclose(pos.sigma_horizontal_m, SIGMA_HORIZONTAL_M, rtol=0, atol=1e-9)
+    assert np.allclose(pos.sigma_horizontal_m, PLAIN_SIGMAS_M[0], rtol=0, atol=1e-9)
     which = list(recording.gnss_rows)
     assert np.array_equal(gps.time_ns, np.rint(recording.position_s[which] * 1e6) * 1e3)
     assert np.allclose(gps.ellipsoidal_m, arrived.ellipsoidal_m[which], rtol=0, atol=0.0051)
@@ -224,8 +224,8 @@ def test_events_and_time_are_the_recordings(simulated: Path, recording: Simulate
     base = log.time_base
     assert (base.epoch, base.late, base.source, base.problem) == ("boot", True, "GPS (GPA.SMS)", "")
     assert len(base.anchor_log_ns) == len(recording.gnss_rows)
-    # GMS and SMS are whole milliseconds, and a fix arrives 0.12 s late.
-    assert np.abs(base.anchor_utc_ns + 120_000_000 - base.anchor_log_ns - recording.boot_utc_ns).max() <= 1_000_000
+    # GMS and SMS are whole milliseconds, and a fix arrives 0.055 s late.
+    assert np.abs(base.anchor_utc_ns + 55_000_000 - base.anchor_log_ns - recording.boot_utc_ns).max() <= 1_000_000
 
 
 # What firmware and receivers do
@@ -248,7 +248,7 @@ def test_gps_alone_is_the_position_stream(tmp_path: Path) -> None:
 def test_heights_above_the_ellipsoid(tmp_path: Path, unknown: int) -> None:
     """INT32_MIN says unknown; 50 km from sea level is another unit, and is said to be left out."""
     heights = [56650, unknown, 56660]
-    gpa = [(t, 0, 40, 0, t // 1000, h) for t, h in zip(second(3), heights, strict=True)]
+    gpa = [(t, 0, 90, 0, t // 1000, h) for t, h in zip(second(3), heights, strict=True)]
     pos = [(t + 1000, 480000000, 110000000, 530.0, 10.0, 10.0) for t in second(3)]
     log = read_bytes(
         tmp_path, log_of({"GPS": (GPS, [gps_row(t) for t in second(3)]), "GPA": (GPA, gpa), "POS": (POS, pos)})
@@ -256,7 +256,7 @@ def test_heights_above_the_ellipsoid(tmp_path: Path, unknown: int) -> None:
     gps = stream(log, "GPS")
     assert np.array_equal(gps.ellipsoidal_m, [566.5, np.nan, 566.6], equal_nan=True)
     assert np.allclose(stream(log, "POS").ellipsoidal_m, 530.0 + np.array([46.5, 46.55, 46.6]), rtol=0, atol=1e-3)
-    assert np.array_equal(gps.sigma_horizontal_m, [0.4] * 3)
+    assert np.array_equal(gps.sigma_horizontal_m, [0.9] * 3)
     assert np.isnan(gps.sigma_vertical_m).all()
     assert bool(log.losses) == (unknown > 0)
 

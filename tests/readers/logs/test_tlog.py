@@ -14,11 +14,11 @@ from pymavlink.dialects.v20 import ardupilotmega as mavlink
 from pipeline.engine.errors import InputError
 from pipeline.geometry.rotations import ned_from_frd, rotation_from_quaternion
 from pipeline.readers.flight_log import FlightLog
+from pipeline.readers.gnss_fixes import PLAIN_SIGMAS_M
 from pipeline.readers.log_formats import read_log
 from pipeline.readers.logs.mavlink import Telemetry, read_messages
 from pipeline.readers.logs.tlog import is_format, read
 from pipeline.simulation.flight import (
-    SIGMA_HORIZONTAL_M,
     SimulatedLog,
 )
 from tests.support.files.recordings import record_flight
@@ -129,7 +129,7 @@ def test_a_written_flight_comes_back(recording: SimulatedLog, written: Path) -> 
         assert np.max(np.abs(getattr(fused, name) - getattr(recording, name))) < 0.51 * resolution
     # AMSL and the separation are rounded to a millimetre each.
     assert np.max(np.abs(fused.ellipsoidal_m - recording.ellipsoidal_m)) < 0.002
-    assert np.allclose(fused.sigma_horizontal_m, SIGMA_HORIZONTAL_M)
+    assert np.allclose(fused.sigma_horizontal_m, PLAIN_SIGMAS_M[0])
     vehicle, gimbal = log.attitudes
     assert (vehicle.frame, gimbal.frame) == ("ned", "heading")
     from_nose = recording.gimbal_rad - recording.vehicle_rad * (1.0, 0.0, 0.0)
@@ -416,11 +416,11 @@ def test_images_captured_by_a_camera_of_its_own(tmp_path: Path) -> None:
 def test_heights_and_sigmas_come_from_the_receiver(tmp_path: Path) -> None:
     link = flown(10.0, 20.0)
     for step, at_s in enumerate(np.arange(10.0, 20.0, 0.5).tolist()):
-        link.gps(at_s, alt_ellipsoid=347_500, h_acc=800, v_acc=1200, fix_type=2 if step in {7, 8} else 3)
+        link.gps(at_s, alt_ellipsoid=347_500, h_acc=800, v_acc=1600, fix_type=2 if step in {7, 8} else 3)
     log = link.read(tmp_path)
     fused, receiver = log.positions
     assert np.allclose(fused.ellipsoidal_m - fused.amsl_m, 47.5)
-    assert (fused.sigma_horizontal_m[0], fused.sigma_vertical_m[0]) == (0.8, 1.2)
+    assert (fused.sigma_horizontal_m[0], fused.sigma_vertical_m[0]) == (0.8, 1.6)
     assert log.losses == ("2 of 20 GPS_RAW_INT messages have no 3D fix and were left out",)
     assert (receiver.segment == np.where(np.arange(18) < 7, 0, receiver.segment[-1])).all()
     assert receiver.segment[-1] > 0

@@ -150,7 +150,7 @@ def test_the_recording_comes_back(recording: SimulatedLog, written: Path) -> Non
         assert np.array_equal(stream.longitude_deg, recording.longitude_deg[rows])
         assert np.abs(stream.ellipsoidal_m - recording.ellipsoidal_m[rows]).max() < 1e-5
         assert np.abs(stream.amsl_m - recording.amsl_m[rows]).max() < 1e-5
-        assert stream.sigma_horizontal_m == pytest.approx(0.39)
+        assert stream.sigma_horizontal_m == pytest.approx(0.39 if stream.fused else 0.7)
         assert not np.any(stream.segment)
     above = recording.above_home_m + (recording.amsl_m - recording.above_home_m - recording.amsl_m[0])
     assert np.abs(fused.above_home_m - above[::2] - recording.above_home_m[0]).max() < 2e-5
@@ -429,7 +429,7 @@ def test_the_receiver_topics_after_release_1_18(tmp_path: Path, topic: str) -> N
         "uint64_t timestamp;uint64_t time_utc_usec;double latitude;double longitude;double altitude_msl;"
         "double altitude_ellipsoid;float eph;uint8_t fix_type;uint8_t[3] _padding0;"
     )
-    rows = [(t * S, (1_700_000_000 + t) * S, 47.3, 8.5, 400.0, 447.5, 0.5, 3, b"") for t in (10, 11, 12)]
+    rows = [(t * S, (1_700_000_000 + t) * S, 47.3, 8.5, 400.0, 447.5, 0.75, 3, b"") for t in (10, 11, 12)]
     topics = {"sensor_gnss": (fields, "QQ4dfB3s", rows if topic == "sensor_gnss" else [])}
     if topic == "vehicle_gnss":
         nested = "uint64_t timestamp;uint64_t timestamp_sample;sensor_gnss receiver;uint8_t selection_count;"
@@ -438,7 +438,7 @@ def test_the_receiver_topics_after_release_1_18(tmp_path: Path, topic: str) -> N
     (fixes,) = log.positions
     assert (fixes.stream, fixes.time_ns[0]) == (topic, 10 * 10**9)
     found = fixes.latitude_deg, fixes.longitude_deg, fixes.amsl_m, fixes.ellipsoidal_m, fixes.sigma_horizontal_m
-    assert [values[0] for values in found] == [47.3, 8.5, 400.0, 447.5, 0.5]
+    assert [values[0] for values in found] == [47.3, 8.5, 400.0, 447.5, 0.75]
     assert set(log.time_base.anchor_utc_ns - log.time_base.anchor_log_ns) == {1_700_000_000 * 10**9}
 
 

@@ -27,7 +27,9 @@ BEGAN = datetime(2024, 6, 1, 6, 0, 0, tzinfo=UTC)
 def test_a_line() -> None:
     (mark,) = read_marks(LINE.encode())
     expected = datetime(2022, 5, 25, 10, 17, 50, 242869, tzinfo=UTC)
-    assert mark == ExposureMark(2, expected, 47.6436873208, 16.4759271684, 512.998, 0.014391, 0.013698, 0.029694, 50)
+    assert mark == ExposureMark(
+        2, expected, 47.6436873208, 16.4759271684, 512.998, 0.014391, 0.013698, 0.029694, 50, (0.0, 0.003, -0.075)
+    )
 
 
 def test_labels_and_not_places_decide() -> None:
@@ -114,7 +116,7 @@ def test_shifted_numbers_are_found_out_by_time() -> None:
     shifted = [replace(p, frame_id=f"DJI_{n:04d}") for n, p in enumerate(PHOTOS[1:], 1)]
     found = assign_marks(shifted, [MARKS])
     assert not found.mark_by_photo
-    assert "-3 s apart" in found.files[MARKS.location].problem
+    assert "-7203 s apart" in found.files[MARKS.location].problem
     uneven = [*PHOTOS[:4], replace(PHOTOS[4], time=BEGAN + timedelta(hours=2, seconds=20))]
     assert "unlike the others" in assign_marks(uneven, [MARKS]).files[MARKS.location].problem
 

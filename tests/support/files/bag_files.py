@@ -53,7 +53,7 @@ def fix(time_ns: int, latitude: float = 45.0, status: int = 0, kind: int = 2, ve
     return ros(
         "sensor_msgs/NavSatFix", version, header=header(time_ns, version=version),
         status=ros("sensor_msgs/NavSatStatus", version, status=status, service=1), latitude=latitude, longitude=7.25,
-        altitude=512.125, position_covariance=np.array([0.04, 0, 0, 0, 0.16, 0, 0, 0, 0.25]),
+        altitude=512.125, position_covariance=np.array([4.0, 0, 0, 0, 16.0, 0, 0, 0, 25.0]),
         position_covariance_type=kind,
     )  # fmt: skip
 

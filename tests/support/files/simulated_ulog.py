@@ -166,7 +166,7 @@ def _gnss_fixes(flown: SimulatedLog, autopilot: SimulatedAutopilot, number: int)
     rows["time_utc_usec"] = recording.boot_utc_ns // 1000 + measured_us
     rows["eph"], rows["epv"] = receiver.sigma_m
     rows["fix_type"] = _RTK_FIXED if receiver.is_rtk else _FIX_3D
-    rows["device_id"], rows["satellites_used"], rows["vel_ned_valid"] = number, 17, True
+    rows["device_id"], rows["satellites_used"], rows["vel_ned_valid"] = number + 1, 17, True
     return rows
 
 

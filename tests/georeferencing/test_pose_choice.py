@@ -24,7 +24,7 @@ def sources(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def _align_once(monkeypatch):
     """This pure function takes nearly all the time, and most combinations give it the same times."""
-    align = cache(lambda packed: align_photos_to_events(*pickle.loads(packed)))
+    align = cache(lambda packed: align_photos_to_events(*pickle.loads(packed)))  # noqa: S301 - our own
     monkeypatch.setattr(camera_clock, "align_photos_to_events", lambda *arguments: align(pickle.dumps(arguments)))
 
 

@@ -19,7 +19,7 @@ RIGHT_PAGES = {
     "orthomosaic": "orthophoto",
     "boresight": "inputs/photos_and_log",
     "RTK": "inputs/photos",
-    "PPK": "inputs/trajectories",
+    "PPK": "inputs/ppk",
     "tie point": "method",
     "bundle adjustment": "method",
     "reprojection error": "method",

@@ -185,3 +185,13 @@ def test_of_two_surveys_that_nearest_to_the_flight_is_used(run, returns, tmp_pat
     assert abs(shift_m(metrics)[2]) < 0.1
     assert epitransfer("refine", run, "--set", f"refine.reference={tiles}").returncode == 0
     assert [one.file for one in RunFolder(run).facts.refine.reference_tiles if one.state == "used"] == ["2023.laz"]
+
+
+def test_two_surveys_that_share_a_strip_are_named(run, returns, tmp_path):
+    (tiles := tmp_path / "tiles").mkdir()
+    east_m = returns[:, 0] - fly_grid().poses[1][:, 0].mean()
+    for year, rows in ((2011, east_m < 3.0), (2023, east_m > -3.0)):
+        tile = laspy.read(write_grid_tile(tiles / f"{year}.laz", returns[rows]))
+        tile.header.creation_date = date(year, 3, 1)
+        tile.write(tiles / f"{year}.laz")
+    assert "of the map, where both are used" in score(run, tiles)[2]

@@ -8,6 +8,7 @@ from schemas.changes import CHANGES as CHANGES
 from schemas.clocks import CLOCKS as CLOCKS
 from schemas.depths import DEPTHS as DEPTHS
 from schemas.features import FEATURES as FEATURES
+from schemas.flights import FLIGHTS as FLIGHTS
 from schemas.frames import FRAMES as FRAMES
 from schemas.matches import MATCHES as MATCHES
 from schemas.observations import OBSERVATIONS as OBSERVATIONS
@@ -27,6 +28,7 @@ TABLES: dict[str, TableSchema] = {
     schema.name: schema
     for schema in (
         CAMERAS,
+        FLIGHTS,
         FRAMES,
         TRACKS,
         CLOCKS,

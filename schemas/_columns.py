@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sized
 from dataclasses import dataclass
 from functools import cache
+from typing import cast
 
 import pyarrow as pa
 
@@ -53,7 +54,10 @@ class TableSchema:
         return self.arrow_schema().empty_table()
 
     def from_columns(self, columns: dict[str, object]) -> pa.Table:
-        """A table from one array or sequence per column."""
+        """A table from one array or sequence per column. One that may be null can be left out."""
+        if absent := [one for one in self.columns if one.nullable and one.name not in columns and columns]:
+            rows = len(cast("Sized", next(iter(columns.values()))))
+            columns = columns | {one.name: pa.nulls(rows, one.type) for one in absent}
         names = {column.name for column in self.columns}
         if missing := names - columns.keys():
             raise SchemaError(f"{self.name}: no values for {', '.join(sorted(missing))}")

@@ -35,6 +35,7 @@ POINTS = TableSchema(
         time_ns("time", "Exposure time of the best observation.", nullable=True),
         text("tile", "Tile that contains the point."),
         Column("bbox", BBOX, "Bounding box of the geometry, for spatial filters.", "m", "dataset CRS"),
+        Column("flight_id", pa.string(), "The flight; see ingest.flight_id.", nullable=True),
     ),
 )
 

@@ -15,6 +15,7 @@ import pyarrow.parquet as pq
 
 from pipeline.engine.errors import EmptyResultError, memory_hint
 from pipeline.engine.facts import DenseFacts, FuseFacts
+from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.progress import count_item, pluralize
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
 from pipeline.engine.stage import Context
@@ -74,7 +75,8 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     if not by_tile:
         raise _nothing_found(context)
     times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
-    write = partial(_write_tile, context.output_path("dense") / DENSE_POINTS, job.scratch, job.transform, times)
+    folder = context.output_path("dense") / DENSE_POINTS
+    write = partial(_write_tile, folder, job.scratch, job.transform, times, context.label_points())
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)
     return _summarize(context, job, plans, yields, rows)
@@ -152,11 +154,12 @@ def _write_tile(
     scratch: Path,
     transform: FrameTransform,
     time_ns: Mapping[str, int | None],
+    label: FlightLabel,
     tiles: Sequence[Sequence[TileShare]],
 ) -> int:
     (shares,) = tiles
     with finished_file(folder / f"{shares[0].tile}.parquet", scratch) as path:
-        return write_tile(path, shares, transform.crs, time_ns, coordinate_epoch(transform))
+        return write_tile(path, shares, transform.crs, time_ns, coordinate_epoch(transform), label)
 
 
 def _summarize(

@@ -45,6 +45,7 @@ def run(config: FuseConfig, context: Context) -> str:
         context.setting("depth.methods")[0],
         context.cache,
         {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
+        context.label_points(),
     )
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))
@@ -70,7 +71,9 @@ def run(config: FuseConfig, context: Context) -> str:
         **asdict(counts),
     )
     context.record_facts(facts)
-    described = build_stac_item(written, scene.transform.crs, "points", "Points by epipolar transfer, with covariance")
+    described = build_stac_item(
+        written, scene.transform.crs, "points", "Points by epipolar transfer, with covariance", scene.label
+    )
     context.output_path(_STAC_ITEM).write_text(json.dumps(described, indent=1) + "\n", encoding="utf-8")
     return (
         f"{rows} points in {pluralize(len(written), 'tile')}, {scene.transform.crs.name}; "

@@ -149,7 +149,9 @@ def _no_pairs_error(
         hint = "add photos: one is not enough"
         if unusable:
             problem, count = Counter(unusable).most_common(1)[0]
-            hint = f"{pluralize(count, 'photo')} not usable: {problem}"
+            hint = (
+                f"{pluralize(len(unusable), 'photo')} not usable{', for example' * (count < len(unusable))}: {problem}"
+            )
     elif settings := suggest_limits(flight, rules, scene.distance_m):
         hint = " ".join(f"--set pair.{key}='{json.dumps(value)}'" for key, value in settings.items())
     else:

@@ -1,16 +1,18 @@
-# A season of flights, each from its card to a folder of deliverables. Copy this file as `Makefile` into a folder with:
+# A season of flights, each from its card to a folder of deliverables. `epitransfer init` writes this file into a folder with:
 #
 #   cards/NAME/       the photos of one flight, as they came from the card
 #   season.toml       the workflow of all flights; the first `make` writes one for you to change
 #   cards/NAME.toml   optional: a whole workflow for this flight instead, with its own photos, logs or control points
 #
 # `make` writes runs/NAME, deliveries/NAME, and the verdicts of all flights in flights.csv.
+# It ends with the points of all flights as one dataset. DATASET=s3://BUCKET/FOLDER is another place for it.
 # Each delivery gets a web map with the PDF, in site/; deliveries/index.html lists them. SITES=no leaves these out.
 # If you wrote or changed flights.csv or that page, it stays, and the new one gets a number: flights-2.csv.
 # FLIGHT=NAME takes only one flight. OPTIONS='--jobs 2' go to `epitransfer run`.
 
 override FLIGHT := $(value FLIGHT)
-export FLIGHT
+DATASET ?= dataset
+export FLIGHT DATASET
 SITE_OPTIONS = $(filter --jobs=%,$(subst --jobs ,--jobs=,$(strip $(OPTIONS))))
 
 define FIRST_WORKFLOW
@@ -37,14 +39,15 @@ export FIRST_WORKFLOW
 
 # Every flight is asked each time: `epitransfer` knows by checksums what changed, where Make would only see dates.
 # The loop is the shell's, because Make cannot have spaces in the names of targets.
-# A flight that has no unit or shows no ground gives no site, with exit code 4 or 5.
+# A flight that has no unit or shows no ground gives no site, with exit code 4 or 5. Nor is it a failure if
+# `collect` names a flight that it cannot convert.
 .PHONY: all
 all: | season.toml
 	@cell() { printf '"%s"' "$$(printf %s "$$1" | sed -e 's/"/""/g' -e "s/^[=+@-]/'&/")"; }; \
 	site() { epitransfer sites "runs/$$name" --to deliveries $(SITE_OPTIONS); code=$$?; \
 	    case $$code in 4|5) state='up to date without a site';; *) return $$code;; esac; }; \
-	count=0; failed=0; mkdir -p runs; \
-	echo 'flight,deliverables,verdict,report,summary' > runs/.flights.part; \
+	count=0; failed=0; mkdir -p runs; : > runs/.mapped; \
+	echo 'flight,deliverables,verdict,report,summary,problem' > runs/.flights.part; \
 	for card in cards/*; do \
 	    name=$${card#cards/}; \
 	    if test -d "$$card"; then test ! -f "$$card.toml" || continue; set -- season.toml --set "ingest.photos=./$$card"; \
@@ -54,14 +57,17 @@ all: | season.toml
 	    if test "$${FLIGHT:-$$name}" = "$$name"; then \
 	        printf '\n== %s\n' "$$name"; count=$$((count + 1)); state='up to date'; \
 	        epitransfer run "$$@" --out "runs/$$name" --set "export.folder=./deliveries/$$name" --strict $(OPTIONS) && \
-	        { test "$(SITES)" = no || site; } || { \
+	        printf 'runs/%s\n' "$$name" >> runs/.mapped && { test "$(SITES)" = no || site; } && \
+	        { test -d "deliveries/$$name" || state='not asked for'; } || { \
 	            code=$$?; test $$code -lt 128 || exit $$code; state="failed with exit code $$code"; failed=$$((failed + 1)); }; \
 	    fi; \
-	    summary=$$(epitransfer status "runs/$$name" 2>/dev/null | grep '^Verdict: '); \
+	    status=$$(epitransfer status "runs/$$name" 2>/dev/null); \
+	    summary=$$(printf '%s\n' "$$status" | grep '^Verdict: '); \
+	    problem=$$(printf '%s\n' "$$status" | sed -n 's/^\([a-z]*\)  *failed  */\1: /p' | head -1); \
 	    verdict=$$(printf %s "$$summary" | sed 's/^Verdict: \([a-z]*\).*/\1/'); \
 	    report="runs/$$name/report/index.html"; test -f "$$report" || report=; \
-	    printf '%s,%s,%s,%s,%s\n' "$$(cell "$$name")" "$$state" "$${verdict:-no map}" "$$(cell "$$report")" \
-	        "$$(cell "$${summary#*. }")" >> runs/.flights.part; \
+	    printf '%s,%s,%s,%s,%s,%s\n' "$$(cell "$$name")" "$$state" "$${verdict:-no map}" "$$(cell "$$report")" \
+	        "$$(cell "$${summary#*. }")" "$$(cell "$$problem")" >> runs/.flights.part; \
 	done; \
 	test $$count -gt 0 || { echo "no flight: copy its photos into cards/$${FLIGHT:-NAME}/" >&2; exit 2; }; \
 	table=flights.csv; number=1; \
@@ -71,6 +77,8 @@ all: | season.toml
 	done; \
 	cp runs/.flights.part $$table && mv runs/.flights.part runs/.flights.csv || exit 2; \
 	printf '\n== %s\n' $$table; sed -n 's/^"\(.*\)",\([a-z 0-9]*\),\([a-z ]*\),".*/\1: \3; deliverables \2/p' $$table; \
+	set --; while IFS= read -r run; do set -- "$$@" "$$run"; done < runs/.mapped; \
+	test $$# -eq 0 || { printf '\n== %s\n' "$$DATASET"; epitransfer collect "$$@" --to "$$DATASET"; } || test $$? -eq 4 || exit 1; \
 	test $$failed -eq 0
 
 # `make -B` runs this rule although the file exists.

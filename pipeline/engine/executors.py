@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import CancelledError, Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from multiprocessing.process import BaseProcess
 from pathlib import Path
@@ -280,14 +280,16 @@ class DaskExecutor:
             yield result
 
     def _wait_for_workers(self) -> None:
+        stated = os.environ.get("EPITRANSFER_WAIT_S", "")
+        wait_s = int(stated) if stated.isdecimal() else _TIMEOUT_S
         try:
-            self._client.wait_for_workers(1, timeout=_TIMEOUT_S)
+            self._client.wait_for_workers(1, timeout=wait_s)
         except TimeoutError as error:
             raise ResourceError(
                 "E-EXEC-06",
                 "the Dask cluster has no workers",
                 where=self._address,
-                expected=f"a worker within {_TIMEOUT_S:.0f} s",
+                expected=f"a worker within {wait_s:.0f} s; the variable EPITRANSFER_WAIT_S sets another time",
                 hint=f"on a machine that can read the run folder, run: dask worker {self._address}",
             ) from error
 
@@ -339,14 +341,24 @@ class DaskExecutor:
         self._client.close()
 
 
-def _import(module: str) -> None:
+@cache
+def _limit_running_threads() -> None:
+    """A worker that was started by hand may have loaded libraries already."""
     limit_threads()
+    importlib.import_module("threadpoolctl").threadpool_limits(1)
+    if "cv2" in sys.modules:
+        sys.modules["cv2"].setNumThreads(1)
+
+
+def _import(module: str) -> None:
+    _limit_running_threads()
     importlib.import_module(module)
 
 
 def _run_same_code(expected: str, function: Callable[[Item], Result], item: Item) -> Result:
     if source_digest() != expected:
         raise _other_code_error(platform.node(), f"another version: source {source_digest()} instead of {expected}")
+    _limit_running_threads()
     return function(item)
 
 

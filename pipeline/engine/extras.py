@@ -25,7 +25,6 @@ class Extra:
 
 
 EXTRAS: Mapping[str, Extra] = {
-    "bags": Extra("ROS and MCAP bags", ("rosbags", "mcap", "mcap_protobuf", "lz4", "zstandard")),
     # Before `baselines`, which needs some of the same packages.
     "networks": Extra("neural matchers", ("torch", "kornia", "safetensors", "pooch", "requests")),
     "baselines": Extra("depth networks to compare with", ("transformers", "huggingface_hub")),
@@ -33,9 +32,8 @@ EXTRAS: Mapping[str, Extra] = {
     "dji": Extra("encrypted DJI flight records", ("pydjirecord",)),
     "gis": Extra("exports to COPC", ("copclib",)),
     "http": Extra("photos, logs and tiles on web servers", ("aiohttp",)),
-    "mavlink": Extra("telemetry logs (.tlog)", ("pymavlink",)),
     "pdf": Extra("reports as PDF", ("typst",)),
-    "s3": Extra("photos, logs and tiles in S3 storage", ("s3fs",)),
+    "s3": Extra("inputs and outputs in S3 storage", ("s3fs",)),
     "video": Extra("videos", ("av",)),
     "webmap": Extra("web maps", ("dash_model_viewer", "pydeck", "typst")),
 }

@@ -18,7 +18,7 @@ from pipeline.engine.manifests import MISSING, Records, replaced_inputs
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.stage import Stage, StageConfig
 
-FOR_LATER_STAGES = frozenset({"ingest.crs"})
+FOR_LATER_STAGES = frozenset({"ingest.crs", "ingest.flight_id"})
 """Settings that count in the keys of the stages that declare them, not in that of their section."""
 
 

@@ -93,7 +93,8 @@ def say(text: str) -> None:
 class ProgressReporter:
     """Shows messages and progress on a stream; default: stderr."""
 
-    def __init__(self, stream: TextIO | None = None) -> None:
+    def __init__(self, stream: TextIO | None = None, run: Path | None = None) -> None:
+        self._run = {"run": str(run)} if run else {}
         self._stream = stream or sys.stderr
         self._console: Any = None
         self._step: _Step | None = None
@@ -148,7 +149,7 @@ class ProgressReporter:
     @contextmanager
     def _show(self, describe: Callable[[], dict[str, Any]]) -> Iterator[None]:
         if not self._console:
-            with _repeat(INTERVAL_S, lambda: self.print_message(json.dumps(describe()))):
+            with _repeat(INTERVAL_S, lambda: self.print_message(json.dumps(describe() | self._run))):
                 yield
             return
         with (

@@ -20,7 +20,7 @@ from pipeline.engine.digests import FileDigests, digest_json
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.facts import RunFacts
 from pipeline.engine.manifests import MANIFEST_VERSION, PRODUCTS, PROGRAM, read_manifest, replaced_inputs, with_checksum
-from pipeline.engine.storage import move
+from pipeline.engine.storage import follow_move, move
 from pipeline.engine.verdict import Judgement, judge_run
 from pipeline.engine.versions import installed_versions
 from schemas import TABLES
@@ -67,8 +67,17 @@ class RunFolder:
 
     @property
     def workflow(self) -> dict[str, dict[str, Any]]:
-        """The configuration of the last run without default values, by section."""
-        return self.manifest.get("workflow", {})
+        """The configuration of the last run without default values, by section. Paths follow a moved project."""
+        root = self.root.resolve()
+
+        def follow(value: Any) -> Any:
+            if isinstance(value, dict):
+                return {key: follow(one) for key, one in value.items()}
+            if isinstance(value, list):
+                return [*map(follow, value)]
+            return follow_move(value, self.manifest.get("root", str(root)), root) if isinstance(value, str) else value
+
+        return dict(follow(self.manifest.get("workflow", {})))
 
     @property
     def facts(self) -> RunFacts:
@@ -131,7 +140,7 @@ class RunFolder:
     def lock(self, *, is_brief: bool = False) -> Iterator[None]:
         """Locks the folder for this process, and completes the commits of a killed run.
 
-        Other processes wait for a brief lock, as `make -j` needs it for exports. Any other lock refuses them.
+        Other processes wait for a brief lock, as `make -j` needs it. Any other lock refuses them.
         """
         locks = ExitStack()
         try:
@@ -279,6 +288,7 @@ class RunFolder:
             "program": PROGRAM,
             "schema": MANIFEST_VERSION,
             "versions": installed_versions(),
+            "root": str(self.root.resolve()),
             "workflow": workflow,
             "stages": stages,
         }

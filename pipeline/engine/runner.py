@@ -25,6 +25,7 @@ from pipeline.engine.errors import (
     quote,
 )
 from pipeline.engine.executors import Executor
+from pipeline.engine.flight_label import MAP_STAGES, list_inputs, list_origins
 from pipeline.engine.lineage import (
     FOR_LATER_STAGES,
     find_deleted,
@@ -202,6 +203,9 @@ def _key_parts(
     for upstream in stage.reads_facts:
         record = None if upstream in left_out else folder.stage_record(upstream)
         parts[f"facts of {upstream}"] = digest_facts(record) if record else MISSING
+    if stage.reads_origins:
+        origins = list_origins(folder.manifest.get("stages", {}), stage.reads_origins)
+        parts["settings or inputs of earlier stages"] = digest_json(origins)
     for upstream in stage.reads_records:
         earlier = folder.stage_record(upstream) or {}
         parts[f"record of {upstream}"] = digest_json(
@@ -328,6 +332,8 @@ def run_stage(
         "peak_memory_mib": memory.peak_mib,
         "versions": installed_versions(),
     }
+    if stage.name in MAP_STAGES:
+        record["inputs"] = list_inputs(configuration.sections[stage.name].list_labelled_files(), folder.digests)
     # Else the commit waits until these files are on disk too.
     shutil.rmtree(context.scratch, ignore_errors=True)
     moved = folder.commit(stage.name, work, record)

@@ -16,10 +16,12 @@ from pipeline.engine.config import MAX_FAILED_SHARE, Configuration, is_path_fiel
 from pipeline.engine.digests import FileDigests
 from pipeline.engine.executors import Executor
 from pipeline.engine.facts import IngestFacts, StageFacts
+from pipeline.engine.flight_label import FlightLabel, label_flight
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import ProgressReporter
 from pipeline.engine.run_folder import RunFolder, finished_file, output_name
 from pipeline.engine.tables import read_table, write_batches, write_table
+from pipeline.engine.versions import installed_versions
 from pipeline.engine.work import Item, Work
 from schemas import TABLES
 
@@ -53,6 +55,10 @@ class StageConfig(BaseModel):
         """The files outside the run folder that the stage reads. It is stale when their content changes."""
         return ()
 
+    def list_labelled_files(self) -> Sequence[Path | str]:
+        """Those of them that the label of the points lists by name."""
+        return self.source_files()
+
     def find_missing_sources(self) -> Mapping[str, str]:
         """By their keys, the files and folders that the settings name, and that are gone or empty."""
         return {}
@@ -79,6 +85,7 @@ class Stage:
     source_folder: tuple[str, Callable[[Any], str]] | None = None
     # Keys of other stages that only some flights need. Each counts in the key of a run only if that run has read it.
     may_read_settings: tuple[str, ...] = ()
+    reads_origins: tuple[str, ...] = ()  # stages whose settings and inputs its outputs name
 
 
 @dataclass(slots=True)
@@ -194,6 +201,11 @@ class Context(Work):
             stage: self.folder.stage_record(stage) for stage in self.stage.reads_records if stage not in self.left_out
         }
         return {stage: record for stage, record in found.items() if record is not None}
+
+    def label_points(self) -> FlightLabel:
+        """Where the points of this stage come from."""
+        records = self.folder.manifest["stages"] | {self.name: {"parts": self.key_parts}}
+        return label_flight(records, self.name, self.input_path("frames"), installed_versions().get("epitransfer", ""))
 
     def record_facts(self, facts: StageFacts) -> None:
         """Stores facts in the manifest, beside those that the stage has recorded so far."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import glob
 import importlib
 import io
 import os
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -13,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar, cast
 
-from pipeline.engine.errors import ResourceError, remote_errors
+from pipeline.engine.errors import ResourceError, UsageError, remote_errors
 
 # A download may take any time, as long as data keep coming.
 _SILENCE_S = 60.0
@@ -109,6 +111,29 @@ def open_file(location: str) -> BinaryIO:
     if "://" not in location:
         return Path(location).open("rb")
     return io.BufferedReader(_RemoteFile(location))
+
+
+def refuse_url(location: str | os.PathLike[str], hint: str = "use a folder on a disk") -> None:
+    """Raises a UsageError if a path is a URL, even one that `Path` has left with a single slash."""
+    if re.match(r"[A-Za-z][A-Za-z0-9+.:-]+:[/\\]", os.fspath(location)):
+        raise UsageError(
+            "E-FILE-08", "this must be a path, not a URL", where=os.fspath(location),
+            expected="a URL only for the data of a flight, export.folder, and --to of export and collect", hint=hint,
+        )  # fmt: skip
+
+
+def follow_move(path: str, old_root: str, new_root: Path) -> str:
+    """The place of a path or a glob that has moved along with a folder; else the path itself."""
+
+    def exists(name: str) -> bool:
+        return os.path.lexists(name) or any(glob.iglob(name, recursive=True))  # noqa: PTH207 - a whole pattern
+
+    if old_root != str(new_root) and Path(path).is_absolute() and not exists(path):
+        # Raised for two drives of Windows.
+        with suppress(ValueError):
+            moved = os.path.normpath(new_root / os.path.relpath(path, old_root))
+            return moved if exists(moved) else path
+    return path
 
 
 def move(source: Path, target: Path) -> None:

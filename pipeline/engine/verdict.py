@@ -90,6 +90,7 @@ class Judgement:
     reasons: tuple[VerdictReason, ...] = ()
     # The verdict is on what the map shows. So a file has the same one, whichever products exist beside it.
     gaps: Gaps | None = field(default=None, compare=False)
+    maker: Mapping[str, str] = field(default_factory=dict, compare=False)  # of an export: `flight_id` and the version
 
     @property
     def verdict(self) -> Verdict:
@@ -135,10 +136,10 @@ def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None
 
 
 def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
-    """The keys `verdict` and `verdict_reasons` of a JSON object."""
+    """The keys `verdict` and `verdict_reasons` of a JSON object; for an export, also those of its maker."""
     if judgement is None:
         return {"verdict": None, "verdict_reasons": []}
-    return {"verdict": judgement.verdict.value, "verdict_reasons": [str(reason) for reason in judgement.reasons]}
+    return {"verdict": judgement.verdict.value, "verdict_reasons": [*map(str, judgement.reasons)], **judgement.maker}
 
 
 def gap_fields(judgement: Judgement | None) -> dict[str, Any] | None:
@@ -157,7 +158,12 @@ def verdict_lines(judgement: Judgement | None) -> list[str]:
     if judgement is None:
         return []
     doubts = dict.fromkeys(reason.doubt for reason in judgement.reasons)
-    return [f"verdict {judgement.verdict}", *(f"verdict_reason {doubt}" for doubt in doubts)]
+    return [f"verdict {judgement.verdict}", *(f"verdict_reason {doubt}" for doubt in doubts), *maker_lines(judgement)]
+
+
+def maker_lines(judgement: Judgement | None) -> list[str]:
+    """The flight and the version, as short comments in ASCII."""
+    return [f"{key} {json.dumps(value)}" for key, value in judgement.maker.items()] if judgement else []
 
 
 def is_unusable(judgement: Judgement | None) -> bool:

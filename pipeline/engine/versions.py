@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import hashlib
 import platform
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache
 from importlib import metadata
 from pathlib import Path
+from typing import Any
 
 _DISTRIBUTIONS = (
     "epitransfer", "numpy", "scipy", "numba", "opencv-python-headless", "poselib", "pyarrow", "pyproj",
     "pillow", "exifread", "laspy", "av", "pymavlink", "rosbags", "torch", "kornia", "transformers",
+    "llvmlite", "lazrs", "rasterio", "shapely", "scikit-image", "contourpy", "fast-simplification", "pyogrio",
 )  # fmt: skip
 
 
@@ -35,3 +38,13 @@ def installed_versions() -> dict[str, str]:
         with suppress(metadata.PackageNotFoundError):
             found[name] = metadata.version(name)
     return found
+
+
+def list_used_libraries(manifest: Mapping[str, Any]) -> dict[str, str]:
+    """The versions with which the stages of a run ran. Of several, it is the one that is not installed."""
+    used: dict[str, str] = {}
+    for record in (manifest, *manifest.get("stages", {}).values()):
+        for name, version in record.get("versions", {}).items():
+            if name != "source" and (name not in used or version != installed_versions().get(name)):
+                used[name] = version
+    return used

@@ -480,7 +480,9 @@ def _is_remnant_of(present: Path, new: Path) -> bool:
 
 def _holds_only_verdict(path: Path) -> bool:
     try:
-        return bool(json.loads(path.read_bytes()).keys() == verdict_fields(None).keys())
+        return bool(
+            json.loads(path.read_bytes()).keys() - {"flight_id", "epitransfer_version"} == verdict_fields(None).keys()
+        )
     except (OSError, ValueError, AttributeError):
         return False
 

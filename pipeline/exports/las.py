@@ -80,7 +80,7 @@ def write_las(
 ) -> None:
     """Writes a dataset as LAS or LAZ. Each row group is one chunk, which a worker makes and compresses."""
     header, chunks = _header(points), list[tuple[int, int]]()
-    header.vlrs.extend(_verdict_records(verdict))
+    header.vlrs.extend(_own_records(points, verdict))
     header.partial_reset()
     coding = lazrs.LazVlr.new_for_compression(header.point_format.id, header.point_format.num_extra_bytes, True)
     if compressed:
@@ -171,12 +171,15 @@ def _header(points: PointDataset) -> laspy.LasHeader:
     return header
 
 
-def _verdict_records(verdict: Judgement | None) -> VLRList:
-    """A record with the verdict as JSON, and in its description, which most programs list; none without one."""
-    if verdict is None:
-        return VLRList()
-    content = json.dumps(verdict_fields(verdict)).encode()
-    return VLRList([laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content)])
+def _own_records(points: PointDataset, verdict: Judgement | None) -> VLRList:
+    """The verdict and the label as JSON. Most programs list only the descriptions."""
+    records = VLRList()
+    if verdict:
+        content = json.dumps(verdict_fields(verdict)).encode()
+        records.append(laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content))
+    if label := points.label:
+        records.append(laspy.VLR("EpiTransfer", 2, f"made by version {label.version}"[:31], label.to_text().encode()))
+    return records
 
 
 def _height_unit_m(points: PointDataset) -> float:
@@ -234,7 +237,7 @@ def write_copc(
             for key, some in octree.branches(records):
                 append_records(Path(scratch, f"{key}.branch"), some)
         _run_apart(partial(_write_octree, points, path.absolute(), octree, Path(scratch).absolute()))
-    _complete_file(path, points.rows, times, _verdict_records(verdict))
+    _complete_file(path, points.rows, times, _own_records(points, verdict))
 
 
 def _run_apart(job: Callable[[], None]) -> None:

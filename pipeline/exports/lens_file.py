@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import SharedError
-from pipeline.engine.verdict import Judgement, verdict_fields
+from pipeline.engine.verdict import Judgement, maker_lines, verdict_fields
 from pipeline.flight import cameras_from_table, lens_sigmas_from_table, numpy_column
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import READOUT, Camera, LensSigmas
@@ -80,6 +80,7 @@ def write_lens_file(lens: RefinedLens, path: Path, verdict: Judgement | None = N
         "---",
         f"# The lens of {lens.camera_id!a}, as EpiTransfer refined it with {lens.photos} photos.",
         *([] if lens.is_determined else ["# These photos do not determine the focal length."]),
+        *(f"# {line}" for line in maker_lines(verdict)),
         f"image_width: {camera.width}",
         f"image_height: {camera.height}",
         "camera_name: camera",

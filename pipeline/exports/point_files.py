@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -55,17 +56,28 @@ def write_parquet(
 ) -> None:
     """Writes a dataset as one GeoParquet file; joins small row groups."""
     with PointsWriter(
-        path, points.crs, points.bounds, CLASSIFIED_POINTS, verdict, epoch=points.epoch, is_portable=True
+        path,
+        points.crs,
+        points.bounds,
+        CLASSIFIED_POINTS,
+        verdict,
+        epoch=points.epoch,
+        is_portable=True,
+        label=points.label,
     ) as writer:
-        waiting: list[pa.Table] = []
-        rows = 0
-        for table in read_classified(points, classify):
-            if waiting and rows + table.num_rows > ROW_GROUP:
-                writer.write(pa.concat_tables(waiting))
-                waiting, rows = [], 0
-            waiting.append(table)
-            rows += table.num_rows
-        writer.write(pa.concat_tables(waiting))
+        for table in join_row_groups(read_classified(points, classify)):
+            writer.write(table)
+
+
+def join_row_groups(tables: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Joins small tables, up to the size of a row group."""
+    waiting: list[pa.Table] = []
+    for table in tables:
+        if waiting and sum(map(len, waiting)) + len(table) > ROW_GROUP:
+            yield pa.concat_tables(waiting)
+            waiting = []
+        waiting.append(table)
+    yield pa.concat_tables(waiting)
 
 
 def write_ply(

@@ -16,6 +16,7 @@ from pydantic import TypeAdapter
 
 from pipeline.engine.digests import digest_file
 from pipeline.engine.run_folder import STATE_FOLDER, write_json
+from pipeline.engine.storage import follow_move
 from pipeline.exports.formats import CRS_FILE, FORMATS
 
 
@@ -55,7 +56,7 @@ class ExportRecords:
         with suppress(OSError, ValueError, AttributeError, RecursionError):
             for name, stored in json.loads(self._path.read_bytes()).items():
                 with suppress(OSError, ValueError, AttributeError, TypeError):
-                    target = plain_path(self._root / name)
+                    target = plain_path(self._locate(name, stored))
                     records[target] = self._parse(stored if "files" in stored else _upgrade(target, stored))
         return records
 
@@ -69,16 +70,19 @@ class ExportRecords:
 
     def _parse(self, stored: Mapping[str, Any]) -> ExportRecord:
         # As `plain_path`, but a web map has thousands of files in one folder.
-        find_folder = cache(lambda name: Path(os.path.realpath(self._root / name)))
+        find_folder = cache(lambda name: Path(os.path.realpath(self._locate(name, stored))))
         files = {}
         for path, one in stored["files"].items():
             folder, name = os.path.split(path)
             files[find_folder(folder) / name] = one
         return _RECORD.validate_python({**stored, "files": files})
 
+    def _locate(self, name: str, stored: Mapping[str, Any]) -> Path:
+        return self._root / follow_move(name, stored.get("root", str(self._root)), self._root)
+
     def _to_json(self, record: ExportRecord) -> dict[str, Any]:
         files = {self._name(path): {"sha256": one.sha256, "size": one.size} for path, one in record.files.items()}
-        return _RECORD.dump_python(replace(record, files={})) | {"files": files}
+        return _RECORD.dump_python(replace(record, files={})) | {"files": files, "root": str(self._root)}
 
     def _name(self, path: Path) -> str:
         """A name that stays when the run folder moves."""

@@ -84,7 +84,8 @@ def _fuse_tile(
         return [], counts
     write_table(folders.observations / f"{tile}.parquet", observations)
     crs = scene.transform.crs
-    return write_dataset(folders.points, [in_crs_units(table, crs)], crs, coordinate_epoch(scene.transform)), counts
+    epoch = coordinate_epoch(scene.transform)
+    return write_dataset(folders.points, [in_crs_units(table, crs)], crs, epoch, scene.label), counts
 
 
 def compile_kernels() -> None:

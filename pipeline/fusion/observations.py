@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from pipeline.depth.checks import fit_surface
+from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.tables import read_table, row_runs
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
 from pipeline.fusion.depth_observations import DepthObservations, world_points
@@ -46,6 +47,7 @@ class FusionInputs:
     method: str  # The method whose points are published
     cache: Path | None = None  # Of the run, with small copies of the photos for the colours
     features: Mapping[str, Path] = field(default_factory=dict)  # By frame, the file of `features` that has it
+    label: FlightLabel | None = None
 
     def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> FusionInputs:
         """The inputs for some frames and pairs."""

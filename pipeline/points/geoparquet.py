@@ -16,6 +16,7 @@ from pyproj.exceptions import CRSError
 
 from pipeline.engine.earlier_tables import upgrade_table
 from pipeline.engine.errors import InputError
+from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
 from pipeline.engine.tables import parquet_files
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.crs_texts import join_height_axis, split_height_axis
@@ -47,7 +48,7 @@ ROW_GROUP = 50_000
 """Rows per row group, the smallest unit of a bbox query."""
 
 _AXES = ("x", "y", "z")
-_IDENTIFIERS = ("frame_id", "tile")
+_IDENTIFIERS = ("frame_id", "tile", "flight_id")
 
 
 def geometry_columns(xyz: Floats) -> dict[str, object]:
@@ -83,12 +84,14 @@ def _with_units(schema: pa.Schema, crs: CRS) -> pa.Schema:
     return schema
 
 
-def write_dataset(folder: Path, tiles: Iterable[pa.Table], crs: CRS, epoch: float | None = None) -> list[TileFile]:
+def write_dataset(
+    folder: Path, tiles: Iterable[pa.Table], crs: CRS, epoch: float | None = None, label: FlightLabel | None = None
+) -> list[TileFile]:
     """Writes one file per non-empty table of a tile; keeps only one in memory."""
     written = []
     for table in tiles:
         name = table.column("tile")[0].as_py()
-        with PointsWriter(folder / f"{name}.parquet", crs, bounds_of(table), epoch=epoch) as writer:
+        with PointsWriter(folder / f"{name}.parquet", crs, bounds_of(table), epoch=epoch, label=label) as writer:
             writer.write(table)
         written.append(TileFile(name, table.num_rows, bounds_of(table), _times(table)))
     return written
@@ -110,10 +113,14 @@ class PointsWriter:
         *,
         epoch: float | None = None,
         is_portable: bool = False,
+        label: FlightLabel | None = None,
+        tags: Mapping[bytes, str] | None = None,
     ) -> None:
         plain = _with_units(schema.arrow_schema(), crs)
         metadata = {**(plain.metadata or {}), b"geo": json.dumps(_geo(crs, bounds, epoch)).encode()}
-        self._schema = plain.with_metadata(metadata | verdict_tags(verdict))
+        metadata |= verdict_tags(verdict) | ({LABEL_KEY: label.to_text()} if label else {})
+        self._schema = plain.with_metadata({**metadata, **(tags or {})})
+        self._label = label
         floats = [field.name for field in plain if pa.types.is_floating(field.type)]
         floats += [f"bbox.{field.name}" for field in BBOX]
         self._writer = pq.ParquetWriter(
@@ -134,7 +141,15 @@ class PointsWriter:
     def write(self, table: pa.Table) -> None:
         """Writes a table in row groups of equal size."""
         groups = max(-(-table.num_rows // ROW_GROUP), 1)
-        self._writer.write_table(table.cast(self._schema), row_group_size=-(-table.num_rows // groups))
+        table = _with_flight_id(table, self._label).cast(self._schema)
+        self._writer.write_table(table, row_group_size=-(-table.num_rows // groups))
+
+
+def _with_flight_id(table: pa.Table, label: FlightLabel | None) -> pa.Table:
+    if label is None or not table["flight_id"].null_count:
+        return table
+    index = table.schema.get_field_index("flight_id")
+    return table.set_column(index, table.field(index), pa.repeat(label.flight_id, len(table)))
 
 
 class PointDataset:
@@ -145,6 +160,7 @@ class PointDataset:
 
     area: Any = None  # the shapely polygons that products of these points are cut to
     epoch: float | None = None  # of the coordinates in a dynamic CRS, years
+    label: FlightLabel | None = None  # the files of earlier versions have none
     _group: int | None = None  # the only row group that is read of each file
 
     def __init__(self, folder: Path, correlation_m: float = 0.0) -> None:
@@ -169,6 +185,8 @@ class PointDataset:
             if path == self.files[0]:
                 self.crs = _crs(path, geo)
                 self.epoch = geo.get("epoch")
+                if text := metadata.metadata.get(LABEL_KEY.encode()):
+                    self.label = FlightLabel(**json.loads(text))
         self.last_time_ns = max(latest, default=None)
         self._set_boxes(np.array(boxes, np.float64))
 
@@ -244,6 +262,7 @@ class PointDataset:
                         yield file.read_row_group(group, names, use_threads=False)
                     else:
                         table = upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
+                        table = _with_flight_id(table, self.label)
                         yield table if names is None else table.select(names)
         except (pa.ArrowException, OSError) as error:
             raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error

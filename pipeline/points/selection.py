@@ -30,6 +30,7 @@ class PointView(PointDataset):
         self._points, self.crs = points, crs
         self.area = points.area if self.area is None else self.area
         self.epoch = points.epoch
+        self.label = points.label
         self.last_time_ns, self.correlation_m = points.last_time_ns, points.correlation_m
         self.files, self.rows, boxes = [], 0, []
         for path in points.files:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any
@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS, Transformer
 
+from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
 from pipeline.geodesy.enu import is_engineering
 from schemas import POINTS
 from schemas.points import GEOMETRY
@@ -48,20 +49,23 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _EDGE_POINTS = 8
 
 
-def build_stac_item(files: Sequence[TileFile], crs: CRS, item_id: str, description: str) -> dict[str, Any]:
-    """Builds the STAC item, a GeoJSON feature, of a dataset in the folder `item_id` next to it."""
-    boxes = np.array([file.bounds for file in files])
-    bounds = [*boxes[:, :3].min(axis=0).tolist(), *boxes[:, 3:].max(axis=0).tolist()]
+def build_stac_item(
+    files: Sequence[TileFile], crs: CRS, item_id: str, description: str, label: FlightLabel | None = None
+) -> dict[str, Any]:
+    """Builds the STAC item, a GeoJSON feature, of a dataset in the folder `item_id`. A label gives it its id."""
+    name = label.flight_id if label else item_id
+    bounds = _join_bounds(files)
     rows = sum(file.rows for file in files)
     authority = crs.to_authority()
     return {
         "type": "Feature",
         "stac_version": STAC_VERSION,
         "stac_extensions": list(EXTENSIONS),
-        "id": item_id,
+        "id": name,
         **_spatial_extent(crs, bounds),
         "properties": {
-            "title": item_id,
+            "title": name,
+            **({LABEL_KEY: asdict(label)} if label else {}),
             "description": description,
             **_temporal_extent(files),
             "proj:code": ":".join(authority) if authority else None,
@@ -90,6 +94,32 @@ def build_stac_item(files: Sequence[TileFile], crs: CRS, item_id: str, descripti
             for file in files
         },
     }
+
+
+def build_stac_collection(files: Sequence[TileFile], crs: CRS, items: Sequence[str]) -> dict[str, Any]:
+    """Builds the collection of some flights, given their files and the relative paths of their items."""
+    box = _spatial_extent(crs, _join_bounds(files)).get("bbox", [-180.0, -90.0, 180.0, 90.0])
+    times = _temporal_extent(files)
+    links = [{"rel": "item", "href": f"./{item}", "type": "application/geo+json"} for item in items]
+    return {
+        "type": "Collection",
+        "stac_version": STAC_VERSION,
+        "id": LABEL_KEY,
+        "description": f"Points of drone flights with their covariances, in {crs.name}",
+        "license": "other",
+        LABEL_KEY: {"flights": len(files)},
+        "extent": {
+            "spatial": {"bbox": [box]},
+            "temporal": {"interval": [[times["start_datetime"], times["end_datetime"]]]},
+        },
+        "links": [{"rel": "root", "href": "./collection.json", "type": "application/json"}, *links],
+        "assets": {"flights": {"href": "./flights.parquet", "type": PARQUET_MEDIA_TYPE, "roles": ["metadata"]}},
+    }
+
+
+def _join_bounds(files: Sequence[TileFile]) -> list[float]:
+    boxes = np.array([file.bounds for file in files])
+    return [*boxes[:, :3].min(axis=0).tolist(), *boxes[:, 3:].max(axis=0).tolist()]
 
 
 def _spatial_extent(crs: CRS, bounds: Sequence[float]) -> dict[str, Any]:

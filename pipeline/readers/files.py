@@ -12,7 +12,7 @@ import tempfile
 import unicodedata
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path, PurePosixPath
@@ -53,6 +53,15 @@ def read_source(location: str, most: int = -1) -> bytes:
         return stream.read(most)
 
 
+def _suggest_path(location: str) -> str:
+    path = Path(location)
+    with suppress(OSError):
+        for other in path.parent.iterdir():
+            if other.name != path.name and other.name.casefold() == path.name.casefold():
+                return f"did you mean {other.name}?"
+    return "check the path"
+
+
 def source_error(location: str, error: OSError) -> InputError | ResourceError:
     """The error for a source that cannot be opened or listed."""
     found = error.strerror or str(error) or type(error).__name__
@@ -64,7 +73,11 @@ def source_error(location: str, error: OSError) -> InputError | ResourceError:
     missing = isinstance(error, FileNotFoundError | IsADirectoryError | NotADirectoryError)
     if missing or error.errno == errno.ENAMETOOLONG:
         return InputError(
-            "E-FILE-01", "an input file or folder does not exist", where=location, found=found, hint="check the path"
+            "E-FILE-01",
+            "an input file or folder does not exist",
+            where=location,
+            found=found,
+            hint=_suggest_path(location),
         )
     if isinstance(error, PermissionError):
         return ResourceError(

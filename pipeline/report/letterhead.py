@@ -5,10 +5,12 @@ from __future__ import annotations
 import base64
 import io
 from dataclasses import dataclass
+from pathlib import Path
 
 from PIL import Image, ImageOps
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.progress import say
 
 # Enough for 5 cm in print.
 _LARGEST_PX = (900, 300)
@@ -29,6 +31,9 @@ class Letterhead:
 
 def load_letterhead(team: str | None, logo: str | None) -> Letterhead:
     """Reads the logo, and reduces it; raises an InputError if it is no picture."""
+    if logo and not Path(logo).exists():
+        say(f"warning: the logo is left out, because report.logo does not exist: {logo}")
+        logo = None
     if logo is None:
         return Letterhead(team or "")
     try:

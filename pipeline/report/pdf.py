@@ -19,7 +19,7 @@ from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import require
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.progress import pluralize, say
-from pipeline.engine.verdict import Judgement, is_unusable
+from pipeline.engine.verdict import Judgement, is_unusable, maker_lines
 from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
@@ -102,6 +102,7 @@ class PrintedReport:
             content = {
                 "title": numbers["title"], "team": options.letterhead.team, "has_logo": bool(options.letterhead.logo),
                 "overview": overview, "maps": maps, "appendices": len(appendices),
+                "keywords": maker_lines(numbers["judgement"]),
                 "is_clipped": bool(options.boundary) and any(isinstance(one, SurfaceLayer) for one in self.layers),
             }  # fmt: skip
             pdf, pages = _typeset(content, tables, folder)

@@ -9,7 +9,7 @@
 #show regex("[!-~]{20,}"): word => word.text.clusters().map(box).join()
 
 // Without a date, the same run gives the same bytes. PDF/A needs one.
-#set document(title: report.title, author: report.team, date: if "pdf-a" in sys.inputs { auto } else { none })
+#set document(title: report.title, author: report.team, keywords: report.keywords, date: if "pdf-a" in sys.inputs { auto } else { none })
 #set text(font: ("Arial", "Liberation Sans", "Libertinus Serif"), size: 9.5pt, fill: ink)
 #set par(leading: 0.55em)
 #set page(paper: "a4", margin: (x: 17mm, top: 16mm, bottom: 20mm), footer: context small(grid(

@@ -35,7 +35,8 @@ SCRIPTS = (
     "web_photos.js",
     "web_map.js",
 )
-MODEL_VIEWER = ("model-viewer-umd.min.js", "model-viewer-LICENSE")
+_APACHE_LICENCE = "model-viewer-LICENSE"
+MODEL_VIEWER = ("model-viewer-umd.min.js", _APACHE_LICENCE)
 # The page loads them when it first shows the points.
 _CLOUD_SCRIPTS = ("deck.js", "web_octree.js", "web_offsets.js", "web_cloud_view.js", "web_cloud.js")
 PLACE_SIGMAS = ("sigma_x_m", "sigma_y_m")
@@ -57,7 +58,10 @@ def _read(name: str) -> bytes:
 
 def write_scripts(files: Path, site: Entry) -> None:
     """The scripts and styles of a site, with their licences, and the list of its data."""
-    viewers = (*(MODEL_VIEWER if site["model"] else ()), *(_CLOUD_SCRIPTS if site.get("cloud") else ()))
+    viewers = (
+        *(MODEL_VIEWER if site["model"] else ()),
+        *((*_CLOUD_SCRIPTS, _APACHE_LICENCE) if site.get("cloud") else ()),
+    )
     for name in (*STYLES, *SCRIPTS, _LICENCES, *viewers):
         (files / name).write_bytes(_read(name))
     (files / "site.js").write_bytes(f"const site = {json.dumps(site)};\n".encode())

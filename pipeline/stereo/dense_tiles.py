@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 from pyproj import CRS
 
+from pipeline.engine.flight_label import FlightLabel
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
 from pipeline.points.geoparquet import COVARIANCE, PointsWriter, geometry_columns
@@ -67,13 +68,18 @@ def list_shares(file: Path, tile_m: int) -> Iterator[TileShare]:
 
 
 def write_tile(
-    path: Path, shares: Sequence[TileShare], crs: CRS, time_ns: Mapping[str, int | None], epoch: float | None = None
+    path: Path,
+    shares: Sequence[TileShare],
+    crs: CRS,
+    time_ns: Mapping[str, int | None],
+    epoch: float | None = None,
+    label: FlightLabel | None = None,
 ) -> int:
     """Writes a tile and returns its number of points; `time_ns` has the frames in the order of their numbers."""
     corners = np.concatenate([share.bounds for share in shares])
     bounds, units, rows = np.array([corners.min(axis=0), corners.max(axis=0)]), metres_per_unit(crs), 0
     names, times = pa.array(list(time_ns)), pa.array(list(time_ns.values()), pa.timestamp("ns", tz="UTC"))
-    with PointsWriter(path, crs, tuple((bounds / units).ravel().tolist()), epoch=epoch) as writer:
+    with PointsWriter(path, crs, tuple((bounds / units).ravel().tolist()), epoch=epoch, label=label) as writer:
         for piece in _read_pieces(shares):
             # The bounds are written already, so the outermost points stay.
             outermost = ((piece["xyz"] == bounds[0]) | (piece["xyz"] == bounds[1])).any(axis=1)

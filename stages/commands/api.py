@@ -23,6 +23,7 @@ from pipeline.engine.export_settings import ExportFile, parse_base
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.progress import ProgressReporter, send_messages
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.storage import refuse_url
 from pipeline.engine.tables import read_table
 from pipeline.engine.verdict import Judgement, Verdict, refuse_unusable, verdict_fields
 from pipeline.geometry.arrays import Singles
@@ -209,8 +210,9 @@ class Run:
         jobs: int | None = None,
         progress: bool = False,
         strict: bool = False,
-    ) -> Path:
-        """Writes a product to a file and returns its path. The arguments are the options of `epitransfer export`."""
+    ) -> Any:
+        """Writes a product and returns its `Path` or URL. The arguments are the options of `epitransfer export`."""
+        place = str(to) if "://" in str(to) else _path(to)
         file = _export_file(
             product=product,
             crs=crs,
@@ -224,7 +226,7 @@ class Run:
             with_photos=with_photos,
         )
         work = partial(
-            export_product, self.folder, _path(to), product=file.product, crs=file.crs, cell=file.cell,
+            export_product, self.folder, place, product=file.product, crs=file.crs, cell=file.cell,
             interval=file.interval, max_quality=file.max_quality, overwrite=overwrite, jobs=_jobs(jobs), strict=strict,
             area=None if area is None else _path(area), base=file.base, lossless=file.lossless, index=file.index,
             classes=file.classes,
@@ -308,6 +310,7 @@ def _listener(*, progress: bool) -> Callable[[str], None]:
 def _path(location: Location) -> Path:
     if not isinstance(location, str | os.PathLike) or "\0" in str(location):
         raise UsageError("E-API-01", "invalid path", found=repr(location), expected="a text or a Path")
+    refuse_url(location)
     return Path(location).expanduser().absolute()
 
 

@@ -7,7 +7,9 @@ import gc
 import io
 import os
 import re
+import shutil
 import sys
+import tempfile
 from typing import Any
 
 import typer
@@ -17,6 +19,7 @@ import typer.main
 from pipeline.engine.errors import OUT_OF_MEMORY, EpiTransferError, ResourceError
 from pipeline.engine.executors import import_quickly, limit_threads
 from pipeline.engine.extras import missing_package_error
+from pipeline.engine.storage import refuse_url
 
 # Name: (module, function or Typer app, help).
 COMMANDS: dict[str, tuple[str, str, str]] = {
@@ -37,12 +40,14 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "sensitivity": ("stages.commands.run", "sensitivity", "Show how errors of the logged poses change the depths."),
     "report": ("stages.commands.run", "report", "Write an HTML page with results, accuracy and warnings."),
     "export": ("stages.commands.export", "command", "Export points, orthomosaic, DSM, DTM, mesh and more."),
+    "collect": ("stages.commands.collect", "command", "Join the points of many flights into one dataset."),
     "volume": ("stages.commands.volume", "command", "Measure volumes of piles and pits, with errors."),
     "compare": ("stages.commands.compare", "command", "Show what changed between two flights."),
     "sites": ("stages.commands.sites", "command", "Write the web maps of several flights, and a list of them."),
     "marks": ("stages.commands.marks", "command", "Find surveyed targets, and mark control points (GCPs)."),
     "example": ("stages.commands.example", "command", "Write a small synthetic flight with ground truth."),
     "inspect": ("stages.commands.inspect", "command", "Show what photos, logs, bags, tiles or tables contain."),
+    "init": ("stages.commands.init", "command", "Write a workflow and a Makefile for the files in a folder."),
     "configure": ("stages.commands.run", "configure", "Store a workflow in a run folder, without running it."),
     "status": ("stages.commands.status", "command", "Show which stages are fresh, stale or missing, and why."),
     "models": ("stages.commands.models", "app", "List, download and verify neural network weights."),
@@ -67,7 +72,12 @@ class _LazyCommand(typer.core.TyperCommand):
             single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
             single.command(self.name, help=self.help)(found)
             found = single
-        return typer.main.get_command(found).make_context(info_name, args, parent=parent, **extra)
+        context = typer.main.get_command(found).make_context(info_name, args, parent=parent, **extra)
+        for value in context.params.values():
+            for one in value if isinstance(value, tuple | list) else (value,):
+                if isinstance(one, os.PathLike):
+                    refuse_url(one)
+        return context
 
 
 class _CommandGroup(typer.core.TyperGroup):
@@ -190,7 +200,16 @@ def environment_error(error: BaseException) -> EpiTransferError | None:
         return environment_error(error.__cause__) if error.__cause__ else None
     name, message, hint = _OS_ERRORS[code]
     where = error.filename if isinstance(error, OSError) else None
+    if code == errno.ENOSPC and not where:
+        where = _describe_free_space()
     return ResourceError(name, message, where=str(where or ""), found=str(error), hint=hint)
+
+
+def _describe_free_space() -> str:
+    """Most libraries do not say which file they could not write."""
+    named = (word for word in sys.argv[1:] if os.path.isdir(word))  # noqa: PTH112 - never raises
+    folders = dict.fromkeys([*named, ".", tempfile.gettempdir()])
+    return ", ".join(f"{folder} has {shutil.disk_usage(folder).free // 10**6} MB free" for folder in folders)
 
 
 def _print_usage_error(error: typer.TyperException) -> int:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -15,8 +16,11 @@ from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import Product
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.storage import refuse_url
+from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.verdict import is_unusable, refuse_unusable, verdict_fields, warn_of_verdict
 from pipeline.exports.formats import CRS_FILE, FormatKind, describe_formats, find_format
+from pipeline.exports.uploads import Uploads
 from stages.commands.export_requests import Export, ExportRequest, check_request
 from stages.commands.json_output import format_json
 
@@ -27,7 +31,7 @@ if TYPE_CHECKING:
 
 def command(
     run: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder.")],
-    to: Annotated[Path, typer.Option("--to", metavar="FILE", help=describe_formats())],
+    to: Annotated[str, typer.Option("--to", metavar="FILE", help=describe_formats())],
     crs: Annotated[
         str | None, typer.Option(metavar="EPSG:N", help="CRS of the file; default: that of the run.")
     ] = None,
@@ -93,7 +97,7 @@ def command(
 
 def export_product(
     run: Path,
-    to: Path,
+    to: Path | str,
     *,
     product: str | None = None,
     crs: str | None = None,
@@ -111,19 +115,49 @@ def export_product(
     scheduler: str | None = None,
     strict: bool = False,
 ) -> Export:
-    """Writes one file, with the options of the command."""
+    """Writes one file to a path or into object storage, with the options of the command."""
     from stages.commands.export_products import open_exporter  # noqa: PLC0415 - slow, and `--help` does not need it
 
-    request = check_request(
-        run, to, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
-        classes=classes,
-        with_photos=with_photos,
-    )  # fmt: skip
-    request.check_unit(RunFolder(run).facts.ingest)
-    if strict:
-        refuse_unusable(RunFolder(run).judgement, run)
-    with open_exporter(run, jobs, scheduler) as exporter:
-        return exporter.write(request, overwrite=overwrite)
+    def write(path: Path) -> Export:
+        request = check_request(
+            run, path, product, crs, cell, interval, max_quality, area=area, base=base, lossless=lossless, index=index,
+            classes=classes, with_photos=with_photos,
+        )  # fmt: skip
+        request.check_unit(RunFolder(run).facts.ingest)
+        if strict:
+            refuse_unusable(RunFolder(run).judgement, run)
+        with open_exporter(run, jobs, scheduler) as exporter:
+            return exporter.write(request, overwrite=overwrite)
+
+    if "://" not in str(to):
+        refuse_url(to)
+        return write(Path(to))
+    scheme, _, inside = str(to).rstrip("/").partition("://")
+    parent, _, name = inside.rpartition("/")
+    with temporary_folder(Path(tempfile.gettempdir()).resolve()) as scratch:
+        local = scratch / "upload"
+        uploads = Uploads(RunFolder(run), local, f"{scheme}://{parent}")
+        done = write(local / name)
+        uploads.send(local / name, filter(Path.is_file, local.rglob("*")), overwrite=overwrite)
+    return replace(done, path=to)
+
+
+def _open_uploads(folder: RunFolder, configuration: Configuration) -> Uploads | None:
+    """If the files of a workflow go into object storage. The run keeps a copy of them."""
+    url = configuration.value("export.folder") or ""
+    return Uploads(folder, folder.root / "exports", url) if "://" in url else None
+
+
+def list_due_exports(folder: RunFolder, configuration: Configuration) -> list[str]:
+    """The files of a workflow that are missing, damaged or out of date."""
+    from stages.commands.export_products import find_destination  # noqa: PLC0415 - as above
+
+    uploads, due = _open_uploads(folder, configuration), []
+    for request in _list_requests(folder, configuration):
+        place = find_destination(folder, request, renews=True)
+        if not place.is_up_to_date or (uploads and uploads.list_due(place.list_whole_files())):
+            due.append(request.to.name)
+    return due
 
 
 def check_exports(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
@@ -132,10 +166,22 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
     from pipeline.exports.files import check_writable  # noqa: PLC0415 - as above
     from stages.commands.export_products import find_destination  # noqa: PLC0415
 
+    _open_uploads(folder, configuration)
+    requests = _list_requests(folder, configuration)
+    for request in requests:
+        request.format.check_installed()
+        check_writable(request.to)
+        find_destination(folder, request, renews=True).check()
+    return requests
+
+
+def _list_requests(folder: RunFolder, configuration: Configuration) -> list[ExportRequest]:
     config = configuration.sections["export"]
+    is_local = config.folder and "://" not in config.folder
     requests: list[ExportRequest] = []
     for file in config.files:
-        to = Path(config.folder or folder.root / "exports") / file.to.replace("\\", "/")
+        refuse_url(file.to, "give export.folder the URL, and each file only its name")
+        to = Path(config.folder if is_local else folder.root / "exports") / file.to.replace("\\", "/")
         # The outline of the site is no pile, and a lens has no place.
         is_map = find_format(to, file.product).kind not in (FormatKind.VOLUMES, FormatKind.CAMERA)
         area = file.area or (config.area if is_map else None)
@@ -154,9 +200,6 @@ def check_exports(folder: RunFolder, configuration: Configuration) -> list[Expor
             raise UsageError("E-EXPORT-14", f"{file.to} needs a refined lens", hint="--set refine.mode=flight")
         if any(_uses_name(request, other.to) or _uses_name(other, to) for other in requests):
             raise UsageError("E-EXPORT-14", f"export.files lists {file.to} twice", hint="give each file its own name")
-        request.format.check_installed()
-        check_writable(to)
-        find_destination(folder, request, renews=True).check()
         requests.append(request)
     return requests
 
@@ -216,16 +259,25 @@ def add_exports(
 
     A run with too many failed items gives no files; with `strict`, neither does an unusable map.
     """
-    from stages.commands.export_products import Exporter  # noqa: PLC0415 - as above
+    from stages.commands.export_products import Exporter, find_destination  # noqa: PLC0415 - as above
     from stages.runs.workflow import find_failures  # noqa: PLC0415
 
     def is_allowed() -> bool:
         return not (find_failures(plan.records, plan.configuration) or (strict and is_unusable(plan.folder.judgement)))
 
+    def finish(request: ExportRequest, export: Export) -> None:
+        if uploads:
+            uploads.send(
+                request.to, find_destination(plan.folder, request, renews=True).list_whole_files(), renews=True
+            )
+            export = replace(export, path=uploads.locate(request.to))
+        done[request.to] = export
+
+    uploads = _open_uploads(plan.folder, plan.configuration)
     exporter = Exporter(plan.folder, plan.executor)
     for request in requests:
         same_crs = [one.to for one in requests if one is not request and one.crs == request.crs]
-        exporter.add(plan, request, partial(done.__setitem__, request.to), same_crs=same_crs, is_allowed=is_allowed)
+        exporter.add(plan, request, partial(finish, request), same_crs=same_crs, is_allowed=is_allowed)
 
 
 def _uses_name(request: ExportRequest, path: Path) -> bool:

@@ -43,7 +43,7 @@ from stages.commands.export_requests import Export, ExportRequest
 from stages.commands.run_volumes import measure_run, warn_of_outlines
 from stages.runs.plan import PlannedProduct, RunPlan, open_executor, predict_product_key
 from stages.runs.registry import with_product_sections
-from stages.runs.results import check_unchanged, digest_results, open_points, open_result
+from stages.runs.results import check_unchanged, digest_results, judge_for_export, open_points, open_result
 from stages.runs.surfaces import load_transform
 from stages.runs.workflow import find_configuration
 
@@ -191,11 +191,9 @@ class Exporter:
 
     def _write(self, request: ExportRequest, provenance: Provenance, products: _Products, *, overwrite: bool) -> Export:
         began = time.perf_counter()
-        verdict = self._folder.judgement
-        if provenance.renews:
-            request.to.parent.mkdir(parents=True, exist_ok=True)
+        verdict = self._verdict
         with self._scratch(request) as scratch:
-            work = Work(self._executor, ProgressReporter(), scratch)
+            work = Work(self._executor, ProgressReporter(run=self._folder.root), scratch)
             if opened := self._open_map(request):
                 summary = self._write_map(ExportJob(request, overwrite, provenance, verdict, *opened, products, work))
             else:
@@ -219,10 +217,8 @@ class Exporter:
 
     @contextmanager
     def _scratch(self, request: ExportRequest) -> Iterator[Path]:
-        if request.format.has_levels or request.product is Product.WEBMAP or request.is_model:
-            # Its many files want a folder of their own.
-            check_writable(request.to)
-            request.to.parent.mkdir(parents=True, exist_ok=True)
+        check_writable(request.to)
+        request.to.parent.mkdir(parents=True, exist_ok=True)
         # The workers of a cluster see only the run folder.
         if isinstance(self._executor, DaskExecutor):
             with temporary_folder_beside(self._folder.cache) as folder:
@@ -233,7 +229,7 @@ class Exporter:
 
     @property
     def _verdict(self) -> Judgement | None:
-        return self._folder.judgement
+        return judge_for_export(self._folder)
 
     def _model(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))

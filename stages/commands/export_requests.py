@@ -73,7 +73,7 @@ class ExportRequest:
 class Export:
     """A file that was written."""
 
-    path: Path
+    path: Path | str  # a text is a URL
     product: Product
     summary: str
     verdict: Judgement | None = None
@@ -96,7 +96,7 @@ def check_request(
     with_photos: bool = False,
 ) -> ExportRequest:
     """The request with these options; raises a UsageError if one is invalid or has no meaning for the product."""
-    _check_destination(run, to)
+    check_destination(run, to)
     product, index = product or (index and Product.INDEX), index and index.lower()
     levels = None if interval is None else ContourInterval.parse(interval)
     usual = find_format(to, product).products[0]
@@ -167,7 +167,7 @@ def _check_inputs(request: ExportRequest) -> None:
         read_raster_crs(request.base)
 
 
-def _check_destination(run: Path, to: Path) -> None:
+def check_destination(run: Path, to: Path) -> None:
     """Refuses a destination among the outputs of any run: stages replace their folders."""
     from stages.runs.registry import STAGES  # noqa: PLC0415
 

@@ -23,6 +23,7 @@ from stages.commands.json_output import format_json
 from stages.runs.earlier_settings import translate_settings
 from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES
 from stages.runs.workflow import (
+    check_sections,
     resolve_settings,
     run_stages,
     select_stages,
@@ -165,9 +166,10 @@ def run_workflow(
             where=str(workflow),
             hint='add [ingest] with photos = "FOLDER"',
         )
-    if workflow is None:
+    if workflow is None and (sources or lidar):
         _note_dropped_settings(folder, configuration.overrides)
     names = select_stages(configuration, first, last)
+    check_sections(folder, configuration, names)
     has_exports = last is None and "export" in configuration.sections
     requests = check_exports(folder, configuration) if has_exports else []
     preflight = partial(check_export_crs, requests, configuration) if has_exports else None
@@ -188,6 +190,7 @@ def configure(
     """Stores a workflow in a run folder, for the commands of the stages; runs nothing."""
     configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS)), *_command_line(set_)])
     folder = RunFolder(run)
+    check_sections(folder, configuration, select_stages(configuration, None, None))
     with folder.lock():
         store_configuration(folder, configuration)
     typer.echo(
@@ -344,11 +347,14 @@ def _run_stage(
             "E-CONFIG-04", f"{name} cannot run without its section",
             hint=f"epitransfer run --out {quote(folder.root)} --set {name}=none",
         )  # fmt: skip
-    records = run_stages(folder, configuration, [name], jobs=choose_jobs(jobs), scheduler=scheduler)
+    before = folder.judgement
+    records = run_stages(folder, configuration, [name], jobs=choose_jobs(jobs), scheduler=scheduler, is_brief=True)
     feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
     if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
         typer.echo(f"note: the report is out of date; update it: epitransfer run --out {quote(folder.root)}", err=True)
     typer.echo(format_json(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
+    if (judgement := folder.judgement) and judgement != before:
+        typer.echo("\n".join(judgement.sentences), err=True)
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

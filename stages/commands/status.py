@@ -2,46 +2,82 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.config import Configuration
+from pipeline.engine.config import Configuration, load_workflow
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import gap_fields, verdict_fields
+from pipeline.engine.versions import installed_versions, list_used_libraries
 from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands.export import list_due_exports
 from stages.commands.json_output import format_json
 from stages.runs.archived_runs import describe_earlier_points
-from stages.runs.registry import STAGES
+from stages.runs.registry import CONFIG_MODELS, STAGES
 from stages.runs.rerun_advice import RerunAdvice
-from stages.runs.workflow import stage_states, stored_configuration
+from stages.runs.workflow import resolve_settings, stage_states, stored_configuration
+
+_OUT_OF_DATE = 9
 
 
 def command(
     run: Annotated[Path, typer.Argument(help="Run folder.")],
     as_json: Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="End with exit code 9 unless all that the workflow names is fresh.")
+    ] = False,
+    workflow: Annotated[
+        Path | None, typer.Option(help="Compare with this workflow file, and not with the stored one.")
+    ] = None,
+    libraries: Annotated[
+        bool, typer.Option("--libraries", help="Only list the libraries of the run, for pip install -c.")
+    ] = False,
 ) -> None:
     """Checks whether inputs or settings changed since each stage ran, and what an earlier version got wrong."""
     folder = RunFolder(run)
-    configuration = stored_configuration(folder)
+    if workflow:
+        configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS))])
+    else:
+        configuration = stored_configuration(folder)
+    if libraries:
+        for name, version in list_used_libraries(folder.manifest).items():
+            typer.echo(f"# {name} {version}" if name in ("python", "epitransfer") else f"{name}=={version}")
+        return
     rows = {
-        name: {
-            "status": state.status,
-            "because": state.reason,
-            "summary": (folder.stage_record(name) or {}).get("summary", ""),
-        }
+        name: _row(state.status, state.reason, (folder.stage_record(name) or {}).get("summary", ""))
         for name, state in stage_states(folder, configuration).items()
+        if name in configuration.sections or not check
     }
-    records = folder.manifest["stages"]
+    if workflow and json.loads(json.dumps(configuration.overrides, default=str)) != folder.workflow:
+        rows["workflow"] = _row("stale", f"the run has other settings than {workflow}")
+    if check and "export" in configuration.sections and all(row["status"] == "fresh" for row in rows.values()):
+        due = list_due_exports(folder, configuration)
+        rows["export"] = _row("stale" if due else "fresh", ", ".join(due))
+    _print_status(folder, configuration, rows, as_json=as_json)
+    if check and any(row["status"] != "fresh" for row in rows.values()):
+        raise typer.Exit(_OUT_OF_DATE)
+
+
+def _row(status: str, because: str, summary: str = "") -> dict[str, str]:
+    return {"status": status, "because": because, "summary": summary}
+
+
+def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[str, Any], *, as_json: bool) -> None:
+    records = folder.manifest.get("stages", {})
+    here = installed_versions()
+    used = list_used_libraries(folder.manifest)
+    others = {name: [version, here[name]] for name, version in used.items() if here.get(name, version) != version}
     answer, warnings = describe_accuracy(records), describe_earlier_points(records)
     advice = RerunAdvice.of(folder)
     missing = _list_missing_sources(configuration)
     if as_json:
-        written = {"format": folder.manifest["schema"], "versions": folder.manifest.get("versions", {})}
+        written = {"format": folder.manifest.get("schema"), "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
         found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
-        typer.echo(format_json({"run": str(folder.root), **written, **judged, **found}))
+        typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
     if answer:
         typer.echo(f"{answer}\n")
@@ -51,6 +87,9 @@ def command(
         typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
     if lines := list(advice.describe()):
         typer.echo("\n".join(["", *lines]))
+    if others:
+        listed = ", ".join(f"{name} {then} (here {now})" for name, (then, now) in others.items())
+        typer.echo(f"note: a new run may give other bytes: this one had {listed}. See status --libraries", err=True)
     for key, path in missing.items():
         typer.echo(f"note: the files of {key} are gone: {path}", err=True)
     for text in warnings:

@@ -48,7 +48,7 @@ def check_sources(folder: RunFolder, configuration: Configuration, stage: str) -
         else:
             moved = _find_moved(folder, name) if key == "photos" and name == config.photos else None
             needs = "status, volume, report and export need none, but an orthophoto needs the photos"
-            expected = f"the files of {setting}; {needs}"
+            expected = f"the files of {setting}" + (f"; {needs}" if stage != "report" else "")
             hint = f"if they were moved, add: --set {setting}={quote(moved or 'PATH')}"
         raise InputError(
             "E-FILE-01", "an input file or folder does not exist, or is empty; the run was not changed",

@@ -111,6 +111,7 @@ class RunPlan:
         self.is_locked = False
         self.records: dict[str, Any] = {}  # of the finished stages in the run folder
         self.forecast = RunForecast(Workload(0))
+        self.has_stale_inputs = False
         self.exported: Sequence[str] = ()  # products, for the forecast
         self.check_later_stages: Callable[[Mapping[str, Any]], None] | None = None
         self._scheduler = scheduler
@@ -135,7 +136,7 @@ class RunPlan:
             self.add_stage(_BASES[name])
         elif name == "score":
             needs.append("classes")
-        reporter = ProgressReporter()
+        reporter = ProgressReporter(run=self.folder.root)
 
         def run(stage: Stage) -> None:
             self._run_stage(stage, self.folder, reporter)
@@ -153,7 +154,8 @@ class RunPlan:
                 self.start_workers(name)
                 return partial(run, stage)
             self.records[name] = self.folder.manifest["stages"][name]
-            reporter.print_message(f"{name:<12}up to date: {self.records[name]['summary']}")
+            state = "unchanged, but out of date" if self.has_stale_inputs else "up to date"
+            reporter.print_message(f"{name:<12}{state}: {self.records[name]['summary']}")
             after()
             return None
 
@@ -175,7 +177,9 @@ class RunPlan:
                 needs.append(product.base.task)
             if options.has_levels and (own := self._products.get((name, OWN_PRODUCT))):
                 needs.append(own.task)
-            product.task = Task(name, partial(self._start_product, product, ProgressReporter()), needs)
+            product.task = Task(
+                name, partial(self._start_product, product, ProgressReporter(run=self.folder.root)), needs
+            )
             self._products[name, options] = product
             self._modules.append(f"stages.{name}")
         self._products[name, options].users.append(needs_it)
@@ -317,10 +321,12 @@ def open_executor(run: Path, jobs: int, address: str | None) -> Iterator[tuple[E
 
 
 @contextmanager
-def lock_run(folder: RunFolder, configuration: Configuration, jobs: int, address: str | None) -> Iterator[RunPlan]:
+def lock_run(
+    folder: RunFolder, configuration: Configuration, jobs: int, address: str | None, *, is_brief: bool = False
+) -> Iterator[RunPlan]:
     """An empty plan for a run folder, which stays locked during the `with` block."""
     with (
-        folder.lock(),
+        folder.lock(is_brief=is_brief),
         temporary_folder(folder.root / STATE_FOLDER) as scratch,
         open_executor(folder.root, jobs, address) as (executor, scheduler),
     ):

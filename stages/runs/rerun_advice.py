@@ -29,7 +29,7 @@ class RerunAdvice:
     @classmethod
     def of(cls, folder: RunFolder) -> RerunAdvice:
         """From the versions of the stages, and from what the run says of its flight."""
-        traits = RunTraits(folder.manifest["stages"], folder)
+        traits = RunTraits(folder.manifest.get("stages", {}), folder)
         rows = sorted((row for row in WRONG_RESULTS if row.concerns(traits)), key=lambda row: not row.is_sure)
         return cls(folder, [row for row in rows if row.stage != EXPORT], [row for row in rows if row.stage == EXPORT])
 
@@ -64,7 +64,7 @@ class RerunAdvice:
 
     @property
     def _made_by(self) -> str | None:
-        release = find_release(self.folder.manifest["stages"])
+        release = find_release(self.folder.manifest.get("stages", {}))
         return release.name if release else None
 
     def _row_to_json(self, row: WrongResult) -> dict[str, Any]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,16 +13,16 @@ from pyproj import CRS
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError, quote
+from pipeline.engine.flight_label import MAP_STAGES, FlightLabel, label_flight
 from pipeline.engine.lineage import list_changes, outdated_error, update_command
 from pipeline.engine.manifests import digest_facts
 from pipeline.engine.progress import say
 from pipeline.engine.run_folder import DENSE_POINTS, RunFolder
 from pipeline.engine.runner import damaged_table_error
+from pipeline.engine.verdict import Judgement
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points
 from stages.runs.workflow import stored_configuration, warn_if_stale
-
-_MAP_STAGES = ("ingest", "pair", "match", "refine", "depth", "fuse", "dense")
 
 
 def open_result(run: Path, stage: str, what: str, tables: Collection[str] = ()) -> RunFolder:
@@ -50,7 +52,7 @@ def check_unchanged(folder: RunFolder, *tables: str) -> None:
 
 def digest_results(folder: RunFolder) -> str:
     """Changes with all that exports, volumes and comparisons read of a run."""
-    records = [folder.stage_record(name) or {} for name in _MAP_STAGES]
+    records = [folder.stage_record(name) or {} for name in MAP_STAGES]
     outputs = [entry["sha256"] for record in records for entry in record.get("outputs", {}).values()]
     geoid = folder.workflow.get("ingest", {}).get("geoid")
     return digest_json([outputs, [*map(digest_facts, records)], geoid, can_use_dense_points(folder)])
@@ -66,7 +68,7 @@ def check_same_results(folder: RunFolder) -> None:
 
 
 def _check_together(folder: RunFolder, stage: str) -> None:
-    for name in (name for name in folder.uncommitted_stages if name in _MAP_STAGES):
+    for name in (name for name in folder.uncommitted_stages if name in MAP_STAGES):
         raise UsageError(
             "E-RUN-18", f"{name} has not finished replacing its results", where=str(folder.root),
             hint=update_command(folder, name),
@@ -99,8 +101,25 @@ def open_points(
         elif folder.stage_record("dense"):
             say(f"warning: {_explain_unused_dense(folder)}. Run: epitransfer dense {quote(run)}")
     points = load_points(folder, dense=dense)
+    points.label = points.label or _label_from_manifest(folder, "dense" if dense else "fuse")
     warn_if_stale(folder, *(("dense", "dense points") if dense else ("fuse", "points")))
-    return points if crs is None or crs == points.crs else _convert(folder, points, crs)
+    return points if crs is None or crs == points.crs else convert_run_points(folder, points, crs)
+
+
+def _label_from_manifest(folder: RunFolder, stage: str) -> FlightLabel:
+    versions = (folder.stage_record(stage) or {}).get("versions") or folder.manifest.get("versions", {})
+    records = folder.manifest.get("stages", {})
+    return label_flight(records, stage, folder.output_path("frames"), versions.get("epitransfer", ""))
+
+
+def judge_for_export(folder: RunFolder) -> Judgement | None:
+    """The verdict with the flight and the version, which every file states beside it."""
+    if (judgement := folder.judgement) is None:
+        return None
+    label = _label_from_manifest(folder, "fuse")
+    with suppress(InputError):
+        label = PointDataset(folder.output_path("points")).label or label
+    return replace(judgement, maker={"flight_id": label.flight_id, "epitransfer_version": label.version})
 
 
 def _explain_unused_dense(folder: RunFolder) -> str:
@@ -121,7 +140,7 @@ def load_points(folder: RunFolder, crs: str | None = None, *, dense: bool) -> Po
             hint=f"epitransfer dense {quote(folder.root)}",
         )  # fmt: skip
     check_unchanged(folder, "dense" if dense else "points")
-    return points if crs is None or crs == points.crs else _convert(folder, points, crs)
+    return points if crs is None or crs == points.crs else convert_run_points(folder, points, crs)
 
 
 def has_dense_points(run: Path) -> bool:
@@ -146,7 +165,8 @@ def read_geoid(folder: RunFolder) -> Any:
     return stored_configuration(folder).value("ingest.geoid")
 
 
-def _convert(folder: RunFolder, points: PointDataset, crs: CRS | str) -> PointDataset:
+def convert_run_points(folder: RunFolder, points: PointDataset, crs: CRS | str) -> PointDataset:
+    """The points of a run in another CRS; says how they are converted."""
     facts, geoid = folder.facts, read_geoid(folder)
     try:
         converted, messages = convert_points(points, crs if isinstance(crs, str) else crs.to_wkt(), geoid, facts)

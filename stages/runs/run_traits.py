@@ -19,6 +19,7 @@ _CORNER_RANGE = 1.3  # per depth, of a usual lens
 _GRS80_SEMI_MAJOR_M = 6378137.0
 # The length of the mean of all headings: 1 for a single heading, and 0 for strips that are flown there and back.
 _ONE_HEADING = 0.5
+_THERMAL_WIDTH_PX, _LARGE_THERMAL_PX = 640, ((1024, 768), (1280, 1024))
 
 
 class RunTraits:
@@ -101,6 +102,16 @@ class RunTraits:
         images = self._column("frames", "image")
         names = [*(images or ()), *(self._column("frames", "other_lenses") or ())]
         return images is None or any(".tif" in str(name).lower() for name in names)
+
+    def has_dense_points(self) -> bool:
+        """The stage `dense` has run."""
+        return "dense" in self.records
+
+    def may_be_thermal(self) -> bool:
+        """A photo has a second lens, or the size of a thermal sensor."""
+        sizes = zip(self._column("cameras", "width") or [0], self._column("cameras", "height") or [0], strict=True)
+        is_small = any(size[0] <= _THERMAL_WIDTH_PX or size in _LARGE_THERMAL_PX for size in sizes)
+        return is_small or any(self._column("frames", "other_lenses") or ())
 
     def has_calibrated_bands(self) -> bool:
         """There are bands, and the version has read panels."""

@@ -42,6 +42,7 @@ from pipeline.readers.text.known_lengths import read_length_row
 from pipeline.readers.text.positions_crs import parse_crs_line
 
 _Paths = str | tuple[str, ...] | None
+_NULL_PARTITIONS = ("NULL", "__HIVE_DEFAULT_PARTITION__")
 _LengthRow = tuple[str, str, float, float]
 _Reflectance = Annotated[float, Field(gt=0.0, le=1.0)]
 
@@ -189,6 +190,17 @@ class IngestConfig(_SourceConfig):
     clock_offset_s: float | Literal["auto"] = Field(
         "auto", description="Offset added to the photo times to get UTC (s); auto: estimated from the logs"
     )
+    flight_id: str | None = Field(
+        None, description="Name of the flight in its points; default: from the day and the content of the photos"
+    )
+
+    @field_validator("flight_id")
+    @classmethod
+    def _check_flight_id(cls, value: str | None) -> str | None:
+        """It must fit into the name of a folder when it is percent-encoded, and must not mean "no value" there."""
+        if value and (len(value.encode()) > 80 or not value.isprintable() or value.upper() in _NULL_PARTITIONS):
+            raise ValueError("a name of up to 80 bytes in one line, other than NULL")
+        return value
 
     @field_validator("panel_reflectance", mode="before")
     @classmethod
@@ -243,6 +255,11 @@ class IngestConfig(_SourceConfig):
         named += list_log_files([*find_logs(self.logs), *find_logs(self.bags)])
         named += [text for text in (self.camera, self.geoid, *map(find_subtitles, videos)) if isinstance(text, str)]
         return [_path_or_url(name) for name in named]
+
+    def list_labelled_files(self) -> list[Path | str]:
+        """All but the photos, whose digests are in `frames`."""
+        photos = {*map(_path_or_url, self.photo_files())}
+        return [file for file in self.source_files() if file not in photos]
 
     def photo_files(self) -> list[str]:
         """The photos, without the masks among them."""
@@ -671,6 +688,10 @@ class ReportConfig(_SourceConfig):
     overlays: _Paths = _path_field(
         "Drawings whose lines lie over the maps: DXF, KML or GeoJSON; a file, a folder, a glob, or a list of these"
     )
+
+    def find_missing_sources(self) -> dict[str, str]:
+        """A report can do without its logo."""
+        return {key: name for key, name in super().find_missing_sources().items() if key != "logo"}
 
     def source_files(self) -> list[Path]:
         """The logo and the overlays."""

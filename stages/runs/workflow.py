@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -182,6 +182,17 @@ def select_stages(configuration: Configuration, first: str | None, last: str | N
     return names[begin:end]
 
 
+def check_sections(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> None:
+    """Raises a UsageError if these stages need one that is not in the workflow, and has left no results."""
+    needed = {table for name in names for table in STAGES[name].inputs if table not in STAGES[name].optional_inputs}
+    makers = (name for name in STAGES if name not in PRODUCTS and needed & {*STAGES[name].outputs})
+    if missing := [name for name in makers if name not in configuration.sections and not folder.stage_record(name)]:
+        raise UsageError(
+            "E-RUN-05", "the workflow lacks a stage that later ones need",
+            hint=f"add these lines to the workflow file: {' '.join(f'[{name}]' for name in missing)}",
+        )  # fmt: skip
+
+
 def run_stages(
     folder: RunFolder,
     configuration: Configuration,
@@ -193,11 +204,13 @@ def run_stages(
     preflight: Callable[[Mapping[str, Any]], None] | None = None,
     products: Sequence[str] = (),
     add_exports: Callable[[RunPlan], None] | None = None,
+    is_brief: bool = False,
 ) -> dict[str, Any]:
     """Runs stages that are not up to date, and `forced`; returns the record of each stage.
 
     `preflight` gets the facts of ingest, to check what follows the stages before the long ones start.
     `add_exports` adds tasks that run beside the stages. The remaining time includes the export of `products`.
+    `is_brief` is that of `RunFolder.lock`.
     """
     names = _with_placing_stages(folder, configuration, names)
     _check_before_changes(folder, configuration, names, forced)
@@ -212,24 +225,38 @@ def run_stages(
         if name == "ingest":
             check(plan.records[name]["facts"])
 
-    with lock_run(folder, configuration, jobs, scheduler) as plan:
+    with lock_run(folder, configuration, jobs, scheduler, is_brief=is_brief) as plan:
+        stored = folder.workflow
         store_configuration(folder, configuration)
         if "ingest" not in names and (ingested := folder.stage_record("ingest")):
             check(ingested["facts"])
         stale = _stale_before(folder, configuration, names)
         plan.check_later_stages = check
         plan.exported = products
+        plan.has_stale_inputs = bool(stale)
         for name in names:
             plan.add_stage(name, is_forced=name == forced, before=partial(before, name), after=partial(after, name))
         if add_exports:
             add_exports(plan)
-        plan.run()
+        with _restoring_settings(folder, stored, names):
+            plan.run()
         if stale:
             say(f"warning: {stale}")
     records = {name: plan.records[name] for name in STAGES if name in plan.records}
     if error := find_failures(records, plan.configuration):
         raise error
     return records
+
+
+@contextmanager
+def _restoring_settings(folder: RunFolder, stored: Sections, names: Sequence[str]) -> Iterator[None]:
+    """A setting that a product refuses is not kept: it would stop the exports, which take no settings."""
+    try:
+        yield
+    except UsageError:
+        if stored and all(name in PRODUCTS for name in names):
+            folder.save_workflow(stored)
+        raise
 
 
 def _with_placing_stages(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> Sequence[str]:
@@ -257,15 +284,12 @@ def _count_photos(folder: RunFolder, configuration: Configuration, stage: str) -
 
 def _stale_before(folder: RunFolder, configuration: Configuration, names: Sequence[str]) -> str:
     """Why the inputs of the first of these stages no longer fit their sources or settings; empty if they do."""
-    if names and names[0] in PRODUCTS:
-        # The plan makes the products that it stands on, but not the points.
-        made = (name for name in ("dense", "fuse") if name in configuration.sections)
-        return next(filter(None, (describe_staleness(folder, name, f"results of {name}") for name in made)), "")
-    reads = STAGES[names[0]].inputs if names else ()
-    for name, stage in reversed(STAGES.items()):
-        if name in configuration.sections and {*stage.outputs} & {*reads} - {*STAGES[names[0]].optional_inputs}:
-            return describe_staleness(folder, name, f"results of {name}")
-    return ""
+    # The plan makes the products that a stage stands on, but not the other results.
+    needs = [name for name in list_needs(names[0]) if name not in PRODUCTS] if names else []
+    made = [name for name in needs if name in configuration.sections]
+    states = _configured_states(folder, configuration, made[-1]) if made else {}
+    stale = (name for name in reversed(made) if states[name].status != "fresh")
+    return next(filter(None, (describe_staleness(folder, name, f"results of {name}") for name in stale)), "")
 
 
 def _check_before_changes(

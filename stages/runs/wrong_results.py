@@ -32,7 +32,7 @@ RELEASES = {
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
-    "next": Release("the version after 0.3.0", {"ingest": 26, "refine": 28, "fuse": 24, "score": 19}),
+    "next": Release("the version after 0.3.0", {"ingest": 26, "refine": 28, "fuse": 25, "score": 19}),
 }
 
 
@@ -87,6 +87,11 @@ WRONG_HEIGHTS = WrongResult(
 
 WRONG_RESULTS = (
     WrongResult(
+        "volumes from a DXF with blocks, or with `_hole` in small letters",
+        "Shapes in a block lost their layers, and a hole could count as an outline",
+        "next", EXPORT,
+    ),
+    WrongResult(
         "from an autopilot's log or a bag",
         "**A plain receiver, or a blend of two, could pass for RTK:** heights were 2 m off with a sigma of 0.3 m. "
         "Positions could be 70 ms early",
@@ -140,17 +145,17 @@ WRONG_RESULTS = (
     WrongResult(
         "surfaces and orthomosaics from dense points, with thin overlap",
         "**A crown could stand on the open ground behind a tree or a house**",
-        "0.3.0", EXPORT,
+        "0.3.0", EXPORT, RunTraits.has_dense_points,
     ),
     WrongResult(
         "dense points and meshes from photos with sky",
         "A tower could wear a cap of sky, 14 m high. Run `dense` again first",
-        "0.3.0", EXPORT,
+        "0.3.0", EXPORT, RunTraits.has_dense_points,
     ),
     WrongResult(
         "of temperatures",
         "**The correction could remove a real gradient, or add a ramp of several kelvins**",
-        "0.3.0", EXPORT,
+        "0.3.0", EXPORT, RunTraits.may_be_thermal,
     ),
     WrongResult(
         "from a log without `ingest.mount`",

@@ -114,7 +114,7 @@ class _DxfFile:
 
     def read_crs(self) -> CRS | None:
         """That of a .prj file beside it."""
-        beside = self.path.with_suffix(".prj")
+        beside = _find_prj(self.path)
         return CRS.from_user_input(decode_text(beside.read_bytes())) if beside.is_file() else None
 
 
@@ -231,9 +231,14 @@ def _split_feature(feature: _Feature, number: int, where: str) -> Iterator[Outli
         yield SkippedOutline(name, found) if isinstance(found, str) else Outline(name, found, crs, properties=fields)
 
 
+def _find_prj(drawing: Path) -> Path:
+    small = drawing.with_suffix(".prj")
+    return small if small.exists() else drawing.with_suffix(".PRJ")
+
+
 def outline_files(path: Path) -> list[Path]:
     """The files that hold the outlines: a Shapefile has several, and an open GeoPackage keeps edits beside it."""
-    parts = [path, path.with_suffix(".prj") if path.suffix.lower() == ".dxf" else Path(f"{path}-wal")]
+    parts = [path, _find_prj(path) if path.suffix.lower() == ".dxf" else Path(f"{path}-wal")]
     if path.suffix.lower() in _SHAPEFILE_PARTS:
         parts = [path.with_suffix(end) for part in _SHAPEFILE_PARTS for end in (part, part.upper())]
     return [part for part in parts if part.is_file() and part.stat().st_size]
@@ -336,8 +341,8 @@ def _cut_holes(shapes: Sequence[_ClosedShape]) -> list[_ClosedShape]:
     tree = shapely.STRtree([one.polygon for one in shapes])
     holes: dict[int, list[int]] = {}
     for number, hole in enumerate(shapes):
-        around = tree.query(hole.polygon, "within") if hole.layer.endswith(HOLE_SUFFIX) else ()
-        if owners := [k for k in around if shapes[k].layer + HOLE_SUFFIX == hole.layer]:
+        around = tree.query(hole.polygon, "within") if hole.layer.upper().endswith(HOLE_SUFFIX) else ()
+        if owners := [k for k in around if shapes[k].layer.upper() + HOLE_SUFFIX == hole.layer.upper()]:
             holes.setdefault(min(owners, key=lambda k: shapes[k].polygon.area), []).append(number)
     cut = dict(enumerate(shapes))
     for owner, numbers in holes.items():

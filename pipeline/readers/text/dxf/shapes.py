@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
@@ -29,7 +29,8 @@ _UNREADABLE = re.compile(r"REGION|MPOLYGON|ACAD_PROXY_ENTITY|AECC.*")
 _UNITS_M = {1: 0.0254, 2: 0.3048, 4: 0.001, 5: 0.01, 6: 1.0, 7: 1000.0, 10: 0.9144, 14: 0.1, 21: 1200 / 3937}
 _ERRORS = (*EZDXF_ERRORS, ShapelyError)
 
-_Parts = list[shapely.Geometry]
+# Each with its layer. In a block, layer 0 stands for that of the insertion.
+_Parts = list[tuple[str, shapely.Geometry]]
 
 
 class ShapeReader:
@@ -59,23 +60,30 @@ class ShapeReader:
         check_limit(self._limit, len(shapes), self._where)
         for entity in shapes:
             if parts := self._trace(entity, ()):
-                yield _layer(entity), shapely.force_2d(shapely.GeometryCollection(parts))
+                by_layer = defaultdict(list)
+                for layer, part in parts:
+                    by_layer[layer].append(part)
+                for layer, some in by_layer.items():
+                    yield layer, shapely.force_2d(shapely.GeometryCollection(some))
             elif parts is not None:
                 self.others[entity.dxftype()] += 1
 
-    def _select_shapes(self, entities: Iterable[DXFEntity]) -> Iterator[DXFEntity]:
+    def _select_shapes(self, entities: Iterable[DXFEntity], *, in_block: bool = False) -> Iterator[DXFEntity]:
         for entity in entities:
             kind, layer = _kind(entity), _layer(entity)
-            if layer.casefold() in self._hidden:
+            if layer.casefold() in self._hidden and not (in_block and layer == "0"):
                 self.others[f"on the hidden layer {layer}"] += 1
             elif _is_invisible(entity):
                 self.others["invisible"] += 1
             elif self._is_shape(entity):
                 yield entity
-            elif kind in _NEVER_CLOSED:
-                self.open_lines.append(layer)
             elif _UNREADABLE.fullmatch(kind):
                 self.problems.append((layer, f"a {kind} cannot be read; draw a closed polyline along it"))
+            elif in_block:
+                # Symbols consist of lines and texts.
+                continue
+            elif kind in _NEVER_CLOSED:
+                self.open_lines.append(layer)
             else:
                 self.others[kind[:40]] += 1
 
@@ -89,7 +97,7 @@ class ShapeReader:
             if isinstance(entity, Insert):
                 return self._trace_insertion(entity, around)
             if parts := trace_entity(entity):
-                return parts
+                return [(_layer(entity), part) for part in parts]
         except _ERRORS:
             pass
         self.damaged.append(_layer(entity))
@@ -108,7 +116,8 @@ class ShapeReader:
         copies = insertion.dxf.row_count * insertion.dxf.column_count if insertion.mcount > 1 else 1
         check_limit(self._limit, len(parts) * copies, self._where)
         grid = insertion.multi_insert() if copies > 1 else [insertion]
-        return [part for one in grid for part in _move(parts, one.matrix44())]
+        layers = [_layer(insertion) if layer == "0" else layer for layer, _ in parts]
+        return [pair for one in grid for pair in zip(layers, _move(parts, one.matrix44()), strict=True)]
 
     def _trace_block(self, name: str, around: Sequence[str]) -> _Parts:
         if name in around:
@@ -116,26 +125,21 @@ class ShapeReader:
         check_limit(NESTING, len(around), self._where)
         if name not in self._blocks:
             parts: _Parts = []
-            for entity in filter(self._is_shown_in_block, self._document.blocks.get(name) or ()):
+            for entity in self._select_shapes(self._document.blocks.get(name) or (), in_block=True):
                 parts += self._trace(entity, (*around, name)) or ()
                 check_limit(self._limit, len(parts), self._where)
             self._blocks[name] = parts
         return self._blocks[name]
 
-    def _is_shown_in_block(self, entity: DXFEntity) -> bool:
-        # On layer 0, a shape takes that of the block's insertion.
-        is_hidden = _layer(entity) != "0" and _layer(entity).casefold() in self._hidden
-        return self._is_shape(entity) and not is_hidden and not _is_invisible(entity)
-
-    def _cut_parts(self, parts: _Parts, clip: shapely.Geometry) -> Iterator[shapely.Geometry]:
+    def _cut_parts(self, parts: _Parts, clip: shapely.Geometry) -> Iterator[tuple[str, shapely.Geometry]]:
         """As in CAD programs, a line that is cut is no longer closed."""
-        for part in parts:
+        for layer, part in parts:
             inside = part if clip.covers(part) else shapely.make_valid(part).intersection(clip)
             inside = inside if isinstance(part, shapely.Polygon) else shapely.line_merge(inside)
             pieces = [one for one in shapely.get_parts(inside) if one.geom_type == part.geom_type and not one.is_empty]
             if not pieces:
                 self.others["outside the clip of a block"] += 1
-            yield from pieces
+            yield from ((layer, piece) for piece in pieces)
 
 
 def _kind(entity: DXFEntity) -> str:
@@ -157,10 +161,11 @@ def _read_property(entity: DXFEntity, name: str) -> object:
     return entity.dxf.get(name) if entity.dxf.is_supported(name) else None
 
 
-def _move(parts: _Parts, matrix: Matrix44) -> _Parts:
+def _move(parts: _Parts, matrix: Matrix44) -> list[shapely.Geometry]:
+    shapes = [part for _, part in parts]
     rows = np.array(list(matrix.rows()))[:, :3]
     # A corner that a clip has made may have no height.
-    return list(shapely.transform(parts, lambda corners: np.nan_to_num(corners) @ rows[:3] + rows[3], include_z=True))
+    return list(shapely.transform(shapes, lambda corners: np.nan_to_num(corners) @ rows[:3] + rows[3], include_z=True))
 
 
 def _is_clipped(insertion: Insert) -> bool:

@@ -1,0 +1,202 @@
+"""One GeoParquet dataset of many flights, with a table of them and a STAC collection.
+
+A flight is one file, so a reader sees all of it or nothing. That file also holds its row of the table. So the table and
+the collection can always be made again, whenever a command was stopped.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyproj import CRS
+
+from pipeline.engine.errors import UsageError
+from pipeline.engine.facts import MapAccuracy, require
+from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
+from pipeline.engine.output_folder import OutputFolder
+from pipeline.engine.storage import open_file
+from pipeline.engine.verdict import Judgement, verdict_tags
+from pipeline.exports.point_files import join_row_groups
+from pipeline.geodesy.crs import crs_height_datum
+from pipeline.geodesy.crs_texts import crs_label, join_height_axis
+from pipeline.points.geoparquet import PointDataset, PointsWriter
+from pipeline.points.stac import TileFile, build_stac_collection, build_stac_item
+from schemas.flights import FLIGHTS
+from schemas.points import BBOX, GEOMETRY, POINTS
+
+_TABLE, _COLLECTION = "flights.parquet", "collection.json"
+_ROW_KEY = b"epitransfer:flight"
+# Arrow reads the name of a partition as a dictionary, and refuses a column of that name with another type.
+_PARTITION_KEY = pa.dictionary(pa.int32(), pa.string())
+_PARTITIONED = replace(
+    POINTS,
+    columns=tuple(replace(one, type=_PARTITION_KEY) if one.name == "flight_id" else one for one in POINTS.columns),
+)
+# Readers take the ids for numbers or dates if all folders allow that. This one, without points, does not.
+_TEXT_PARTITION = "points/flight_id=none/points.parquet"
+_SURELY_TEXT = re.compile(r"(?i)(?!inf|nan|epoch)[a-z].*|\d{8}-[0-9a-f]{10}")
+_Row = dict[str, Any]
+
+
+class FlightDataset:
+    """Raises a UsageError if the folder has other files in the places of its own."""
+
+    def __init__(self, folder: OutputFolder, scratch: Path) -> None:
+        self._folder, self._scratch = folder, scratch
+        self._read_json(_COLLECTION)
+        self._listed = self._read_table()
+        self.rows = self._find_flights(self._listed.values())  # by flight_id
+        self.crs = self._read_footer(self.rows[min(self.rows)]["file"])[1] if self.rows else None
+
+    def has(self, flight_id: str, key: str) -> bool:
+        """Whether these very points are there."""
+        if flight_id not in self.rows:
+            return False
+        row = self.rows[flight_id]
+        self.rows[flight_id] = row | self._read_footer(row["file"])[0]
+        return bool(self.rows[flight_id]["key"] == key)
+
+    def add(self, points: PointDataset, key: str, verdict: Judgement | None, accuracy: MapAccuracy | None) -> None:
+        """Adds or replaces a flight. The first one gives the dataset its CRS, which the others must have."""
+        self.crs = self.crs or points.crs
+        label, file = require(points.label), self._scratch / "points.parquet"
+        row = _describe_flight(points, verdict, accuracy) | {"key": key}
+        self._read_json(_name_item(label.flight_id))
+        if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
+            with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
+                pass
+            self._folder.put(file, _TEXT_PARTITION)
+        with PointsWriter(
+            file, self.crs, points.bounds, _PARTITIONED, verdict,
+            epoch=points.epoch, is_portable=True, label=label, tags={_ROW_KEY: json.dumps(row)},
+        ) as writer:  # fmt: skip
+            for table in join_row_groups(points.tables()):
+                writer.write(table)
+        self.rows[label.flight_id] = row | {"bytes": file.stat().st_size}
+        self._folder.put(file, row["file"])
+
+    def write_catalogue(self) -> None:
+        """Brings the STAC items, the table and the collection up to date with the points."""
+        # Another machine may have added a flight meanwhile.
+        self.rows = self._find_flights(self.rows.values())
+        if self.crs is None:
+            return
+        items = self._folder.list_sizes("items")
+        for flight_id, row in self.rows.items():
+            if row != self._listed.get(flight_id) or _name_item(flight_id) not in items:
+                self._write_json(_name_item(flight_id), _build_item(row, self.crs))
+        if self.rows != self._listed:
+            pq.write_table(FLIGHTS.from_rows(self.rows.values()), self._scratch / _TABLE)
+            self._folder.put(self._scratch / _TABLE, _TABLE)
+        files = [_as_tile(row) for row in self.rows.values()]
+        self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
+
+    def _find_flights(self, known: Iterable[_Row]) -> dict[str, _Row]:
+        """The rows of the files that are there. Only unknown files are opened."""
+        by_file = {(row["file"], row["bytes"]): row for row in known}
+        rows = {}
+        for name, size in self._folder.list_sizes("points").items():
+            if name.endswith(".parquet") and not Path(name).name.startswith("."):
+                row = by_file.get((name, size)) or self._read_footer(name)[0]
+                if row.get("file", _TEXT_PARTITION) != name:
+                    raise self._foreign_error(name)
+                if row:
+                    rows[row["flight_id"]] = row | {"bytes": size}
+        return dict(sorted(rows.items()))
+
+    def _read_footer(self, name: str) -> tuple[_Row, CRS]:
+        with open_file(self._folder.locate(name)) as stream, suppress(ValueError, KeyError, TypeError):
+            tags = pq.read_metadata(stream).metadata
+            crs = CRS.from_json_dict(json.loads(tags[b"geo"])["columns"][GEOMETRY]["crs"])
+            return json.loads(tags[_ROW_KEY]), join_height_axis(crs)
+        raise self._foreign_error(name)
+
+    def _read_table(self) -> dict[str, _Row]:
+        if (data := self._read(_TABLE)) is None:
+            return {}
+        with suppress(ValueError):
+            table = pq.ParquetFile(pa.BufferReader(data)).read(use_threads=False)
+            FLIGHTS.check(table)
+            plain = [one.with_type(pa.int64()) if pa.types.is_timestamp(one.type) else one for one in table.schema]
+            return {row["flight_id"]: row for row in table.cast(pa.schema(plain)).to_pylist()}
+        raise self._foreign_error(_TABLE)
+
+    def _read_json(self, name: str) -> Any:
+        if (data := self._read(name)) is None:
+            return None
+        with suppress(ValueError, AttributeError, TypeError):
+            content = json.loads(data)
+            if LABEL_KEY in content.get("properties", content):
+                return content
+        raise self._foreign_error(name)
+
+    def _write_json(self, name: str, content: dict[str, Any]) -> None:
+        if self._read_json(name) != content:
+            (file := self._scratch / "stac.json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
+            self._folder.put(file, name)
+
+    def _read(self, name: str) -> bytes | None:
+        with suppress(FileNotFoundError), open_file(self._folder.locate(name)) as stream:
+            return stream.read()
+        return None
+
+    def _foreign_error(self, name: str) -> UsageError:
+        return UsageError(
+            "E-COLLECT-01", "a file in the dataset is damaged, or collect did not write it",
+            where=self._folder.locate(name), hint="move it away, or choose another folder",
+        )  # fmt: skip
+
+
+def _describe_flight(points: PointDataset, verdict: Judgement | None, accuracy: MapAccuracy | None) -> _Row:
+    label, judged = require(points.label), verdict_tags(verdict)
+    firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
+    return {
+        "flight_id": label.flight_id,
+        "product": "dense" if points.is_dense else "points",
+        "points": points.rows,
+        "first_time": min(filter(None, firsts), default=None),
+        "last_time": points.last_time_ns,
+        "verdict": judged.get("verdict", ""),
+        "verdict_reasons": judged.get("verdict_reasons", "[]"),
+        **{f"sigma_{name}": getattr(accuracy, name, None) for name in ("horizontal_m", "shared_m", "within_m")},
+        **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
+        "crs": crs_label(points.crs),
+        "height_datum": crs_height_datum(points.crs),
+        "version": label.version,
+        "settings": json.dumps(label.settings),
+        "inputs": json.dumps(label.inputs),
+        "file": f"points/flight_id={_escape(label.flight_id)}/points.parquet",
+    }
+
+
+def _escape(flight_id: str) -> str:
+    """Percent-encoded, as readers of partitions expect it. Windows drops a dot at the end of a name."""
+    return quote(flight_id, safe="").replace(".", "%2E").replace("~", "%7E")
+
+
+def _name_item(flight_id: str) -> str:
+    """Without percent signs, which only some readers of STAC decode."""
+    return f"items/{_escape(flight_id).replace('%', '~')}.json"
+
+
+def _as_tile(row: _Row) -> TileFile:
+    times_ns = None if row["first_time"] is None else (row["first_time"], row["last_time"])
+    return TileFile("points", row["points"], tuple(row[side.name] for side in BBOX), times_ns)
+
+
+def _build_item(row: _Row, crs: CRS) -> dict[str, Any]:
+    label = FlightLabel(row["version"], row["flight_id"], json.loads(row["settings"]), json.loads(row["inputs"]))
+    folder = "../" + quote(row["file"].rpartition("/")[0], safe="/=")
+    item = build_stac_item([_as_tile(row)], crs, folder, f"Points with the verdict {row['verdict']}", label)
+    links = [{"rel": rel, "href": f"../{_COLLECTION}", "type": "application/json"} for rel in ("root", "collection")]
+    return item | {"collection": LABEL_KEY, "links": links}

@@ -1,0 +1,34 @@
+"""The table of the flights in a dataset of `epitransfer collect`."""
+
+from schemas._columns import TableSchema, count, float64, text, time_ns
+from schemas.points import BBOX
+
+FLIGHTS = TableSchema(
+    "flights",
+    1,
+    "One row for each flight of a dataset.",
+    (
+        text("flight_id", "As in its points."),
+        text("product", "points or dense."),
+        count("points", "Number of points."),
+        time_ns("first_time", "Earliest exposure that gave a point.", nullable=True),
+        time_ns("last_time", "Latest exposure that gave a point.", nullable=True),
+        text("verdict", "good, check or unusable."),
+        text("verdict_reasons", "A list in JSON."),
+        float64("sigma_horizontal_m", "m", "Predicted horizontal error.", nullable=True),
+        float64("sigma_shared_m", "m", "Predicted error of the height of the whole map.", nullable=True),
+        float64("sigma_within_m", "m", "Predicted error of heights within the map.", nullable=True),
+        *(
+            float64(side.name, "m", "Bound of the points, in the unit of the CRS.", frame="dataset CRS")
+            for side in BBOX
+        ),
+        text("crs", "Of the dataset."),
+        text("height_datum", "Of the dataset. With takeoff, local or unknown, each flight has its own zero."),
+        text("version", "Of EpiTransfer, when it made the points."),
+        text("settings", "An object in JSON."),
+        text("inputs", "A list in JSON, with the name and the SHA-256 of each."),
+        text("file", "Of its points, below the folder of the dataset."),
+        count("bytes", "Size of that file."),
+        text("key", "Changes with the points and their verdict."),
+    ),
+)

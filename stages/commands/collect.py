@@ -1,0 +1,151 @@
+"""`epitransfer collect`: many flights as one GeoParquet dataset."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Literal
+
+import typer
+from pyproj import CRS
+
+from pipeline.engine.digests import digest_json
+from pipeline.engine.errors import EpiTransferError, MissingInformationError, UsageError
+from pipeline.engine.facts import require
+from pipeline.engine.output_folder import OutputFolder
+from pipeline.engine.progress import pluralize, say
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.verdict import Verdict, verdict_fields
+from pipeline.exports.flight_dataset import FlightDataset
+from pipeline.geodesy.crs import crs_height_datum, parse_crs
+from pipeline.geodesy.crs_texts import crs_label
+from pipeline.geodesy.enu import is_engineering
+from pipeline.geodesy.units import horizontal_part
+from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
+from pipeline.points.geoparquet import PointDataset
+from stages.commands.export_requests import check_destination
+from stages.runs.results import check_same_results, convert_run_points, digest_results, open_points
+
+
+@dataclass(frozen=True, slots=True)
+class _RunPoints:
+    folder: RunFolder
+    points: PointDataset
+
+    @property
+    def flight_id(self) -> str:
+        return require(self.points.label).flight_id
+
+
+def command(
+    runs: Annotated[list[Path], typer.Argument(metavar="RUN...", help="Run folders.")],
+    to: Annotated[str, typer.Option("--to", metavar="FOLDER", help="The dataset: a path, or s3://BUCKET/FOLDER.")],
+    product: Annotated[Literal["points", "dense"], typer.Option(help="The sparse or the dense points.")] = "points",
+    crs: Annotated[
+        str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of the first flight.")
+    ] = None,
+) -> None:
+    """Adds or replaces flights. Those that cannot be converted are named after the others are written."""
+    folder = OutputFolder(to)
+    if "://" not in to:
+        check_destination(runs[0], Path(to) / "points")
+    unique = {run.resolve(): run for run in runs}.values()
+    flights = [_RunPoints(RunFolder(run), open_points(run, dense=product == "dense")) for run in unique]
+    # Heights without a datum must not decide that of the dataset.
+    flights.sort(key=lambda one: crs_height_datum(one.points.crs) in UNCONVERTIBLE)
+    refused: dict[str, EpiTransferError] = {}
+    with folder.open_scratch() as scratch:
+        dataset = FlightDataset(folder, scratch)
+        _check_options(dataset, product, crs)
+        _check_ids(dataset, flights)
+        for flight in flights:
+            try:
+                typer.echo(f"{flight.flight_id}: {_collect_flight(dataset, flight, crs)}")
+            except MissingInformationError as error:
+                refused[f"{flight.flight_id} ({flight.folder.root})"] = error
+        dataset.write_catalogue()
+    if dataset.crs:
+        total = sum(row["points"] for row in dataset.rows.values())
+        typer.echo(f"{to}: {pluralize(len(dataset.rows), 'flight')}, {total} points, {crs_label(dataset.crs)}")
+    for text in _list_doubts(dataset):
+        say(f"warning: {text}")
+    if refused:
+        raise MissingInformationError(
+            "E-COLLECT-04", f"{pluralize(len(refused), 'flight')} cannot be converted to the CRS of the dataset",
+            found="; ".join(f"{name}: {error.message}" for name, error in refused.items()),
+            hint="; ".join(dict.fromkeys(error.hint for error in refused.values())),
+        )  # fmt: skip
+
+
+def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None) -> str:
+    folder, verdict = flight.folder, flight.folder.judgement
+    if verdict and verdict.verdict is not Verdict.GOOD:
+        say(f"warning: {flight.flight_id}: {verdict.describe()}")
+    key = digest_json([digest_results(folder), verdict_fields(verdict)])
+    if dataset.has(flight.flight_id, key):
+        return "up to date"
+    done = "replaced" if flight.flight_id in dataset.rows else "added"
+    accuracy = folder.facts.dense.accuracy if flight.points.is_dense else folder.facts.fuse.accuracy
+    points = _convert(flight, dataset.crs or crs)
+    check_same_results(folder)
+    dataset.add(points, key, verdict, accuracy)
+    return f"{done}, {points.rows} points"
+
+
+def _convert(flight: _RunPoints, crs: CRS | str | None) -> PointDataset:
+    """Raises a MissingInformationError if that is not possible."""
+    points = flight.points
+    hint = "tie such a flight with refine.control_points or refine.reference, or collect it into another folder"
+    if is_engineering(points.crs):
+        raise MissingInformationError("E-COLLECT-04", "it is in a local frame", hint=hint)
+    if crs is None or crs == points.crs:
+        return points
+    if isinstance(crs, CRS):
+        own, wanted = map(crs_height_datum, (points.crs, crs))
+        if own != wanted and {own, wanted} & {*UNCONVERTIBLE}:
+            raise MissingInformationError("E-COLLECT-04", f"its heights are {own}, and not {wanted}", hint=hint)
+    try:
+        return convert_run_points(flight.folder, points, crs)
+    except UsageError as error:
+        hint = "collect all flights into a new folder, with a --crs that covers them"
+        raise MissingInformationError("E-COLLECT-04", error.message, hint=hint) from error
+
+
+def _check_options(dataset: FlightDataset, product: str, crs: str | None) -> None:
+    wanted = parse_crs(crs, "--crs") if crs else None
+    if dataset.crs is None:
+        return
+    held = next(iter(dataset.rows.values()))["product"]
+    if held != product or wanted not in (None, dataset.crs, horizontal_part(dataset.crs)):
+        raise UsageError(
+            "E-COLLECT-02", "the dataset has another product or CRS", found=f"{held} in {crs_label(dataset.crs)}",
+            hint=f"use --product {held} without --crs, or choose a new folder",
+        )  # fmt: skip
+
+
+def _check_ids(dataset: FlightDataset, flights: Sequence[_RunPoints]) -> None:
+    """Some disks do not tell capitals from small letters."""
+    ids = [one.flight_id for one in flights]
+    counts = Counter(name.casefold() for name in [*ids, *dataset.rows.keys() - ids])
+    if twins := [one for one in flights if counts[one.flight_id.casefold()] > 1]:
+        raise UsageError(
+            "E-COLLECT-03", f"two flights have the id {twins[0].flight_id}",
+            where=", ".join(str(one.folder.root) for one in twins),
+            hint="leave one out, or rename it: epitransfer run --out RUN --set ingest.flight_id=NAME",
+        )  # fmt: skip
+
+
+def _list_doubts(dataset: FlightDataset) -> Iterator[str]:
+    if len(dataset.rows) > 1 and crs_height_datum(require(dataset.crs)) in UNCONVERTIBLE:
+        yield f"these flights have no height datum, so each has its own zero of z: {', '.join(dataset.rows)}"
+    # A flight gets another id if it is renamed, or if one photo is added or removed.
+    by_trait = defaultdict(list)
+    for flight_id, row in dataset.rows.items():
+        photos = [one["sha256"] for one in json.loads(row["inputs"])[:1]]
+        for trait in {*photos, row["first_time"], row["last_time"]} - {None}:
+            by_trait[trait].append(flight_id)
+    for names in sorted({" and ".join(ids[:2]) for ids in by_trait.values() if len(ids) > 1}):
+        yield f"{names} may be one flight. To remove one, delete its folder in points/, and collect the other again"

@@ -1,0 +1,90 @@
+"""Exports and datasets in a real S3 server."""
+
+import io
+import multiprocessing
+import os
+import signal
+from itertools import count
+
+import laspy
+import pandas as pd
+import pytest
+import s3fs
+
+from tests.support.flights import copied, epitransfer
+from tests.support.renamed_runs import copy_as_flight
+from tests.support.servers.minio import running_minio
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def storage(tmp_path, monkeypatch):
+    with running_minio(tmp_path) as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        s3fs.S3FileSystem.clear_instance_cache()
+        system = s3fs.S3FileSystem(use_listings_cache=False, skip_instance_cache=True)
+        system.mkdir("maps")
+        yield system
+        s3fs.S3FileSystem.clear_instance_cache()
+
+
+def test_an_export_replaces_only_what_it_may(storage, small_run, tmp_path):
+    run = copied(small_run, tmp_path / "run")
+
+    def export(url, *options):
+        return epitransfer("export", run, "--to", f"s3://{url}", "--jobs", 1, *options, cwd=tmp_path).returncode
+
+    assert [export("maps/a.laz"), export("maps/a.laz"), export("nowhere/a.laz")] == [0, 0, 6]
+    assert len(laspy.read(io.BytesIO(storage.cat("maps/a.laz")))) == len(pd.read_parquet(run / "points"))
+    assert [export("maps/a.laz", "--max-quality", 3, *more) for more in ([], ["--overwrite"])] == [2, 0]
+    storage.pipe("maps/b.prj", b"mine")
+    assert export("maps/b.csv", "--overwrite") == 2
+    assert (storage.cat("maps/b.prj"), storage.exists("maps/b.csv")) == (b"mine", False)
+
+
+def test_a_workflow_renews_its_own_uploads(storage, small_run, tmp_path):
+    run = copied(small_run, tmp_path / "run")
+
+    def export(options=""):
+        settings = "--set", "export.folder=s3://maps/a b", "--set", f'export.files=[{{to="p.laz"{options}}}]'
+        return epitransfer("run", "--out", run, "--jobs", 1, *settings).returncode
+
+    assert [export(), epitransfer("status", run, "--check").returncode] == [0, 0]
+    storage.rm("maps/a b/p.laz")
+    assert [epitransfer("status", run, "--check").returncode, export(), export(",max_quality=3")] == [9, 0, 0]
+    assert storage.cat("maps/a b/p.laz") == (run / "exports/p.laz").read_bytes()
+    storage.pipe("maps/a b/p.laz", b"mine")
+    assert (export(), storage.cat("maps/a b/p.laz")) == (2, b"mine")
+
+
+def _collect_until_killed(words, requests):
+    """Dies before it sends this number of requests that write."""
+    call, sent = s3fs.S3FileSystem._call_s3, count(1)
+
+    async def counted(self, method, *arguments, **named):
+        if not method.startswith(("get", "head", "list")) and next(sent) == requests:
+            os.kill(os.getpid(), signal.SIGKILL)
+        return await call(self, method, *arguments, **named)
+
+    s3fs.S3FileSystem._call_s3 = counted
+    epitransfer(*words)
+
+
+def test_a_killed_upload_leaves_whole_flights(storage, small_run, tmp_path):
+    old = copy_as_flight(small_run, tmp_path / "old", "a b")
+    new = copy_as_flight(small_run, tmp_path / "new", "a b", "fuse.voxel_m=5")
+    sizes = [len(pd.read_parquet(run / "points")) for run in (old, new)]
+    for requests in range(1, 4):
+        url = f"s3://maps/{requests}"
+        assert epitransfer("collect", old, "--to", url).returncode == 0
+        words = "collect", new, "--to", url
+        process = multiprocessing.get_context("spawn").Process(target=_collect_until_killed, args=(words, requests))
+        process.start()
+        process.join()
+        assert process.exitcode == -signal.SIGKILL
+        assert len(pd.read_parquet(f"maps/{requests}/points", filesystem=storage)) == sizes[requests > 1]
+        assert epitransfer(*words).returncode == 0
+        assert list(pd.read_parquet(f"maps/{requests}/flights.parquet", filesystem=storage).points) == sizes[1:]
+        assert f'"pc:count": {sizes[1]}'.encode() in storage.cat(f"maps/{requests}/items/a~20b.json")

@@ -8,7 +8,6 @@ from schemas.changes import CHANGES as CHANGES
 from schemas.clocks import CLOCKS as CLOCKS
 from schemas.depths import DEPTHS as DEPTHS
 from schemas.features import FEATURES as FEATURES
-from schemas.flights import FLIGHTS as FLIGHTS
 from schemas.frames import FRAMES as FRAMES
 from schemas.matches import MATCHES as MATCHES
 from schemas.observations import OBSERVATIONS as OBSERVATIONS
@@ -28,7 +27,6 @@ TABLES: dict[str, TableSchema] = {
     schema.name: schema
     for schema in (
         CAMERAS,
-        FLIGHTS,
         FRAMES,
         TRACKS,
         CLOCKS,

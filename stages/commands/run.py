@@ -190,7 +190,6 @@ def configure(
     """Stores a workflow in a run folder, for the commands of the stages; runs nothing."""
     configuration = resolve_settings([(workflow.name, load_workflow(workflow, CONFIG_MODELS)), *_command_line(set_)])
     folder = RunFolder(run)
-    check_sections(folder, configuration, select_stages(configuration, None, None))
     with folder.lock():
         store_configuration(folder, configuration)
     typer.echo(

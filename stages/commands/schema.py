@@ -11,9 +11,12 @@ import typer
 from pipeline.engine.errors import UsageError
 from schemas import TABLES, TableSchema
 from schemas.curves import CURVES
+from schemas.flights import FLIGHTS
 from stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
+
+_TABLES = TABLES | {FLIGHTS.name: FLIGHTS}
 
 
 def schema(
@@ -21,10 +24,10 @@ def schema(
     as_json: AsJson = False,
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
-    known = {**TABLES, CURVES.name: CURVES}
+    known = {**_TABLES, CURVES.name: CURVES}
     if table is not None and table not in known:
-        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
-    chosen = [known[table]] if table else list(TABLES.values())
+        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(_TABLES))
+    chosen = [known[table]] if table else list(_TABLES.values())
     if as_json:
         typer.echo(format_json({schema.name: _schema_as_dict(schema) for schema in chosen}))
         return

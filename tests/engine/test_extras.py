@@ -85,7 +85,7 @@ def test_a_video_beside_the_photos_does_not_hide_them(small_flight: Path, tmp_pa
 
 def test_every_extra_is_in_the_project_file() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert set(project["optional-dependencies"]) - {"colmap", "dev", "docs", "test"} == set(EXTRAS)
+    assert set(project["optional-dependencies"]) - {"colmap", "bags", "mavlink", "dev", "docs", "test"} == set(EXTRAS)
 
 
 @pytest.mark.slow

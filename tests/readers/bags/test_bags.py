@@ -151,7 +151,7 @@ def write_protobuf(path: Path, **options: Any) -> Path:
     for n in range(6):
         message = LocationFix(latitude=45.0 + n * 1e-5, longitude=7.25, altitude=512.125, frame_id="base_link")
         message.timestamp.FromNanoseconds(at(0.1 * n))
-        message.position_covariance[:] = [0.04, 0, 0, 0, 0.16, 0, 0, 0, 0.25]
+        message.position_covariance[:] = [4.0, 0, 0, 0, 16.0, 0, 0, 0, 25.0]
         message.position_covariance_type = 2
         rows.append(("/fix", at(0.1 * n) + DELAY_NS, message))
     return write_mcap(path, rows, "protobuf", **options)
@@ -162,7 +162,7 @@ def write_json(path: Path, **options: Any) -> Path:
     for n in range(6):
         stamp = {"sec": at(0.1 * n) // NS, "nsec": at(0.1 * n) % NS}
         place = {"latitude": 45.0 + n * 1e-5, "longitude": 7.25, "altitude": 512.125}
-        more = {"position_covariance": [0.04, 0, 0, 0, 0.16, 0, 0, 0, 0.25], "position_covariance_type": 2}
+        more = {"position_covariance": [4.0, 0, 0, 0, 16.0, 0, 0, 0, 25.0], "position_covariance_type": 2}
         message = {"timestamp": stamp, "frame_id": "base_link", **place, **more}
         rows.append(("/fix", at(0.1 * n) + DELAY_NS, ("foxglove.LocationFix", message)))
     return write_mcap(path, rows, "json", **options)

@@ -17,7 +17,7 @@ FLIGHTS = TableSchema(
         text("verdict_reasons", "A list in JSON."),
         float64("sigma_horizontal_m", "m", "Predicted horizontal error.", nullable=True),
         float64("sigma_shared_m", "m", "Predicted error of the height of the whole map.", nullable=True),
-        float64("sigma_within_m", "m", "Predicted error of heights within the map.", nullable=True),
+        float64("sigma_within_m", "m", "Predicted error of heights within the sparse map.", nullable=True),
         *(
             float64(side.name, "m", "Bound of the points, in the unit of the CRS.", frame="dataset CRS")
             for side in BBOX

@@ -242,7 +242,7 @@ class GeoreferencedPhotos:
         glitches = streams.chosen.glitches if streams.chosen else ()
         if near := [(size_m, at_ns) for at_ns, size_m in glitches if np.abs(match.log_ns - at_ns).min() < _GLITCH_NS]:
             size_m, at_ns = max(near)
-            photo = self.as_read[names[np.argmin(np.abs(match.log_ns - at_ns))]].frame_id
+            photo = self.as_read[names[int(np.argmin(np.abs(match.log_ns - at_ns)))]].frame_id
             jumps = f"the fixes jump {pluralize(len(near), 'time')} against the filter, by {format_length(size_m)}"
             self.notes[f"{streams.log.name}: a glitch of the receiver: {jumps} near {photo}"] = None
         return set(offers)

@@ -88,10 +88,9 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
     if dataset.has(flight.flight_id, key):
         return "up to date"
     done = "replaced" if flight.flight_id in dataset.rows else "added"
-    accuracy = folder.facts.dense.accuracy if flight.points.is_dense else folder.facts.fuse.accuracy
     points = _convert(flight, dataset.crs or crs)
     check_same_results(folder)
-    dataset.add(points, key, verdict, accuracy)
+    dataset.add(points, key, verdict, folder.facts.fuse.accuracy)
     return f"{done}, {points.rows} points"
 
 

@@ -16,18 +16,16 @@ from stages.commands.json_output import format_json
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON object on stdout.")]
 
-_TABLES = TABLES | {FLIGHTS.name: FLIGHTS}
-
 
 def schema(
     table: Annotated[str | None, typer.Argument(help="Name of a table; default: all tables.")] = None,
     as_json: AsJson = False,
 ) -> None:
     """Shows type, unit, frame and meaning of every column."""
-    known = {**_TABLES, CURVES.name: CURVES}
+    known = {**TABLES, CURVES.name: CURVES, FLIGHTS.name: FLIGHTS}
     if table is not None and table not in known:
-        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(_TABLES))
-    chosen = [known[table]] if table else list(_TABLES.values())
+        raise UsageError("E-SCHEMA-01", f"unknown table {table}", expected=", ".join(TABLES))
+    chosen = [known[table]] if table else list(TABLES.values())
     if as_json:
         typer.echo(format_json({schema.name: _schema_as_dict(schema) for schema in chosen}))
         return

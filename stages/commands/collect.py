@@ -23,11 +23,15 @@ from pipeline.exports.flight_dataset import FlightDataset
 from pipeline.geodesy.crs import crs_height_datum, parse_crs
 from pipeline.geodesy.crs_texts import crs_label
 from pipeline.geodesy.enu import is_engineering
-from pipeline.geodesy.units import horizontal_part
+from pipeline.geodesy.units import horizontal_part, metres_per_unit
 from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
 from pipeline.points.geoparquet import PointDataset
 from stages.commands.export_requests import check_destination
 from stages.runs.results import check_same_results, convert_run_points, digest_results, open_points
+
+# UTM stays below this in the zones beside its own, except near the equator.
+_MOST_STRETCH = 0.01
+_OTHER_CRS = "collect it into another folder, or give a --crs for all flights"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +93,8 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
         return "up to date"
     done = "replaced" if flight.flight_id in dataset.rows else "added"
     points = _convert(flight, dataset.crs or crs)
+    if points is not flight.points:
+        _check_scale(flight.flight_id, points, is_wanted=crs is not None)
     check_same_results(folder)
     dataset.add(points, key, verdict, folder.facts.fuse.accuracy)
     return f"{done}, {points.rows} points"
@@ -109,8 +115,17 @@ def _convert(flight: _RunPoints, crs: CRS | str | None) -> PointDataset:
     try:
         return convert_run_points(flight.folder, points, crs)
     except UsageError as error:
-        hint = "collect all flights into a new folder, with a --crs that covers them"
-        raise MissingInformationError("E-COLLECT-04", error.message, hint=hint) from error
+        raise MissingInformationError("E-COLLECT-04", error.message, hint=_OTHER_CRS) from error
+
+
+def _check_scale(flight_id: str, points: PointDataset, *, is_wanted: bool) -> None:
+    """PROJ also converts a flight into the UTM zone of another continent."""
+    stretch = abs(metres_per_unit(points.crs) / points.ground_scale() - 1.0)[:2].max()
+    if stretch > _MOST_STRETCH:
+        text = f"at its place, the CRS stretches lengths by {100.0 * stretch:.0f} %"
+        if not is_wanted:
+            raise MissingInformationError("E-COLLECT-04", text, hint=_OTHER_CRS)
+        say(f"warning: {flight_id}: {text}")
 
 
 def _check_options(dataset: FlightDataset, product: str, crs: str | None) -> None:

@@ -23,6 +23,7 @@ from pipeline.engine.verdict import Judgement
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import convert_points
 from stages.runs.workflow import stored_configuration, warn_if_stale
+from stages.runs.wrong_results import find_release
 
 
 def open_result(run: Path, stage: str, what: str, tables: Collection[str] = ()) -> RunFolder:
@@ -107,9 +108,12 @@ def open_points(
 
 
 def _label_from_manifest(folder: RunFolder, stage: str) -> FlightLabel:
-    versions = (folder.stage_record(stage) or {}).get("versions") or folder.manifest.get("versions", {})
     records = folder.manifest.get("stages", {})
-    return label_flight(records, stage, folder.output_path("frames"), versions.get("epitransfer", ""))
+    version = records.get(stage, {}).get("versions", {}).get("epitransfer", "")
+    # The first releases did not record it.
+    if not version and (release := find_release(records)):
+        version = release.name
+    return label_flight(records, stage, folder.output_path("frames"), version)
 
 
 def judge_for_export(folder: RunFolder) -> Judgement | None:

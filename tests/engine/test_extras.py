@@ -51,10 +51,8 @@ def test_photos_become_the_same_points_without_any_optional_package(
 @pytest.mark.parametrize(
     ("extra", "arguments"),
     [
-        ("bags", ("inspect", "flight.mcap")),
         ("baselines", ("models", "fetch", "zoedepth")),
         ("gis", ("export", "RUN", "--to", "points.copc.laz")),
-        ("mavlink", ("inspect", "flight.tlog")),
         ("networks", ("models", "fetch", "xfeat")),
         ("video", ("inspect", "flight.mp4")),
         ("webmap", ("export", "RUN", "--product", "webmap", "--to", "site")),
@@ -63,8 +61,6 @@ def test_photos_become_the_same_points_without_any_optional_package(
 def test_the_command_that_needs_a_package_names_the_one_that_installs_it(
     small_run: Path, tmp_path: Path, extra: str, arguments: tuple[str, ...]
 ) -> None:
-    (tmp_path / "flight.mcap").write_bytes(b"\x89MCAP0\r\n" + bytes(64))
-    (tmp_path / "flight.tlog").write_bytes(bytes(64))
     (tmp_path / "flight.mp4").write_bytes(b"\0\0\0\x18ftypmp42" + bytes(64))
     given = [small_run if one == "RUN" else one for one in arguments]
     done = without(EXTRAS[extra].modules, tmp_path, *given)

@@ -391,3 +391,14 @@ def test_damaged_drawings(tmp_path):
         assert all(one.polygon.is_valid for one in found[0])
 
     survives(lambda _: read_outlines(path), path.read_bytes(), path, mutations_wanted(30), verify=verify)
+
+
+def test_a_block_keeps_its_layers_and_names_what_it_cannot_read(tmp_path):
+    shapes = f"{square('SAND')} {square('sand_hole', 2, 2, 4)} {square('0', 20)} 0 REGION 8 clay"
+    path = write(
+        tmp_path, "0 INSERT 8 gravel 2 site 10 0 20 0", blocks=f"0 BLOCK 2 site 70 0 10 0 20 0 {shapes} 0 ENDBLK"
+    )
+    path.with_suffix(".PRJ").write_text(CRS(32617).to_wkt())
+    assert areas(path) == {"SAND": 84.0, "gravel": 100.0}
+    outlines, (skipped,) = read_outlines(path)
+    assert (outlines[0].crs, skipped.name) == (CRS(32617), "clay")

@@ -137,3 +137,9 @@ def test_status_names_other_libraries(small_run, tmp_path):
     done = epitransfer("status", run, "--check")
     assert (done.returncode, f"numpy 1.0.0 (here {version('numpy')})" in done.stderr) == (0, True)
     assert "numpy==1.0.0" in epitransfer("status", run, "--libraries").stdout.splitlines()
+
+
+def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
+    assert "stretches lengths by" in collect(tmp_path, runs[0], "--crs", "EPSG:32614").stderr
+    done = epitransfer("collect", runs[1], "--to", tmp_path)
+    assert (done.returncode, "stretches lengths by" in done.stderr) == (4, True)

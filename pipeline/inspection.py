@@ -48,7 +48,7 @@ from pipeline.readers.files import (
     is_url,
     read_source,
 )
-from pipeline.readers.flight_log import FlightLog
+from pipeline.readers.flight_log import FlightLog, Receiver
 from pipeline.readers.lidar.tiles import read_header, tile_crs
 from pipeline.readers.log_formats import is_known_format, read_log
 from pipeline.readers.mask_names import select_masks
@@ -138,6 +138,8 @@ def _known_fields(item: Any) -> dict[str, Any]:
         value = getattr(item, name)
         if isinstance(value, np.ndarray):
             value = _finite_range(value) if value.ndim == 1 else []
+        if isinstance(value, Receiver):
+            value = _known_fields(value)
         if isinstance(value, float) and np.isnan(value):
             continue
         value = list(value) if isinstance(value, tuple) else value

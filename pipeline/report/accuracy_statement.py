@@ -133,10 +133,12 @@ def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic,
     how = "Compared with the reference, heights" if measured else how
     verb = "are" if measured else "should be"
     yield _Topic.MAP, f"{how} {verb} typically accurate to {format_length(within_m)} within the map."
-    if expected.worst_m is not None:
-        yield _Topic.MAP, f"In the worst 5 % of the map, they may be off by {format_length(expected.worst_m)} or more."
+    # A larger typical error has refuted the prediction.
+    worst_m = expected.worst_m if (expected.worst_m or 0.0) >= within_m else None
+    if worst_m is not None:
+        yield _Topic.MAP, f"In the worst 5 % of the map, they may be off by {format_length(worst_m)} or more."
     if has_place or measured:
-        figures = "This figure does" if expected.worst_m is None else "These figures do"
+        figures = "This figure does" if worst_m is None else "These figures do"
         yield _Topic.MAP, f"{figures} not include a shift of the whole map."
     checks = (
         [f"The score is no check of the whole map: {small_score}."] if small_score else _describe_score(facts.score)

@@ -57,8 +57,13 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "config": ("stages.commands.schema", "config", "Show the settings of each stage: default, unit, meaning."),
     "doctor": ("stages.commands.doctor", "command", "Check versions, weights, PROJ grids, GPU, disk and memory."),
 }
-
-
+# The other commands are the stages.
+_GROUPS = {
+    "Start here": ("inspect", "run"),
+    "Use a map": ("status", "export", "volume", "compare", "marks"),
+    "Make, and many flights": ("init", "configure", "collect", "sites"),
+    "Set up and look up": ("doctor", "example", "config", "schema", "grids", "models", "dji-keys"),
+}
 _HELP = {"help_option_names": ["-h", "--help"]}
 
 
@@ -91,6 +96,14 @@ class _CommandGroup(typer.core.TyperGroup):
         del ctx
         return _LazyCommand(cmd_name, help=COMMANDS[cmd_name][2]) if cmd_name in COMMANDS else None
 
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        del ctx
+        stages = [name for name in COMMANDS if not any(name in names for names in _GROUPS.values())]
+        width = max(map(len, COMMANDS))
+        for title, names in (*_GROUPS.items(), ("Single stages of a run", stages)):
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][2]) for name in names])
+
     def invoke(self, ctx: Any) -> Any:
         # Typer ends an interrupt without a message, and a closed pipe with the exit code of a bug.
         try:
@@ -109,11 +122,18 @@ class _CommandGroup(typer.core.TyperGroup):
 app = typer.Typer(cls=_CommandGroup, no_args_is_help=True, rich_markup_mode=None, context_settings=_HELP)
 
 
-@app.callback(invoke_without_command=True)
+_INTRODUCTION = """Drone photos, with or without a log, to georeferenced points and maps with their uncertainties.
+
+\b
+  epitransfer inspect photos/
+  epitransfer run --photos photos/ --out mine
+"""
+
+
+@app.callback(invoke_without_command=True, help=_INTRODUCTION)
 def _root(
     version: bool = typer.Option(False, "--version", help="Show the version and exit."),
 ) -> None:
-    """Drone photos, with or without a log, to georeferenced points and maps with their uncertainties."""
     if version:
         from importlib.metadata import version as installed  # noqa: PLC0415 - only here
 

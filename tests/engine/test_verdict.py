@@ -145,10 +145,13 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
             "check", ["uncertain focal length"],
         ),
         ({"refine": _focal(0.0, 18.0, 20.0, kind="other")}, "good", []),
-        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.5}}}, "good", []),
-        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.7}}}, "check", ["large error"]),
+        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.5, "worst_m": 3.0}}}, "good", []),
+        ({"fuse": {"accuracy": _ACCURACY | {"within_m": 1.7, "worst_m": 3.0}}}, "check", ["large error"]),
         ({"fuse": {"accuracy": _ACCURACY | {"within_m": 8.1}}}, "unusable", ["large error"]),
-        ({"score": {"heights": {"sigma_m": 1.7}}}, "check", ["large error"]),
+        (
+            {"score": {"heights": {"sigma_m": 1.7}}, "fuse": {"accuracy": _ACCURACY | {"worst_m": 3.0}}},
+            "check", ["large error"],
+        ),
         (_registered("east_m", -0.38), "good", []),
         (_registered("east_m", -0.40), "check", ["map is off the reference"]),
         (_registered("north_m", 0.40, 0.05), "good", []),
@@ -223,3 +226,9 @@ def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
     # The sigmas of such a map include its size and its tilt.
     assert "Apart from" not in text
     assert "refine.reference" not in text
+
+
+def test_a_predicted_worst_case_never_follows_a_larger_measured_error():
+    error_m = 1.5 * _GOOD["fuse"]["accuracy"]["worst_m"]
+    told = describe_accuracy(_records(score={"heights": {"sigma_m": error_m}}))
+    assert ("Compared with the reference" in told, "worst 5 %" in told) == (True, False)

@@ -64,11 +64,16 @@ def test_ground_that_no_photo_sees_is_tinted_like_the_ground_and_marked(tmp_path
     town = build_town(tmp_path, LOCAL, lambda k: store_photo(tmp_path / f"{k}.png", photo().astype(np.uint8)))
     # From the west alone, the second tower hides 10 m of ground.
     flight, found = town.flight.subset(["0_0", "1_0"]), {}
+    missing = []
     for fills in (False, True):
         paths = tmp_path / f"{fills}.tif", tmp_path / f"{fills}.sigma.tif"
-        draw_orthophoto(flight, town.points, LOCAL, *paths, None, Work(), tmp_path, lossless=True, fill_holes=fills)
+        drawn = draw_orthophoto(
+            flight, town.points, LOCAL, *paths, None, Work(), tmp_path, lossless=True, fill_holes=fills
+        )
+        missing.append(drawn.coverage.missing)
         with rasterio.open(paths[0]) as file:
             found[fills], xy = file.read(), np.column_stack(file.xy(*np.indices(file.shape).reshape(2, -1)))
+    assert missing[0] == missing[1] > 0
     was_known, is_known = (found[fills][3] > 0 for fills in (False, True))
     is_new = is_known & ~was_known
     assert np.array_equal(found[True][:, was_known], found[False][:, was_known])

@@ -278,10 +278,11 @@ def _plan_tile(job: _TileJob, part: tuple[int, Grid, CoarseSite]) -> _TilePlan:
         gaps = TileHoles.find(*job.ground, plan.drape, tile, is_shown)
         share = cv2.resize(gaps.is_hole.astype(np.float32), coarse.shape[::-1], interpolation=cv2.INTER_AREA)
         sigmas = np.array([*sigmas, np.where(share + count[0] > 0.0, share, np.nan)])
-        is_shown, holes = is_shown | gaps.is_hole, job.save(f"{number}-holes", gaps)
+        holes = job.save(f"{number}-holes", gaps)
     facts = TileFacts(
         RasterTile(coarse, sigmas),
-        Coverage.count(measured & (plan.chosen >= 0), is_shown, site.covers(tile), cells_inside(tile, job.area)),
+        # A hole that gets a tint is still not seen.
+        Coverage.count(measured, is_shown, site.covers(tile), cells_inside(tile, job.area)),
         SourceTile.from_numbers(tile, numbers[plan.chosen]),
     )
     return _TilePlan(tile, patches, job.save(str(number), plan.is_shown), facts, name, holes)

@@ -108,7 +108,8 @@ def _rank_attitude(photo: PhotoRecord, offer: Offer) -> float:
 def _advantage(offer: Offer) -> float:
     if offer.is_processed:
         return _PROCESSED
-    return _RECORDED if offer.log or offer.time_sigma_s < math.inf else 1.0
+    is_recorded = not offer.log.log.is_copy if offer.log else offer.time_sigma_s < math.inf
+    return _RECORDED if is_recorded else 1.0
 
 
 def _weigh(timing: TimingSigmas | None) -> float:

@@ -228,6 +228,7 @@ class FlightLog:
     boot: int = 0  # Number of this boot, from 1, if the file holds several
     other_boots: tuple[FlightLog, ...] = ()  # Those beside the one with the most positions
     is_cut: bool = False  # The file ends in the middle of a record, as it does if the battery is pulled
+    is_copy: bool = False  # The camera has copied its poses from the autopilot, a little late
 
     @property
     def boots(self) -> list[FlightLog]:

@@ -56,6 +56,9 @@ def test_drawn_combinations(tmp_path, seed):
             assert not any("disagree with" in text for text in warnings), case
             steps.append((off_m, sigmas_m, case))
         for (before_m, before_sigmas_m, _), (after_m, _, case) in pairwise(steps):
+            if any("programs for DJI write events at the camera" in text for text in case[-1]):
+                # Flown events beside a .MRK are of the camera, and ours of the antenna. Only the user can tell.
+                continue
             # Another source of the same accuracy has other errors, of up to one and a half sigmas.
             assert size_m(after_m) <= max(size_m(before_m), 1.5 * size_m(before_sigmas_m)) + 0.05, case
         off_m, sigmas_m, (_, some, _, warnings) = steps[-1]

@@ -184,7 +184,7 @@ def parse_subtitles(content: str, location: str) -> Subtitles:
     # left at 13 m/s with a second value of -20 deg, left side down.
     attitudes = tuple(map(_without_repeats, read_attitudes(table, ("F.PRY", "gimbal"), segment)))
     log = FlightLog(
-        location=location, format_name="DJI subtitles",
+        location=location, format_name="DJI subtitles", is_copy=True,
         counts={"cues": count, "positions": sum(len(stream.time_ns) for stream in positions)},
         time_base=_time_base(table, facts), positions=positions, attitudes=attitudes,
         losses=tuple(losses), metadata=facts,

@@ -50,7 +50,7 @@ help:
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
 	@echo "make bench-replay            orient 71 real and rendered cases again from kept matches, beside the last commit"
-	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/results/rules.md"
+	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/rules.md"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
 	@echo "make results                 write the tables of docs/results/"

@@ -15,9 +15,12 @@ FLIGHTS = TableSchema(
         time_ns("last_time", "Latest exposure that gave a point.", nullable=True),
         text("verdict", "good, check or unusable."),
         text("verdict_reasons", "A list in JSON."),
-        float64("sigma_horizontal_m", "m", "Predicted horizontal error.", nullable=True),
-        float64("sigma_shared_m", "m", "Predicted error of the height of the whole map.", nullable=True),
-        float64("sigma_within_m", "m", "Predicted error of heights within the sparse map.", nullable=True),
+        float64("horizontal_error_m", "m", "Of a typical point, with the shift of the whole map.", nullable=True),
+        text("horizontal_source", "checkpoints, reference or prediction; empty without the figure."),
+        float64("vertical_error_m", "m", "Of a typical point, with the shift of the whole map.", nullable=True),
+        text("vertical_source", "Likewise."),
+        float64("within_error_m", "m", "Of a typical height within the sparse map.", nullable=True),
+        text("within_source", "Likewise."),
         *(
             float64(side.name, "m", "Bound of the points, in the unit of the CRS.", frame="dataset CRS")
             for side in BBOX
@@ -29,6 +32,6 @@ FLIGHTS = TableSchema(
         text("inputs", "A list in JSON, with the name and the SHA-256 of each."),
         text("file", "Of its points, below the folder of the dataset."),
         count("bytes", "Size of that file."),
-        text("key", "Changes with the points and their verdict."),
+        text("key", "Changes with the points, their verdict and their errors."),
     ),
 )

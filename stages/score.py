@@ -9,7 +9,15 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, run_checks
-from pipeline.engine.facts import BaselineModel, HeightErrors, IngestFacts, RefineFacts, ScoreFacts, require
+from pipeline.engine.facts import (
+    BaselineModel,
+    CheckpointErrors,
+    HeightErrors,
+    IngestFacts,
+    RefineFacts,
+    ScoreFacts,
+    require,
+)
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
@@ -149,6 +157,9 @@ def run(config: ScoreConfig, context: Context) -> str:
         scored_share=metrics["coverage"]["scored_share"] if job.cloud else None,
         no_reference_share=metrics["coverage"]["no_reference_share"],
     )
+    if (checked := metrics.get("without_control", metrics)["checkpoints"]) and checked["n"]:
+        errors = CheckpointErrors(n=checked["n"], rmse_h_m=checked["rmse_h_m"], rmse_v_m=checked["rmse_v_m"])
+        facts |= ScoreFacts(checkpoints=errors)
     context.record_facts(facts | heights)
     context.record_item_counts(len(views), 0)
     summary = summarize_scores(metrics)

@@ -1,4 +1,4 @@
-"""Turns each rule off in turn, prints all figures, and writes the tables of docs/results/rules.md.
+"""Turns each rule off in turn, prints all figures, and writes the tables of docs/rules.md.
 
 With --rule, the other rows stay as they are.
 """
@@ -26,7 +26,7 @@ from benchmarks.rules.suite import Figures, Suite, Trial  # noqa: E402
 from pipeline.engine.rules import list_rules, turn_off  # noqa: E402
 
 SUITES = ("orientation", "adjustment", "dense", "classes")
-MANUAL = Path(__file__).resolve().parents[2] / "docs" / "results" / "rules.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs" / "rules.md"
 
 
 def load_suite(name: str) -> Suite:

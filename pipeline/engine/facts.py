@@ -689,6 +689,7 @@ class ScoreFacts(StageFacts):
     heights: HeightErrors | None = None
     within_2_sigma: float | None = None  # the share of the errors of the depths
     registration: MapRegistration | None = None
+    checkpoints: CheckpointErrors | None = None  # of the points as delivered
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
     scored_share: float | None = None  # of the points
     no_reference_share: float | None = None  # likewise
@@ -698,7 +699,9 @@ class ScoreFacts(StageFacts):
     unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 
 
-_MEASURED_ERRORS = ("heights", "within_2_sigma", "registration", "scored_share", "height_zero", "height_gap_cause")
+_MEASURED_ERRORS = (
+    "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",
+)  # fmt: skip
 NO_FIT = "too little of the ground and roofs fits the reference"
 OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
 

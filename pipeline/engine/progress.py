@@ -14,6 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
+from pipeline.engine.terminal import fit_to_terminal, is_brief
+
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 # From the seconds in a stage, and those that its present step still needs, the remaining seconds of the run.
@@ -106,12 +108,19 @@ class ProgressReporter:
 
             self._console = Console(file=self._stream, highlight=False)
 
+    @property
+    def is_brief(self) -> bool:
+        """Whether the reader wants short lines."""
+        return not self._listener and is_brief(self._stream)
+
     def print_message(self, text: str) -> None:
         """Prints one line."""
         if self._listener:
             self._listener(text)
         elif self._console:
-            _BARS.find_console(self._console).print(text, soft_wrap=True, markup=False)
+            from rich.text import Text  # noqa: PLC0415 - slow to import
+
+            _BARS.find_console(self._console).print(Text.from_ansi(fit_to_terminal(text)), soft_wrap=True)
         else:
             self._stream.write(f"{text}\n")
             self._stream.flush()

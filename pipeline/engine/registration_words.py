@@ -40,12 +40,10 @@ def describe_parameters(found: MapRegistration) -> dict[str, str]:
 
 
 def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> Iterator[str]:
-    """Sentences on the horizontal error, the parameters, and what remains without them."""
+    """Sentences on the parameters, and what remains without them."""
     if found.problem:
         yield f"The position of the map is not determined: {found.problem}."
         return
-    if level := found.horizontal_m:
-        yield f"Horizontally, a typical point is {format_length(level.value)} ± {format_length(level.sigma)} off."
     texts = describe_parameters(found)
     if shifts := [text for name, text in texts.items() if name in SHIFTS]:
         yield f"The middle of the map is {', '.join(shifts)}."

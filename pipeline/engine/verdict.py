@@ -27,6 +27,14 @@ class Verdict(StrEnum):
     UNUSABLE = "unusable"
 
 
+_MEANINGS = {
+    Verdict.GOOD: "The map is as accurate as it states, as far as the automatic checks show.",
+    Verdict.CHECK: "Have this map checked before you rely on it.",
+    Verdict.UNUSABLE: "Do not rely on this map.",
+}
+_GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
+
+
 class ComparisonDoubt(StrEnum):
     """The kinds of reasons that only two maps together can have."""
 
@@ -96,6 +104,12 @@ class Judgement:
     def verdict(self) -> Verdict:
         """That of the worst reason."""
         return max((reason.verdict for reason in self.reasons), key=list(Verdict).index, default=Verdict.GOOD)
+
+    @property
+    def meaning(self) -> str:
+        """What the verdict says to a customer."""
+        has_gaps = self.verdict is Verdict.GOOD and self.gaps and self.gaps.is_large
+        return _GOOD_WITH_GAPS if has_gaps else _MEANINGS[self.verdict]
 
     @property
     def sentences(self) -> list[str]:

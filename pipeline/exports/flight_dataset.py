@@ -20,8 +20,9 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyproj import CRS
 
+from pipeline.engine.assessment import Assessment
 from pipeline.engine.errors import UsageError
-from pipeline.engine.facts import MapAccuracy, require
+from pipeline.engine.facts import require
 from pipeline.engine.flight_label import LABEL_KEY, FlightLabel
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.storage import open_file
@@ -66,11 +67,11 @@ class FlightDataset:
         self.rows[flight_id] = row | self._read_footer(row["file"])[0]
         return bool(self.rows[flight_id]["key"] == key)
 
-    def add(self, points: PointDataset, key: str, verdict: Judgement | None, accuracy: MapAccuracy | None) -> None:
+    def add(self, points: PointDataset, key: str, verdict: Judgement | None, errors: Assessment) -> None:
         """Adds or replaces a flight. The first one gives the dataset its CRS, which the others must have."""
         self.crs = self.crs or points.crs
         label, file = require(points.label), self._scratch / "points.parquet"
-        row = _describe_flight(points, verdict, accuracy) | {"key": key}
+        row = _describe_flight(points, verdict, errors) | {"key": key}
         self._read_json(_name_item(label.flight_id))
         if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
@@ -157,8 +158,9 @@ class FlightDataset:
         )  # fmt: skip
 
 
-def _describe_flight(points: PointDataset, verdict: Judgement | None, accuracy: MapAccuracy | None) -> _Row:
+def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:
     label, judged = require(points.label), verdict_tags(verdict)
+    figures = {"horizontal": errors.horizontal, "vertical": errors.vertical, "within": errors.within}
     firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
     return {
         "flight_id": label.flight_id,
@@ -168,7 +170,8 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, accuracy: 
         "last_time": points.last_time_ns,
         "verdict": judged.get("verdict", ""),
         "verdict_reasons": judged.get("verdict_reasons", "[]"),
-        **{f"sigma_{name}": getattr(accuracy, name, None) for name in ("horizontal_m", "shared_m", "within_m")},
+        **{f"{name}_error_m": one.value if one else None for name, one in figures.items()},
+        **{f"{name}_source": str(one.source) if one else "" for name, one in figures.items()},
         **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
         "crs": crs_label(points.crs),
         "height_datum": crs_height_datum(points.crs),

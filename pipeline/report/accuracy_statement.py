@@ -1,28 +1,21 @@
-"""The answer to "how good is it?" in a few sentences, from the records of a run."""
+"""The verdict and the assessment of a run in sentences, for the terminal, the pages and the PDF."""
 
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from itertools import groupby
-from operator import itemgetter
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple
 
-from pipeline.engine.facts import (
-    NO_FIT,
-    CheckpointErrors,
-    MapAccuracy,
-    PlacedBy,
-    RunFacts,
-    ScoreFacts,
-    SimilarityErrors,
-)
+from pipeline.engine.assessment import Assessment, Evidence, assess, has_place
+from pipeline.engine.facts import NO_FIT, RunFacts, SimilarityErrors
 from pipeline.engine.findings import describe_small_score, find_loose_placement
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
-from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import is_unusable, judge_run
 
 # An error of the whole map above this many times the usual one is worth a remark.
@@ -44,44 +37,51 @@ class _Topic(Enum):
     GAPS = "Gaps"
 
 
+class _Sentence(NamedTuple):
+    topic: _Topic
+    text: str
+    is_detail: bool = False  # a terminal shows it only on request
+
+
 _FOR_CUSTOMERS = (_Topic.MAP, _Topic.PLACE, _Topic.CHECK)
-_LABEL_WIDTH = 2 + max(len(topic.value) for topic in _Topic)
 
 
 def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
     """The verdict, what became a map, what was overruled, and what to expect of the points; empty before `fuse`."""
-    return " ".join(text for _, text in _list_sentences(records))
+    return " ".join(one.text for one in _list_sentences(records))
 
 
-def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """The same for a terminal: the verdict, a line for each reason, and one for each topic."""
+def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]], *, is_brief: bool = False) -> list[str]:
+    """The same for a terminal: the verdict, and then a line for each sentence, by topic."""
+    shown = [one for one in _list_sentences(records) if not (is_brief and one.is_detail)]
+    topics = [one.topic for one in shown] if is_brief else _Topic
+    width = 2 + max((len(topic.value) for topic in topics), default=0)
     lines = []
-    for topic, group in groupby(_list_sentences(records), key=itemgetter(0)):
-        texts = [text for _, text in group]
+    for topic, group in groupby(shown, key=attrgetter("topic")):
+        texts = [one.text for one in group]
         if topic is _Topic.VERDICT:
             lines += [texts[0], *(f"  {text}" for text in texts[1:])]
         else:
-            lines += [f"  {'' if k else topic.value:<{_LABEL_WIDTH}}{text}" for k, text in enumerate(texts)]
+            lines += [f"  {'' if k else topic.value:<{width}}{text}" for k, text in enumerate(texts)]
     return lines
 
 
-def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[tuple[_Topic, str]]:
+def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[_Sentence]:
     facts = RunFacts.from_records(records)
-    judgement, expected, overruled = judge_run(facts), facts.fuse.accuracy, _list_overruled(facts)
+    judgement, assessment = judge_run(facts), assess(facts)
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
-    found = [(_Topic.VERDICT, text) for text in judgement.sentences]
-    found.append((_Topic.PHOTOS, describe_coverage(records)))
-    if overruled:
-        found.append((_Topic.PHOTOS, f"The photos overruled {_join(overruled)}; the map uses the corrected values."))
-    if expected and not is_unusable(judgement):
-        found += _sentences(facts, expected)
-        if (check := facts.refine.self_check).factor >= _NOTABLE_GROWTH:
-            off = check.control and f"Control points are {check.control.size:.2f} m off when left out,"
-            growth = f"the sigmas of the poses are {check.factor:.1f} times larger"
-            found.append((_Topic.ADVICE, f"{off or 'Results differ'} more than predicted, so {growth}."))
-    found.append((_Topic.GAPS, str(judgement.gaps or "")))
-    return [(topic, label_lengths(text, has_unit=facts.ingest.has_unit)) for topic, text in found if text]
+    found = [_Sentence(_Topic.VERDICT, text) for text in judgement.sentences]
+    if not is_unusable(judgement):
+        found.append(_Sentence(_Topic.VERDICT, judgement.meaning))
+    found.append(_Sentence(_Topic.PHOTOS, describe_coverage(records), is_detail=True))
+    if overruled := _list_overruled(facts):
+        text = f"The photos overruled {_join(overruled)}; the map uses the corrected values."
+        found.append(_Sentence(_Topic.PHOTOS, text))
+    found += _describe_figures(facts, assessment)
+    found.append(_Sentence(_Topic.GAPS, str(judgement.gaps or "")))
+    found += _advise(facts, assessment)
+    return [one._replace(text=label_lengths(one.text, has_unit=assessment.has_unit)) for one in found if one.text]
 
 
 def _list_overruled(facts: RunFacts) -> list[str]:
@@ -111,100 +111,87 @@ def _join(texts: Sequence[str]) -> str:
 
 def describe_accuracy_by_topic(facts: RunFacts, checkpoints: Mapping[str, Any] | None) -> list[tuple[str, str]]:
     """The same sentences as lines of a table, without advice; `checkpoints` may also be those of `score`."""
-    if facts.fuse.accuracy is None:
-        return []
-    found = list(_sentences(facts, facts.fuse.accuracy))
-    if checkpoints and checkpoints["n"] and not facts.refine.checkpoints:
-        found.append((_Topic.CHECK, _describe_checkpoints(CheckpointErrors.of(checkpoints))))
-    if not any(topic is _Topic.CHECK for topic, _ in found):
-        found.append((_Topic.CHECK, "None. These figures are predictions."))
-    lines = ((topic.value, " ".join(text for its, text in found if its is topic)) for topic in _FOR_CUSTOMERS)
+    found = list(_describe_figures(facts, assess(facts, checkpoints)))
+    lines = ((topic.value, " ".join(one.text for one in found if one.topic is topic)) for topic in _FOR_CUSTOMERS)
     return [(name, text) for name, text in lines if text]
 
 
-def _sentences(facts: RunFacts, expected: MapAccuracy) -> Iterator[tuple[_Topic, str]]:
-    """Each sentence with its topic."""
-    small_score = describe_small_score(facts)
-    measured = None if small_score else facts.score.heights
-    loose = find_loose_placement(facts)
-    has_place = loose is None or loose.by is PlacedBy.POSITIONS
-    within_m = measured.sigma_m if measured else expected.within_m
-    how = "Heights" if has_place else "Apart from the size and the tilt of the map, heights"
-    how = "Compared with the reference, heights" if measured else how
-    verb = "are" if measured else "should be"
-    yield _Topic.MAP, f"{how} {verb} typically accurate to {format_length(within_m)} within the map."
-    # A larger typical error has refuted the prediction.
-    worst_m = expected.worst_m if (expected.worst_m or 0.0) >= within_m else None
-    if worst_m is not None:
-        yield _Topic.MAP, f"In the worst 5 % of the map, they may be off by {format_length(worst_m)} or more."
-    if has_place or measured:
-        figures = "This figure does" if worst_m is None else "These figures do"
-        yield _Topic.MAP, f"{figures} not include a shift of the whole map."
-    checks = (
-        [f"The score is no check of the whole map: {small_score}."] if small_score else _describe_score(facts.score)
-    )
-    yield from ((_Topic.CHECK, text) for text in checks)
-    tied, shared_m, checked = facts.refine.is_tied, expected.shared_m, facts.refine.checkpoints
-    yield from ((_Topic.CHECK, text) for text in _describe_tie(facts))
-    if checked:
-        yield _Topic.CHECK, _describe_checkpoints(checked)
-        if left := facts.refine.checkpoints_left_out:
-            yield _Topic.CHECK, f"Not counted, because far off or marked in too few photos: {_join(left)}."
-    elif not has_place:
-        yield _Topic.PLACE, "The map has no place on earth."
-    elif not tied and facts.ingest.height_datum == "unknown":
-        yield (
-            _Topic.PLACE,
-            "Heights are as logged: their datum is unknown, so the whole map may be tens of metres too high or low.",
-        )
-    elif not measured and shared_m > MUCH * within_m:
-        yield _Topic.PLACE, f"The height of the whole map should be accurate to {format_length(shared_m)}."
-    registered = facts.score.registration
-    if has_place and not checked and expected.horizontal_m is not None:
-        verb = "were predicted to be" if registered and registered.horizontal_m else "should be"
-        yield _Topic.PLACE, f"Horizontal positions {verb} accurate to {format_length(expected.horizontal_m)}."
-    yield from _advice(facts, expected, within_m)
+def _describe_figures(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]:
+    if found.within is None:
+        return
+    if found.horizontal or found.vertical:
+        yield _Sentence(_Topic.MAP, f"A point is typically off by {_describe_point(found)}.")
+    is_loose = not has_place(facts) and found.within.source is Evidence.PREDICTION
+    heights = "Apart from the size and the tilt of the map, heights" if is_loose else "Heights"
+    within = f"{found.within} within the map ({found.describe_source(found.within)})"
+    yield _Sentence(_Topic.MAP, f"{heights} are typically accurate to {within}.")
+    if found.worst:
+        text = f"In the worst 5 % of the map, they may be off by {found.worst} or more (predicted)."
+        yield _Sentence(_Topic.MAP, text, is_detail=True)
+    yield from (_Sentence(_Topic.PLACE, text) for text in _describe_place(facts, found))
+    checks = [*_describe_checks(facts, found), *_describe_tie(facts)] or ["Nothing checks these predictions."]
+    yield from (_Sentence(_Topic.CHECK, text, is_detail=True) for text in checks)
 
 
-def _describe_score(score: ScoreFacts) -> Iterator[str]:
-    registered = score.registration
-    is_unfit = registered and registered.problem == NO_FIT
-    if zero := score.height_zero:
+def _describe_point(found: Assessment) -> str:
+    by_source = defaultdict(list)
+    for way, figure in (("horizontally", found.horizontal), ("vertically", found.vertical)):
+        if figure:
+            by_source[found.describe_source(figure)].append(f"{figure} {way}")
+    return _join([f"{_join(errors)} ({source})" for source, errors in by_source.items()])
+
+
+def _describe_place(facts: RunFacts, found: Assessment) -> Iterator[str]:
+    if found.checkpoints:
+        return
+    if shift := found.height_shift:
+        side = "high" if shift.value > 0.0 else "low"
+        yield f"The whole map is {shift} too {side}, which is part of the error of a point."
+    elif not has_place(facts):
+        yield "The map has no place on earth."
+    elif not found.vertical:
+        yield "Heights are as logged: their datum is unknown, so the whole map may be tens of metres too high or low."
+    elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:
+        yield "Heights count from the take-off point."
+    if facts.score.height_zero:
         yield "The height of the whole map could not be checked: no known datum connects it to the reference."
-        if not is_unfit:
-            yield f"By the ground, the zero of the map is at {zero.value:.2f} m ± {format_length(zero.sigma)} there."
-    if score.heights and not is_unfit:
-        shift_m = score.heights.shift_m + score.height_removed_m
-        if not zero:
-            yield f"The whole map is {format_length(abs(shift_m))} too {'high' if shift_m > 0.0 else 'low'}."
-        share = _percent(score.heights.wrong_share).lower()
-        yield f"Without this shift, {share} of the heights are off by more than 1 m."
-    if registered and score.scored_share is not None:
-        yield from describe_registration(registered, has_datum=not score.height_zero)
-        yield f"{_percent(score.scored_share)} of the points were compared."
 
 
-def _advice(facts: RunFacts, expected: MapAccuracy, within_m: float) -> Iterator[tuple[_Topic, str]]:
+def _describe_checks(facts: RunFacts, found: Assessment) -> Iterator[str]:
+    score = facts.score
+    if found.checkpoints:
+        yield f"The error of a point is the RMSE at {pluralize(found.checkpoints, 'checkpoint')}."
+        if left := facts.refine.checkpoints_left_out:
+            yield f"Not counted, because far off or marked in too few photos: {_join(left)}."
+    if small := describe_small_score(facts):
+        yield f"The score is no check of the whole map: {small}."
+        return
+    if score.scored_share is not None:
+        yield f"{_percent(score.scored_share)} of the points were compared with the reference."
+    if score.registration and score.registration.problem == NO_FIT:
+        yield f"The position of the map is not determined: {NO_FIT}."
+        return
+    if zero := score.height_zero:
+        yield f"By the ground, the zero of the map is at {zero.value:.2f} m ± {format_length(zero.sigma)} there."
+    if score.heights:
+        yield f"{_percent(score.heights.wrong_share)} of the heights are off by more than 1 m within the map."
+
+
+def _advise(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]:
+    if not ((expected := facts.fuse.accuracy) and found.within):
+        return
     if expected.worst_share > 0.0:
         points = "sparse points" if facts.dense else "points"
-        yield (
-            _Topic.ADVICE,
-            f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4.",
-        )
+        text = f"{_percent(expected.worst_share)} of the {points} are uncertain: leave out those with quality 4."
+        yield _Sentence(_Topic.ADVICE, text, is_detail=True)
     # The verdict has the remedy for a loose map. It lies too far off for a reference.
-    if not (facts.refine.is_tied or find_loose_placement(facts)) and expected.shared_m > MUCH * within_m:
-        yield (
-            _Topic.ADVICE,
-            "To place the map more accurately, measure some control points and set refine.control_points.",
-        )
-        yield _Topic.ADVICE, "LiDAR of the site can do the same: refine.reference."
-
-
-def _describe_checkpoints(checked: CheckpointErrors) -> str:
-    return (
-        f"At {pluralize(checked.n, 'checkpoint')}, the RMSE is {format_length(checked.rmse_v_m)} vertically "
-        f"and {format_length(checked.rmse_h_m)} horizontally."
-    )
+    if not (facts.refine.is_tied or find_loose_placement(facts)) and expected.shared_m > MUCH * found.within.value:
+        text = "To place the map more accurately, set refine.control_points, or refine.reference with LiDAR."
+        yield _Sentence(_Topic.ADVICE, text)
+    if (check := facts.refine.self_check).factor >= _NOTABLE_GROWTH:
+        off = f"Control points are {check.control.size:.2f} m off when left out," if check.control else "Results differ"
+        text = f"{off} more than predicted, so the sigmas of the poses are {check.factor:.1f} times larger."
+        yield _Sentence(_Topic.ADVICE, text, is_detail=True)
 
 
 def _describe_tie(facts: RunFacts) -> Iterator[str]:

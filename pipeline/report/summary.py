@@ -10,6 +10,7 @@ from typing import Any
 
 import pyarrow.compute as pc
 
+from pipeline.engine.assessment import Assessment, assess
 from pipeline.engine.facts import MapRegistration, TileState
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_duration, format_length, pluralize
@@ -43,12 +44,6 @@ class Card:
 
 # A line of a panel: its name and its text.
 Line = tuple[str, str]
-_MEANINGS = {
-    Verdict.GOOD: "The automatic checks found no reason to doubt this map.",
-    Verdict.CHECK: "Have this map checked before you rely on it.",
-    Verdict.UNUSABLE: "Do not rely on this map.",
-}
-_GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
 _WITHOUT_SHIFT = "without the map's shift"
 _MOST_TILES = 8  # metrics.json names all
 
@@ -79,10 +74,7 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
         FINDINGS[Doubt(reason.doubt)].meaning if reason.doubt in FINDINGS else reason.sentence
         for reason in judgement.reasons
     )
-    meaning = _MEANINGS[judgement.verdict]
-    if judgement.verdict is Verdict.GOOD and judgement.gaps and judgement.gaps.is_large:
-        meaning = _GOOD_WITH_GAPS
-    return Overview(judgement.verdict, meaning, tuple(doubts), lines, str(judgement.gaps or ""))
+    return Overview(judgement.verdict, judgement.meaning, tuple(doubts), lines, str(judgement.gaps or ""))
 
 
 def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
@@ -108,8 +100,6 @@ def headline(numbers: Numbers) -> list[Card]:
     """The most important numbers."""
     flown, points, good = numbers["flown"], numbers["came_out"]["points"], numbers["how_good"]
     unusable, density = is_unusable(numbers.get("judgement")), f"{format_number(points['per_m2'], 2)} per m²"
-    if _states_sigmas(numbers):
-        density += f", vertical sigma {_format_metres(points['sigma_z_m'])}"
     n, what = (flown["usable"], "frames used") if flown.get("mapped") is None else (flown["mapped"], "photos mapped")
     cards = [
         Card(f"{n} / {flown['frames']}", what, f"{format_area(points['area_m2'])} with points"),
@@ -117,13 +107,11 @@ def headline(numbers: Numbers) -> list[Card]:
     ]
     if unusable:
         return [*cards, Card("none", "accuracy", "the map is unusable")]
-    checked, at_checkpoints = numbers["checkpoints"], list[Card]()
-    if checked:
-        count = f"{checked['n']} of {required_checkpoints()} checkpoints"
-        detail = f"vertical {format_number(checked['rmse_v_m'])} m · {count}"
-        at_checkpoints = [Card(f"{format_number(checked['rmse_h_m'])} m", "horizontal RMSE", detail)]
+    found = numbers.get("assessment", Assessment())
+    for what, figure in (("horizontal error", found.horizontal), ("vertical error", found.vertical)):
+        cards.append(Card(str(figure), what, found.describe_source(figure)) if figure else Card("unknown", what))
     if good is None:
-        return [*cards, *(at_checkpoints or [Card("unknown", "accuracy", "no independent reference")])]
+        return cards
     own = good["methods"][good["calibration"]["method"]]["all"]
     relative = MISSING if own["abs_rel"] is None else f"{format_number(100.0 * own['abs_rel'], 2)} %"
     # With a shift, the reference was moved to the map; `without_control` then has the errors as delivered.
@@ -132,14 +120,6 @@ def headline(numbers: Numbers) -> list[Card]:
         shift = " · without the height of the whole map"
     detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels{shift}"
     cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
-    at_map = good.get("map")
-    cards += at_checkpoints
-    if not checked and at_map and at_map["rmse_z_m"] is not None:
-        detail = f"compared along the viewing rays{shift}"
-        cards.append(Card(f"{format_number(at_map['rmse_z_m'])} m", "vertical RMSE", detail))
-    if not checked and (level := (good.get("registration") or {}).get("horizontal_m")):
-        detail = f"± {format_number(level['sigma'], 2)} m · of the median point, by registration to the reference"
-        cards.append(Card(f"{format_number(level['value'], 2)} m", "horizontal error", detail))
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
     return [*cards, Card(one, "of errors within one sigma", detail)]
@@ -345,6 +325,7 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
         "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
         "has_unit": run.recorded.ingest.has_unit, "has_place": run.has_place,
+        "assessment": assess(run.recorded, delivered_checkpoints(run)),
         "accuracy": describe_accuracy_by_topic(run.recorded, delivered_checkpoints(run)),
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}

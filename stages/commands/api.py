@@ -17,6 +17,7 @@ import pyarrow as pa
 from pydantic import ValidationError
 from pyproj import CRS
 
+from pipeline.engine.assessment import Assessment, assess
 from pipeline.engine.config import Sections, absolute_paths
 from pipeline.engine.errors import EpiTransferError, InputError, UsageError
 from pipeline.engine.export_settings import ExportFile, parse_base
@@ -130,6 +131,12 @@ class Run:
         """The verdict, what became a map, and how accurate it should be, in a few sentences; empty before `fuse`."""
         with self._reading("fuse", "points") as folder:
             return describe_accuracy(folder.manifest["stages"])
+
+    @property
+    def assessment(self) -> Assessment | None:
+        """The errors of the map as numbers, each with its source; None before `fuse`."""
+        with self._reading("fuse", "points") as folder:
+            return assess(folder.facts) if folder.judgement else None
 
     @property
     def warnings(self) -> list[str]:

@@ -20,6 +20,7 @@ from pipeline.engine.errors import OUT_OF_MEMORY, EpiTransferError, ResourceErro
 from pipeline.engine.executors import import_quickly, limit_threads
 from pipeline.engine.extras import missing_package_error
 from pipeline.engine.storage import refuse_url
+from pipeline.engine.terminal import VERBOSE, show
 
 # Name: (module, function or Typer app, help).
 COMMANDS: dict[str, tuple[str, str, str]] = {
@@ -67,6 +68,20 @@ _GROUPS = {
 _HELP = {"help_option_names": ["-h", "--help"]}
 
 
+_SHARED_OPTIONS = typer.Typer(add_completion=False)
+
+
+@_SHARED_OPTIONS.command()
+def _apply_shared_options(
+    verbose: bool = typer.Option(False, "--verbose", help="In a terminal, show all details."),
+) -> None:
+    """The options that every command has."""
+    if verbose:
+        VERBOSE.set()
+    else:
+        VERBOSE.clear()
+
+
 class _LazyCommand(typer.core.TyperCommand):
     """A command whose module is imported when it is called."""
 
@@ -77,7 +92,10 @@ class _LazyCommand(typer.core.TyperCommand):
             single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
             single.command(self.name, help=self.help)(found)
             found = single
-        context = typer.main.get_command(found).make_context(info_name, args, parent=parent, **extra)
+        command = typer.main.get_command(found)
+        command.params += typer.main.get_command(_SHARED_OPTIONS).params
+        context = command.make_context(info_name, args, parent=parent, **extra)
+        _apply_shared_options(context.params.pop("verbose", False))
         for value in context.params.values():
             for one in value if isinstance(value, tuple | list) else (value,):
                 if isinstance(one, os.PathLike):
@@ -242,7 +260,7 @@ def _print_usage_error(error: typer.TyperException) -> int:
 
 
 def _print_error(error: EpiTransferError) -> int:
-    sys.stderr.write(f"{error}\n")
+    show(str(error), sys.stderr)
     return error.exit_code
 
 

@@ -12,6 +12,7 @@ from typing import Annotated, Literal
 import typer
 from pyproj import CRS
 
+from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import EpiTransferError, MissingInformationError, UsageError
 from pipeline.engine.facts import require
@@ -88,7 +89,8 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
     folder, verdict = flight.folder, flight.folder.judgement
     if verdict and verdict.verdict is not Verdict.GOOD:
         say(f"warning: {flight.flight_id}: {verdict.describe()}")
-    key = digest_json([digest_results(folder), verdict_fields(verdict)])
+    errors = assess(folder.facts)
+    key = digest_json([digest_results(folder), verdict_fields(verdict), errors.to_json()])
     if dataset.has(flight.flight_id, key):
         return "up to date"
     done = "replaced" if flight.flight_id in dataset.rows else "added"
@@ -96,7 +98,7 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
     if points is not flight.points:
         _check_scale(flight.flight_id, points, is_wanted=crs is not None)
     check_same_results(folder)
-    dataset.add(points, key, verdict, folder.facts.fuse.accuracy)
+    dataset.add(points, key, verdict, errors)
     return f"{done}, {points.rows} points"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import Annotated, Any
@@ -11,6 +12,7 @@ import typer
 from pipeline.engine.estimates import Workload, list_export_steps, measure_slowness
 from pipeline.engine.machine import default_jobs
 from pipeline.engine.progress import format_duration
+from pipeline.engine.terminal import show
 from stages.commands.json_output import format_json
 from stages.runs.registry import OPTIONAL_STAGES, STAGES
 
@@ -35,13 +37,13 @@ def command(
     if as_json:
         typer.echo(format_json({"sources": found, "estimate": estimate}))
         return
-    for item in found:
-        typer.echo("\n".join(format_source(item)))
-    if estimate:
-        typer.echo(_format_estimate(estimate))
+    details = [line for item in found for line in format_source(item)]
+    details += [_format_estimate(estimate)] if estimate else []
     # A folder may also hold videos and captions, which its photos do not need.
-    for line in advise([item for item in found if item["source"] in source], read):
-        typer.echo(line)
+    advice = advise([item for item in found if item["source"] in source], read)
+    # A person wants the answer first, and scripts read it in the last line.
+    answer = [advice[-1], ""] if advice and sys.stdout.isatty() else []
+    show("\n".join([*answer, *details, *advice]))
 
 
 def _estimate_run(folders: Sequence[Mapping[str, Any]]) -> dict[str, Any] | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -10,11 +11,13 @@ from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine.assessment import assess
 from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.terminal import is_brief, show
 from pipeline.engine.verdict import Judgement, gap_fields, is_unusable, refuse_unusable, verdict_fields
 from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from stages.commands.export import add_exports, check_export_crs, check_exports
@@ -99,6 +102,7 @@ def run(
                     "run": str(folder.root),
                     **verdict_fields(judgement),
                     "accuracy": answer,
+                    "assessment": assess(folder.facts).to_json() if judgement else None,
                     "gaps": gap_fields(judgement),
                     "stages": {name: record["summary"] for name, record in records.items()},
                     **({"exports": {str(one.path): one.summary for one in exports}} if exports else {}),
@@ -108,12 +112,13 @@ def run(
     else:
         lines = [records[name]["summary"] for name in _SUMMARY_STAGES if name in records]
         lines = lines or [record["summary"] for record in records.values()][-1:]
-        typer.echo(f"{folder.root}: {'; '.join(lines)}")
+        if not is_brief():
+            show(f"{folder.root}: {'; '.join(lines)}")
         for export in exports:
-            typer.echo(f"{export.path}: {export.summary}")
+            show(f"{export.path}: {export.summary}")
         if answer:
-            lines = describe_accuracy_in_lines(folder.manifest["stages"])
-            typer.echo("\n".join(["", *lines, *_suggest_next(folder, records, has_exports=bool(exports))]))
+            lines = describe_accuracy_in_lines(folder.manifest["stages"], is_brief=is_brief())
+            show("\n".join(["", *lines, *_suggest_next(folder, records, has_exports=bool(exports))]))
     if strict:
         refuse_unusable(judgement, folder.root)
 
@@ -121,6 +126,8 @@ def run(
 def _suggest_next(folder: RunFolder, records: Mapping[str, Any], *, has_exports: bool) -> list[str]:
     """The last lines of a run that has a map."""
     run, lines = quote(folder.root), [""]
+    if sys.stdout.isatty():
+        lines.append(f"The {'sparse ' * ('dense' in records)}points are in {folder.output_path('points')}")
     if "report" in records:
         lines.append(f"Open {folder.output_path('report') / 'index.html'}")
     else:
@@ -346,14 +353,17 @@ def _run_stage(
             "E-CONFIG-04", f"{name} cannot run without its section",
             hint=f"epitransfer run --out {quote(folder.root)} --set {name}=none",
         )  # fmt: skip
-    before = folder.judgement
+    before = folder.judgement, assess(folder.facts)
     records = run_stages(folder, configuration, [name], jobs=choose_jobs(jobs), scheduler=scheduler, is_brief=True)
     feeds_report = name in OPTIONAL_STAGES and "report" in configuration.sections
     if feeds_report and stage_states(folder, configuration)["report"].status == "stale":
         typer.echo(f"note: the report is out of date; update it: epitransfer run --out {quote(folder.root)}", err=True)
-    typer.echo(format_json(_stage_result(folder, name, records[name])) if as_json else records[name]["summary"])
-    if (judgement := folder.judgement) and judgement != before:
-        typer.echo("\n".join(judgement.sentences), err=True)
+    if as_json:
+        typer.echo(format_json(_stage_result(folder, name, records[name])))
+    elif not is_brief():
+        show(records[name]["summary"])
+    if folder.judgement and (folder.judgement, assess(folder.facts)) != before:
+        show("\n".join(describe_accuracy_in_lines(folder.manifest["stages"], is_brief=True)), sys.stderr)
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import json
+import sys
+from collections import defaultdict
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from pipeline.engine.assessment import assess
 from pipeline.engine.config import Configuration, load_workflow
+from pipeline.engine.progress import say
 from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.terminal import is_brief, show
 from pipeline.engine.verdict import gap_fields, verdict_fields
 from pipeline.engine.versions import installed_versions, list_used_libraries
-from pipeline.report.accuracy_statement import describe_accuracy
+from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from stages.commands.export import list_due_exports
 from stages.commands.json_output import format_json
 from stages.runs.archived_runs import describe_earlier_points
@@ -76,24 +81,36 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
     if as_json:
         written = {"format": folder.manifest.get("schema"), "versions": folder.manifest.get("versions", {})}
         judged = {**verdict_fields(folder.judgement), "accuracy": answer, "gaps": gap_fields(folder.judgement)}
+        judged["assessment"] = assess(folder.facts).to_json() if folder.judgement else None
         found = {"warnings": warnings, "run_again": advice.to_json(), "missing_sources": missing, "stages": rows}
         typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
     if answer:
-        typer.echo(f"{answer}\n")
-    for name, row in rows.items():
-        typer.echo(f"{name:<11} {row['status']:<9}{row['because'] or row['summary']}")
+        # Scripts read one paragraph.
+        lines = describe_accuracy_in_lines(records, is_brief=is_brief()) if sys.stdout.isatty() else [answer]
+        show("\n".join([*lines, ""]))
+    show("\n".join(_list_stages(rows)))
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
-        typer.echo(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
+        show(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")
     if lines := list(advice.describe()):
-        typer.echo("\n".join(["", *lines]))
+        show("\n".join(["", *lines]))
     if others:
         listed = ", ".join(f"{name} {then} (here {now})" for name, (then, now) in others.items())
-        typer.echo(f"note: a new run may give other bytes: this one had {listed}. See status --libraries", err=True)
+        say(f"note: a new run may give other bytes: this one had {listed}. See status --libraries")
     for key, path in missing.items():
-        typer.echo(f"note: the files of {key} are gone: {path}", err=True)
+        say(f"note: the files of {key} are gone: {path}")
     for text in warnings:
-        typer.echo(f"warning: {text}", err=True)
+        say(f"warning: {text}")
+
+
+def _list_stages(rows: dict[str, Any]) -> list[str]:
+    """A line for each stage; in a terminal, one for all that are in the same state."""
+    if not is_brief():
+        return [f"{name:<11} {row['status']:<9}{row['because'] or row['summary']}" for name, row in rows.items()]
+    stages = defaultdict(list)
+    for name, row in rows.items():
+        stages[row["status"], row["because"]].append(name)
+    return [f"{state:<9}{', '.join(names)}{why and ': '}{why}" for (state, why), names in stages.items()]
 
 
 def _list_missing_sources(configuration: Configuration) -> dict[str, str]:

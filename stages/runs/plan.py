@@ -27,6 +27,7 @@ from pipeline.engine.temporary_folders import temporary_folder
 from pipeline.engine.temporary_run import TemporaryRun
 from stages.runs.archived_runs import check_sources
 from stages.runs.registry import STAGES, fit_product, list_needs, with_product_sections
+from stages.runs.stage_lines import summarize_stage
 
 # Runs from before this version of ingest are archives: an export adds nothing to them.
 _INGEST_WITH_PRODUCTS = 18
@@ -155,7 +156,8 @@ class RunPlan:
                 return partial(run, stage)
             self.records[name] = self.folder.manifest["stages"][name]
             state = "unchanged, but out of date" if self.has_stale_inputs else "up to date"
-            reporter.print_message(f"{name:<12}{state}: {self.records[name]['summary']}")
+            summary = summarize_stage(name, self.records[name], is_brief=reporter.is_brief)
+            reporter.print_message(f"{name:<12}{state}: {summary}")
             after()
             return None
 
@@ -280,7 +282,8 @@ class RunPlan:
         with reporter.follow(name, partial(self.forecast.remaining_s, name, self._list_later_steps(name))):
             record = run_stage(stage, folder, self.configuration, self.executor, reporter, self.check_later_stages)
         self.forecast.finish(name, record["seconds"])
-        reporter.print_message(f"{name:<12}{record['summary']} ({record['seconds']:.1f} s)")
+        summary = summarize_stage(name, record, is_brief=reporter.is_brief)
+        reporter.print_message(f"{name:<12}{summary} ({record['seconds']:.1f} s)")
         if folder is self.folder:
             self.records[name] = record
 

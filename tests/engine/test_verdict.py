@@ -231,4 +231,4 @@ def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
 def test_a_predicted_worst_case_never_follows_a_larger_measured_error():
     error_m = 1.5 * _GOOD["fuse"]["accuracy"]["worst_m"]
     told = describe_accuracy(_records(score={"heights": {"sigma_m": error_m}}))
-    assert ("Compared with the reference" in told, "worst 5 %" in told) == (True, False)
+    assert ("measured against the reference" in told, "worst 5 %" in told) == (True, False)

@@ -197,5 +197,5 @@ def test_a_logo_that_is_no_picture(small_run, tmp_path, content):
     if content is not None:
         logo.write_bytes(content)
     done = epitransfer("report", run, "--set", f"report.logo={logo}", "--jobs", 1)
-    assert done.returncode == 3
+    assert done.returncode == (0 if content is None else 3)
     assert "report.logo" in done.stderr

@@ -470,7 +470,7 @@ def test_headline_and_comparison(whole: RunData) -> None:
     cards = {card.what: card.value for card in headline(found)}
     assert cards["photos mapped"] == "6 / 6"
     assert cards["mean relative depth error (AbsRel)"] == "2.0 %"
-    assert cards["horizontal RMSE"] == "0.0200 m"
+    assert (cards["horizontal error"], cards["vertical error"]) == ("2 cm", "3 cm")
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
     assert "ZoeDepth" not in lines
@@ -581,7 +581,7 @@ def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: in
     refined = {"control_points": {"points": control}} if control else {}
     answer = describe_accuracy({"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": refined}})
     assert ("set refine.control_points" in answer) == told
-    assert ("whole map should be accurate to 40 cm" in answer) == (shared_m == 0.4)
+    assert ("40 cm vertically (predicted)" in answer) == (shared_m == 0.4)
 
 
 @pytest.mark.parametrize(
@@ -594,7 +594,7 @@ def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: in
 )
 def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | None) -> None:
     answer = describe_accuracy(_mapped([69], self_check=check))
-    ending = f"{said}, so the sigmas of the poses are 1.5 times larger. All 69 photos are mapped."
+    ending = f"{said}, so the sigmas of the poses are 1.5 times larger."
     assert answer.endswith(ending) == bool(said)
     assert ("times larger" in answer) == bool(said)
 
@@ -665,29 +665,27 @@ def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path)
     sigma_m = np.concatenate([np.hypot(table["sigma_x_m"], table["sigma_y_m"]) for table in tables])
     assert told_m == pytest.approx(np.median(sigma_m), rel=1e-6)
     facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "horizontal_m": 1.234}}
-    assert "Horizontal positions should be accurate to 1.2 m." in describe_accuracy({"fuse": {"facts": facts}})
+    assert "off by 1.2 m horizontally" in describe_accuracy({"fuse": {"facts": facts}})
 
 
 def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     assert describe_accuracy({}) == ""
     told = describe_accuracy(EXPECTED)
-    assert (
-        "typically accurate to 0.81 cm within the map. This figure does not include a shift of the whole map. "
-        "The height of the whole map should be accurate to 39 cm."
-    ) in told
+    assert "39 cm vertically (predicted). Heights are typically accurate to 0.81 cm within the map" in told
     assert "5.6 % of the points are uncertain" in told
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)
     checked = {**EXPECTED, "refine": {"facts": {"checkpoints": {"n": 3, "rmse_v_m": 0.07, "rmse_h_m": 0.11}}}}
-    assert "At 3 checkpoints, the RMSE is 7 cm vertically" in describe_accuracy(checked)
+    assert "7 cm vertically (measured at 3 checkpoints)" in describe_accuracy(checked)
     assert "set refine.control_points" in describe_accuracy(checked)
     measured = {
         **EXPECTED,
         "score": {"facts": {"heights": {"shift_m": -1.234, "sigma_m": 0.05, "wrong_share": 0.0004}}},
     }
     told = describe_accuracy(measured)
-    assert "Compared with the reference, heights are typically accurate to 5 cm within the map." in told
-    assert "1.2 m too low. Without this shift, less than 0.1 % of the heights are off by more than 1 m." in told
+    assert "5 cm within the map (measured against the reference)." in told
+    assert "1.2 m too low" in told
+    assert "Less than 0.1 % of the heights are off by more than 1 m" in told
 
 
 @pytest.mark.parametrize("is_shifted", [False, True])
@@ -699,7 +697,7 @@ def test_errors_against_a_shifted_reference_say_so(whole: RunData, is_shifted: b
     texts = [card.detail for card in headline(found)[2:]] + [
         dict(accuracy_lines(found))["Errors along the viewing rays"]
     ]
-    assert ["without the map's shift" in text for text in texts] == [is_shifted] * 4
+    assert ["without the map's shift" in text for text in texts] == [False] * 2 + [is_shifted] * 3
 
 
 def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
@@ -711,8 +709,9 @@ def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
 def test_the_answer_begins_with_verdict_photos_parts_and_what_was_overruled() -> None:
     overruled = ["the logged attitudes of 20 photos", "the focal length of A"]
     assert describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}}).startswith(
-        "Verdict: good. 54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the "
-        "logged attitudes of 20 photos and the focal length of A; the map uses the corrected values. Heights"
+        "Verdict: good. What this map shows has passed the automatic checks, but it has large gaps. "
+        "54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the "
+        "logged attitudes of 20 photos and the focal length of A; the map uses the corrected values. A point"
     )
 
 

@@ -215,7 +215,7 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     answer, empty, *lines = out.splitlines()
     assert answer.startswith("Verdict: check. ")
     assert "6 of 6 photos are mapped" in answer
-    assert "Compared with the reference, heights are typically accurate to " in answer
+    assert "within the map (measured against the reference)" in answer
     assert not empty
     assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in ALL_STAGES]
     assert "6 of 6 photos usable" in lines[0]
@@ -232,6 +232,18 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     assert shlex.split(site.partition("epitransfer")[2]) == ["export", str(run), "--product", "webmap", "--to", "site"]
     assert Path(report.removeprefix("Open ")).is_file()
     assert epitransfer(*shlex.split(command.partition("epitransfer")[2]), cwd=tmp_path).returncode == 0
+
+
+def test_a_terminal_gets_the_details_only_on_request(small_run, tmp_path, capsys, monkeypatch):
+    run = copied(small_run, tmp_path / "run")
+    monkeypatch.setenv("COLUMNS", "80")
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    for command in (("run", "--out", run, "--jobs", "1"), ("status", run)):
+        verbose, brief = ("".join(spoken(capsys, *command, *more)[1:]) for more in (["--verbose"], []))
+        assert ("AbsRel" in verbose, "AbsRel" in brief) == (True, False)
+        assert "A point is typically off by" in brief
+        assert str(run / "points") in brief if command[0] == "run" else len(brief.split()) <= 200
 
 
 def test_status_tells_what_changed_and_what_waits(

@@ -1,0 +1,122 @@
+"""The errors of a map: one figure for each quantity, from the best source that the run has."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
+from typing import Any
+
+from pipeline.engine.facts import NO_FIT, OWN_SWEEPS, CheckpointErrors, MapAccuracy, PlacedBy, RunFacts, require
+from pipeline.engine.findings import describe_small_score, find_loose_placement
+from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.verdict import is_unusable, judge_run
+
+
+class Evidence(StrEnum):
+    """Where a figure comes from, the best first."""
+
+    CHECKPOINTS = "checkpoints"
+    REFERENCE = "reference"
+    PREDICTION = "prediction"
+
+
+@dataclass(frozen=True, slots=True)
+class ErrorFigure:
+    """A length, in the unit of the map."""
+
+    value: float
+    source: Evidence
+    sigma: float | None = None  # of the value itself, where it is known; without the error of the reference
+
+    def __str__(self) -> str:
+        """The size; with the sigma, if that reaches its first digit."""
+        size = abs(self.value)
+        is_rough = self.sigma and 10.0 * self.sigma > size
+        return format_length(size) + (f" ± {format_length(require(self.sigma))}" if is_rough else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Assessment:
+    """The typical errors of a map. None is not known; an unusable map has no figure."""
+
+    horizontal: ErrorFigure | None = None  # of a point, with the shift of the whole map
+    vertical: ErrorFigure | None = None  # likewise
+    within: ErrorFigure | None = None  # of a height, without that shift
+    worst: ErrorFigure | None = None  # the same in the worst 5 % of the map: two sigmas
+    height_shift: ErrorFigure | None = None  # of the whole map; positive if it is too high
+    checkpoints: int = 0
+    has_unit: bool = True  # whether the lengths are metres
+
+    def to_json(self) -> dict[str, Any]:
+        """The JSON object."""
+        return asdict(self)
+
+    def describe_source(self, figure: ErrorFigure) -> str:
+        """Whether one of the figures was measured, and how."""
+        if figure.source is Evidence.CHECKPOINTS:
+            return f"measured at {pluralize(self.checkpoints, 'checkpoint')}"
+        return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"
+
+
+_Figures = dict[str, ErrorFigure]
+
+
+def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Assessment:
+    """The figures of a run. Earlier versions kept the `checkpoints` of `score` only in its metrics."""
+    found = Assessment(has_unit=facts.ingest.has_unit)
+    if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
+        return found
+    figures: dict[str, Any] = _predict(facts, facts.fuse.accuracy) | _measure_by_reference(facts)
+    given = CheckpointErrors.of(checkpoints) if checkpoints and checkpoints["n"] else None
+    if checked := given or facts.score.checkpoints or facts.refine.checkpoints:
+        figures.pop("height_shift", None)
+        figures |= _measure_by_checkpoints(checked) | {"checkpoints": checked.n}
+    if "worst" in figures and figures["worst"].value < figures["within"].value:
+        # A larger typical error has refuted this prediction.
+        del figures["worst"]
+    return replace(found, **figures)
+
+
+def has_place(facts: RunFacts) -> bool:
+    """Whether positions or surveyed points place the map."""
+    loose = find_loose_placement(facts)
+    return loose is None or loose.by is PlacedBy.POSITIONS
+
+
+def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
+    values = {"within": expected.within_m, "worst": expected.worst_m}
+    if has_place(facts):
+        values["horizontal"] = expected.horizontal_m
+        if facts.refine.is_tied or facts.ingest.height_datum != "unknown":
+            scatter = _measure_scatter(facts)
+            values["vertical"] = math.hypot(expected.shared_m, expected.within_m if scatter is None else scatter)
+    return {name: ErrorFigure(value, Evidence.PREDICTION) for name, value in values.items() if value is not None}
+
+
+def _measure_scatter(facts: RunFacts) -> float | None:
+    return facts.score.heights.sigma_m if facts.score.heights and not describe_small_score(facts) else None
+
+
+def _measure_by_reference(facts: RunFacts) -> _Figures:
+    score, registered = facts.score, facts.score.registration
+    if (scatter := _measure_scatter(facts)) is None:
+        return {}
+    figures = {"within": ErrorFigure(scatter, Evidence.REFERENCE)}
+    # Sweeps of the same flight share the shift of its poses.
+    if score.lidar == OWN_SWEEPS or (registered and registered.problem == NO_FIT):
+        return figures
+    if registered and (level := registered.horizontal_m):
+        figures["horizontal"] = ErrorFigure(level.value, Evidence.REFERENCE, level.sigma)
+    if score.height_zero:
+        return figures
+    shift = ErrorFigure(require(score.heights).shift_m + score.height_removed_m, Evidence.REFERENCE)
+    if registered and (up := registered.up_m):
+        shift = ErrorFigure(up.value, Evidence.REFERENCE, up.sigma)
+    return figures | {"height_shift": shift, "vertical": replace(shift, value=math.hypot(shift.value, scatter))}
+
+
+def _measure_by_checkpoints(checked: CheckpointErrors) -> _Figures:
+    values = {"horizontal": checked.rmse_h_m, "vertical": checked.rmse_v_m}
+    return {name: ErrorFigure(value, Evidence.CHECKPOINTS) for name, value in values.items()}

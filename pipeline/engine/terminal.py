@@ -1,0 +1,64 @@
+"""Text for people: short, wrapped at words, and with one colour for each meaning. Files and pipes get it as it is."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+import textwrap
+import threading
+from typing import TextIO
+
+VERBOSE = threading.Event()
+"""While it is set, a terminal gets all details too."""
+
+_GREEN, _YELLOW, _RED = 32, 33, 31
+_COLOURS = {
+    "Verdict: good": _GREEN,
+    "Verdict: check": _YELLOW,
+    "warning": _YELLOW,
+    "Verdict: unusable": _RED,
+    "error": _RED,
+}
+# An indent, and a label that ends with two spaces or more.
+_LABEL = re.compile(r" *(\S+( \S+){0,3}  +)?")
+# A command is copied, so no line break may cut it.
+_COMMAND = re.compile(r"(?<=:) +(?=epitransfer \w)")
+
+
+def is_brief(stream: TextIO | None = None) -> bool:
+    """Whether a person reads this stream, and has not asked for the details; default: stdout."""
+    return (stream or sys.stdout).isatty() and not VERBOSE.is_set()
+
+
+def show(text: str, stream: TextIO | None = None) -> None:
+    """Prints some lines; default: on stdout."""
+    stream = stream or sys.stdout
+    print(fit_to_terminal(text) if stream.isatty() else text, file=stream, flush=True)
+
+
+def fit_to_terminal(text: str) -> str:
+    """Wraps and colours some lines."""
+    width = shutil.get_terminal_size().columns
+    return "\n".join(_colour(_wrap(line, width)) for line in text.split("\n"))
+
+
+def _wrap(line: str, width: int) -> str:
+    if len(line) <= width:
+        return line
+    label = _LABEL.match(line)
+    indent = " " * (label.end() if label and 0 < label.end() < width // 2 else 2)
+    words, *command = _COMMAND.split(line, maxsplit=1)
+    lines = textwrap.wrap(words, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    return "\n".join([*lines, *(f"  {one}" for one in command)])
+
+
+def _colour(line: str) -> str:
+    # The old console of Windows has no TERM, and would print the codes.
+    if os.environ.get("NO_COLOR") or os.environ.get("TERM", "dumb") == "dumb":
+        return line
+    for start, colour in _COLOURS.items():
+        if line.startswith(start):
+            return f"\x1b[1;{colour}m{start}\x1b[0m{line.removeprefix(start)}"
+    return line

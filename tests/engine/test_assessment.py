@@ -1,0 +1,92 @@
+"""Drawn facts: each layout has the figures of the best source."""
+
+import json
+import math
+import re
+
+import numpy as np
+import pytest
+
+from pipeline.engine.assessment import assess
+from pipeline.engine.facts import NO_FIT, OWN_SWEEPS, RunFacts
+from pipeline.engine.terminal import fit_to_terminal
+from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic, describe_accuracy_in_lines
+from tests.support.manual import DOCS
+
+_WORDS = {"horizontal": "horizontally", "vertical": "vertically", "within": "within the map ", "worst": "or more"}
+
+
+def draw_run(rng):
+    """Its records; and the size and the source of each figure."""
+    level, shared, within, worst, scatter, shift, moved, at_h, at_v = (10.0 ** rng.uniform(-2.5, 0.5, 9)).tolist()
+    has_datum, is_scored, is_checked, is_sweep, is_unfit = rng.random(5) < (0.7, 0.6, 0.3, 0.2, 0.2)
+    accuracy = {"horizontal_m": level, "shared_m": shared, "within_m": within, "worst_m": worst, "worst_share": 0.1}
+    facts = {"ingest": {"height_datum": "egm96" if has_datum else "unknown"}, "fuse": {"accuracy": accuracy}}
+    true = {
+        "horizontal": (level, "prediction"),
+        "within": (scatter, "reference") if is_scored else (within, "prediction"),
+    }
+    if has_datum:
+        true["vertical"] = math.hypot(shared, true["within"][0]), "prediction"
+    if worst >= true["within"][0]:
+        true["worst"] = worst, "prediction"
+    if is_scored:
+        facts["score"] = {
+            "heights": {"sigma_m": scatter, "shift_m": -shift},
+            "registration": {"problem": NO_FIT} if is_unfit else {"horizontal_m": {"value": moved, "sigma": 0.01}},
+            "lidar": OWN_SWEEPS if is_sweep else None,
+        }
+    if is_scored and not (is_sweep or is_unfit):
+        true |= {"horizontal": (moved, "reference"), "vertical": (math.hypot(shift, scatter), "reference")}
+    if is_checked:
+        stage = facts.setdefault(str(rng.choice(["refine", "score"])), {})
+        stage["checkpoints"] = {"n": 5, "rmse_h_m": at_h, "rmse_v_m": at_v}
+        true |= {"horizontal": (at_h, "checkpoints"), "vertical": (at_v, "checkpoints")}
+    return {stage: {"facts": its} for stage, its in facts.items()}, true
+
+
+def test_every_layout_states_each_figure_once_with_its_source():
+    rng = np.random.default_rng(0)
+    for _ in range(200):
+        records, true = draw_run(rng)
+        facts = RunFacts.from_records(records)
+        numbers = json.loads(json.dumps(assess(facts).to_json()))
+        assert {name: (numbers[name]["value"], numbers[name]["source"]) for name in _WORDS if numbers[name]} == true
+        for text in (
+            describe_accuracy(records),
+            " ".join(describe_accuracy_in_lines(records)),
+            " ".join(text for _, text in describe_accuracy_by_topic(facts, None)),
+        ):
+            for name, words in _WORDS.items():
+                said = re.findall(rf"([\d.]+) (c?)m (?:± \S+ c?m )?{words}[^(]*\((.*?)\)", text)
+                assert len(said) == (name in true), text
+                for number, centi, source in said:
+                    assert float(number) / (100 if centi else 1) == pytest.approx(true[name][0], rel=0.05)
+                    assert true[name][1][:7] in source
+
+
+@pytest.mark.parametrize("width", [30, 47, 80, 200])
+def test_a_terminal_of_any_width_gets_whole_words_and_commands(monkeypatch, width):
+    monkeypatch.setenv("COLUMNS", str(width))
+    monkeypatch.setenv("NO_COLOR", "1")
+    text = "\n".join(describe_accuracy_in_lines(draw_run(np.random.default_rng(1))[0]))
+    assert fit_to_terminal(text).split() == text.split()
+    assert max(map(len, fit_to_terminal(text).splitlines())) <= width
+    command = "epitransfer export 'my long run' --product webmap --to site"
+    assert command in fit_to_terminal(f"For a map to send: {command}")
+
+
+def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("NO_COLOR", "1")
+    registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.001}}
+    facts = {
+        "refine": {"frames_refined": 26},
+        "depth": {"photos": 26, "mapped": 26, "parts": [26], "beside_share": 1.0},
+        "fuse": {"accuracy": {"horizontal_m": 1.7, "shared_m": 1.8, "within_m": 0.1, "worst_share": 0.022}},
+        "score": {"heights": {"sigma_m": 0.042}, "registration": registration},
+        "surface": {"missing_share": 0.0},
+        "report": {"missing_share": 0.003},
+    }
+    lines = describe_accuracy_in_lines({stage: {"facts": its} for stage, its in facts.items()}, is_brief=True)
+    assert fit_to_terminal("\n".join(lines)) + "\n```" in (DOCS / "accuracy.md").read_text("utf-8")

@@ -178,7 +178,9 @@ def _own_records(points: PointDataset, verdict: Judgement | None) -> VLRList:
         content = json.dumps(verdict_fields(verdict)).encode()
         records.append(laspy.VLR("EpiTransfer", 1, f"verdict: {verdict.verdict}", content))
     if label := points.label:
-        records.append(laspy.VLR("EpiTransfer", 2, f"made by version {label.version}"[:31], label.to_text().encode()))
+        # Programs find the verdict by its user ID alone.
+        description = f"made by version {label.version}"[:31]
+        records.append(laspy.VLR("EpiTransferRun", 1, description, label.to_text().encode()))
     return records
 
 

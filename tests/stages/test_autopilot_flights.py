@@ -25,8 +25,9 @@ def test_an_orbit_with_late_rtk_fixes_on_the_second_port(tmp_path):
 
 
 @pytest.mark.real
-@pytest.mark.parametrize(("source", "height_m", "sigma_m"), [("auto", 630.0, 0.1), ("filter", 631.6, 1.6)])
+@pytest.mark.parametrize(("source", "height_m", "sigma_m"), [("auto", 630.0, 0.18), ("filter", 631.6, 1.6)])
 def test_the_setting_chooses_the_source(shared, tmp_path, source, height_m, sigma_m):
+    """Neither the place of the antenna (15 cm) nor that of the camera (10 cm) is known."""
     case = optional(shared / "cases/flights/ardupilot_rtk_barometric_height")
     sources = ["--photos", case / "photos", "--logs", case / "flight.BIN", "--camera", case / "camera.yaml"]
     settings = ["--set", "ingest.mount.pitch_deg=-90", "--set", f"ingest.position_source={source}"]

@@ -472,7 +472,7 @@ def test_a_progress_line_is_json_where_there_is_no_terminal(
     lines = [json.loads(line) for line in err.splitlines() if line.startswith("{")]
     assert lines
     of_step = {"stage", "items", "done", "total", "elapsed_s", "remaining_s"}
-    assert all(set(line) == of_step | {"run_elapsed_s", "run_remaining_s"} for line in lines)
+    assert all(set(line) == of_step | {"run", "run_elapsed_s", "run_remaining_s"} for line in lines)
     assert all(line["run_remaining_s"] >= (line["remaining_s"] or 0.0) for line in lines)
     assert {"start", "features"} <= {line["items"] for line in lines}
     assert {line["stage"] for line in lines} == {"ingest"}

@@ -54,7 +54,7 @@ def test_points_and_exports_say_where_they_come_from(small_run, small_flight, tm
         assert epitransfer("export", small_run, "--to", tmp_path / "new" / name, "--jobs", 1).returncode == 0
         assert label["flight_id"].encode() in (tmp_path / "new" / name).read_bytes()
     assert set(pd.read_parquet(tmp_path / "new/a.parquet").flight_id) == {label["flight_id"]}
-    assert json.loads(laspy.read(tmp_path / "new/a.laz").vlrs.get_by_id("EpiTransfer", [2])[0].record_data) == label
+    assert json.loads(laspy.read(tmp_path / "new/a.laz").vlrs.get_by_id("EpiTransferRun", [1])[0].record_data) == label
     with rasterio.open(tmp_path / "new/a.tif") as raster:
         assert raster.tags()["epitransfer_version"] == label["version"]
 

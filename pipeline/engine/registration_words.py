@@ -39,6 +39,12 @@ def describe_parameters(found: MapRegistration) -> dict[str, str]:
     return texts
 
 
+def describe_shape(found: MapRegistration) -> Iterator[str]:
+    """A sentence on turn, tilt and scale, if one is determined."""
+    if texts := [text for name, text in describe_parameters(found).items() if name not in SHIFTS]:
+        yield f"The map is {', '.join(texts)}."
+
+
 def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> Iterator[str]:
     """Sentences on the parameters, and what remains without them."""
     if found.problem:
@@ -47,8 +53,7 @@ def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> 
     texts = describe_parameters(found)
     if shifts := [text for name, text in texts.items() if name in SHIFTS]:
         yield f"The middle of the map is {', '.join(shifts)}."
-    if others := [text for name, text in texts.items() if name not in SHIFTS]:
-        yield f"The map is {', '.join(others)}."
+    yield from describe_shape(found)
     if missing := [label for name, label in _NAMES.items() if name not in texts and (has_datum or name != "up_m")]:
         yield f"Not determined, because too few slopes and walls fit: {', '.join(missing)}."
     if found.remaining and (left_m := found.remaining.heights.sigma_m) is not None:

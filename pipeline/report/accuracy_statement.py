@@ -16,6 +16,7 @@ from pipeline.engine.findings import describe_small_score, find_loose_placement
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.registration_words import describe_shape
 from pipeline.engine.verdict import is_unusable, judge_run
 
 # An error of the whole map above this many times the usual one is worth a remark.
@@ -171,6 +172,8 @@ def _describe_checks(facts: RunFacts, found: Assessment) -> Iterator[str]:
     if score.registration and score.registration.problem == NO_FIT:
         yield f"The position of the map is not determined: {NO_FIT}."
         return
+    if score.registration:
+        yield from describe_shape(score.registration)
     if zero := score.height_zero:
         yield f"By the ground, the zero of the map is at {zero.value:.2f} m ± {format_length(zero.sigma)} there."
     if score.heights:

@@ -140,6 +140,8 @@ def test_status_names_other_libraries(small_run, tmp_path):
 
 
 def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
-    assert "stretches lengths by" in collect(tmp_path, runs[0], "--crs", "EPSG:32614").stderr
+    """A CRS without an EPSG code has no area of use."""
+    far = "+proj=tmerc +lon_0=-100 +datum=WGS84 +type=crs"
+    assert "stretches lengths by" in collect(tmp_path, runs[0], "--crs", far).stderr
     done = epitransfer("collect", runs[1], "--to", tmp_path)
     assert (done.returncode, "stretches lengths by" in done.stderr) == (4, True)

@@ -96,7 +96,7 @@ def test_status_says_why_an_earlier_run_should_run_again(archives):
 
 def test_a_run_of_today_gets_no_advice(small_run):
     assert advise(small_run) == {"answer": "no", "made_by": RELEASES["next"].name, "reasons": [], "exports": []}
-    assert "again" not in epitransfer("status", small_run).stdout
+    assert not re.search(r"\bagain\b", epitransfer("status", small_run).stdout)
 
 
 @pytest.mark.parametrize(

@@ -120,9 +120,10 @@ def judge_for_export(folder: RunFolder) -> Judgement | None:
     """The verdict with the flight and the version, which every file states beside it."""
     if (judgement := folder.judgement) is None:
         return None
-    label = _label_from_manifest(folder, "fuse")
+    label = None
     with suppress(InputError):
-        label = PointDataset(folder.output_path("points")).label or label
+        label = PointDataset(folder.output_path("points")).label
+    label = label or _label_from_manifest(folder, "fuse")
     return replace(judgement, maker={"flight_id": label.flight_id, "epitransfer_version": label.version})
 
 

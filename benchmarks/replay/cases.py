@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 
 import numpy as np
 import pyarrow as pa
 
-from benchmarks.replay.photo_sets import KeptSet
 from pipeline.flight import camera_pose_row, capture_order
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.rotations import rotation_from_quaternion, rotation_from_vector
 from pipeline.orientation.lens_checks import Row
-from pipeline.orientation.log_checks import PositionSource
 from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA
 
 _POSITION = ("east_m", "north_m", "up_m", "latitude_deg", "longitude_deg", "height_m")
@@ -94,20 +91,15 @@ _DAMAGES: dict[str, Callable[[Sequence[Row], Sequence[Row]], None]] = {
 }
 
 
-def edit_set(kept: KeptSet, words: Sequence[str]) -> KeptSet:
-    """The inputs of a case, from those of its set and the words after its name."""
-    frames, cameras = kept.frames.to_pylist(), kept.cameras.to_pylist()
-    rows = capture_order(kept.frames).tolist()
+def select_photos(words: Sequence[str]) -> slice:
+    """Of the photos in the order of their names, from the words after the name of a set."""
+    return next((slice(*map(int, word.split("-"))) for word in words if word[0].isdigit()), slice(None))
+
+
+def damage_log(words: Sequence[str], frames: pa.Table, cameras: pa.Table) -> tuple[pa.Table, pa.Table]:
+    """Both tables with the damages that the words name."""
+    rows, lenses = frames.to_pylist(), cameras.to_pylist()
     for word in words:
-        if word[0].isdigit():
-            rows = rows[slice(*map(int, word.split("-")))]
-        else:
-            _DAMAGES[word]([frames[row] for row in rows], cameras)
-    rows.sort()
-    return replace(
-        kept,
-        frames=pa.Table.from_pylist([frames[row] for row in rows], kept.frames.schema),
-        cameras=pa.Table.from_pylist(cameras, kept.cameras.schema),
-        problems=[kept.problems[row] for row in rows],
-        source=PositionSource.TIMED_LOG if "other" in words else kept.source,
-    )
+        if not word[0].isdigit():
+            _DAMAGES[word]([rows[row] for row in capture_order(frames)], lenses)
+    return pa.Table.from_pylist(rows, frames.schema), pa.Table.from_pylist(lenses, cameras.schema)

@@ -1,7 +1,7 @@
-"""Orients every public flight, damaged copy and hard case again, and prints one table beside that of a commit.
+"""Maps every public flight, damaged copy and hard case again, and prints one table beside that of a commit.
 
-The first call keeps features, matches and truth in OUT. Later calls read pixels only for what a change newly asks for;
-such a time has a star. The figures of the commit are kept too.
+The first call keeps the decoded photos, and the features and matches of the orientation, in OUT. A time that includes
+such work has a star. The figures of the commit are kept too.
 
 "part" is the number of photos in the largest part, and "wrong" counts those of them that are joined wrongly.
 "error" is the RMS distance of its cameras from the truth after a similarity, as a share of the scene's distance.
@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 
 from pipeline.engine.executors import limit_threads
+from pipeline.engine.verdict import Verdict
 
 limit_threads()
 
@@ -53,9 +54,9 @@ def _git(*words: str) -> bytes:
     return subprocess.run(command, cwd=PROJECT, capture_output=True, check=True).stdout
 
 
-def _replay(cases: Sequence[str], out: Path, jobs: int) -> Iterator[_Figures]:
+def _replay(cases: Sequence[str], out: Path, runs: Path, jobs: int) -> Iterator[_Figures]:
     with ProcessPoolExecutor(jobs) as pool:
-        yield from pool.map(partial(replay_case, out=out), cases)
+        yield from pool.map(partial(replay_case, out=out, runs=runs), cases)
 
 
 def _replay_commit(commit: str, cases: Sequence[str], out: Path, jobs: int) -> dict[str, _Figures]:
@@ -88,13 +89,14 @@ def _describe(figures: _Figures) -> str:
     error = f"{figures['error %']:.2f}" if "error %" in figures else ""
     scale = f"{figures['scale %']:+.1f}" if "scale %" in figures else ""
     cost = f"{figures['CPU s']:.1f}{'*' if figures.get('new files') else ' '}"
-    return f"{part:>9} {figures['wrong'] or '':>5} {error:>7} {scale:>7} {cost:>7}"
+    verdict = list(Verdict)[int(figures["verdict"])] if "verdict" in figures else ""
+    return f"{part:>9} {figures['wrong'] or '':>5} {error:>7} {scale:>7} {cost:>7} {verdict:8}"
 
 
 def _print_table(cases: Sequence[str], now: Iterator[_Figures], before: Mapping[str, _Figures], commit: str) -> int:
     """Returns the number of cases that are worse."""
-    heading = f"{'part':>9} wrong error % scale %  CPU s "
-    print(f"{'':26}{'now':^39} | {commit:^39}\n{'case':26}{heading} | {heading}")
+    heading = f"{'part':>9} wrong error % scale %  CPU s  verdict "
+    print(f"{'':26}{'now':^48} | {commit:^48}\n{'case':26}{heading} | {heading}")
     rows, worse = [], 0
     for case, figures in zip(cases, now, strict=True):
         rows.append(figures)
@@ -120,11 +122,11 @@ def main() -> int:
     if missing := [case for case in wanted if case not in cases]:
         print(f"left out, because their photos are missing: {' '.join(missing)}")
     if options.save:
-        for case, figures in zip(cases, _replay(cases, out, options.jobs), strict=True):
+        for case, figures in zip(cases, _replay(cases, out, options.save.with_name("runs"), options.jobs), strict=True):
             options.save.write_text(json.dumps(_load(options.save) | {case: figures}), encoding="utf-8")
         return 0
     before = _replay_commit(options.beside, cases, out, options.jobs)
-    return int(_print_table(cases, _replay(cases, out, options.jobs), before, options.beside) > 0)
+    return int(_print_table(cases, _replay(cases, out, out / "runs", options.jobs), before, options.beside) > 0)
 
 
 if __name__ == "__main__":

@@ -1,99 +1,127 @@
-"""Orients one case again, and compares it with its truth."""
+"""Maps one case again, and compares it with its truth."""
 
 from __future__ import annotations
 
+import shutil
+import statistics
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from typing import Any
+from unittest import mock
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+from filelock import FileLock
 
-from benchmarks.replay.cases import edit_set
-from benchmarks.replay.photo_sets import KeptSet, TruePoses, open_set
-from pipeline.engine.errors import MissingInformationError
+from benchmarks.replay.cases import damage_log, select_photos
+from benchmarks.replay.photo_sets import TruePoses, open_set
+from benchmarks.rules.suite import run_command
+from pipeline.depth.estimation import label_parts
+from pipeline.engine.facts import require
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.stage import Context
+from pipeline.engine.tables import count_rows
+from pipeline.engine.verdict import Verdict
 from pipeline.engine.work import Work
 from pipeline.flight import camera_poses_from_table
 from pipeline.geometry.arrays import Floats
-from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose
 from pipeline.geometry.robust_fit import best_rotation
-from pipeline.images.image_files import image_files
+from pipeline.orientation.lens_choice import orient_best_lens
+from pipeline.orientation.log_checks import PositionSource
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.oriented_tables import OrientedTables, orient_tables
+from pipeline.orientation.view_graph import ViewGraph
+from pipeline.readers.photos.photo_records import PhotoRecord
+from stages import ingest
 
 # A photo is joined wrongly if it is off by this share of the scene's distance, or its optical axis by this angle.
 _WRONG_SHARE, _WRONG_DEG = 0.15, 10.0
 
 
-class _KeptWork(Work):
-    """Work on the features and matches that a set keeps."""
-
-    def __init__(self, kept: KeptSet, scratch: Path) -> None:
-        super().__init__(scratch=scratch)
-        self._kept = kept
-        (matches := kept.home / "matches").mkdir(exist_ok=True)
-        (scratch / "links").symlink_to(matches)
-
-    @property
-    def cache(self) -> Path:
-        return self._kept.cache
-
-    def count_files(self) -> int:
-        return sum(1 for folder in (self.cache / "features", self._kept.home / "matches") for _ in folder.rglob("*"))
-
-
-def orient_case(
-    case: str, out: Path, options: OrientationOptions = ALL_RULES
-) -> tuple[OrientedTables | None, TruePoses, dict[str, float]]:
-    """The tables, or None if the case is refused; its truth; and its time, unless it had to read pixels."""
+def _map_case(case: str, out: Path, run: Path, options: OrientationOptions) -> dict[str, float]:
+    """Runs a case up to its points, on the features and matches that its set keeps; returns its cost."""
     name, *words = case.split(",")
-    whole, truth = open_set(name, out)
-    kept = edit_set(whole, words)
-    with TemporaryDirectory(dir=kept.home) as scratch:
-        work, found = _KeptWork(kept, Path(scratch)), None
-        images = image_files(kept.frames, kept.photo_root, kept.home / "images", kept.cache)
-        files, start = work.count_files(), time.process_time()
-        arguments = kept.frames, kept.cameras, images, kept.origin, kept.problems, options, kept.source
-        with suppress(MissingInformationError):
-            found = orient_tables(work, *arguments, tags=kept.tags)
-        cost = {"CPU s": time.process_time() - start, "new files": work.count_files() - files}
-    return found, truth, cost
+    inputs, _ = open_set(name, out)
+    cache = out / name / "cache"
+    (cache / "matches").mkdir(parents=True, exist_ok=True)
+
+    def orient_some(context: Any, records: Sequence[PhotoRecord], orient: Any) -> Any:
+        return orient_best_lens(context, records[select_photos(words)], orient)
+
+    def orient_damaged(work: Work, frames: pa.Table, cameras: pa.Table, *more: Any) -> OrientedTables:
+        images, origin, problems, _, source, *rest = more
+        source = PositionSource.TIMED_LOG if "other" in words else source
+        tables = damage_log(words, frames, cameras)
+        return orient_tables(work, *tables, images, origin, problems, options, source, *rest)
+
+    shutil.rmtree(run, ignore_errors=True)
+    files = len(list(cache.rglob("*")))
+    start_s = time.process_time()
+    with (
+        mock.patch.multiple(ingest, orient_best_lens=orient_some, orient_tables=orient_damaged),
+        mock.patch.object(Context, "cache", cache),
+        mock.patch.object(ViewGraph, "_kept", cache / "matches"),
+    ):
+        run_command(["run", *inputs, "--out", run, "--to", "fuse"], Path(f"{run}.log"), ingest=options)
+    return {"CPU s": time.process_time() - start_s, "new files": len(list(cache.rglob("*"))) - files}
 
 
-def replay_case(case: str, out: Path, options: OrientationOptions = ALL_RULES) -> dict[str, float]:
-    """The figures of a case."""
-    found, truth, cost = orient_case(case, out, options)
-    return cost | (score_tables(found, truth) if found else {"part": 0, "wrong": 0, "refused": 1})
+def _find_truth(case: str, out: Path, runs: Path) -> TruePoses | None:
+    """If none is known, it is the map of the untouched set, which then has none itself."""
+    name = case.partition(",")[0]
+    untouched = name.partition("-")[0]
+    if (known := open_set(name, out)[1]) or case == untouched:
+        return known
+    with FileLock(runs / f"{untouched}.lock"):
+        if not RunFolder(runs / untouched).facts.fuse:
+            _map_case(untouched, out, runs / untouched, ALL_RULES)
+        facts = RunFolder(runs / untouched).facts
+        poses = _read_largest_part(runs / untouched)
+    return TruePoses.of(poses, require(facts.depth.distance_m), is_metric=facts.ingest.has_unit)
 
 
-def find_largest_part(found: OrientedTables) -> dict[str, CameraPose]:
-    """The start poses of the photos that overlaps connect."""
-    frames = found.tables["frames"]
-    poses = camera_poses_from_table(found.tables["first_poses"]) or camera_poses_from_table(
-        frames.filter(frames["usable"])
-    )
-    overlaps = found.tables["overlaps"].to_pydict()
-    names, ends = np.unique([overlaps["frame_id"], overlaps["other_frame_id"]], return_inverse=True)
-    if not len(names):
-        return {}
-    part = label_components(ends.reshape(2, -1).T, len(names))
-    return {name: poses[name] for name in names[part == np.argmax(np.bincount(part))].tolist() if name in poses}
+def replay_case(case: str, out: Path, runs: Path, options: OrientationOptions = ALL_RULES) -> dict[str, float]:
+    """The figures of the finished map of a case, which stays in `runs`; `out` keeps the sets."""
+    runs.mkdir(parents=True, exist_ok=True)
+    with FileLock(runs / f"{case}.lock"):
+        cost = _map_case(case, out, runs / case, options)
+    return cost | score_map(runs / case, _find_truth(case, out, runs))
 
 
-def score_tables(found: OrientedTables, truth: TruePoses) -> dict[str, float]:
-    """The size of the largest part, its wrong photos, and the error of the others after a similarity."""
-    poses = find_largest_part(found)
+def _read_largest_part(run: Path) -> dict[str, CameraPose]:
+    """The refined poses of the mapped photos that the adjustment has joined."""
+    counts = count_rows(run / "depths", ("pair_id", "method", "kept"))
+    pairs = pq.read_table(run / "pairs.parquet").to_pylist()
+    kept = {(row["ref_frame_id"], row["src_frame_id"]): counts[row["pair_id"], "epitransfer", True] for row in pairs}
+    # Earlier commits have no joints.
+    joints = RunFolder(run).facts.refine.to_json().get("joints")
+    part_of = label_parts(kept, joints) if joints else label_parts(kept)
+    largest = statistics.mode(part_of.values() or [0])
+    poses = camera_poses_from_table(pq.read_table(run / "poses.parquet"))
+    return {name: poses[name] for name, part in part_of.items() if part == largest}
+
+
+def score_map(run: Path, truth: TruePoses | None) -> dict[str, float]:
+    """The verdict, the size of the largest part, its wrong photos, and their error after a similarity."""
+    folder = RunFolder(run)
+    if folder.judgement is None:
+        return {"part": 0, "wrong": 0, "refused": 1}
+    poses = _read_largest_part(run)
+    figures = {"part": len(poses), "wrong": 0.0, "verdict": list(Verdict).index(folder.judgement.verdict)}
+    if truth is None:
+        return figures
     known = {name: pose for name, pose in poses.items() if name in truth.centres}
-    figures: dict[str, float] = {"part": len(poses), "no truth": len(poses) - len(known), "wrong": 0}
+    figures["no truth"] = len(poses) - len(known)
     if len(known) < 3:
         return figures
     scale, shares, angles_deg = measure_errors(known, truth)
     is_wrong = (shares > _WRONG_SHARE) | (angles_deg > _WRONG_DEG)
     figures["wrong"] = int(np.count_nonzero(is_wrong))
     figures["error %"] = 100.0 * float(np.sqrt(np.mean(np.minimum(shares, _WRONG_SHARE) ** 2)))
-    if truth.is_metric and found.facts.get("world") != "local":
+    if truth.is_metric and folder.facts.ingest.has_unit:
         figures["scale %"] = 100.0 * (1.0 / scale - 1.0)
     return figures
 

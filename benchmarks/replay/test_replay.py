@@ -43,7 +43,7 @@ def test_a_case_is_worse_by_a_right_photo_a_wrong_one_or_a_tenth_of_its_error(no
     [("street", 8), ("fisheye", 8), *((name, 15) for name in ("rows3-rtk", "rows7-plain", "rows1-rtk", "rows2-none"))],
 )
 def test_rendered_hard_cases_have_their_true_shape(case, photos, tmp_path):
-    figures = replay_case(case, tmp_path)
+    figures = replay_case(case, tmp_path, tmp_path / "runs")
     assert (figures["part"], figures["wrong"]) == (photos, 0)
     assert figures["error %"] < 1.5
     assert abs(figures.get("scale %", 0.0)) < 2.0
@@ -54,6 +54,6 @@ def test_rendered_hard_cases_have_their_true_shape(case, photos, tmp_path):
 def test_the_repeated_scenes_of_the_shared_folder_are_one_part_at_their_positions(case, photos, tmp_path):
     if not is_available(case):
         pytest.skip("the case is not at hand")
-    figures = replay_case(case, tmp_path)
+    figures = replay_case(case, tmp_path, tmp_path / "runs")
     assert (figures["part"], figures["wrong"]) == (photos, 0)
     assert abs(figures["scale %"]) < 2.0

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 
 from benchmarks.flights.flight_data import CACHE
 from benchmarks.flights.small_sets import judge_set, write_copy
-from benchmarks.replay.scores import orient_case, score_tables
+from benchmarks.replay.scores import replay_case
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from pipeline.engine.errors import InputError
 from pipeline.engine.run_folder import RunFolder
@@ -45,16 +45,18 @@ def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figur
     planted = mock.patch.object(
         ViewGraph, "link_neighbours", partialmethod(_plant_false_links, ViewGraph.link_neighbours)
     )
+    run = folder / case.removesuffix(",false")
     with planted if case.endswith(",false") else nullcontext():
-        found, truth, cost = orient_case(case.removesuffix(",false"), folder.parents[2] / "replay", options)
-    if found is None:
+        scores = replay_case(run.name, folder.parents[2] / "replay", folder, options)
+    if "refused" in scores:
         return {"refused": 1.0}
-    scores, tables = score_tables(found, truth), found.tables
-    overruled = found.facts.get("overruled_poses", {})
+    names = "tie_points", "overlaps", "cameras", "first_cameras"
+    tables = {name: pq.read_table(run / f"{name}.parquet") for name in names}
+    overruled = RunFolder(run).facts.ingest.overruled_poses
     depths = tables["tie_points"]["depth_m"].to_numpy()
     return {
         "refused": 0.0,
-        "CPU s": cost["CPU s"],
+        "CPU s": scores["CPU s"],
         "photos in the largest part": scores["part"],
         "wrong photos": scores["wrong"],
         "error %": scores.get("error %", np.nan),
@@ -62,8 +64,8 @@ def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figur
         "pairs": tables["overlaps"].num_rows,
         "false pairs": tables["overlaps"]["n_tie_points"].to_pylist().count(_FALSE_MATCHES),
         "tie points twice too far": np.count_nonzero(depths > 2.0 * np.median(depths)) if len(depths) else 0,
-        "attitudes replaced": len(overruled.get("attitudes_deg", ())),
-        "positions replaced": len(overruled.get("positions_m", ())),
+        "attitudes replaced": len(overruled.attitudes_deg),
+        "positions replaced": len(overruled.positions_m),
         "lenses": tables["cameras"].num_rows,
         "fisheyes": tables["cameras"]["model"].to_pylist().count("fisheye"),
         "given focal length px": float(np.median(tables["cameras"]["fx"])),

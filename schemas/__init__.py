@@ -14,6 +14,7 @@ from schemas.observations import OBSERVATIONS as OBSERVATIONS
 from schemas.orientation import FIRST_CAMERAS as FIRST_CAMERAS
 from schemas.orientation import FIRST_POSES as FIRST_POSES
 from schemas.orientation import OVERLAPS as OVERLAPS
+from schemas.orientation import TIE_MATCHES as TIE_MATCHES
 from schemas.orientation import TIE_POINTS as TIE_POINTS
 from schemas.pairs import PAIRS as PAIRS
 from schemas.points import POINTS as POINTS
@@ -33,6 +34,7 @@ TABLES: dict[str, TableSchema] = {
         FIRST_CAMERAS,
         FIRST_POSES,
         OVERLAPS,
+        TIE_MATCHES,
         TIE_POINTS,
         PAIRS,
         MATCHES,

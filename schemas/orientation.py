@@ -1,6 +1,8 @@
 """What the photos say before they are matched in full: first poses and lenses, overlaps and tie points."""
 
-from schemas._columns import TableSchema, count, flag, float32, float64, text
+import pyarrow as pa
+
+from schemas._columns import Column, TableSchema, count, flag, float32, float64, text
 from schemas.cameras import CAMERAS
 from schemas.frames import pose_columns
 
@@ -28,6 +30,18 @@ OVERLAPS = TableSchema(
         text("frame_id", "The later frame."),
         text("other_frame_id", "The earlier frame."),
         count("n_tie_points", "Number of their common tie points."),
+    ),
+)
+
+TIE_MATCHES = TableSchema(
+    "tie_matches",
+    1,
+    "The matches of `overlaps`. A feature has the same pixel in all rows of its frame.",
+    (
+        text("frame_id", "The later frame."),
+        text("other_frame_id", "The earlier frame."),
+        Column("pixels", pa.list_(pa.float32()), "Of each match: column and row in both frames.", "px", "image"),
+        float32("sigma_px", "px", "One sigma of a match."),
     ),
 )
 

@@ -11,7 +11,7 @@ from pipeline.depth.estimation import DepthLimits, count_hinged_photos, measure_
 from pipeline.depth.refusals import UsualDepth, explain_no_depths
 from pipeline.depth.strips import measure_beside_share, measure_distances
 from pipeline.depth.tables import DepthInputs, estimate_shards, survey_depths
-from pipeline.engine.facts import DepthFacts
+from pipeline.engine.facts import DepthFacts, RefineFacts
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows, parquet_files
 from pipeline.flight import Flight, numpy_column, relative_poses_from_table
@@ -54,17 +54,19 @@ def _collect_facts(context: Context, flight: Flight, method: str) -> DepthFacts:
     """How much of the flight became a map, how its photos lie, and the image size that residuals refer to."""
     counts = count_rows(context.output_path("depths"), ("pair_id", "method", "kept"))
     kept = {(pair.ref, pair.src): counts[name, method, True] for name, pair in flight.pairs.items()}
-    parts, distances_m = measure_parts(kept), measure_distances(context.output_path("depths"), method)
+    joints = context.facts_of(RefineFacts).joints
+    parts = measure_parts(kept, joints)
+    distances_m = measure_distances(context.output_path("depths"), method)
     cameras = [flight.cameras[pair.src] for pair in flight.pairs.values()]
     long_side_px = int(np.median([max(camera.width, camera.height) for camera in cameras]))
     return DepthFacts(
         photos=context.read("frames").num_rows,
         mapped=sum(parts),
         parts=parts,
-        hinged=count_hinged_photos(kept),
+        hinged=count_hinged_photos(kept, joints),
         long_side_px=long_side_px,
         distance_m=round(float(np.median([*distances_m.values()])), 3),
-        beside_share=round(measure_beside_share(flight, kept, distances_m), 3),
+        beside_share=round(measure_beside_share(flight, kept, distances_m, joints), 3),
     )
 
 

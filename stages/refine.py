@@ -57,7 +57,7 @@ from pipeline.refinement.control.length_scale import (
 )
 from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD
 from pipeline.refinement.control.reference_surface import ReferenceSurface
-from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.feature_tracks import PairInliers, TrackShard
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.flight.control_noise import adjust_to_control, describe_noise, loosen_priors, with_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
@@ -82,6 +82,7 @@ from pipeline.refinement.refinement_summary import (
     summarize_refinement,
     warn_of_refinement,
 )
+from pipeline.refinement.tie_matches import TieMatches, build_tie_tracks, find_lost_ties, read_ties
 from stages.runs.length_inputs import load_marked_lengths, read_length_lists
 from stages.runs.loading import add_orientation, find_control_points, load_flight
 from stages.runs.settings import RefineConfig
@@ -111,6 +112,9 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     shards = match_shards(log, parquet_files(context.input_path("matches")))
     joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each)
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
+    lost, of_ties = _load_ties(context, log, joined) if config.mode == FLIGHT else ([], [])
+    # Where both kinds of tracks have a pair, the later residuals judge it.
+    tracks = [*of_ties, *tracks]
     to_tie = joined.sample(MOST_POINTS, context.map_each) if config.reference else ()
     adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options, tie_tracks=to_tie)
     survey, flight = _load_survey(context, config, log, partial(adjust, log)), None
@@ -129,6 +133,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
     facts = measure_refinement(statistics, flight) | _compare_flights(log, final, ingested, options)
+    facts |= RefineFacts(joints=[[one.ref, one.src] for one in lost if (one.ref, one.src) not in final.set_aside])
     parameters = flight.systematic_errors if flight else ()
     warnings = [*warn_of_refinement(facts, parameters), *map(describe_flight_shift, facts.flight_shifts)]
     if flight is not None and survey.control:
@@ -152,6 +157,14 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
         context.warn(warning)
     context.record_facts(facts)
     return summary
+
+
+def _load_ties(context: Context, log: Flight, joined: FlightTracks) -> tuple[list[TieMatches], list[TrackShard]]:
+    """The pairs of the orientation that `match` lacks, and the tracks through them; older run folders have none."""
+    stored = read_ties(context.read("tie_matches")) if context.input_path("tie_matches").exists() else ()
+    ties = [one for one in stored if one.ref in log.logged_poses and one.src in log.logged_poses]
+    lost = find_lost_ties(ties, joined.inliers)
+    return lost, build_tie_tracks(ties, list(log.logged_poses), context.scratch, through=lost)
 
 
 def _compare_flights(

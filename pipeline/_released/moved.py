@@ -119,6 +119,7 @@ MOVED = {
     "pipeline.orientation.masks": "pipeline.images.masks",
     "pipeline.orientation.oriented_tables:orient_frames": "pipeline._released.work",
     "pipeline.orientation.pose_graph:average_rotations": "pipeline._released.orientation",
+    "pipeline.orientation.reconstruction:Reconstruction.list_track_links": "pipeline._released.orientation",
     "pipeline.orientation.resection:ModelPoints": "pipeline._released.resection",
     "pipeline.orientation.resection:resect_photo": "pipeline._released.resection",
     "pipeline.orientation.resection:triangulate_links": "pipeline._released.resection",

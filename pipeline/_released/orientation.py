@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
@@ -16,6 +16,7 @@ from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.pair_fit import RelativePosePrior, fit_reweighted
 from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
+from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
 from pipeline.orientation.links import Link, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
@@ -173,3 +174,9 @@ def average_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
 def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> FreeNetwork:
     """The free network of a connected part, whose links count the photos from 0."""
     return position_cameras(links, average_relative_rotations(links, options), options)
+
+
+def list_track_links(self: reconstruction.Reconstruction) -> list[Link]:
+    """The links with one pixel for each feature."""
+    both = zip(self.links, reconstruction.list_ties(self.log, self.links), strict=True)
+    return [replace(link, ref_px=ties.pixels[:, 0], src_px=ties.pixels[:, 1]) for link, ties in both]

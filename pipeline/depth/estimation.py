@@ -119,25 +119,30 @@ def _exceeds_epipolar_error(rays: MatchRays, pose: RelativePose, limits: DepthLi
     return np.abs(found.angle_rad) > limits.max_miss_sigmas * allowed
 
 
-def measure_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> list[int]:
+def measure_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> list[int]:
     """Photos in each connected part of the map, largest first, from the number of kept depths by (ref, src)."""
-    return sorted(Counter(label_parts(kept_by_pair).values()).values(), reverse=True)
+    return sorted(Counter(label_parts(kept_by_pair, joints).values()).values(), reverse=True)
 
 
-def count_hinged_photos(kept_by_pair: Mapping[tuple[str, str], int]) -> int:
+def count_hinged_photos(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> int:
     """The photos of the largest part that hang on single pairs. Such a joint leaves their size to the positions."""
-    if not (part_of := label_parts(kept_by_pair)):
+    if not (part_of := label_parts(kept_by_pair, joints)):
         return 0
     ((largest, size),) = Counter(part_of.values()).most_common(1)
-    pairs = [pair for pair, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS and part_of[pair[0]] == largest]
+    pairs = [pair for pair in _list_ties(kept_by_pair, joints) if part_of[pair[0]] == largest]
     ends = np.unique(pairs, return_inverse=True)[1].reshape(-1, 2)
     return size - int(np.bincount(label_loops(ends, size)).max())
 
 
-def label_parts(kept_by_pair: Mapping[tuple[str, str], int]) -> dict[str, int]:
-    """The number of the part of each mapped photo."""
-    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
-    if not pairs:
+def label_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> dict[str, int]:
+    """The number of the part of each mapped photo. The pairs in `joints` hold parts together, but map nothing."""
+    if not (pairs := _list_ties(kept_by_pair, joints)):
         return {}
     names, indices = np.unique(pairs, return_inverse=True)
     return dict(zip(names.tolist(), label_components(indices, len(names)).tolist(), strict=True))
+
+
+def _list_ties(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]]) -> list[Sequence[str]]:
+    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
+    mapped = {frame for pair in pairs for frame in pair}
+    return [*pairs, *filter(mapped.issuperset, joints)]

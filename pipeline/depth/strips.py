@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -37,20 +37,30 @@ def measure_distances(depths: Path, method: str) -> dict[str, float]:
 
 
 def measure_beside_share(
-    flight: Flight, kept_by_pair: Mapping[tuple[str, str], int], distances_m: Mapping[str, float]
+    flight: Flight,
+    kept_by_pair: Mapping[tuple[str, str], int],
+    distances_m: Mapping[str, float],
+    joints: Sequence[Sequence[str]] = (),
 ) -> float:
     """The share of the mapped photos that overlap with a photo of another strip in the same part of the map.
 
     It uses only where the cameras are and look, not their order, so it also holds for orbits and façades.
     """
-    part_of = label_parts(kept_by_pair)
+    part_of = label_parts(kept_by_pair, joints)
     if not part_of:
         return 0.0
     usual_m = float(np.median([*distances_m.values()]))
     distance = np.array([distances_m.get(name, usual_m) for name in part_of])
     poses, cameras = [flight.refined_poses[name] for name in part_of], [flight.cameras[name] for name in part_of]
     centres, part = np.array([pose.centre for pose in poses]), np.array([*part_of.values()])
-    middles = centres + distance[:, None] * np.array([pose.rotation[:, 2] for pose in poses])
+    axes = np.array([pose.rotation[:, 2] for pose in poses])
+    middles = centres + distance[:, None] * axes
+    # The median depth of an orbit is often that of the background. Its photos overlap at what they circle.
+    target = _intersect_axes(centres, axes)
+    for i, (pose, camera) in enumerate(zip(poses, cameras, strict=True)):
+        seen = (target - pose.centre) @ pose.rotation
+        if 0.0 < seen[2] < distance[i] and camera.contains(camera.project(seen[None]))[0]:
+            middles[i] = centres[i] + seen[2] * axes[i]
     widths = np.array([max(camera.width, camera.height) / camera.focal_px for camera in cameras])
     reach, tree = distance * np.minimum(_OVERLAP_REACH * widths, _LONGEST_REACH), KDTree(middles)
     beside = 0
@@ -58,6 +68,12 @@ def measure_beside_share(
         near = np.array(tree.query_ball_point(middle, reach[i], return_sorted=True))
         beside += _leave_line(centres[near[part[near] == part[i]]] - centres[i], _LEAST_BASELINE * distance[i])
     return beside / len(part_of)
+
+
+def _intersect_axes(centres: Floats, axes: Floats) -> Floats:
+    """(3,) the point that is nearest to the optical axes (n, 3) of all cameras."""
+    across = np.eye(3) - axes[:, :, None] * axes[:, None, :]
+    return np.asarray(np.linalg.pinv(across.sum(axis=0)) @ np.einsum("nij,nj->i", across, centres))
 
 
 def _leave_line(baselines_m: Floats, least_m: float) -> bool:

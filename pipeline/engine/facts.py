@@ -445,6 +445,7 @@ class RefineFacts(StageFacts):
     log_noise: dict[str, float] | None = None
     self_check: CheckedSigmas = Field(default_factory=CheckedSigmas)
     parts: int = 1
+    joints: Sequence[Sequence[str]] = ()  # pairs of frames that the adjustment joins by matches of the orientation
     settled: bool = True
     frames_refined: int = 0
     frames_as_logged: Sequence[str] = ()

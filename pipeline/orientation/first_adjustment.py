@@ -8,26 +8,22 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from pipeline.engine.work import Work
-from pipeline.flight import FirstPose, Flight, FramePair
+from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import LENS_PARAMETERS
-from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import PoseSigmas
 from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import look_straight_down
-from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pose_graph import LEAST_SHARE
+from pipeline.orientation.reconstruction import list_ties
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
-from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem, measure_spread
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.sparse_cholesky import LinearSystem
+from pipeline.refinement.tie_matches import build_tie_tracks
 
-# Sigma of a match, in pixels of the small image.
-_SIGMA_PX = 0.7
-# With fewer tracks for each photo, the scale drifts along a strip that no positions hold.
-_TRACKS, _SHARD = 200, 24
 # The robust scale of the adjustment starts at `_WIDEST` sigmas. It ends at a step or a gain per photo of `_DONE`.
 _WIDEST, _DONE = 40.0, 0.5
 # Factor by which matches overstate what they know of a lens: their errors are alike in all photos.
@@ -72,7 +68,8 @@ def adjust_poses(
         cameras[name] = replace(log.cameras[name], readout_s=0.0, turn_rad=(0.0, 0.0, 0.0))
         sigmas[name] = replace(log.lens_sigmas[name], readout_s=0.0, aspect=0.0)
     flight = replace(log, prior_poses=priors, cameras=cameras, lens_sigmas=sigmas)
-    problem = BundleProblem.from_flight(flight, _track_shards(context, log, links), run=context.map_each)
+    tracks = build_tie_tracks(list_ties(log, links), list(priors), context.scratch)
+    problem = BundleProblem.from_flight(flight, tracks, run=context.map_each)
     rotations = np.array([log.logged_poses[name].rotation for name in priors])
     (state, focal), lenses = _solve(problem, rotations, options), problem.lenses
     adjusted = lenses.adjusted_cameras(state.lens)
@@ -138,26 +135,3 @@ def _solve(problem: BundleProblem, logged: Floats, options: OrientationOptions) 
     free = free_focals(is_free)
     least_gain = _DONE * max(1.0, 0.1 * free.n_frames)
     return state, focal_sigmas(free, free.solve(state, ROBUST_SCALE, done, least_gain=least_gain))
-
-
-def _track_shards(context: Work, log: Flight, links: Sequence[Link]) -> list[TrackShard]:
-    """The tracks of each frame with a first pose: its features with their matches in all linked photos."""
-    names, number = list(log.logged_poses), {name: k for k, name in enumerate(log.first_poses)}
-    by_ref: dict[str, list[Link]] = {name: [] for name in number}
-    for link in links:
-        by_ref[names[link.ref]].append(link)
-        swapped = replace(link, ref=link.src, src=link.ref, ref_px=link.src_px, src_px=link.ref_px)
-        by_ref[names[link.src]].append(swapped)
-    no_rays = MatchRays(*np.empty((3, 0, 3)))
-
-    def inliers(link: Link) -> PairInliers:
-        pair, camera = FramePair("", names[link.ref], names[link.src]), log.cameras[names[link.src]]
-        covariance = np.tile([1.0, 0.0, 1.0], (len(link.ref_px), 1)) * (_SIGMA_PX * pixel_size(camera)) ** 2
-        pixels = link.ref_px.astype(np.float64), link.src_px.astype(np.float64)
-        return PairInliers(pair, link.n_matches, *pixels, no_rays, camera.focal_px, covariance)
-
-    listed, shards = list(by_ref.values()), []
-    for start in range(0, len(listed), _SHARD):
-        tracks = [build_tracks([*map(inliers, some)], number, _TRACKS) for some in listed[start : start + _SHARD]]
-        shards.append(TrackShard.of(tracks, context.scratch / f"{start}.tracks"))
-    return shards

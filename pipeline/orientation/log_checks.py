@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any
 
@@ -12,6 +12,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses
+from pipeline.engine.progress import pluralize
 from pipeline.flight import OFFSET_SIGMAS, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
@@ -25,15 +26,18 @@ from pipeline.geometry.rotations import (
     vector_from_rotation,
 )
 from pipeline.georeferencing.log_streams import Mount
+from pipeline.orientation.log_fit import WRONG_SIGMAS
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from pipeline.orientation.parts import has_pose, stack_poses
+from pipeline.orientation.tie_points import intersect_links
 from pipeline.orientation.vertical import tilt_errors
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 SOURCE = "matches between photos"
-# A wrong value is off by more than `_WRONG_SIGMAS` sigmas; a position also by `_TIMES_USUAL` median errors of all.
-_WRONG_SIGMAS, _TIMES_USUAL = 4.0, 8.0
+# A wrong position is also off by more than this many median errors of all.
+_TIMES_USUAL = 8.0
 # Quarter turns or a mount explain wrong attitudes if what they leave would not count as wrong.
 _WRONG_RAD = np.radians(ALL_RULES.wrong_angle_deg)
 # One sigma of the attitude between neighbours, from the bending of a model with a slightly wrong lens.
@@ -119,10 +123,10 @@ def judge_log(found: Orientation, options: OrientationOptions = ALL_RULES) -> di
     for name, pose in first.items():
         given, offset = logged[name], logged[name].rotation.T @ pose.rotation
         sigma_rad = np.hypot(np.hypot(given.own.gimbal_rad, given.common.gimbal_rad), attitude_sigmas(found, name))
-        limit_rad = np.maximum(np.radians(options.wrong_angle_deg), _WRONG_SIGMAS * sigma_rad)
+        limit_rad = np.maximum(np.radians(options.wrong_angle_deg), WRONG_SIGMAS * sigma_rad)
         tilt = not tilt_errors(pose.rotation[None], given.rotation[None])[0] < limit_rad[1:].max()
         yaw = tilt or abs(_yaw_error(pose, given)) > limit_rad[0]
-        least_m = max(options.wrong_position_share * pose.distance_m, _WRONG_SIGMAS * given.common.position_m.max())
+        least_m = max(options.wrong_position_share * pose.distance_m, WRONG_SIGMAS * given.common.position_m.max())
         position = found.loose or not off_m[name] <= max(_TIMES_USUAL * usual_m, least_m)
         verdicts[name] = LogVerdict(bool(yaw), tilt, bool(position), offset, off_m[name])
     return verdicts
@@ -208,6 +212,29 @@ def find_overruled(verdicts: Mapping[str, LogVerdict], dropped: Collection[str] 
         if one.position and np.isfinite(one.off_m):
             positions_m[name] = round(one.off_m, 2)
     return OverruledPoses(attitudes_deg=attitudes_deg, positions_m=positions_m)
+
+
+def warn_of_accurate_poses(found: Orientation, verdicts: Mapping[str, LogVerdict]) -> Iterator[str]:
+    """The evidence against replaced poses that are stated as more accurate than those from the photos."""
+
+    def is_accurate(name: str, verdict: LogVerdict) -> bool:
+        stated = flight.logged_poses[name]
+        sigma_rad = np.hypot(stated.own.gimbal_rad, stated.common.gimbal_rad).max()
+        sigma_m = np.hypot(stated.own.position_m, stated.common.position_m).max()
+        of_position = verdict.position and sigma_m < _MODEL_SHARE * flight.first_poses[name].distance_m
+        return bool(of_position or (verdict.yaw and sigma_rad < OWN_SIGMA_RAD))
+
+    flight, names = found.flight, list(found.flight.logged_poses)
+    posed = set(np.flatnonzero(has_pose(stack_poses(flight.logged_poses))).tolist()) if verdicts else set()
+    wrong = {k for k in posed if names[k] in verdicts and is_accurate(names[k], verdicts[names[k]])}
+    if ours := [one for one in found.links if posed.issuperset(one.link.pair) and wrong.intersection(one.link.pair)]:
+        logged = intersect_links([one.link for one in ours], replace(flight, first_poses={}))
+        before, after = (np.degrees(np.median([one.error_rad for one in some])) for some in (logged, ours))
+        yield (
+            f"the poses of {pluralize(len(wrong), 'photo')}, such as {names[min(wrong)]}, are stated as accurate, but "
+            f"are replaced: the rays of their matches miss each other by {before:.2g} deg, and by {after:.2g} deg "
+            "with the poses from the photos"
+        )
 
 
 def list_overruled(verdicts: Mapping[str, LogVerdict]) -> list[str]:

@@ -1,16 +1,4 @@
-"""Global structure from motion: the initial poses and lenses of a flight. `docs/orientation.md` has the same steps.
-
- 1. Features (`quick_sift`).
- 2. The view graph (`view_graph`, `links`). A log that it confirms is the result, and steps 3 to 9 are skipped.
- 3. The start (`initial_model`): filters, rotation averaging, global positioning, and a pose graph.
- 4. Matching of what the model lacks (`pair_search`, `guided_matching`).
- 5. Resection (`resection`).
- 6. Triangulation (`tracks`).
- 7. Bundle adjustment with self-calibration (`model_adjustment`), which also weighs the positions.
- 8. Filters (`model_checks`). Steps 4 to 8 are repeated until nothing is added.
- 9. Absolute orientation (`parts`, `placement`, `vertical`), and the tie points (`tie_points`).
-10. Checks of the lenses, by the caller. A lens that changes returns to step 7, or to step 3 if it changes much.
-"""
+"""Global structure from motion: the initial poses and lenses of a flight."""
 
 from __future__ import annotations
 
@@ -26,21 +14,18 @@ from pipeline.geometry.groups import label_loops
 from pipeline.orientation.initial_model import change_lenses, position_photos, start_other_parts, start_reconstruction
 from pipeline.orientation.link_checks import choose_twins, screen_links
 from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses
+from pipeline.orientation.log_fit import contradicts_attitudes, find_confirming_links, find_explained_links
 from pipeline.orientation.model_adjustment import adjust_model
 from pipeline.orientation.model_checks import cut_hinges, fits_poses, measure_unfit_share
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.pair_search import match_left_over, match_predicted
-from pipeline.orientation.parts import has_pose, place_parts, stack_poses
+from pipeline.orientation.parts import place_parts
 from pipeline.orientation.placement import PlacementFit
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.resection import resect_photos
-from pipeline.orientation.scene_distance import LEVEL_WITHIN
 from pipeline.orientation.tie_points import LinkPoints, intersect_links, spread_points
-from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph, link_ends, split_parts
-from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
+from pipeline.orientation.view_graph import ViewGraph, link_ends, split_parts
 
-# This share of the photos must have a link, and this share of the links must agree, to confirm a log.
-_NEARLY_ALL = 0.8
 # Flights need one to three.
 _MOST_ROUNDS = 5
 
@@ -75,33 +60,36 @@ def orient(
     """Orients a flight whose frames are in order of time; rotations and positions that were not logged are NaN.
 
     `revise_lenses` gives the flight with other lenses if an orientation contradicts the given ones, and else None.
+    The steps have the numbers of `docs/orientation.md`.
     """
-    graph = ViewGraph.of(context, log, options)
-    graph.link_in_sequence()
-    graph.link_across_strips()
-    undecoded = {list(log.logged_poses)[k]: problem for k, problem in graph.undecoded.items()}
     model = None
     while True:
+        # 1 and 2: features and view graph.
+        if model is None:
+            graph = ViewGraph.of(context, log, options)
+            graph.link_in_sequence()
+            graph.link_across_strips()
         if (found := _confirm_log(graph, log)) is None:
+            # 3: rotation averaging and global positioning.
             model = change_lenses(graph, model, log) if model else start_reconstruction(graph, log)
-            model, found = _complete_model(graph, model)
-        found = replace(found, undecoded=undecoded)
+            # 4 to 8: matching, resection, triangulation, bundle adjustment and filters.
+            model = _grow_model(graph, model)
+            # 9: absolute orientation.
+            found = _place_model(context, model, options)
+            if found.loose and model.noise_m:
+                # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold it.
+                model = _grow_model(graph, _adjust(graph, replace(model, noise_m={})))
+                found = _place_model(context, model, options)
+            # 10: checks of the log and of the lenses.
+            if contradicts_attitudes(found.flight) and (explained := find_explained_links(model.links, log)):
+                found = replace(_keep_log(log, explained), is_repeated=model.is_repeated)
+            found = replace(found, unfit_share=measure_unfit_share(model, graph.list_links(), options))
+        found = replace(found, undecoded={list(log.logged_poses)[k]: why for k, why in graph.undecoded.items()})
         if (revised := revise_lenses(found)) is None:
             return found
         if not (model and model.poses) or revised.logged_poses.keys() != log.logged_poses.keys():
-            return orient(context, revised, options, revise_lenses)
+            model = None
         log = revised
-
-
-def _complete_model(graph: ViewGraph, model: Reconstruction) -> tuple[Reconstruction, Orientation]:
-    """Grows and places a reconstruction."""
-    model = _grow_model(graph, model)
-    found = _place_model(graph.context, model, graph.options)
-    if found.loose and model.noise_m:
-        # Positions that wander slowly fit each link. Only the whole model shows that they cannot hold the photos.
-        return _complete_model(graph, _adjust(graph, replace(model, noise_m={})))
-    unfit_share = measure_unfit_share(model, graph.list_links(), graph.options)
-    return model, replace(found, unfit_share=unfit_share)
 
 
 def _grow_model(graph: ViewGraph, model: Reconstruction) -> Reconstruction:
@@ -139,35 +127,14 @@ def _confirm_log(graph: ViewGraph, log: Flight) -> Orientation | None:
     """The logged poses as the result, if the links so far confirm them or if there is nothing to link."""
     if len(graph.photos) < 2:
         return Orientation(log, [], {})
-    links = _confirming_links(list(graph.links.values()), log, np.radians(graph.options.confirming_miss_deg))
-    points = {list(log.logged_poses)[k]: found for k, found in spread_points(links).items()}
-    return Orientation(replace(log, tie_points=points), links, {}, is_confirmed=True) if links else None
+    links = find_confirming_links(list(graph.links.values()), log, np.radians(graph.options.confirming_miss_deg))
+    return _keep_log(log, links) if links else None
 
 
-def _confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> list[LinkPoints]:
-    """The links that confirm the logged poses above level ground; none if too many do not."""
-    logged, ends = stack_poses(log.logged_poses), link_ends(links)
-    guessed = any(sigmas.focal >= GUESSED_FOCAL_SIGMA for sigmas in log.lens_sigmas.values())
-    if guessed or not has_pose(logged).all() or len(np.unique(ends)) < _NEARLY_ALL * len(logged.centre):
-        return []
-    found = intersect_links(links, log)
-    miss_rad, across = np.array([points.error_rad for points in found]), ends[:, 0] - ends[:, 1] > 1
-    below_m = np.array([points.distance.below_m if points.distance else np.nan for points in found])
-    distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
-    # A late position or a compass error is the same along a strip, so links between strips are judged apart.
-    usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across) if kind.any())
-    if usual_rad >= limit_rad or np.isnan(below_m).all():
-        return []
-    ground_m = logged.centre[ends[:, 0], 2] - below_m
-    uneven = np.abs(ground_m - np.nanmedian(ground_m)) > LEVEL_WITHIN * np.nanmedian(below_m)
-    # Matches that are some modules off also fit the log, but show less parallax than its baseline gives.
-    baseline_m = np.linalg.norm(np.diff(logged.centre[ends], axis=1)[:, 0], axis=1)
-    spread = np.array([link.spread for link in links])
-    uneven |= baseline_m > 2.0 * (spread + LEAST_SPREAD) * np.nanmedian(distance_m)
-    # Photos this close together cannot orient themselves, so the log is all that any scene has.
-    good = (miss_rad < 1.5 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
-    is_confirmed = np.mean(good) >= _NEARLY_ALL and np.isin(ends, ends[good]).all()
-    return [found[row] for row in np.flatnonzero(good & is_confirmed)]
+def _keep_log(log: Flight, links: Sequence[LinkPoints]) -> Orientation:
+    names = list(log.logged_poses)
+    points = {names[k]: found for k, found in spread_points(links).items()}
+    return Orientation(replace(log, tie_points=points), links, {}, is_confirmed=True)
 
 
 def fit_model(

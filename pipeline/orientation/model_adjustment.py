@@ -30,7 +30,7 @@ def adjust_model(
         return model
     noise_m = {model.names[k]: sigma_m for k, sigma_m in model.noise_m.items()}
     try:
-        adjusted = adjust_poses(work, model.to_flight(), model.list_track_links(), noise_m, options)
+        adjusted = adjust_poses(work, model.to_flight(), model.links, noise_m, options)
     except np.linalg.LinAlgError:
         return model.with_links([])
     found = filter_links(weigh_positions(_adopt_poses(model, adjusted), adjusted.position_factor), candidates, options)

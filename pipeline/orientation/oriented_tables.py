@@ -26,12 +26,15 @@ from pipeline.orientation.log_checks import (
     correct_frame,
     find_overruled,
     judge_log,
+    warn_of_accurate_poses,
 )
 from pipeline.orientation.model import Orientation, orient
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
+from pipeline.orientation.reconstruction import list_ties
 from pipeline.orientation.scene_distance import combine_pairs
 from pipeline.orientation.zoom import separate_zoomed_photos
 from pipeline.readers.photos.photo_records import PhotoRecord
+from pipeline.refinement.tie_matches import tabulate_ties
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
@@ -156,6 +159,7 @@ def orient_tables(
         },
     }
     warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]
+    warnings += warn_of_accurate_poses(found, verdicts)
     return OrientedTables(tables() | _model_tables(rows, lenses, found, verdicts), facts, verdicts, warnings)
 
 
@@ -229,6 +233,7 @@ def _model_tables(
             {"frame_id": names[one.link.ref], "other_frame_id": names[one.link.src], "n_tie_points": one.link.n_matches}
             for one in found.links
         ),
+        "tie_matches": tabulate_ties(list_ties(found.flight, [one.link for one in found.links])),
         "tie_points": TIE_POINTS.from_columns(
             {"frame_id": [name for name, some in points.items() for _ in some], "u": u, "v": v, "depth_m": depth_m}
         ),

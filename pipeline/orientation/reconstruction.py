@@ -17,6 +17,7 @@ from pipeline.geometry.groups import rows_by_group
 from pipeline.orientation.links import LARGEST_ERROR_PX, Link, pixel_size, unit_vectors
 from pipeline.orientation.tracks import NumberedFeatures, triangulate_tracks
 from pipeline.orientation.view_graph import label_parts
+from pipeline.refinement.tie_matches import TieMatches
 
 SIGMA_PX = 0.7
 """Of a match, in pixels of the small image."""
@@ -108,13 +109,6 @@ class Reconstruction:
         }
         return replace(self.log, first_poses=poses)
 
-    def list_track_links(self) -> list[Link]:
-        """The links with one pixel for each feature, so that an adjustment sees their common points."""
-        features = NumberedFeatures.of(self.links)
-        pixels = features.pixels.astype(np.float32)
-        both = zip(self.links, features.of_links, strict=True)
-        return [replace(link, ref_px=pixels[some[:, 0]], src_px=pixels[some[:, 1]]) for link, some in both]
-
     def measure_pixel(self, photo: int) -> float:
         """The angle of a pixel of a photo's small image, rad."""
         return pixel_size(self.cameras[photo]) / self.cameras[photo].focal_px
@@ -143,3 +137,14 @@ class Reconstruction:
         poses = {k: pose for k, pose in self.poses.items() if k in linked}
         noise_m = {k: sigma_m for k, sigma_m in self.noise_m.items() if k in linked}
         return replace(self, poses=poses, links=[by_pair[pair] for pair in sorted(by_pair)], noise_m=noise_m)
+
+
+def list_ties(log: Flight, links: Sequence[Link]) -> list[TieMatches]:
+    """The matches of some links of a flight, for an adjustment."""
+    names, features = list(log.logged_poses), NumberedFeatures.of(links)
+    pixels = features.pixels.astype(np.float32)
+    sigmas_px = [SIGMA_PX * pixel_size(log.cameras[name]) for name in names]
+    return [
+        TieMatches(names[link.ref], names[link.src], pixels[matched], max(sigmas_px[link.ref], sigmas_px[link.src]))
+        for link, matched in zip(links, features.of_links, strict=True)
+    ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
@@ -14,6 +14,7 @@ import pyarrow as pa
 
 from pipeline.engine.tables import write_table
 from pipeline.engine.work import Map
+from pipeline.flight import FramePair
 from pipeline.geometry.arrays import Ints
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.tracks import connect_features, distinct_pixels, join_tracks, number_features
@@ -58,6 +59,7 @@ class FlightTracks:
     partners: Mapping[str, Sequence[str]]  # By ref frame, the src frames of its pairs
     file: Path  # With the track of every feature
     rejected: Mapping[str, str]  # Reason by pair that has no inliers
+    inliers: Mapping[tuple[str, str], int] = field(default_factory=dict)  # Their number, by ref and src
 
     @classmethod
     def build(cls, frames: Sequence[str], parts: Sequence[MatchShard], folder: Path, run: Map) -> FlightTracks:
@@ -72,8 +74,11 @@ class FlightTracks:
                 parts_of.setdefault(frame, []).append(_StoredShard(files[k], range(*starts[k : k + 2])))
             for pair in shard.log.pairs.values():
                 partners.setdefault(pair.ref, []).append(pair.src)
-        rejected = {pair_id: reason for _, reasons in stored for pair_id, reason in reasons.items()}
-        found = cls({name: k for k, name in enumerate(frames)}, parts_of, partners, folder / "tracks.bin", rejected)
+        counts = [item for _, of_shard in stored for item in of_shard]
+        rejected = {pair.pair_id: NO_INLIER for pair, count in counts if not count}
+        inliers = {(pair.ref, pair.src): count for pair, count in counts}
+        number = {name: k for k, name in enumerate(frames)}
+        found = cls(number, parts_of, partners, folder / "tracks.bin", rejected, inliers)
         connected = run(found._connect, _shards([frame for frame in frames if frame in parts_of]))
         join_tracks(starts[-1], connected).tofile(found.file)
         return found
@@ -121,8 +126,8 @@ class FlightTracks:
         return TrackShard.of(tracks_by_ref(used, self.number, frozenset(refs)), self.file.with_name(f"{name}.tracks"))
 
 
-def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
-    """Writes a `_StoredShard`; returns its number of features, and the reasons of `FlightTracks.rejected`."""
+def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, list[tuple[FramePair, int]]]:
+    """Writes a `_StoredShard`; returns its number of features, and that of the inliers of each pair."""
     shard, file = job
     pairs = [
         one.without_rays() for one in replace(shard, log=replace(shard.log, cameras=shard.log.start_cameras())).load()
@@ -130,8 +135,7 @@ def _store_inliers(job: tuple[MatchShard, Path]) -> tuple[int, dict[str, str]]:
     frames, pixels, _ = stack_matches(pairs, {name: k for k, name in enumerate(shard.log.logged_poses)})
     feature = number_features(frames[:, 0], pixels)
     file.write_bytes(pickle.dumps(with_tracks(pairs, feature)))
-    reasons = {some.pair.pair_id: NO_INLIER for some in pairs if not len(some)}
-    return int(feature.max(initial=-1)) + 1, reasons
+    return int(feature.max(initial=-1)) + 1, [(some.pair, len(some)) for some in pairs]
 
 
 def _tracks(pairs: Sequence[PairInliers]) -> Ints:

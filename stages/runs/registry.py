@@ -56,10 +56,10 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        26,
+        27,
         settings.IngestConfig,
         (),
-        ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION),
+        ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
         partial(_call, "ingest", "run"),
         source_folder=("photo_root", settings.IngestConfig.photo_root),
         may_read_settings=(
@@ -89,24 +89,24 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        28,
+        29,
         settings.RefineConfig,
-        ("frames", "cameras", "pairs", "matches", *_ORIENTATION),
+        ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
         partial(_call, "refine", "run"),
-        optional_inputs=_ORIENTATION,
+        optional_inputs=(*_ORIENTATION, "tie_matches"),
         reads_settings=("ingest.geoid",),
         reads_facts=("ingest", "pair"),
         preflight=partial(_call, "refine", "preflight"),
     ),
     Stage(
         "depth",
-        13,
+        14,
         settings.DepthConfig,
         ("frames", "refined_cameras", "poses", "pairs", "matches", "relative_poses"),
         ("depths",),
         partial(_call, "depth", "run"),
-        reads_facts=("pair",),
+        reads_facts=("pair", "refine"),
     ),
     Stage(
         "fuse",

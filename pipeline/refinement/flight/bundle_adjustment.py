@@ -162,6 +162,7 @@ def refine_flight(
         noise_factors={name: round(value, 3) for name, value in zip(_LOG_ERRORS, factors, strict=True)},
         velocities=dict(zip(names, lenses.velocity_m_s, strict=True)),
         wrong_pairs=frozenset(pair.pair_id for pair in log.pairs.values() if (pair.ref, pair.src) in wrong),
+        set_aside=frozenset(wrong),
         check=check,
         left_out=tuple(left_out),
         reference=fit,

@@ -66,6 +66,7 @@ class RefinedFlight:
     left_out: tuple[GcpError, ...] = ()  # Errors at the control points if each is left out
     reference: ReferenceFit | None = None  # How it fits the surface that it is tied to
     compared: Comparison | None = None  # With surveyed points that it did not use
+    set_aside: frozenset[tuple[str, str]] = frozenset()  # Both frames, both ways, of all matches that do not fit
 
     def subset(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""

@@ -105,7 +105,17 @@ def test_one_photo_alone(small_flight: Path, tmp_path: Path, spoken: Callable[..
     assert "add photos: one is not enough" in err
     assert sorted(path.name for path in (tmp_path / "run").glob("*.parquet")) == [
         f"{name}.parquet"
-        for name in ("cameras", "clocks", "first_cameras", "first_poses", "frames", "overlaps", "tie_points", "tracks")
+        for name in (
+            "cameras",
+            "clocks",
+            "first_cameras",
+            "first_poses",
+            "frames",
+            "overlaps",
+            "tie_matches",
+            "tie_points",
+            "tracks",
+        )
     ]
 
 

@@ -1,0 +1,90 @@
+"""Whether the logged poses explain the matches, so that they can stay."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import compress
+
+import numpy as np
+
+from pipeline.flight import Flight
+from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.orientation.links import Link, pixel_size
+from pipeline.orientation.parts import has_pose, stack_poses
+from pipeline.orientation.reconstruction import SIGMA_PX
+from pipeline.orientation.rotation_averaging import LINK_SIGMA_RAD
+from pipeline.orientation.scene_distance import LEVEL_WITHIN
+from pipeline.orientation.tie_points import LinkPoints, intersect_links
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
+
+WRONG_SIGMAS = 4.0
+"""A logged value that is off by more is wrong."""
+# This share of the photos must have a link, and this share of the links must agree, to confirm a log.
+_NEARLY_ALL = 0.8
+
+
+def _is_complete(log: Flight) -> bool:
+    is_guessed = any(sigmas.focal >= GUESSED_FOCAL_SIGMA for sigmas in log.lens_sigmas.values())
+    return not is_guessed and bool(has_pose(stack_poses(log.logged_poses)).all())
+
+
+def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) -> list[LinkPoints]:
+    """The links that confirm the logged poses above level ground; none if too many do not."""
+    logged, ends = stack_poses(log.logged_poses), link_ends(links)
+    if not _is_complete(log) or len(np.unique(ends)) < _NEARLY_ALL * len(logged.centre):
+        return []
+    found = intersect_links(links, log)
+    miss_rad, across = np.array([points.error_rad for points in found]), ends[:, 0] - ends[:, 1] > 1
+    below_m = np.array([points.distance.below_m if points.distance else np.nan for points in found])
+    distance_m = np.array([points.distance.distance_m if points.distance else np.nan for points in found])
+    # A late position or a compass error is the same along a strip, so links between strips are judged apart.
+    usual_rad = max(np.quantile(miss_rad[kind], _NEARLY_ALL) for kind in (across, ~across) if kind.any())
+    if usual_rad >= limit_rad or np.isnan(below_m).all():
+        return []
+    ground_m = logged.centre[ends[:, 0], 2] - below_m
+    uneven = np.abs(ground_m - np.nanmedian(ground_m)) > LEVEL_WITHIN * np.nanmedian(below_m)
+    # Matches that are some modules off also fit the log, but show less parallax than its baseline gives.
+    baseline_m = np.linalg.norm(np.diff(logged.centre[ends], axis=1)[:, 0], axis=1)
+    spread = np.array([link.spread for link in links])
+    uneven |= baseline_m > 2.0 * (spread + LEAST_SPREAD) * np.nanmedian(distance_m)
+    # Photos this close together cannot orient themselves, so the log is all that any scene has.
+    good = (miss_rad < 1.5 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
+    is_confirmed = np.mean(good) >= _NEARLY_ALL and np.isin(ends, ends[good]).all()
+    return [found[row] for row in np.flatnonzero(good & is_confirmed)]
+
+
+def contradicts_attitudes(model: Flight) -> bool:
+    """Whether a first pose is turned further from the logged one than the sigmas of the log allow."""
+    for name, first in model.first_poses.items():
+        logged = model.logged_poses[name]
+        yaw_rad, *tilt_rad = WRONG_SIGMAS * np.hypot(logged.own.gimbal_rad, logged.common.gimbal_rad)
+        turn = vector_from_rotation(first.rotation @ logged.rotation.T)
+        if abs(turn[2]) > yaw_rad or np.linalg.norm(turn[:2]) > max(tilt_rad):
+            return True
+    return False
+
+
+def find_explained_links(links: Sequence[Link], log: Flight) -> list[LinkPoints]:
+    """The links that the log explains within its sigmas; none unless they are nearly all, and most of each photo."""
+    if not links or not _is_complete(log):
+        return []
+    names, ends = list(log.logged_poses), link_ends(links)
+    found = intersect_links(links, log)
+    is_explained = np.array([_is_explained(one, log, names[one.link.ref], names[one.link.src]) for one in found])
+    is_most = 2 * np.bincount(ends.ravel(), is_explained.repeat(2)) > np.bincount(ends.ravel())
+    return list(compress(found, is_explained)) if np.mean(is_explained) >= _NEARLY_ALL and is_most[ends].all() else []
+
+
+def _is_explained(points: LinkPoints, log: Flight, ref_name: str, src_name: str) -> bool:
+    camera = log.cameras[ref_name]
+    if points.error_rad * camera.focal_px < SIGMA_PX * pixel_size(camera):
+        return True
+    ref, src = log.logged_poses[ref_name], log.logged_poses[src_name]
+    turn_rad = np.hypot(ref.own.gimbal_rad, src.own.gimbal_rad).max()
+    shift_m = np.hypot(ref.own.position_m, src.own.position_m).max()
+    sigma_rad = np.hypot(turn_rad, shift_m / points.distance.distance_m if points.distance else 0.0)
+    # A turn towards the other camera hardly makes the rays miss each other.
+    off_rad = np.linalg.norm(vector_from_rotation(ref.rotation @ points.link.ref_from_src @ src.rotation.T))
+    is_near = off_rad < WRONG_SIGMAS * turn_rad + LINK_SIGMA_RAD
+    return bool(is_near and points.error_rad < min(WRONG_SIGMAS * sigma_rad, LINK_SIGMA_RAD))

@@ -43,16 +43,21 @@ def read_ties(table: pa.Table) -> Iterator[TieMatches]:
 
 
 def find_lost_ties(ties: Sequence[TieMatches], inliers: Mapping[tuple[str, str], int]) -> list[TieMatches]:
-    """Those whose frames `match` has joined by fewer inliers, directly or through one other frame."""
-    of_frame: dict[str, dict[str, int]] = {name: {} for one in ties for name in (one.ref, one.src)}
+    """Those whose frames `match` has joined by fewer inliers, directly or through one other frame.
+
+    A frame without any inliers gets no points, so it needs no tie.
+    """
+    of_frame: dict[str, dict[str, int]] = {}
     for (ref, src), count in inliers.items():
-        of_frame.setdefault(ref, {})[src] = count
-        of_frame.setdefault(src, {})[ref] = count
+        if count:
+            of_frame.setdefault(ref, {})[src] = count
+            of_frame.setdefault(src, {})[ref] = count
 
     def reach(frame: str, least: int) -> set[str]:
         return {frame, *(other for other, count in of_frame[frame].items() if count >= least)}
 
-    return [one for one in ties if reach(one.ref, len(one.pixels)).isdisjoint(reach(one.src, len(one.pixels)))]
+    matched = (one for one in ties if one.ref in of_frame and one.src in of_frame)
+    return [one for one in matched if reach(one.ref, len(one.pixels)).isdisjoint(reach(one.src, len(one.pixels)))]
 
 
 def build_tie_tracks(

@@ -7,6 +7,7 @@ from dataclasses import asdict
 from typing import Any
 
 from pipeline.engine.facts import RunFacts, SharedError
+from pipeline.engine.remarks import ASPRS_MIN_CHECKPOINTS
 from pipeline.points.geoparquet import PointDataset
 from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.report.run_data import RunData
@@ -14,6 +15,10 @@ from pipeline.report.run_data import RunData
 GAUSSIAN_SHARES = {1: 0.6827, 2: 0.9545}
 WITHIN_TOLERANCE = {1: 0.10, 2: 0.05}
 UNSEEN_SHARE = 0.3
+BIN_TIMES = 1.5
+BIN_LEAST = 100
+MASKED_SHARE = 0.3
+UNCOMMON_SHARE = 0.5
 _NOTABLE = 1.05
 
 
@@ -53,3 +58,8 @@ def describe_growth(facts: Mapping[str, Any]) -> str:
             f"lens are {facts['lens_factor']:.1f} times larger"
         )
     return f"Some results differ more than predicted: {'; '.join(reasons)}." if reasons else ""
+
+
+def required_checkpoints() -> int:
+    """The number that the ASPRS standard asks for."""
+    return ASPRS_MIN_CHECKPOINTS

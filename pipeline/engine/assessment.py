@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from pipeline.engine.facts import NO_FIT, OWN_SWEEPS, CheckpointErrors, MapAccuracy, PlacedBy, RunFacts, require
-from pipeline.engine.findings import describe_small_score, find_loose_placement
+from pipeline.engine.facts import (
+    NO_FIT,
+    OWN_SWEEPS,
+    CheckpointErrors,
+    MapAccuracy,
+    PlacedBy,
+    RunFacts,
+    ScoreFacts,
+    require,
+)
+from pipeline.engine.findings import FINDINGS, describe_small_score, find_loose_placement
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
 
@@ -38,6 +47,15 @@ class ErrorFigure:
 
 
 @dataclass(frozen=True, slots=True)
+class QualityIssue:
+    """A reason to distrust a result."""
+
+    rule: str
+    rank: str  # serious, caution or note
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class Assessment:
     """The typical errors of a map. None is not known; an unusable map has no figure."""
 
@@ -48,10 +66,20 @@ class Assessment:
     height_shift: ErrorFigure | None = None  # of the whole map; positive if it is too high
     checkpoints: int = 0
     has_unit: bool = True  # whether the lengths are metres
+    remarks: tuple[QualityIssue, ...] = ()  # the findings that leave the verdict as it is
 
     def to_json(self) -> dict[str, Any]:
         """The JSON object."""
         return asdict(self)
+
+    def to_columns(self) -> dict[str, float | str | None]:
+        """The main figures and their sources, for a table or for the metadata of a file."""
+        figures = {"horizontal": self.horizontal, "vertical": self.vertical, "within": self.within}
+        unit = "_m" if self.has_unit else ""
+        return {
+            **{f"{name}_error{unit}": one.value if one else None for name, one in figures.items()},
+            **{f"{name}_source": str(one.source) if one else "" for name, one in figures.items()},
+        }
 
     def describe_source(self, figure: ErrorFigure) -> str:
         """Whether one of the figures was measured, and how."""
@@ -65,18 +93,27 @@ _Figures = dict[str, ErrorFigure]
 
 def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Assessment:
     """The figures of a run. Earlier versions kept the `checkpoints` of `score` only in its metrics."""
-    found = Assessment(has_unit=facts.ingest.has_unit)
+    if checkpoints and checkpoints["n"]:
+        score = facts.score | ScoreFacts(checkpoints=CheckpointErrors.of(checkpoints))
+        facts = facts.model_copy(update={"score": score})
+    found = Assessment(has_unit=facts.ingest.has_unit, remarks=tuple(_list_remarks(facts)))
     if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
         return found
     figures: dict[str, Any] = _predict(facts, facts.fuse.accuracy) | _measure_by_reference(facts)
-    given = CheckpointErrors.of(checkpoints) if checkpoints and checkpoints["n"] else None
-    if checked := given or facts.score.checkpoints or facts.refine.checkpoints:
+    if checked := facts.score.checkpoints or facts.refine.checkpoints:
         figures.pop("height_shift", None)
         figures |= _measure_by_checkpoints(checked) | {"checkpoints": checked.n}
     if "worst" in figures and figures["worst"].value < figures["within"].value:
         # A larger typical error has refuted this prediction.
         del figures["worst"]
     return replace(found, **figures)
+
+
+def _list_remarks(facts: RunFacts) -> Iterator[QualityIssue]:
+    for kind, finding in FINDINGS.items():
+        for rank, condition in (("caution", finding.caution), ("note", finding.note)):
+            if condition and (found := condition(facts)):
+                yield QualityIssue(kind.value, rank, f"{found} {finding.remedy}".rstrip())
 
 
 def has_place(facts: RunFacts) -> bool:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from statistics import median
 
+from pipeline.engine import remarks
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import (
     NO_FIT,
@@ -23,6 +24,7 @@ from pipeline.engine.facts import (
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
+from pipeline.engine.remarks import Remark
 
 _RESIDUAL_IMAGE_PX = 1600  # at this size, a median residual of 1 px is too large; good flights stay below 0.3 px
 _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-off, turns and water
@@ -91,10 +93,12 @@ class Doubt(StrEnum):
 class Finding:
     """A row of the table. Each condition returns what it found, or None; it is named after the verdict that follows."""
 
-    meaning: str  # for the customer, without settings and commands
-    remedy: str  # for the operator
+    meaning: str = ""  # for the customer, without settings and commands
+    remedy: str = ""  # for the operator
     check: Callable[[RunFacts], str | None] | None = None
     unusable: Callable[[RunFacts], str | None] | None = None
+    caution: Callable[[RunFacts], str | None] | None = None  # this and `note` leave the verdict as it is
+    note: Callable[[RunFacts], str | None] | None = None
 
 
 def _large_residual(facts: RunFacts) -> str | None:
@@ -448,7 +452,7 @@ def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
     return ", ".join(names[:_MOST_NAMES]) + (f" and {pluralize(more, 'other')}" if more > 0 else "")
 
 
-FINDINGS = {
+FINDINGS: dict[Doubt | Remark, Finding] = {
     Doubt.NOT_CONVERGED: Finding(
         "The photos did not settle into one stable map.",
         "Add photos with more overlap, or give a calibration of the camera (ingest.camera).",
@@ -553,8 +557,8 @@ FINDINGS = {
     ),
     Doubt.ONE_STRIP: Finding(
         "The photos lie along one strip, so the map may be domed or tilted.",
-        f"Add a cross strip and a parallel one, or at least {_FEWEST_CONTROL_POINTS} control points on both sides of "
-        "the whole strip.",
+        f"Add a cross strip and a parallel one (at a facade, higher up), or {_FEWEST_CONTROL_POINTS} control points on "
+        "both sides of the whole strip.",
         _if_layout(Doubt.ONE_STRIP, "most photos have no other strip beside them, so the map may be domed or tilted"),
     ),
     Doubt.SMALL_FLIGHT: Finding(
@@ -602,4 +606,9 @@ FINDINGS = {
         "not on the sigmas.",
         _small_sigmas,
     ),
+    Remark.UNCHECKED: Finding(caution=remarks.find_no_check),
+    Remark.CHECKPOINTS: Finding(caution=remarks.find_few_checkpoints),
+    Remark.DATUM: Finding(remedy="If you know their datum, set ingest.height_datum.", caution=remarks.find_no_datum),
+    Remark.PAIRS: Finding(note=remarks.find_unrefined_pairs),
+    Remark.HEIGHT: Finding(note=remarks.find_assumed_height),
 }

@@ -32,7 +32,7 @@ _MEANINGS = {
     Verdict.CHECK: "Have this map checked before you rely on it.",
     Verdict.UNUSABLE: "Do not rely on this map.",
 }
-_GOOD_WITH_GAPS = "What this map shows has passed the automatic checks, but it has large gaps."
+_GOOD_WITH_GAPS = "The map is as accurate as it states, but it has large gaps."
 
 
 class ComparisonDoubt(StrEnum):
@@ -98,7 +98,8 @@ class Judgement:
     reasons: tuple[VerdictReason, ...] = ()
     # The verdict is on what the map shows. So a file has the same one, whichever products exist beside it.
     gaps: Gaps | None = field(default=None, compare=False)
-    maker: Mapping[str, str] = field(default_factory=dict, compare=False)  # of an export: `flight_id` and the version
+    # What an export states beside it: the flight, the version, and the errors of the map.
+    metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
     @property
     def verdict(self) -> Verdict:
@@ -130,7 +131,7 @@ def judge_run(facts: RunFacts) -> Judgement | None:
     for doubt, finding in FINDINGS.items():
         for verdict, condition in ((Verdict.UNUSABLE, finding.unusable), (Verdict.CHECK, finding.check)):
             if condition and (found := condition(facts)):
-                reasons.append(VerdictReason(doubt, f"{found}. {finding.remedy}", verdict))
+                reasons.append(VerdictReason(Doubt(doubt), f"{found}. {finding.remedy}", verdict))
                 break
     return replace(_worst_first(reasons), gaps=_find_gaps(facts))
 
@@ -150,10 +151,10 @@ def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None
 
 
 def verdict_fields(judgement: Judgement | None) -> dict[str, Any]:
-    """The keys `verdict` and `verdict_reasons` of a JSON object; for an export, also those of its maker."""
+    """The keys `verdict` and `verdict_reasons` of a JSON object; for an export, also its metadata."""
     if judgement is None:
         return {"verdict": None, "verdict_reasons": []}
-    return {"verdict": judgement.verdict.value, "verdict_reasons": [*map(str, judgement.reasons)], **judgement.maker}
+    return {"verdict": judgement.verdict.value, "verdict_reasons": [*map(str, judgement.reasons)], **judgement.metadata}
 
 
 def gap_fields(judgement: Judgement | None) -> dict[str, Any] | None:
@@ -162,9 +163,9 @@ def gap_fields(judgement: Judgement | None) -> dict[str, Any] | None:
 
 
 def verdict_tags(judgement: Judgement | None) -> dict[str, str]:
-    """The same keys for metadata that hold only texts, with the reasons as JSON; none without a verdict."""
-    fields = verdict_fields(judgement)
-    return fields | {"verdict_reasons": json.dumps(fields["verdict_reasons"])} if judgement else {}
+    """The same keys for metadata that hold only texts, with other values as JSON; none without a verdict."""
+    fields = verdict_fields(judgement) if judgement else {}
+    return {key: value if isinstance(value, str) else json.dumps(value) for key, value in fields.items()}
 
 
 def verdict_lines(judgement: Judgement | None) -> list[str]:
@@ -176,8 +177,8 @@ def verdict_lines(judgement: Judgement | None) -> list[str]:
 
 
 def maker_lines(judgement: Judgement | None) -> list[str]:
-    """The flight and the version, as short comments in ASCII."""
-    return [f"{key} {json.dumps(value)}" for key, value in judgement.maker.items()] if judgement else []
+    """The flight, the version and the errors, as short comments in ASCII."""
+    return [f"{key} {json.dumps(value)}" for key, value in judgement.metadata.items()] if judgement else []
 
 
 def is_unusable(judgement: Judgement | None) -> bool:

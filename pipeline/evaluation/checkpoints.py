@@ -10,6 +10,7 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, MissingInformationError
 from pipeline.engine.progress import pluralize
+from pipeline.engine.remarks import ASPRS_MIN_CHECKPOINTS
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import GroundControlPoint
@@ -23,7 +24,6 @@ from pipeline.refinement.control.gcp_solver import (
     warn_of_shift,
 )
 
-ASPRS_MIN_CHECKPOINTS = 30
 # Two lists may give slightly different coordinates for the same point.
 _SAME_POINT_M = 1.0
 # Largest uncertainty of the shift without a warning, as a share of the distance to the points.

@@ -373,7 +373,7 @@ def _list_classes(seen: ReturnCounts, first: int = 0) -> str:
 
 def _name_own_classes(work: Work, seen: ReturnCounts) -> None:
     """A note on the classes that the publisher defines; a warning with a hint if they have many returns."""
-    text = f"LiDAR returns in classes that the publisher defines are used: {_list_classes(seen, _OWN_CLASSES)}"
+    text = f"LiDAR returns in the publisher's own classes are used: {_list_classes(seen, _OWN_CLASSES)}"
     if seen.by_class[_OWN_CLASSES:].sum() < _NOTABLE_SHARE * seen.by_class.sum():
         # No hint: without the returns of a pole, its points would count as errors of the ground.
         say(f"note: {text}")

@@ -26,6 +26,7 @@ import lazrs
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine.assessment import Assessment
 from pipeline.engine.digests import digest_file
 from pipeline.engine.errors import ResourceError, UsageError
 from pipeline.engine.progress import pluralize, say
@@ -479,10 +480,14 @@ def _is_remnant_of(present: Path, new: Path) -> bool:
 
 
 def _holds_only_verdict(path: Path) -> bool:
+    optional = {
+        "flight_id",
+        "epitransfer_version",
+        *Assessment().to_columns(),
+        *Assessment(has_unit=False).to_columns(),
+    }
     try:
-        return bool(
-            json.loads(path.read_bytes()).keys() - {"flight_id", "epitransfer_version"} == verdict_fields(None).keys()
-        )
+        return bool(json.loads(path.read_bytes()).keys() - optional == verdict_fields(None).keys())
     except (OSError, ValueError, AttributeError):
         return False
 

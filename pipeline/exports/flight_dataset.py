@@ -160,7 +160,7 @@ class FlightDataset:
 
 def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:
     label, judged = require(points.label), verdict_tags(verdict)
-    figures = {"horizontal": errors.horizontal, "vertical": errors.vertical, "within": errors.within}
+
     firsts = (pc.min(table["time"]).value for table in points.within(None, ["time"]))
     return {
         "flight_id": label.flight_id,
@@ -170,8 +170,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "last_time": points.last_time_ns,
         "verdict": judged.get("verdict", ""),
         "verdict_reasons": judged.get("verdict_reasons", "[]"),
-        **{f"{name}_error_m": one.value if one else None for name, one in figures.items()},
-        **{f"{name}_source": str(one.source) if one else "" for name, one in figures.items()},
+        **errors.to_columns(),
         **{side.name: bound for side, bound in zip(BBOX, points.bounds, strict=True)},
         "crs": crs_label(points.crs),
         "height_datum": crs_height_datum(points.crs),

@@ -22,6 +22,7 @@ from pipeline.engine.verdict import is_unusable, judge_run
 # An error of the whole map above this many times the usual one is worth a remark.
 MUCH = 3.0
 _MOST_PARTS_LISTED = 5
+_MOST_REASONS = 2  # in a terminal; more would push the verdict off the screen
 _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 _OPEN_SCALE, _OPEN_M = 0.05, 5.0  # a check with a larger sigma says less than any log
 
@@ -54,7 +55,7 @@ def describe_accuracy(records: Mapping[str, Mapping[str, Any]]) -> str:
 
 def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]], *, is_brief: bool = False) -> list[str]:
     """The same for a terminal: the verdict, and then a line for each sentence, by topic."""
-    shown = [one for one in _list_sentences(records) if not (is_brief and one.is_detail)]
+    shown = [one for one in _list_sentences(records, is_brief=is_brief) if not (is_brief and one.is_detail)]
     topics = [one.topic for one in shown] if is_brief else _Topic
     width = 2 + max((len(topic.value) for topic in topics), default=0)
     lines = []
@@ -67,12 +68,14 @@ def describe_accuracy_in_lines(records: Mapping[str, Mapping[str, Any]], *, is_b
     return lines
 
 
-def _list_sentences(records: Mapping[str, Mapping[str, Any]]) -> list[_Sentence]:
+def _list_sentences(records: Mapping[str, Mapping[str, Any]], *, is_brief: bool = False) -> list[_Sentence]:
     facts = RunFacts.from_records(records)
     judgement, assessment = judge_run(facts), assess(facts)
     if judgement is None or replaced_inputs(records, "fuse"):
         return []
     found = [_Sentence(_Topic.VERDICT, text) for text in judgement.sentences]
+    if is_brief and (others := [str(one.doubt) for one in judgement.reasons[_MOST_REASONS:]]):
+        found[-len(others) :] = [_Sentence(_Topic.VERDICT, f"Also: {', '.join(others)}. The report says what to do.")]
     if not is_unusable(judgement):
         found.append(_Sentence(_Topic.VERDICT, judgement.meaning))
     found.append(_Sentence(_Topic.PHOTOS, describe_coverage(records), is_detail=True))
@@ -147,7 +150,7 @@ def _describe_place(facts: RunFacts, found: Assessment) -> Iterator[str]:
         return
     if shift := found.height_shift:
         side = "high" if shift.value > 0.0 else "low"
-        yield f"The whole map is {shift} too {side}, which is part of the error of a point."
+        yield f"The whole map is {shift} too {side}; this is included above."
     elif not has_place(facts):
         yield "The map has no place on earth."
     elif not found.vertical:

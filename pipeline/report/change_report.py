@@ -9,12 +9,13 @@ from typing import Any
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine.assessment import QualityIssue
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import unit_symbols
 from pipeline.measuring.changes import SurfaceChanges
 from pipeline.report.figures import DIVERGING_COLORMAP, Figure, format_number, format_signed, heatmap, map_layout
 from pipeline.report.page import ReportTable, Section, render
-from pipeline.report.quality_checks import QualityIssue, list_serious_issues
+from pipeline.report.quality_checks import list_serious_issues
 from pipeline.report.summary import Card
 
 # Longest table, and largest picture in cells.

@@ -196,7 +196,8 @@ def _count_gaps(
     without_pixel = None
     if area is None and run.orthophoto:
         without_pixel = facts.orthophoto.missing_share
-    elif photo:
+    # In the picture, a tinted hole looks like a place that was seen.
+    elif photo and not (run.orthophoto and run.setting("orthophoto", "fill_holes")):
         drawn = require(photo.picture)[..., 3] > 0
         in_site = require(model.site).covers(photo.grid)
         without_pixel = Coverage.count(drawn, drawn, in_site, cells_inside(photo.grid, area)).missing_share

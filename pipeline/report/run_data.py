@@ -288,14 +288,6 @@ def delivered_checkpoints(run: RunData) -> Mapping[str, Any] | None:
     return found or (of_refine.to_json() if of_refine else None)
 
 
-def required_checkpoints() -> int:
-    """The number of checkpoints that the ASPRS standard asks for."""
-    # Slow to import, and most flights have no checkpoints.
-    from pipeline.evaluation.checkpoints import ASPRS_MIN_CHECKPOINTS  # noqa: PLC0415
-
-    return ASPRS_MIN_CHECKPOINTS
-
-
 def left_out_photos(run: RunData) -> pa.Table:
     """The photos that have a position and are not mapped: frame_id, problem, and x, y, z in the frame of the maps."""
     logged = numpy_columns(run.frames, ("east_m", "north_m", "up_m"))

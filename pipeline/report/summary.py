@@ -26,7 +26,6 @@ from pipeline.report.run_data import (
     covered_area_m2,
     delivered_checkpoints,
     point_quantiles,
-    required_checkpoints,
     track_statistics,
 )
 
@@ -125,11 +124,6 @@ def headline(numbers: Numbers) -> list[Card]:
     return [*cards, Card(one, "of errors within one sigma", detail)]
 
 
-def _states_sigmas(numbers: Numbers) -> bool:
-    """The sigmas of the points include the error of the map's place."""
-    return bool(numbers.get("has_place", True)) and not is_unusable(numbers.get("judgement"))
-
-
 def flight_lines(numbers: Numbers) -> Iterator[Line]:
     """The panel "Flight"."""
     flown = numbers["flown"]
@@ -177,24 +171,17 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
     density = format_number(points["per_m2"], 2)
     yield "Points", f"{points['n']:,} over {format_area(points['area_m2'])}, {density} per m²"
-    sigmas = (("horizontal", "sigma_h_m"), ("vertical", "sigma_z_m")) if _states_sigmas(numbers) else ()
-    for name, key in sigmas:
-        text = f"{_format_metres(points[key])} (median), 95 % of the points below {_format_metres(points[key], 'p95')}"
-        yield f"Predicted {name} error (sigma)", text
     if dense := came.get("dense"):
         yield "Dense points", f"{dense['points']:,}, {dense['spacing_m']:.2g} m apart, from {dense['maps']} depth maps"
 
 
 def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
-    """The panel "Accuracy"."""
-    good = numbers["how_good"]
-    checked = numbers["checkpoints"]
+    """The panel "Accuracy": the depths against the reference. The errors of the points stand above it."""
     if is_unusable(numbers.get("judgement")):
         yield "None", "The map is unusable, so no accuracy is stated."
         return
-    if good is None:
-        unknown = "Unknown", "There is no independent reference. The sigmas are only the run's own prediction."
-        yield ("Checkpoints", _describe_checkpoints(checked)) if checked else unknown
+    if (good := numbers["how_good"]) is None:
+        yield "Depths", "They were not compared with a reference."
         return
     if truth := good["truth"]:
         met = f"{format_number(truth['n_with_reference'])} of {format_number(truth['n_matches'])} matches compared"
@@ -214,21 +201,6 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
     if good.get("without_control"):
         yield "Control points" if good["control_points"] else "Shift", _describe_shift(good)
     yield from _comparison(good)
-    if (at := good.get("map")) and at["rmse_z_m"] is not None:
-        whole = f", 3D {format_number(at['rmse_3d_m'])} m" if at.get("rmse_3d_m") is not None else ""
-        text = f"RMSE horizontal {format_number(at['rmse_h_m'])} m, vertical {format_number(at['rmse_z_m'])} m{whole}"
-        yield "Errors along the viewing rays", f"{text}, {_WITHOUT_SHIFT}" if good.get("without_control") else text
-    yield from _registration_lines(good)
-    yield "Checkpoints", _describe_checkpoints(checked) if checked else f"none; ASPRS requires {required_checkpoints()}"
-    shares = good["calibration"]
-    if shares["within_1_sigma"] is not None:
-        one, two = format_percent(shares["within_1_sigma"]), format_percent(shares["within_2_sigma"])
-        text = f"{one} within one sigma (expected 68 %), {two} within two (expected 95 %)"
-        yield "Errors against predicted sigmas", text
-
-
-def _registration_lines(good: Mapping[str, Any]) -> Iterator[Line]:
-    """Earlier versions made no registration."""
     if good.get("registration"):
         found, has_datum = MapRegistration.of(good["registration"]), good.get("height_zero_m") is None
         yield "Map against the reference", " ".join(describe_registration(found, has_datum=has_datum))
@@ -246,26 +218,14 @@ def _coverage_lines(good: Mapping[str, Any]) -> Iterator[Line]:
         yield f"Tiles {state}", ", ".join(names[:_MOST_TILES]) + more + (f": {reason}" if reason else "")
 
 
-def _describe_checkpoints(checked: Mapping[str, Any]) -> str:
-    short = f"; ASPRS requires {required_checkpoints()}" if checked["n"] < required_checkpoints() else ""
-    return f"{checked['n']}: {_rmse(checked)} for the delivered points{short}"
-
-
-def _rmse(checked: Mapping[str, Any]) -> str:
-    rmse = " / ".join(format_number(checked[name]) for name in ("rmse_h_m", "rmse_v_m", "rmse_3d_m"))
-    return f"RMSE horizontal / vertical / 3D {rmse} m"
-
-
 def _describe_shift(good: Mapping[str, Any]) -> str:
     """How its shift changed the reference of the depths."""
     without = good["without_control"]["methods"][good["calibration"]["method"]]["common"]["abs_rel"]
     shift, what = (good["control_points"], "control points") if good["control_points"] else (good["found_shift"], "map")
-    text = (
+    return (
         f"Reference shifted by {format_number(math.hypot(*shift['translation_m']))} m to fit the "
         f"{what}; AbsRel without this shift: {format_number(without)}"
     )
-    checked = good.get("checkpoints")
-    return f"{text}; {_rmse(checked)} with it (leave-one-out)" if checked else text
 
 
 def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
@@ -294,11 +254,6 @@ def _trained_methods(good: Mapping[str, Any]) -> list[str]:
 def find_interval(method: Mapping[str, Any], pixels: str, metric: str) -> Sequence[float] | None:
     """The 95 % interval of a metric of a method in metrics.json, on the pixels "common" or "all"."""
     return ((method.get("interval_95") or {}).get(pixels) or {}).get(metric)
-
-
-def _format_metres(values: Mapping[str, float | None], which: str = "median") -> str:
-    value = values[which]
-    return MISSING if value is None else f"{format_number(value)} m"
 
 
 def format_area(area_m2: float) -> str:

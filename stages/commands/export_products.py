@@ -13,6 +13,7 @@ import pyarrow as pa
 import shapely
 from pyproj import CRS
 
+from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor
@@ -86,7 +87,7 @@ def _digest_map(folder: RunFolder, request: ExportRequest) -> str:
         predict_product_key(find_stage(product), options, folder, configuration)
         for product, options in list_needed_products(request).items()
     ]
-    verdict = verdict_fields(folder.judgement)
+    verdict = verdict_fields(folder.judgement) | assess(folder.facts).to_columns()
     return digest_json([asdict(request) | contents, digest_results(folder), products, verdict, source_digest()])
 
 

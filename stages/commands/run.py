@@ -135,7 +135,7 @@ def _suggest_next(folder: RunFolder, records: Mapping[str, Any], *, has_exports:
     if not has_exports and not is_unusable(folder.judgement):
         product = " --product dense" if "dense" in records else ""
         lines.append(f"For the points: epitransfer export {run}{product} --to points.laz")
-        if folder.facts.ingest.has_unit:
+        if folder.facts.ingest.has_unit and not is_brief():
             lines.append(f"For a map to send: epitransfer export {run} --product webmap --to site")
     return lines
 

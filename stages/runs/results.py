@@ -10,6 +10,7 @@ from typing import Any
 
 from pyproj import CRS
 
+from pipeline.engine.assessment import assess
 from pipeline.engine.declared_run import DeclaredRun
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError, MissingInformationError, UsageError, quote
@@ -117,14 +118,15 @@ def _label_from_manifest(folder: RunFolder, stage: str) -> FlightLabel:
 
 
 def judge_for_export(folder: RunFolder) -> Judgement | None:
-    """The verdict with the flight and the version, which every file states beside it."""
+    """The verdict with the flight, the version and the errors, which every file states beside it."""
     if (judgement := folder.judgement) is None:
         return None
     label = None
     with suppress(InputError):
         label = PointDataset(folder.output_path("points")).label
     label = label or _label_from_manifest(folder, "fuse")
-    return replace(judgement, maker={"flight_id": label.flight_id, "epitransfer_version": label.version})
+    errors = {key: value for key, value in assess(folder.facts).to_columns().items() if value}
+    return replace(judgement, metadata={"flight_id": label.flight_id, "epitransfer_version": label.version, **errors})
 
 
 def _explain_unused_dense(folder: RunFolder) -> str:

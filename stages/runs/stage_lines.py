@@ -10,7 +10,7 @@ _LINES = {
     "match": "{outputs[matches][rows]:,} matches",
     "refine": "the poses fit the photos to {facts[median_epipolar_residual_after_px]:.2f} pixels",
     "depth": "depths in {facts[mapped]} of {facts[photos]} photos",
-    "fuse": "{outputs[points][rows]:,} points in {facts[crs]}",
+    "fuse": "{outputs[points][rows]:,} points",
     "dense": "{facts[points]:,} dense points",
     "score": "{facts[matches_with_reference]:,} of {facts[matches]:,} depths compared with the reference",
 }

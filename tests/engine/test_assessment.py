@@ -52,6 +52,9 @@ def test_every_layout_states_each_figure_once_with_its_source():
         facts = RunFacts.from_records(records)
         numbers = json.loads(json.dumps(assess(facts).to_json()))
         assert {name: (numbers[name]["value"], numbers[name]["source"]) for name in _WORDS if numbers[name]} == true
+        columns = assess(facts).to_columns()
+        for name in ("horizontal", "vertical", "within"):
+            assert (columns[f"{name}_error_m"], columns[f"{name}_source"]) == true.get(name, (None, ""))
         for text in (
             describe_accuracy(records),
             " ".join(describe_accuracy_in_lines(records)),
@@ -90,3 +93,17 @@ def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
     }
     lines = describe_accuracy_in_lines({stage: {"facts": its} for stage, its in facts.items()}, is_brief=True)
     assert fit_to_terminal("\n".join(lines)) + "\n```" in (DOCS / "accuracy.md").read_text("utf-8")
+
+
+def test_the_gaps_are_those_of_the_orthophoto_whatever_its_tinted_picture_shows():
+    rng = np.random.default_rng(0)
+    for unseen in rng.uniform(0.1, 0.9, 20).round(2).tolist():
+        facts = {
+            "depth": {"photos": 9, "mapped": 9},
+            "surface": {"missing_share": 0.0},
+            "orthophoto": {"missing_share": unseen},
+            "report": {"missing_share": rng.uniform(0.0, unseen)},
+        }
+        records = draw_run(rng)[0] | {stage: {"facts": its} for stage, its in facts.items()}
+        for text in (describe_accuracy(records), " ".join(describe_accuracy_in_lines(records, is_brief=True))):
+            assert f" {100 * unseen:.0f} % has no pixel" in text

@@ -65,7 +65,7 @@ def test_pages_that_the_sources_name_exist() -> None:
 def test_each_reason_of_the_verdict_has_its_limit_and_a_remedy_with_real_settings_and_commands() -> None:
     page = (DOCS / "remedies.md").read_text("utf-8")
     rows = dict(re.findall(r"\n\| `(.*?)` \|.*\| (.*) \|", page))
-    assert {doubt: rows[doubt].replace("`", "") for doubt in Doubt} == {d: one.remedy for d, one in FINDINGS.items()}
+    assert {doubt: rows[doubt].replace("`", "") for doubt in Doubt} == {d: FINDINGS[d].remedy for d in Doubt}
     settings = json.loads(epitransfer("config", "--json").stdout)
     keys = re.findall(r"`(\w+)\.(\w+)", page)
     assert ("refine", "mode") in keys

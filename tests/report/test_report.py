@@ -46,7 +46,7 @@ from pipeline.report.page import (
     m3c2_table,
     render_page,
 )
-from pipeline.report.quality_checks import BIN_TIMES, MASKED_SHARE, RANKS, find_issues
+from pipeline.report.quality_checks import RANKS, find_issues
 from pipeline.report.run_data import RunData, rejection_rule
 from pipeline.report.summary import accuracy_lines, headline, report_numbers
 from stages.runs.registry import STAGES
@@ -476,20 +476,10 @@ def test_headline_and_comparison(whole: RunData) -> None:
     assert "ZoeDepth" not in lines
     assert lines["EpiTransfer compared with Triangulation (DLT)"] == "better (1,000 common pixels)"
     assert "[0.0180, 0.0220]" in lines["EpiTransfer"]
-    assert lines["Checkpoints"].startswith("40: RMSE horizontal / vertical / 3D 0.0200 / 0.0300 / 0.0360 m")
 
 
-def sound() -> dict[str, Any]:
-    """Numbers that give no rule a cause but those that hold for every run."""
-    depths = {"n": 1000, "kept": 1000 - int(1000 * MASKED_SHARE), "masked_by_reason": {"far": int(1000 * MASKED_SHARE)}}
-    good = {
-        **metrics(), "control_points": None, "without_control": None, "untrained": frozenset(),
-        "calibration": {"method": "epitransfer", "within_1_sigma": 0.683, "within_2_sigma": 0.954},
-        "methods": {"epitransfer": method(0.02, 900), "dlt": method(0.02, 900)},
-    }  # fmt: skip
-    flown = {"frames": 6, "usable": 6, "cameras": [{"camera_id": "c", "source": "calibration file"}]}
-    came = {"pairs": {"selected": 20}, "published_method": "epitransfer", "depths": {"epitransfer": depths}}
-    return {"flown": flown, "came_out": came, "how_good": good, "checkpoints": {"n": ASPRS_MIN_CHECKPOINTS}}
+def sound(n=ASPRS_MIN_CHECKPOINTS):
+    return {"checkpoints": {"n": n, "rmse_h_m": 0.02, "rmse_v_m": 0.03}}
 
 
 def run_of(small: RunData, folder: Path, **records: Any) -> RunData:
@@ -501,50 +491,15 @@ def test_a_sound_run_has_no_issue(small: RunData, tmp_path: Path) -> None:
     assert [doubt.rule for doubt in find_issues(run_of(small, tmp_path), sound())] == []
 
 
-@pytest.mark.parametrize(
-    ("n", "said"), [(0, "No independent checkpoint"), (1, "1 checkpoint,"), (29, "29 checkpoints,")]
-)
+@pytest.mark.parametrize(("n", "said"), [(0, "0 checkpoints,"), (1, "1 checkpoint,"), (29, "29 checkpoints,")])
 def test_too_few_checkpoints(small: RunData, tmp_path: Path, n: int, said: str) -> None:
-    found = sound()
-    found["checkpoints"] = {"n": n} if n else None
-    texts = [d.text for d in find_issues(run_of(small, tmp_path), found) if d.rule == "checkpoints"]
+    scored = run_of(small, tmp_path, score={"facts": {"matches": 9}})
+    texts = [d.text for d in find_issues(scored, sound(n)) if d.rule == "checkpoints"]
     assert len(texts) == 1
     assert texts[0].startswith(said)
 
 
-@pytest.mark.parametrize(("times", "n", "named"), [(0.99, 500, False), (1.01, 500, True), (1.01, 99, False)])
-def test_the_worst_bin_is_named(small: RunData, tmp_path: Path, times: float, n: int, named: bool) -> None:
-    found = sound()
-    entry = found["how_good"]["methods"]["epitransfer"]
-    entry["by_parallax"][1]["all"] = errors(n, times * BIN_TIMES * 0.02)
-    entry["by_range"] = []
-    texts = [d.text for d in find_issues(run_of(small, tmp_path), found) if d.rule == "by parallax"]
-    assert len(texts) == int(named)
-    assert not named or texts[0].startswith(
-        "Largest errors at a parallax above 30 deg: relative error (AbsRel) 0.0303, 1.5"
-    )
-
-
-def _changed(path: tuple[Any, ...], value: Any) -> dict[str, Any]:
-    found = sound()
-    inner: Any = found
-    for key in path[:-1]:
-        inner = inner[key]
-    inner[path[-1]] = value
-    return found
-
-
-@pytest.mark.parametrize(
-    ("rule", "changed"),
-    [
-        ("nothing independent", _changed(("how_good",), None) | {"checkpoints": None}),
-        ("masked", _changed(("came_out", "depths", "epitransfer", "kept"), 699)),
-        ("common pixels", _changed(("how_good", "methods", "epitransfer", "common", "n"), 499)),
-        ("frames", _changed(("flown", "usable"), 5)),
-    ],
-)
-def test_rules_of_numbers(small: RunData, tmp_path: Path, rule: str, changed: dict[str, Any]) -> None:
-    assert rule in {doubt.rule for doubt in find_issues(run_of(small, tmp_path), changed)}
+_ORIGIN = {"latitude_deg": 47.0, "longitude_deg": 8.0, "height_m": 0.0}
 
 
 def _config(**values: Any) -> dict[str, Any]:
@@ -556,12 +511,9 @@ def _config(**values: Any) -> dict[str, Any]:
     [
         ("warning of refine", "caution", {"refine": {"warnings": ["the flight falls into 2 parts"]}}),
         ("pairs as logged", "note", {"refine": {"facts": {"pairs_not_refined": {"too few": 2}}}}),
-        ("pairs as logged", "caution", {"refine": {"facts": {"pairs_not_refined": {"too few": 3}}}}),
         ("failed items", "caution", {"match": {"items": {"total": 9, "failed": 1}}}),
         ("nothing independent", "caution", {"score": {"facts": {"lidar": "the run's own sweeps"}}}),
-        ("datum", "caution", {"ingest": {"facts": {"height_datum": "takeoff", "height_datum_why": "as logged"}}}),
-        ("datum", "note", {"ingest": {"facts": {"height_datum": "egm96"}, **_config(height_datum="egm96")}}),
-        ("geoid", "note", {"ingest": _config(geoid=-33.0)}),
+        ("datum", "caution", {"ingest": {"facts": {"height_datum": "takeoff", "origin": _ORIGIN}}}),
         ("height above ground", "note", {"pair": {"facts": {"assumed_above_ground_m": 50.0}}}),
     ],
 )
@@ -571,7 +523,7 @@ def test_rules_of_records(small: RunData, tmp_path: Path, rule: str, rank: str, 
 
 
 def test_a_datum_from_the_files_is_no_issue(small: RunData, tmp_path: Path) -> None:
-    ingest = {"facts": {"height_datum": "egm96"}, **_config(height_datum="auto")}
+    ingest = {"facts": {"height_datum": "egm96", "origin": _ORIGIN}}
     assert find_issues(run_of(small, tmp_path, ingest=ingest), sound()) == []
 
 
@@ -603,31 +555,15 @@ def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | 
 def test_a_reason_of_the_verdict_is_not_repeated(small: RunData, tmp_path: Path, refine: dict[str, Any]) -> None:
     records = _mapped([40, 10], **refine) | {"score": {"facts": {"within_2_sigma": 0.5}}}
     records["refine"] |= {"warnings": warn_of_refinement(RefineFacts.of(refine)), **_config(mode="none")}
-    numbers = _changed(("how_good", "calibration", "within_2_sigma"), 0.5)
-    assert [issue.rank for issue in find_issues(run_of(small, tmp_path, **records), numbers)] == ["serious"] * 4
+    assert [issue.rank for issue in find_issues(run_of(small, tmp_path, **records), sound())] == ["serious"] * 4
 
 
 def test_the_most_serious_issue_comes_first(small: RunData, tmp_path: Path) -> None:
-    records = {"refine": {"warnings": ["a", "b"]}, "ingest": _config(geoid=1.0)}
+    records = {"refine": {"warnings": ["a", "b"]}, "pair": {"facts": {"assumed_above_ground_m": 50.0}}}
     found = find_issues(run_of(small, tmp_path, **records), {**sound(), "how_good": None})
     ranks = [RANKS.index(issue.rank) for issue in found]
     assert ranks == sorted(ranks)
     assert ranks[0] < ranks[-1]
-
-
-@pytest.mark.parametrize(("up_m", "told"), [(0.38, True), (0.02, False)])
-def test_points_are_delivered_where_the_poses_put_them(small: RunData, tmp_path: Path, up_m: float, told: bool) -> None:
-    found = sound()
-    found["how_good"]["control_points"] = {
-        "translation_m": [0.0, 0.0, up_m],
-        "sigma_m": [0.01, 0.01, 0.02],
-        "by_point": {},
-    }
-    texts = [d.text for d in find_issues(run_of(small, tmp_path), found) if d.rule == "shifted"]
-    assert bool(texts) == told
-    if told:
-        assert f"{up_m:+.2f} m up" in texts[0]
-        assert "refine.control_points" in texts[0]
 
 
 # --- the answer in words ---
@@ -694,10 +630,8 @@ def test_errors_against_a_shifted_reference_say_so(whole: RunData, is_shifted: b
     good = found["how_good"]
     shift = {"without_control": good if is_shifted else None, "control_points": {"translation_m": [0.0, 0.0, 1.6]}}
     found |= {"how_good": good | shift, "checkpoints": None}
-    texts = [card.detail for card in headline(found)[2:]] + [
-        dict(accuracy_lines(found))["Errors along the viewing rays"]
-    ]
-    assert ["without the map's shift" in text for text in texts] == [False] * 2 + [is_shifted] * 3
+    texts = [card.detail for card in headline(found)[2:]]
+    assert ["without the map's shift" in text for text in texts] == [False] * 2 + [is_shifted] * 2
 
 
 def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
@@ -709,7 +643,7 @@ def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
 def test_the_answer_begins_with_verdict_photos_parts_and_what_was_overruled() -> None:
     overruled = ["the logged attitudes of 20 photos", "the focal length of A"]
     assert describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}}).startswith(
-        "Verdict: good. What this map shows has passed the automatic checks, but it has large gaps. "
+        "Verdict: good. The map is as accurate as it states, but it has large gaps. "
         "54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the "
         "logged attitudes of 20 photos and the focal length of A; the map uses the corrected values. A point"
     )

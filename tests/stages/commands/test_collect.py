@@ -57,6 +57,7 @@ def test_points_and_exports_say_where_they_come_from(small_run, small_flight, tm
     assert json.loads(laspy.read(tmp_path / "new/a.laz").vlrs.get_by_id("EpiTransferRun", [1])[0].record_data) == label
     with rasterio.open(tmp_path / "new/a.tif") as raster:
         assert raster.tags()["epitransfer_version"] == label["version"]
+        assert raster.tags()["within_source"] in {"prediction", "reference"}
 
 
 def test_flights_get_one_crs_and_a_valid_catalogue(runs, tmp_path):

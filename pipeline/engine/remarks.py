@@ -1,0 +1,60 @@
+"""The conditions of the findings that leave the verdict as it is."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from pipeline.engine.facts import OWN_SWEEPS, RunFacts
+from pipeline.engine.progress import pluralize
+
+ASPRS_MIN_CHECKPOINTS = 30
+
+
+class Remark(StrEnum):
+    """Their kinds."""
+
+    UNCHECKED = "nothing independent"
+    CHECKPOINTS = "checkpoints"
+    PAIRS = "pairs as logged"
+    DATUM = "datum"
+    HEIGHT = "height above ground"
+
+
+def find_no_check(facts: RunFacts) -> str | None:
+    """Why no figure is independent of the flight."""
+    if facts.score.lidar == OWN_SWEEPS:
+        return "The reference is LiDAR from the same flight, so errors of the logged poses do not show."
+    if facts.score or facts.refine.checkpoints:
+        return None
+    of_bag = " The LiDAR scans of the bag can check them: epitransfer score RUN." if facts.ingest.sweep_points else ""
+    return (
+        f"No independent reference (LiDAR or checkpoints). All accuracies are only the run's own predictions.{of_bag}"
+    )
+
+
+def find_few_checkpoints(facts: RunFacts) -> str | None:
+    """What a checked map lacks for the standard."""
+    checked = facts.score.checkpoints or facts.refine.checkpoints
+    if (count := checked.n if checked else 0) >= ASPRS_MIN_CHECKPOINTS or not (checked or facts.score):
+        return None
+    return f"{pluralize(count, 'checkpoint')}, but ASPRS requires {ASPRS_MIN_CHECKPOINTS} for an accuracy statement."
+
+
+def find_unrefined_pairs(facts: RunFacts) -> str | None:
+    """Their number by reason."""
+    reasons = facts.refine.pairs_not_refined | facts.refine.pairs_set_aside
+    return " ".join(f"{pluralize(count, 'pair')} not refined: {why}." for why, count in reasons.items()) or None
+
+
+def find_no_datum(facts: RunFacts) -> str | None:
+    """Why the heights of a map on earth belong to no height system."""
+    ingested = facts.ingest
+    if ingested.origin is None or facts.refine.is_tied or ingested.height_datum not in {"unknown", "takeoff", "local"}:
+        return None
+    return f"The heights belong to no national height system: {ingested.height_datum} ({ingested.height_datum_why})."
+
+
+def find_assumed_height(facts: RunFacts) -> str | None:
+    """The height that replaced a measured one."""
+    height_m = facts.pair.assumed_above_ground_m
+    return f"The pairs were selected for an assumed height above ground of {height_m:g} m." if height_m else None

@@ -55,6 +55,12 @@ def _remove_poses(frames: Sequence[Row], _: Sequence[Row]) -> None:
         row.update(dict.fromkeys((*_POSITION, *_QUATERNION)))
 
 
+def _shuffle_times(frames: Sequence[Row], _: Sequence[Row]) -> None:
+    times = [row["time"] for row in frames]
+    for row, other in zip(frames, np.random.default_rng(0).permutation(len(frames)), strict=True):
+        row["time"] = times[other]
+
+
 def _walk_positions(frames: Sequence[Row], _: Sequence[Row]) -> None:
     """Removes the attitudes, and adds a walk of 3 m per photo that no sigma states, as that of `caliterra`."""
     walk_m = np.cumsum(np.random.default_rng(0).normal(0.0, 3.0, (len(frames), 3)), axis=0)
@@ -83,6 +89,7 @@ _DAMAGES: dict[str, Callable[[Sequence[Row], Sequence[Row]], None]] = {
     "yaw": _turn_yaw,
     "vague": _blur_positions,
     "bare": _remove_poses,
+    "shuffled": _shuffle_times,
     "walk": _walk_positions,
     "altitude": _lower_one_photo,
     "other": _pass_positions_on,

@@ -74,7 +74,6 @@ SUITE = Suite(
     {"tiles": Trial([*SITES], _measure_tiles), "chia": Trial(["chia"], _measure_flight)},
     {
         "scatter_sigmas": _on_both(_SUBURBS, ["building"], "building points"),
-        "steepest_roof": _on_both(_SUBURBS, ["building"], "building points", "footprints"),
         "least_face_m2": _on_tiles("building", "vegetation"),
         "green_plane_share": _on_both(_SUBURBS, ["building"], "building points"),
         "coarsest_face_cell_m": _on_tiles("building"),

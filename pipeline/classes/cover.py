@@ -43,7 +43,6 @@ class _Shapes:
 
     scatter_m: Floats
     is_smooth: Bools
-    is_steep: Bools
     is_plane: Bools  # Smooth within the wider radius too
     is_foliage: Bools  # Green points of the coarse sweep, which are too far apart to show scatter or contrast
 
@@ -78,15 +77,15 @@ def judge_cover(cells: CellFeatures, options: ClassOptions) -> Cover:
 
 def _measure_shapes(cells: CellFeatures, options: ClassOptions) -> _Shapes:
     radius = _count_cells(cells, options.plane_radius_m)
-    scatter_m, slope = _fit_planes(cells, radius)
-    wide_scatter_m, _ = _fit_planes(cells, max(_count_cells(cells, options.green_plane_radius_m), radius))
+    scatter_m = _fit_planes(cells, radius)
+    wide_scatter_m = _fit_planes(cells, max(_count_cells(cells, options.green_plane_radius_m), radius))
     sigma_m = _average(cells.sigma_m, cells.is_known & (cells.height_m > GROUND_M), radius)
     # The depth maps differ more on leaves, which must not excuse their scatter.
     limit_m = np.hypot(options.roof_scatter_m, options.scatter_sigmas * np.minimum(sigma_m, cells.median_sigma_m))
     is_rough = _average(cells.sigma_m, cells.is_known, _FOLIAGE_CELLS) > FOLIAGE_SIGMAS * cells.median_sigma_m
     is_foliage = is_rough & (_average(cells.greenness, is_rough, _FOLIAGE_CELLS) > options.least_greenness)
     is_smooth, is_plane = ((one < limit_m) & ~is_foliage for one in (scatter_m, wide_scatter_m))
-    return _Shapes(scatter_m, is_smooth, slope >= options.steepest_roof, is_plane, is_foliage)
+    return _Shapes(scatter_m, is_smooth, is_plane, is_foliage)
 
 
 def _find_faces(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: ClassOptions) -> Bools:
@@ -94,7 +93,7 @@ def _find_faces(cells: CellFeatures, shapes: _Shapes, is_green: Bools, options: 
     is_high = cells.is_known & (
         np.minimum(cells.height_m, _average(cells.top_m, cells.is_known, 1)) > options.lowest_roof_m
     )
-    face, area_m2 = _label(is_high & shapes.is_smooth & ~shapes.is_steep, cells)
+    face, area_m2 = _label(is_high & shapes.is_smooth, cells)
     is_leaves = (_share(face, is_green) > 0.5) & (_share(face, shapes.is_plane) < options.green_plane_share)
     is_face = ((area_m2 > options.least_face_m2) & ~is_leaves)[face]
     # Sparse points show no faces. Then the colour decides, unless the camera shows no green at all.
@@ -144,8 +143,8 @@ def _find_trees(cells: CellFeatures, shapes: _Shapes, is_free: Bools, is_leafy: 
     return _grow(cores, is_free & (is_leafy | ~shapes.is_smooth), _count_cells(cells, options.edge_m))
 
 
-def _fit_planes(cells: CellFeatures, radius: int) -> tuple[Floats, Floats]:
-    """The RMS distance of the points around each cell from their plane, and its slope; NaN among too few points."""
+def _fit_planes(cells: CellFeatures, radius: int) -> Floats:
+    """The RMS distance of the points around each cell from their plane; NaN among too few points."""
     has_point = np.isfinite(cells.up_m)
     width = 2 * radius + 1
     count = _sum(has_point.astype(np.float64), radius)
@@ -161,7 +160,7 @@ def _fit_planes(cells: CellFeatures, radius: int) -> tuple[Floats, Floats]:
     north = (yz * xx - xz * xy) / determinant
     vertical = np.maximum(zz - east * xz - north * yz, 0.0) * count / (count - 3.0)
     slope = np.hypot(east, north)
-    return np.sqrt(vertical / (1.0 + slope**2)), slope
+    return np.sqrt(vertical / (1.0 + slope**2))
 
 
 def _count_cells(cells: CellFeatures, length_m: float) -> int:

@@ -20,8 +20,7 @@ class ClassOptions:
     roof_scatter_m: float = 0.04
     # Matching adds this share of a point's sigma. Neighbours share the rest.
     scatter_sigmas: float = rule(0.5, off=0.0)
-    # The slope of 60 degrees. What is steeper is a wall, or the side of a crown.
-    steepest_roof: float = rule(1.8, off=inf)
+    steepest_roof: float = 1.8  # Has no effect; only for released programs
     # Cars are lower. So is what counts as the noise of the ground.
     lowest_roof_m: float = 2.0
     # A crown is smooth on smaller patches by chance.

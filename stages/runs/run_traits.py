@@ -50,6 +50,10 @@ class RunTraits:
         """The user has said that the heights are in EGM96."""
         return str(self._setting("ingest", "height_datum")).lower() == "egm96"
 
+    def has_replaced_attitudes(self) -> bool:
+        """The photos overruled a logged attitude."""
+        return any("logged attitude" in phrase for phrase in self._ingested.get("overruled", ()))
+
     def is_free_network(self) -> bool:
         """The photos alone gave the shape of the model."""
         return bool(self._ingested.get("placement"))

@@ -32,7 +32,7 @@ RELEASES = {
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
-    "next": Release("the version after 0.3.0", {"ingest": 26, "refine": 28, "fuse": 25, "score": 19}),
+    "next": Release("the version after 0.3.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
 }
 
 
@@ -96,6 +96,11 @@ WRONG_RESULTS = (
         "**A plain receiver, or a blend of two, could pass for RTK:** heights were 2 m off with a sigma of 0.3 m. "
         "Positions could be 70 ms early",
         "next", "ingest", RunTraits.has_log,
+    ),
+    WrongResult(
+        "of a wall, from a few photos with logged attitudes",
+        "Right attitudes could be replaced, so that the wall lay on the ground",
+        "next", "ingest", RunTraits.has_replaced_attitudes,
     ),
     WrongResult(
         "with PPK",

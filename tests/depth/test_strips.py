@@ -59,3 +59,9 @@ def test_a_drive_is_one_strip_but_an_orbit_and_two_rows_along_a_facade_are_not()
     orbit = 57.0 * np.column_stack([np.cos(_TURN), np.sin(_TURN), np.ones(30)])
     assert _share(orbit, -orbit) == 1.0
     assert _share(np.vstack([_line(up=10.0), _line(up=30.0)]), (0.0, 1.0, 0.0)) > 0.9
+
+
+@pytest.mark.parametrize(("photos", "is_orbit"), [(30, True), (20, True), (4, False)])
+def test_an_orbit_before_a_far_background_is_no_strip(photos, is_orbit):
+    outwards = np.column_stack([np.cos(_TURN), np.sin(_TURN), np.zeros(30)])[:photos]
+    assert (_share(20.0 * outwards, -outwards) > 0.5) == is_orbit

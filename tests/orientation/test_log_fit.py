@@ -1,0 +1,62 @@
+"""Two photos whose matches are projections of known points: a log that fits stays, and a wrong one does not."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from scipy.spatial.transform import Rotation
+
+from pipeline.engine.work import Work
+from pipeline.flight import Flight
+from pipeline.geometry.poses import MeasuredPose, PoseSigmas
+from pipeline.images.image_files import ImageFile
+from pipeline.orientation.links import fit_link
+from pipeline.orientation.log_checks import judge_log, warn_of_accurate_poses
+from pipeline.orientation.model import orient
+from pipeline.orientation.view_graph import ViewGraph
+from tests.support import fuzzing
+from tests.support.scenes.survey_orientation import LENS, LENS_SIGMAS
+
+EXACT = PoseSigmas(np.full(3, 1e-5), np.radians(np.full(3, 0.001)))
+
+
+def orient_pair(seed, monkeypatch, wrong_deg=0.0):
+    """The cameras look and move in any direction. Even seeds show a plane, and odd ones a deep scene."""
+    rng = np.random.default_rng(seed)
+    first = MeasuredPose(Rotation.random(random_state=rng).as_matrix(), np.zeros(3), EXACT, EXACT)
+    baseline_m = Rotation.random(random_state=rng).apply([rng.uniform(0.4, 2.5), 0.0, 0.0])
+    turn = Rotation.from_rotvec(rng.normal(0.0, 3.0, 3), degrees=True).as_matrix()
+    second = replace(first, rotation=first.rotation @ turn, centre=baseline_m)
+    in_first = rng.uniform((0, 0), (LENS.width, LENS.height), (400, 2))
+    rays = LENS.rays(in_first)
+    depth_m = 10.0 / (rays @ (*rng.uniform(-0.5, 0.5, 2), 1.0)) * np.exp(seed % 2 * 0.6 * np.sin(8.0 * rays[:, 0]))
+    in_second = LENS.project(((rays * depth_m[:, None]) @ first.rotation.T - baseline_m) @ second.rotation)
+    matches = rng.normal(np.array([in_second, in_first])[:, LENS.contains(in_second)], 0.4)
+
+    def link(graph):
+        graph.links[1, 0] = fit_link(*graph.photos[::-1], *matches)
+
+    monkeypatch.setattr(ViewGraph, "link_in_sequence", link)
+    wrong = Rotation.from_euler("z", wrong_deg, degrees=True).as_matrix()
+    poses = {"a": first, "b": replace(second, rotation=second.rotation @ wrong)}
+    log = Flight(
+        dict.fromkeys(poses),
+        dict.fromkeys(poses, LENS),
+        poses,
+        lens_sigmas=dict.fromkeys(poses, LENS_SIGMAS),
+        images=dict.fromkeys(poses, ImageFile("", "")),
+    )
+    return orient(Work(), log)
+
+
+@pytest.mark.fuzz
+def test_exact_poses_stay_whichever_way_the_cameras_look(monkeypatch):
+    seeds = range(min(fuzzing.mutations_wanted(8), 200))
+    assert [seed for seed in seeds if orient_pair(seed, monkeypatch).flight.first_poses] == []
+
+
+def test_a_pose_that_only_claims_to_be_exact_is_replaced_with_the_evidence(monkeypatch):
+    found = orient_pair(1, monkeypatch, wrong_deg=30.0)
+    (warning,) = warn_of_accurate_poses(found, judge_log(found))
+    assert "stated as accurate" in warning
+    assert float(warning.partition("each other by ")[2].split()[0]) > 3.0

@@ -56,10 +56,6 @@ def widen_drift(model: SystematicErrors, off_m: Floats, used: Bools) -> Systemat
 _FEWEST_PHOTOS = 12
 # Places at which the heights of the halves are compared, and the least angle between the rays of a half there.
 _PLACES, _LEAST_PARALLAX_RAD = 24, np.radians(2.0)
-# Root mean square of a term of the residual distortion, in half diagonals: 0.2 px at 1600 x 1200.
-_RESIDUAL_SIGMA = 2e-4
-# Terms that predict the other half less than this much better, in chi-square, do so by chance.
-_CLEARLY_BETTER = 9.0
 _FIXED = 1e-4
 
 
@@ -73,22 +69,9 @@ class _Half:
 
 
 def choose_residual_terms(problem: BundleProblem, state: AdjustmentState) -> Floats:
-    """(c,) sigmas of the residual distortion: 0 unless its values from each half predict the other half better."""
-    half, lenses = _split_frames(problem), problem.lenses
-    sigma = np.where(_is_checked(problem, half), _RESIDUAL_SIGMA, 0.0)
-    if not sigma.any():
-        return sigma
-    free, start = problem.with_residual_terms(state, sigma)
-    halves = _adjust_halves(free, start, half)
-    covariances = [one.covariances.block(free.key_of_lens) for one in halves]
-    for k in np.flatnonzero(sigma).tolist():
-        rows = np.searchsorted(free.lenses.unknown, lenses.residual_places(k))
-        values, gain = [one.step[free.key_of_lens][rows] for one in halves], 0.0
-        for own, other, covariance in zip(values, values[::-1], covariances, strict=True):
-            information = np.linalg.inv(covariance[np.ix_(rows, rows)])
-            gain += float(own @ information @ own - (own - other) @ information @ (own - other))
-        sigma[k] *= gain > _CLEARLY_BETTER
-    return sigma
+    """(c,) sigmas of the residual distortion, as in `refine_flight`."""
+    del state
+    return np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
 
 
 def compare_halves(problem: BundleProblem, state: AdjustmentState) -> SelfCheck:

@@ -16,16 +16,11 @@ from pipeline.geometry.poses import RelativePose, relative_pose
 from pipeline.refinement.feature_tracks import PairInliers
 from pipeline.refinement.pair.refined_pair import NO_INLIER
 from pipeline.refinement.pair.relative_pose import (
-    _FOLLOWED_ON,
-    LEAST_MATCHES,
     UndeterminedPose,
     fit_relative_pose,
     pose_inliers,
-    run_gauss_newton,
 )
 
-# If so many matches agree with a pose near the log, a search for other poses would select the same ones.
-_CLEAR_MAJORITY = 0.8
 # Largest error of a faulty gimbal.
 _ANY_TURN_RAD = 0.2
 
@@ -35,9 +30,6 @@ def select_consistent_matches(log: Flight, matched: PairInliers) -> tuple[PairIn
     if not len(matched):
         return matched, NO_INLIER
     pose = relative_pose(log.logged_poses[matched.pair.ref], log.logged_poses[matched.pair.src])
-    near_log = _inliers_near_log(matched, pose)
-    if len(near_log) > _CLEAR_MAJORITY * len(matched):
-        return near_log, ""
     try:
         return _inliers_of_any(matched, pose, fit_relative_pose(matched, pose).error[None]), ""
     except UndeterminedPose as refusal:
@@ -55,19 +47,6 @@ def select_consistent_matches(log: Flight, matched: PairInliers) -> tuple[PairIn
         return matched.without_matches(), reason
     some = _inliers_of_any(matched, anywhere, found.error[None])
     return (some, "") if len(some) > 0.5 * len(matched) else (matched.without_matches(), reason)
-
-
-def _inliers_near_log(matched: PairInliers, pose: RelativePose) -> PairInliers:
-    """Matches that agree with the minimum nearest to the logged pose, without a search for others."""
-    if len(matched) < LEAST_MATCHES:
-        return matched.without_matches()
-    # Evenly over the table, and so over the image.
-    few = matched.rays.take(np.linspace(0, len(matched) - 1, min(_FOLLOWED_ON, len(matched))).astype(np.int64))
-    prior = RelativePosePrior.from_pose(pose)
-    start = np.zeros((1, 6))
-    found = linearise_epipolar(few, *prior.apply_error(start))
-    scale = 1.5 * np.median(np.abs(found.sine) / found.sigma, axis=-1)
-    return _inliers_of_any(matched, pose, run_gauss_newton(few, prior, start, scale).error)
 
 
 def _inliers_of_any(matched: PairInliers, pose: RelativePose, errors: Floats) -> PairInliers:

@@ -9,10 +9,9 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.geometry.arrays import Floats, Ints
-from pipeline.images.cache import WORKING_PX
 from pipeline.refinement.feature_tracks import TrackShard, load_stored
 from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentState, BundleProblem
-from pipeline.refinement.flight.error_model import count_surplus
+from pipeline.refinement.flight.error_model import choose_inflation
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.sparse_cholesky import Covariances
@@ -20,18 +19,12 @@ from pipeline.refinement.track_kernels import eliminate_depths, offset_gradients
 
 _CELLS = (8, 6)
 N_CELLS = _CELLS[0] * _CELLS[1]
-# The error of the lens model in each cell, px at 1600 px.
-_MODEL_ERROR_PX = 0.16
 
 
 def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
     """The factor by which the information of the matches is too large because all photos are distorted alike."""
-    if not (unknown := len(problem.lenses.unknown)):
-        return 1.0
-    side_px = max(max(camera.width, camera.height) for camera in problem.lenses.cameras)
-    moved = offset_effects(problem, state, covariances) * _MODEL_ERROR_PX * max(1.0, side_px / WORKING_PX)
-    excess = np.linalg.solve(covariances.block(problem.key_of_lens), moved.T @ moved)
-    return 1.0 + float(np.trace(excess)) / unknown / count_surplus(problem)
+    del state, covariances
+    return choose_inflation(problem)
 
 
 def offset_effects(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:

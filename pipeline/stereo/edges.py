@@ -33,16 +33,8 @@ _HUGE = f32(1e9)
 _SEED_SQUARE, _MOST_SEED_PX = np.ones((41, 41), np.uint8), 30.0
 # The surface behind an edge is a rival within this square.
 _BEHIND_SQUARE = np.ones((7, 7), np.uint8)
-# A score counts as if one more source gave this one. For a rival, it is at most this share of the pixel's own score.
-_UNSEEN_SCORE, _UNSEEN_SHARE = 0.45, 0.7
-# Added to the score of a sure depth.
-_SURE_GAIN = 0.03
-# A guess that may be hidden needs this score.
-_LEAST_SCORE = 0.25
 # One in so many diagonals of pixels is scored, away from edges.
 _DIAGONALS = 6
-# The costs, in scores, of a change by one pixel of parallax and of an edge; and the contrast that halves the latter.
-_SLOPE_COST, _EDGE_COST, _LIKENESS = 0.15, 4.0, 6.0
 # The support of a pixel's own surface, as a byte; and what a score of 1 adds to that of a rival.
 _EVEN, _UNIT = 128, 30.0
 # The side of an edge is in doubt within this square.
@@ -87,21 +79,23 @@ def search_edges(
         is_rival = [(cv2.absdiff(surface, inverse) > EDGE_PX * step) & (inverse > 0.0) for surface in surfaces[1:]]
         for surface, mask in zip(surfaces[1:], is_rival, strict=True):
             cv2.copyTo(inverse, (~mask).view(np.uint8), surface)
-        supports = _rate_surfaces(sources, _as_words(colours), surfaces, is_rival, is_sure, step)
-        found = _choose(surfaces, supports, colours, step) * (inverse > 0.0)
+        supports = _rate_surfaces(sources, _as_words(colours), surfaces, is_rival, is_sure, step, options)
+        found = _choose(surfaces, supports, colours, step, options) * (inverse > 0.0)
     if options.snap_radius_px:
         found = _snap_outlines(found, _as_words(colours), step, options.snap_radius_px)
     doubt = _measure_doubt(found, inverse, step)
     if sources and is_hidden.any():
-        found = found * ~_find_unsupported(sources, _as_words(colours), found, is_hidden, step)
+        found = found * ~_find_unsupported(sources, _as_words(colours), found, is_hidden, step, options)
     return found, doubt
 
 
-def _find_unsupported(sources: PackedSources, words: AnyArray, inverse: Singles, asked: Bools, step: float) -> Bools:
+def _find_unsupported(
+    sources: PackedSources, words: AnyArray, inverse: Singles, asked: Bools, step: float, options: DenseOptions
+) -> Bools:
     """Those of some pixels that score poorly, together with their neighbours among them."""
     places, excess = np.flatnonzero(asked), np.zeros(inverse.shape, f32)
     total, count = score_pixels(words, inverse, _list_pixels(places, words.shape[1]), sources, f32(step))
-    excess.ravel()[places] = (total / np.maximum(count, 1.0))[: len(places)] - _LEAST_SCORE
+    excess.ravel()[places] = (total / np.maximum(count, 1.0))[: len(places)] - options.hidden_score
     return asked & (cv2.blur(excess, (3, 3)) < 0.0)
 
 
@@ -168,7 +162,13 @@ def _list_pixels(places: AnyArray, width: int) -> AnyArray:
 
 
 def _rate_surfaces(
-    sources: PackedSources, words: AnyArray, surfaces: Singles, is_rival: Sequence[Bools], is_sure: Bools, step: float
+    sources: PackedSources,
+    words: AnyArray,
+    surfaces: Singles,
+    is_rival: Sequence[Bools],
+    is_sure: Bools,
+    step: float,
+    options: DenseOptions,
 ) -> Bytes:
     """(3, height, width) the supports of the pixels' own surface and of their rivals.
 
@@ -183,10 +183,10 @@ def _rate_surfaces(
         total, count = score_pixels(words, surface, _list_pixels(some, width), sources, f32(step))[:, : len(some)]
         return np.asarray((total + unseen) / (count + 1.0))
 
-    own = score(surfaces[0], places, _UNSEEN_SCORE)
+    own = score(surfaces[0], places, options.unseen_score)
     # No source sees a rival behind a true surface. So it must not win just because that surface is plain.
-    unseen = np.minimum(_UNSEEN_SHARE * own, _UNSEEN_SCORE)
-    own += _SURE_GAIN * is_sure.take(places)
+    unseen = np.minimum(options.unseen_share * own, options.unseen_score)
+    own += options.sure_gain * is_sure.take(places)
     supports = np.full(surfaces.shape, _EVEN, np.uint8)
     for surface, mask, support in zip(surfaces[1:], is_rival, supports[1:], strict=True):
         rows = np.flatnonzero(mask.take(places))
@@ -195,10 +195,10 @@ def _rate_surfaces(
     return supports
 
 
-def _choose(surfaces: Singles, supports: Bytes, colours: Bytes, step: float) -> AnyArray:
+def _choose(surfaces: Singles, supports: Bytes, colours: Bytes, step: float, options: DenseOptions) -> AnyArray:
     grey, red, blue, _ = cv2.split(cv2.morphologyEx(colours, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8)))
     words = cv2.merge([*supports, cv2.max(grey, cv2.max(red, blue))]).view(np.int32).reshape(grey.shape)
-    costs = _UNIT * _SLOPE_COST / step, _UNIT * _EDGE_COST, _LIKENESS
+    costs = _UNIT * options.slope_cost / step, _UNIT * options.edge_cost, options.edge_contrast
     return cv2.medianBlur(pick_of_three(words, surfaces, tuple(map(f32, costs))), 3)
 
 

@@ -32,22 +32,10 @@ _LONGEST_PX = 480
 _BOUGHS_PX = 0.7, 4.0
 # Added to grey values, so that the ratios of dark ones stay tame. The least contrast of a pattern, as such a ratio.
 _DARK, _LEAST_CONTRAST = 20.0, 0.03
-# A sample is sought if fewer of its fine ones have a depth.
-_KNOWN_SHARE = 0.25
 # Narrower places are hidden behind an edge.
 _LEAST_AREA = np.ones((3, 3), np.uint8)
-# Farther sources see a crown from another side, and only add noise.
-_MOST_SOURCES = 4
-# The sweep reaches from the first to the second multiple of the inverse depths of the sparse points.
-_FARTHER, _NEARER = 0.9, 1.9
-_MOST_PLANES = 128
 # The box filters of the window, and those of the surroundings whose depths a window prefers; each is applied twice.
 _WINDOW, _SURROUNDINGS = (5, 5), (9, 9)
-_SURROUNDINGS_WEIGHT = 2.0
-# Depths with this share of the best score count for the sigma.
-_RIVAL_SHARE = 0.83
-# The least sigma, in planes.
-_LEAST_SIGMA = 0.4
 
 
 def count_halvings(view: PinholeView, levels: int) -> int:
@@ -60,10 +48,10 @@ def sweep_foliage(
     ref: GreyView, sources: Sequence[GreyView], seeds: Floats, known: Singles, halvings: int, options: DenseOptions
 ) -> RawDepths:
     """The coarse map of a view. The `known` inverse depths of its fine samples stay in it, without support."""
-    ref, *sources = (_reduce(one, halvings) for one in (ref, *sources[:_MOST_SOURCES]))
+    ref, *sources = (_reduce(one, halvings) for one in (ref, *sources[: options.foliage_sources]))
     size = ref.grey.shape[1] // STRIDE, ref.grey.shape[0] // STRIDE
     share = cv2.resize((known > 0.0).astype(f32), size, interpolation=cv2.INTER_AREA)
-    is_open = share < _KNOWN_SHARE
+    is_open = share < options.foliage_known_share
     found = np.zeros((3, *share.shape), f32)
     found[0] = cv2.resize(known, size, interpolation=cv2.INTER_NEAREST_EXACT) * ~is_open
     found[1] = step = measure_parallax_step(ref.view, [one.view for one in sources], seeds)
@@ -71,10 +59,13 @@ def sweep_foliage(
     pattern, contrast = _find_pattern(ref.grey * _enlarge(is_open))
     is_open &= contrast[::STRIDE, ::STRIDE] > _LEAST_CONTRAST
     if (is_open := cv2.morphologyEx(is_open.view(np.uint8), cv2.MORPH_OPEN, _LEAST_AREA) > 0).any():
-        farthest, nearest = np.quantile(1.0 / ref.view.project(seeds)[1], (0.01, 0.99)) * (_FARTHER, _NEARER)
-        count = min(LANES * int(np.ceil((nearest - farthest) / step / LANES)), _MOST_PLANES)
+        farthest, nearest = np.quantile(1.0 / ref.view.project(seeds)[1], (0.01, 0.99)) * (
+            options.foliage_farther,
+            options.foliage_nearer,
+        )
+        count = min(LANES * int(np.ceil((nearest - farthest) / step / LANES)), options.foliage_planes)
         planes, apart = np.linspace(farthest, nearest, count, dtype=f32, retstep=True)
-        plane, sigma, support = _pick_planes(_correlate(ref.view, pattern, sources, is_open, planes), is_open)
+        plane, sigma, support = _pick_planes(_correlate(ref.view, pattern, sources, is_open, planes), is_open, options)
         found[:, is_open] = (farthest + apart * plane) * (support > 0.0), apart * sigma, support
     return RawDepths.from_search(np.array([_enlarge(layer) for layer in found]), _for_foliage(options))
 
@@ -173,7 +164,7 @@ def _add_products(
             store(products[n], first, total)
 
 
-def _pick_planes(products: Singles, is_open: Bools) -> Singles:
+def _pick_planes(products: Singles, is_open: Bools, options: DenseOptions) -> Singles:
     """(3, open samples) the best plane, its sigma, and the correlation there; that is 0 at an end of the sweep."""
     left, top, columns, rows = cv2.boundingRect(is_open.view(np.uint8))
     is_open = is_open[top : top + rows, left : left + columns]
@@ -183,12 +174,12 @@ def _pick_planes(products: Singles, is_open: Bools) -> Singles:
     correlations = volume[is_open]
     squares = np.square(np.maximum(volume, 0.0, out=volume), out=volume)
     around = cv2.blur(cv2.blur(cv2.blur(squares, _SURROUNDINGS), _SURROUNDINGS)[is_open], (5, 1))
-    scores = correlations + f32(_SURROUNDINGS_WEIGHT) * np.sqrt(np.maximum(around, 0.0))
+    scores = correlations + f32(options.foliage_surroundings) * np.sqrt(np.maximum(around, 0.0))
     best, rows_at, numbers = scores.argmax(axis=1), np.arange(len(scores)), np.arange(scores.shape[1], dtype=f32)
-    weights = np.maximum(scores - f32(_RIVAL_SHARE) * scores[rows_at, best, None], 0.0)
+    weights = np.maximum(scores - f32(options.foliage_rival_share) * scores[rows_at, best, None], 0.0)
     total, first, second = (weights @ numbers.astype(np.float64)[:, None] ** (0, 1, 2)).T
     mean = first / (total + 1e-12)
-    sigma = np.sqrt(np.maximum(second / (total + 1e-12) - mean**2, 0.0) + _LEAST_SIGMA**2)
+    sigma = np.sqrt(np.maximum(second / (total + 1e-12) - mean**2, 0.0) + options.foliage_least_sigma**2)
     is_inner = (best > 0) & (best < scores.shape[1] - 1)
     # Between two rivals, their mean would lie in the air.
     return np.array([np.clip(mean, best - 0.5, best + 0.5), sigma, correlations[rows_at, best] * is_inner], f32)

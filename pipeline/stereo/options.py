@@ -82,5 +82,35 @@ class DenseOptions:
     # Coarse maps agree by chance on patches of up to this number of samples; two maps alone on twice as many.
     foliage_patch: int = rule(48, off=0)
 
+    # Limits within the rules of the sky.
+    sky_smooth_levels: int = 8  # A smooth sample differs from its neighbours by less, in each colour
+    sky_plain_levels: float = 2.0  # The mean of that in the sky, if the photos are from almost the same place
+    same_place_share: float = 0.1  # They are if their usual distance is below this share of `room_m`
+    sky_dip: float = 0.09  # Poses and haze let the sky reach this sine below the horizon
+    sky_below: float = 0.1  # This share of a region may lie still lower
+    solid_share: float = 0.2  # With this share of measured depths, a region or a floating thing is solid
+    sky_exposure: float = 0.4  # Two colours are alike if their logarithms differ by less in their mean
+    sky_hue: float = 0.12  # Each must also differ from that mean by less than this
+    sky_blocked_weight: float = 0.1  # A measured thing in its place counts against a region with this weight
+
+    # Limits within the search at edges.
+    unseen_score: float = 0.45  # A score counts as if one more source gave this one
+    unseen_share: float = 0.7  # For a rival, that is at most this share of the pixel's own score
+    sure_gain: float = 0.03  # Added to the score of a sure depth
+    hidden_score: float = 0.25  # A guess that may be hidden needs this score
+    slope_cost: float = 0.15  # Of a change by one pixel of parallax, in scores
+    edge_cost: float = 4.0  # Of an edge, in scores
+    edge_contrast: float = 6.0  # This contrast halves it
+
+    # Limits within the sweep of foliage.
+    foliage_known_share: float = 0.25  # A coarse sample is sought if fewer of its fine ones have a depth
+    foliage_sources: int = 4  # Farther sources see a crown from another side, and only add noise
+    foliage_farther: float = 0.9  # The sweep begins at this multiple of the inverse depths of the sparse points
+    foliage_nearer: float = 1.9  # It ends at this one
+    foliage_planes: int = 128  # The most that it tries
+    foliage_surroundings: float = 2.0  # The weight with which a window prefers the depths around it
+    foliage_rival_share: float = 0.83  # Depths with this share of the best score count for the sigma
+    foliage_least_sigma: float = 0.4  # In planes
+
 
 DENSE_OPTIONS = DenseOptions()

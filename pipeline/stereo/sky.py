@@ -22,26 +22,12 @@ from pipeline.stereo.edges import NearPhotos
 from pipeline.stereo.options import DenseOptions
 from pipeline.stereo.views import PinholeView, grid_pixels
 
-# A smooth sample differs from its neighbours by less than this, in each colour.
-_SMOOTH_LEVELS = 8
-# If the photos are from almost the same place, the mean difference in the sky is below this.
-_PLAIN_LEVELS = 2.0
 # Nearer to its outline, a region shares the depths of what stands before it. In samples.
 _INNER_SQUARE = np.ones((7, 7), np.uint8)
-# Poses and haze let the sky reach this sine below the horizon. A region may have this share below it.
-_DIP, _MOST_BELOW = 0.09, 0.1
-# With this share of measured depths, a region or a floating thing is solid.
-_MOST_MEASURED = 0.2
-# Two colours are alike if their logarithms differ by less than this in their mean, and by less than this from it.
-_SAME_EXPOSURE, _SAME_HUE = 0.4, 0.12
-# A measured thing in its place counts against a region with this weight.
-_BLOCKED_WEIGHT = 0.1
 # Added to colours, so that the ratios of dark ones stay tame.
 _DARK = 10.0
 # The comparison takes every so many rows and columns of samples.
 _FEW = 4
-# Photos are from almost the same place if their usual distance is below this share of the size of a room.
-_NEAR_SHARE = 0.1
 _SQUARE = np.ones((3, 3), np.uint8)
 
 
@@ -62,7 +48,7 @@ def find_sky(photos: NearPhotos, inverse: Singles, is_measured: Bools, up: Float
     colour, sines = cv2.GaussianBlur(photos.ref.colour, (3, 3), 0.0), _measure_elevations(view, up)
     is_inside = cv2.erode(grey, _SQUARE, iterations=2, borderValue=(0,)) > 0
     changes = _measure_changes(colour)
-    cores = cv2.erode(((changes < _SMOOTH_LEVELS) & is_inside).view(np.uint8), _SQUARE)
+    cores = cv2.erode(((changes < options.sky_smooth_levels) & is_inside).view(np.uint8), _SQUARE)
     count, regions = cv2.connectedComponents(cores, connectivity=4)
     is_inner = cv2.erode(cores, _INNER_SQUARE) > 0
     inner = regions[is_inner]
@@ -73,17 +59,19 @@ def find_sky(photos: NearPhotos, inverse: Singles, is_measured: Bools, up: Float
 
     is_sky = sizes > (options.sky_radius * max(grey.shape)) ** 2
     is_sky &= np.bincount(regions[cv2.erode(is_inside.view(np.uint8), _SQUARE, iterations=2) == 0], None, count) > 0
-    is_sky &= (average(sines) > 0.0) & (average(sines < -_DIP) < _MOST_BELOW)
-    is_sky &= average(is_measured) < _MOST_MEASURED
-    is_sky &= _rate_infinity(photos, colour, regions * (is_sky[regions] & is_inner), count) >= options.sky_agreement
+    is_sky &= (average(sines) > 0.0) & (average(sines < -options.sky_dip) < options.sky_below)
+    is_sky &= average(is_measured) < options.solid_share
+    is_sky &= (
+        _rate_infinity(photos, colour, regions * (is_sky[regions] & is_inner), count, options) >= options.sky_agreement
+    )
     is_alike = np.zeros_like(is_sky)
     apart_m = [float(np.linalg.norm(one.photo.view.pose.centre - view.pose.centre)) for one in photos.sources]
-    if np.median(apart_m or [0.0]) < _NEAR_SHARE * options.room_m:
+    if np.median(apart_m or [0.0]) < options.same_place_share * options.room_m:
         is_alike = is_sky & (average(grey) > np.mean(grey[is_inside]))
-        is_sky = is_alike & (average(inverse) * options.room_m < 1.0) & (average(changes) < _PLAIN_LEVELS)
+        is_sky = is_alike & (average(inverse) * options.room_m < 1.0) & (average(changes) < options.sky_plain_levels)
     sky = cv2.dilate(is_sky[regions].view(np.uint8), _SQUARE) > 0
     alike = (cv2.dilate(is_alike[regions].view(np.uint8), _SQUARE, iterations=4) > 0) & ~is_measured
-    return SkySamples(_add_clouds(sky & (sines > -_DIP), is_inside, is_measured, sines), alike)
+    return SkySamples(_add_clouds(sky & (sines > -options.sky_dip), is_inside, is_measured, sines, options), alike)
 
 
 def _measure_elevations(view: PinholeView, up: Floats) -> Singles:
@@ -101,7 +89,7 @@ def _measure_changes(colour: AnyArray) -> AnyArray:
     return cv2.max(cv2.max(red, green), blue)
 
 
-def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: int) -> Floats:
+def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: int, options: DenseOptions) -> Floats:
     """(count,) the share of each region that the sources show smooth and alike at infinity; 1 if none shows it."""
     view, same, seen = photos.ref.photo.view, np.zeros(count), np.zeros(count)
     rows, columns = (_FEW * index for index in np.nonzero(regions[::_FEW, ::_FEW]))
@@ -112,21 +100,27 @@ def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: i
         u, v = pixels[shown].astype(np.int64).T
         at, theirs = (rows[shown], columns[shown]), cv2.GaussianBlur(src.colour, (3, 3), 0.0)
         in_src = v // STRIDE, u // STRIDE
-        is_same = (_measure_changes(theirs)[in_src] < _SMOOTH_LEVELS) & _are_alike(colour[at], theirs[in_src])
+        is_same = (_measure_changes(theirs)[in_src] < options.sky_smooth_levels) & _are_alike(
+            colour[at], theirs[in_src], options
+        )
         # What the source has measured there may stand before the sky.
-        weights = (src.photo.grey[v, u] > 0) * np.where((src.checked[in_src] > 0.0) & ~is_same, _BLOCKED_WEIGHT, 1.0)
+        weights = (src.photo.grey[v, u] > 0) * np.where(
+            (src.checked[in_src] > 0.0) & ~is_same, options.sky_blocked_weight, 1.0
+        )
         same += np.bincount(regions[at], is_same * weights, count)
         seen += np.bincount(regions[at], weights, count)
     return (same + 1.0) / (seen + 1.0)
 
 
-def _are_alike(ours: Bytes, theirs: Bytes) -> Bools:
+def _are_alike(ours: Bytes, theirs: Bytes, options: DenseOptions) -> Bools:
     ratios = np.log((theirs + f32(_DARK)) / (ours + f32(_DARK)))
     exposure = ratios.mean(axis=1)
-    return np.asarray((np.abs(exposure) < _SAME_EXPOSURE) & (np.abs(ratios.T - exposure).max(axis=0) < _SAME_HUE))
+    return np.asarray(
+        (np.abs(exposure) < options.sky_exposure) & (np.abs(ratios.T - exposure).max(axis=0) < options.sky_hue)
+    )
 
 
-def _add_clouds(sky: Bools, is_inside: Bools, is_measured: Bools, sines: Singles) -> Bools:
+def _add_clouds(sky: Bools, is_inside: Bools, is_measured: Bools, sines: Singles, options: DenseOptions) -> Bools:
     """The sky with the things that it encloses, alone or with the rim. The largest other thing is the scene."""
     if not sky.any():
         return sky
@@ -134,7 +128,7 @@ def _add_clouds(sky: Bools, is_inside: Bools, is_measured: Bools, sines: Singles
     is_inner = cv2.erode(is_inside.view(np.uint8), _SQUARE) > 0
     count, things, boxes, _ = cv2.connectedComponentsWithStats((is_inner & ~sky).view(np.uint8), connectivity=4)
     sizes = boxes[:, cv2.CC_STAT_AREA]
-    floats = np.bincount(things[is_measured], minlength=count) < _MOST_MEASURED * sizes
+    floats = np.bincount(things[is_measured], minlength=count) < options.solid_share * sizes
     floats &= (np.bincount(things[sines < 0.0], minlength=count) == 0) & (sizes < sizes[1:].max(initial=0))
     floats[0] = False
     found = sky | floats[things]

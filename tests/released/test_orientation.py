@@ -22,6 +22,7 @@ from pipeline._released.orientation import (
     homography_errors,
     measure_pair,
 )
+from pipeline._released.second_pass import join_left_over
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.matches import MatchRays
@@ -32,6 +33,7 @@ from pipeline.georeferencing.ingest_tables import IngestTables, build_tables
 from pipeline.georeferencing.log_streams import Mount
 from pipeline.images.image_files import image_files
 from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.view_graph import ViewGraph
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from pipeline.simulation.flight import Trajectory
 from tests.support.ingesting import Recorder
@@ -123,3 +125,16 @@ def test_samples_and_the_homography_find_the_error_of_a_logged_pose() -> None:
     for found in (homography_errors(rays, prior), fit_minimal_samples(rays, prior, np.arange(40)[None], 1.0)):
         assert found == pytest.approx(error[None], abs=0.002)
     assert compose_errors(error, -error) == pytest.approx(np.zeros(6), abs=1e-12)
+
+
+def test_the_second_pass_links_a_photo_that_is_left_over(survey):
+    root, context = str(survey[0]), Recorder()
+    records = [read_photo(str(photo)) for photo in sorted(survey[0].iterdir())[:3]]
+    found = build_tables(records, [], root=root, height_datum="auto", geoid=None)
+    images = image_files(found.frames, root, context.scratch, context.cache)
+    graph = ViewGraph.of(context, Flight.from_tables({"frames": found.frames, "cameras": found.cameras}, images))
+    graph.link_in_sequence()
+    graph.link_neighbours()
+    graph.links = {(1, 0): graph.links[1, 0]}
+    assert join_left_over(graph, np.array([0, 0, 1]), np.array([True, True, False]))
+    assert (2, 1) in graph.links

@@ -178,7 +178,7 @@ SUITE = Suite(
             "sheffield,100-108,vague", "h20t,16-24,vague", "brighton,0-6,vague"
         ),
         "no poses, shuffled": _replay("sheffield,0-60,bare,shuffled"),
-        "a street, and the park without poses": _replay("street", "park,bare"),
+        "tower with a zoom": _replay("tower-zoom"),
         "a walk of 3 m per photo": _replay("sheffield,100-132,walk", "h20t,16-48,walk"),
         "a room without poses": _replay("room"),
         _PARK: _replay("park"),
@@ -214,7 +214,8 @@ SUITE = Suite(
         "similar_rounds": Evidence("eight flights without poses", {"no poses, shuffled": [_SIZE[0], "error %"]}),
         "twin_cost": Evidence("hololens", {"a room without poses": _SHAPE}),
         "behind_plane": Evidence("the solar park", {_PARK: ["tie points twice too far"]}),
-        "weak_share": Evidence("the solar park", {"a street, and the park without poses": _SIZE}),
+        "full_vote_matches": Evidence("the solar park", {"tower with a zoom": _SHAPE}),
+        "weak_share": Evidence("the solar park", {_PARK: _SHAPE, "that park without poses": _SHAPE}),
         "loose_share": Evidence("caliterra", {"a walk of 3 m per photo": ["error %", "scale error %"]}),
         "false_link_sigmas": Evidence(_UNKNOWN, {_PARK: _SHAPE}),
         "link_error_px": Evidence(_UNKNOWN, {"false pairs": ["false pairs"]}),

@@ -16,14 +16,12 @@ from pipeline.geometry.poses import CameraPose, MeasuredPose
 from pipeline.geometry.rotations import compose_vectors
 from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
-from pipeline.orientation.link_checks import drop_weak_joints
 from pipeline.orientation.links import Link, unit_vectors
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import fit_placement, place_poses
 from pipeline.orientation.rotation_averaging import average_relative_rotations
 from pipeline.orientation.scene_distance import PairDistance, measure_points
 from pipeline.orientation.vertical import VerticalClues
-from pipeline.orientation.view_graph import _list_linked, link_ends
 from pipeline.refinement.pair.relative_pose import _agreement_limit, limit_leverage, poses_of_plane
 
 _FEWEST_ON_PLANE = 8
@@ -160,20 +158,3 @@ def list_track_links(self: reconstruction.Reconstruction) -> list[Link]:
     """The links with one pixel for each feature."""
     both = zip(self.links, reconstruction.list_ties(self.log, self.links), strict=True)
     return [replace(link, ref_px=ties.pixels[:, 0], src_px=ties.pixels[:, 1]) for link, ties in both]
-
-
-def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
-    """(m,) weights by the number of matches, up to 1."""
-    return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
-
-
-def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
-    """As `drop_weak_joints`, for photos without positions."""
-    return drop_weak_joints(links, np.zeros(link_ends(links).max(initial=0) + 1, np.bool_), options)
-
-
-def find_firm_links(links: Sequence[Link], n_photos: int) -> Bools:
-    """(m,) links that are part of a loop of three or four photos."""
-    pairs = link_ends(links).tolist()
-    near = _list_linked(pairs, n_photos)
-    return np.array([any(k in near[b] or near[k] & near[b] - {a} for k in near[a] - {b}) for a, b in pairs], np.bool_)

@@ -129,20 +129,22 @@ def count_hinged_photos(kept_by_pair: Mapping[tuple[str, str], int], joints: Seq
     if not (part_of := label_parts(kept_by_pair, joints)):
         return 0
     ((largest, size),) = Counter(part_of.values()).most_common(1)
-    pairs = [pair for pair in _list_ties(kept_by_pair, joints) if part_of[pair[0]] == largest]
-    ends = np.unique(pairs, return_inverse=True)[1].reshape(-1, 2)
-    return size - int(np.bincount(label_loops(ends, size)).max())
+    names, ends = np.unique([*_list_mapping_pairs(kept_by_pair), *joints], return_inverse=True)
+    ends = ends.reshape(-1, 2)
+    is_own = np.array([part_of.get(name) == largest for name in names.tolist()])
+    part = label_components(ends, len(names))
+    loops = label_loops(ends[part[ends[:, 0]] == part[is_own][0]], len(names))
+    return size - int(np.bincount(loops[is_own]).max())
 
 
 def label_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> dict[str, int]:
     """The number of the part of each mapped photo. The pairs in `joints` hold parts together, but map nothing."""
-    if not (pairs := _list_ties(kept_by_pair, joints)):
+    if not (pairs := _list_mapping_pairs(kept_by_pair)):
         return {}
-    names, indices = np.unique(pairs, return_inverse=True)
-    return dict(zip(names.tolist(), label_components(indices, len(names)).tolist(), strict=True))
+    names, indices = np.unique([*pairs, *joints], return_inverse=True)
+    is_mapped = np.isin(names, pairs)
+    return dict(zip(names[is_mapped].tolist(), label_components(indices, len(names))[is_mapped].tolist(), strict=True))
 
 
-def _list_ties(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]]) -> list[Sequence[str]]:
-    pairs = [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]
-    mapped = {frame for pair in pairs for frame in pair}
-    return [*pairs, *filter(mapped.issuperset, joints)]
+def _list_mapping_pairs(kept_by_pair: Mapping[tuple[str, str], int]) -> list[Sequence[str]]:
+    return [frames for frames, kept in kept_by_pair.items() if kept >= FEWEST_DEPTHS]

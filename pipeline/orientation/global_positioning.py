@@ -37,7 +37,7 @@ class FreeNetwork:
 
     poses: CameraPose
     length: Floats  # (m,) of each baseline
-    votes: Floats  # (m,) up to 1; less for a link whose rotation disagrees
+    votes: Floats  # (m,) see `count_votes`; less for a link whose rotation disagrees
     fitting: Bools  # (m,) links that agree with the poses, and whose lengths are measured against the others
 
 

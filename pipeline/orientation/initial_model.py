@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import compress
 
 import numpy as np
 
 from pipeline.flight import Flight
-from pipeline.orientation.link_checks import choose_twins, screen_links
+from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
 from pipeline.orientation.links import Link
 from pipeline.orientation.model_adjustment import SETTLED_FOCAL, adjust_model
 from pipeline.orientation.model_checks import cut_hinges
@@ -17,7 +18,7 @@ from pipeline.orientation.pair_search import match_left_over
 from pipeline.orientation.parts import fit_parts
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.repeated_scenes import match_by_log
-from pipeline.orientation.view_graph import FOUNDING_MATCHES, ViewGraph
+from pipeline.orientation.view_graph import ViewGraph
 
 
 def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
@@ -65,7 +66,8 @@ def position_photos(log: Flight, links: Sequence[Link], options: OrientationOpti
 
 def start_other_parts(model: Reconstruction, candidates: Sequence[Link], options: OrientationOptions) -> Reconstruction:
     """The reconstruction with new parts of photos that only link to each other, if positions hold these."""
-    links = [link for link in candidates if not model.poses.keys() & link.pair and link.n_matches >= FOUNDING_MATCHES]
+    links = [link for link in candidates if not model.poses.keys() & link.pair]
+    links = list(compress(links, count_votes(links, options) >= options.weak_share))
     new = position_photos(model.log, links, options)
     if not (held := [link for link in new.links if new.is_held[link.ref]]):
         return model

@@ -9,13 +9,13 @@ from itertools import compress
 import numpy as np
 
 from pipeline.flight import Flight
-from pipeline.geometry.arrays import Bools, Ints, Singles
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.robust_fit import find_median
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.tracks import NumberedFeatures
-from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+from pipeline.orientation.view_graph import LEAST_SPREAD, find_firm_links, link_ends
 
 # Two links are compared if they share this many points. Their depths then differ by at most this share, or disagree.
 _FEWEST_SHARED, _LARGEST_SCATTER = 8, 0.15
@@ -27,21 +27,56 @@ _Depths = tuple[Ints, Singles]
 """The features (n,) of a link in one of its photos, and their `Link.nearness`."""
 
 
+def count_votes(links: Sequence[Link], options: OrientationOptions) -> Floats:
+    """(m,) the say of each link where links disagree, up to 1. False links have few matches, but may be many."""
+    return np.minimum(np.array([link.n_matches for link in links]) / options.full_vote_matches, 1.0) ** 2
+
+
 def screen_links(links: Sequence[Link], log: Flight, options: OrientationOptions) -> list[Link]:
     """The links of a flight without those that a repeated pattern would give."""
     has_position = np.array([np.isfinite(pose.centre).all() for pose in log.logged_poses.values()])
-    return drop_weak_joints(links, has_position, options)
+    return drop_weak_joints(drop_doubtful_links(links, options), has_position, options)
+
+
+def drop_doubtful_links(links: Sequence[Link], options: OrientationOptions) -> list[Link]:
+    """The links without weak ones that may be some modules or rows off, and that strong ones speak against.
+
+    Such a link only repeats what two strong ones say. Or it claims a nearer view than strong links of both photos have,
+    and would then have more matches than these.
+    """
+    votes, of_photo = count_votes(links, options).tolist(), dict[int, dict[int, tuple[float, float]]]()
+    for link, vote in zip(links, votes, strict=True):
+        for own, other in ((link.ref, link.src), (link.src, link.ref)):
+            of_photo.setdefault(own, {})[other] = vote, link.spread
+
+    def is_doubtful(link: Link, vote: float) -> bool:
+        ref, src = (
+            {k: spread for k, (other, spread) in of_photo[own].items() if options.weak_share * other > vote}
+            for own in (link.ref, link.src)
+        )
+        return bool(ref.keys() & src.keys()) or min(max(at.values(), default=0.0) for at in (ref, src)) > max(
+            link.spread, 0.0
+        )
+
+    return [link for link, vote in zip(links, votes, strict=True) if not is_doubtful(link, vote)]
 
 
 def drop_weak_joints(links: Sequence[Link], has_position: Bools, options: OrientationOptions) -> list[Link]:
     """The links without those that equal windows of two houses would give, where no positions (n,) check them.
 
-    Such a link claims a more similar view than links of both photos with far more matches.
+    Such a link is weak and alone joins two groups of photos. Or it claims a more similar view than links of both photos
+    with far more matches.
     """
     if not links or has_position.all():
         return list(links)
-    is_checked = np.asarray(has_position[link_ends(links)].all(axis=1))
-    return list(compress(links, is_checked | ~_find_too_few_matches(links, options)))
+    ends = link_ends(links)
+    is_checked = np.asarray(has_position[ends].all(axis=1))
+    kept = is_checked | ~_find_too_few_matches(links, options)
+    links, ends, is_checked = list(compress(links, kept)), ends[kept], is_checked[kept]
+    votes, strongest = count_votes(links, options), np.zeros(len(has_position))
+    np.maximum.at(strongest, ends, votes[:, None])
+    is_strong = votes >= options.weak_share * strongest[ends].min(axis=1)
+    return list(compress(links, is_checked | is_strong | find_firm_links(links, len(has_position))))
 
 
 def _find_too_few_matches(links: Sequence[Link], options: OrientationOptions) -> Bools:

@@ -47,8 +47,9 @@ class OrientationOptions:
     confirming_miss_deg: float = rule(0.6, off=0.0)
     # Photos are tried with those that look alike, in up to this many rounds, unless all have positions that fit.
     similar_rounds: int = rule(4, off=0)
-    full_vote_matches: float = 100  # Has no effect; only for released programs
-    # Without positions, a pair goes if it has less than this share of the matches of wider pairs at both its photos.
+    # A pair with fewer matches has less weight, by their square. Equal modules or rows of crops give many such pairs.
+    full_vote_matches: float = rule(100, off=1)
+    # A pair with less than this share of the weight of others at its photos is not trusted against them.
     weak_share: float = rule(0.1, off=0.0)
     # Positions only place the model if their noise exceeds this share of the scene's distance; they would bend it.
     loose_share: float = rule(0.06, off=inf)

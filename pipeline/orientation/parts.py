@@ -13,13 +13,14 @@ import numpy as np
 from pipeline.flight import FirstPose, Flight, PhotoTags, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.poses import CameraPose
+from pipeline.orientation.link_checks import count_votes
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.placement import PlacementFit, Similarity, place_poses
 from pipeline.orientation.pose_graph import FREE_DISTANCE, fit_coarse_poses
 from pipeline.orientation.vanishing_point import find_vanishing_point
 from pipeline.orientation.vertical import VerticalClues, VerticalPriors
-from pipeline.orientation.view_graph import FOUNDING_MATCHES, LEAST_SPREAD, link_ends, split_parts
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
 
 # Share of the positions' common error that changes during a flight.
 _DRIFT_SHARE = 0.2
@@ -70,7 +71,7 @@ def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -
         if not any(link.spread > LEAST_SPREAD for link in part.links):
             undetermined |= dict.fromkeys(part.names, "the camera did not move between the photos")
             continue
-        if len(part.links) == 1 < len(links) and part.links[0].n_matches < FOUNDING_MATCHES:
+        if len(part.links) == 1 < len(links) and count_votes(part.links, options)[0] < options.weak_share:
             undetermined |= dict.fromkeys(part.names, "too few matches with other photos")
             continue
         found, ends = fit_coarse_poses(part.links, part.logged, sigma_m, options, part.priors), link_ends(part.links)

@@ -78,7 +78,7 @@ def fit_coarse_poses(
     baseline, votes = np.diff(logged.centre[ends], axis=1)[:, 0], shape.votes
     if not np.any(known := np.isfinite(baseline).all(axis=1)):
         return free
-    # Only links whose rotations agree with the others judge the log.
+    # What repeats gives false links with few matches, and these may be the most. So only strong ones judge the log.
     strong = known & (votes >= np.quantile(votes[known], 0.25, weights=votes[known], method="inverted_cdf"))
     clues = VerticalClues.of(shape.poses, logged.rotation, links, priors)
     graph, held, distance_m = _PoseGraph.start(links, shape, logged, strong, sigma_m, clues)

@@ -24,7 +24,7 @@ from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.parts import move_pose
 from pipeline.orientation.placement import Similarity
 from pipeline.orientation.reconstruction import SIGMA_PX, Reconstruction
-from pipeline.orientation.view_graph import LEAST_SPREAD, WEAK_MATCHES, ViewGraph
+from pipeline.orientation.view_graph import LEAST_SPREAD, ViewGraph
 from pipeline.refinement.pair.relative_pose import IDEAL_CAMERA
 
 # Points have errors of their own, so they may miss by this many times as much as a match.
@@ -138,7 +138,7 @@ def _list_matches(photo: int, link: Link) -> _Matches:
 
 def _is_credible(model: Reconstruction, link: Link, options: OrientationOptions) -> bool:
     """Whether a link alone may join two parts."""
-    if link.n_matches >= 2 * WEAK_MATCHES:
+    if link.n_matches >= options.full_vote_matches:
         return True
     is_alike = link.ref_from_src[2, 2] > np.cos(LARGEST_TURN_RAD)
     return bool(is_alike * _measure_cover(model, link) >= options.least_joint_cover)

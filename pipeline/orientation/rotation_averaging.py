@@ -12,6 +12,7 @@ from scipy.sparse.csgraph import breadth_first_order, minimum_spanning_tree
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
 from pipeline.orientation.graph_averaging import ROBUST_SCALE, SCHEDULE, fit_differences, weigh_robustly
+from pipeline.orientation.link_checks import count_votes
 from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.view_graph import link_ends
@@ -26,23 +27,23 @@ class GlobalRotations:
 
     rotation: Floats  # (n, 3, 3) to the axes of the free network
     residuals: Floats  # (m,) of the links' rotations, in sigmas
-    weights: Floats  # (m,) up to 1; less for a link whose rotation disagrees
+    weights: Floats  # (m,) see `count_votes`; less for a link whose rotation disagrees
 
 
 def average_relative_rotations(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> GlobalRotations:
     """The rotations of a connected part, whose links count the photos from 0."""
-    del options  # Only for released programs
     ends = link_ends(links)
     ref, src = ends.T
     rotation = chain_rotations(ends, links)
     relative = np.array([link.ref_from_src for link in links])
+    votes = count_votes(links, options)
     residuals = np.zeros(len(links))
     for is_convex in SCHEDULE:
         turn = vector_from_rotation(rotation[ref] @ relative @ rotation[src].swapaxes(1, 2))
         residuals = np.linalg.norm(turn, axis=1) / LINK_SIGMA_RAD
-        weights = weigh_robustly(residuals, is_convex=is_convex)
+        weights = votes * weigh_robustly(residuals, is_convex=is_convex)
         rotation = rotation_from_vector(fit_differences(ends, turn, weights)) @ rotation
-    return GlobalRotations(rotation, residuals, weigh_robustly(residuals, is_convex=False))
+    return GlobalRotations(rotation, residuals, votes * weigh_robustly(residuals, is_convex=False))
 
 
 def chain_rotations(ends: Ints, links: Sequence[Link]) -> Floats:

@@ -13,7 +13,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.engine.work import Work
 from pipeline.flight import Flight
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.groups import label_components
 from pipeline.geometry.poses import CameraPose
@@ -52,8 +52,6 @@ _AROUND = 6
 _SAME_DISTANCE = 1.5
 # A link with fewer matches is weak: it alone does not make two photos rigid.
 WEAK_MATCHES = 50
-# A link needs this many matches to begin a part beside the others.
-FOUNDING_MATCHES = 32
 # Two photos may overlap if this many matches move like their neighbours.
 _FEWEST_SEEDS = 4
 # Below this spread, two photos do not show the direction of their baseline.
@@ -90,6 +88,12 @@ def _scene_distances(links: Iterable[Link], centres: Floats) -> Floats:
     return distances_m[np.isfinite(distances_m)]
 
 
+def find_firm_links(links: Sequence[Link], n_photos: int) -> Bools:
+    """(m,) links that are part of a loop of three or four photos."""
+    linked = _list_linked(link_ends(links).tolist(), n_photos)
+    return np.array([_is_in_loop(linked, link.ref, link.src) for link in links], np.bool_)
+
+
 def _list_linked(pairs: Iterable[Sequence[int]], n_photos: int) -> list[set[int]]:
     """For each photo those that it has a link with."""
     linked: list[set[int]] = [set() for _ in range(n_photos)]
@@ -97,6 +101,11 @@ def _list_linked(pairs: Iterable[Sequence[int]], n_photos: int) -> list[set[int]
         linked[ref].add(src)
         linked[src].add(ref)
     return linked
+
+
+def _is_in_loop(linked: Sequence[set[int]], ref: int, src: int) -> bool:
+    """Whether a link is part of a loop of three or four photos."""
+    return any(k in linked[src] or linked[k] & linked[src] - {ref} for k in linked[ref] - {src})
 
 
 @dataclass(slots=True)

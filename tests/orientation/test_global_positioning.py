@@ -7,7 +7,7 @@ import pytest
 
 from pipeline.geometry.poses import CameraPose
 from pipeline.orientation.global_positioning import position_cameras
-from pipeline.orientation.link_checks import choose_twins
+from pipeline.orientation.link_checks import choose_twins, drop_doubtful_links
 from pipeline.orientation.links import LinkedPhoto, fit_link
 from pipeline.orientation.options import ALL_RULES
 from pipeline.orientation.rotation_averaging import average_relative_rotations
@@ -69,6 +69,14 @@ def test_a_link_that_is_one_row_off_does_not_close_its_loops():
     found = orient(links)
     assert np.flatnonzero(~found.fitting).tolist() == [len(links) - 1]
     assert steps(found.poses.centre) == pytest.approx(np.ones(7), abs=0.01)
+
+
+def test_a_near_view_with_few_matches_is_doubtful_and_a_far_one_is_not():
+    centres, points = line(6.0 * np.arange(6)), ground(1.0)
+    strong = [link(centres, k, k - 1, points) for k in range(1, 6)]
+    far, near = (replace(link(centres, ref, 0, points, shift), n_matches=20) for ref, shift in ((4, 0.0), (5, -28.0)))
+    kept = drop_doubtful_links([*strong, far, near], ALL_RULES)
+    assert [(one.ref, one.src) for one in kept[len(strong) :]] == [(4, 0)]
 
 
 def test_matches_far_behind_flat_ground_are_dropped():

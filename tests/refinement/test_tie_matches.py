@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from pipeline.depth.estimation import count_hinged_photos, measure_parts
 from pipeline.engine.run_folder import RunFolder
 from pipeline.refinement.tie_matches import TieMatches, build_tie_tracks, find_lost_ties, read_ties, tabulate_ties
 from tests.support.flights import epitransfer
@@ -27,6 +28,14 @@ def test_the_tracks_of_a_joint_go_on_into_both_parts(tmp_path):
     (shard,) = build_tie_tracks(ties, "abcd", tmp_path, through=ties[1:2])
     assert [one.frames.tolist() for one in shard.load()] == [[1, 0, 2], [2, 1, 3]]
     assert [np.bincount(one.track).tolist() for one in shard.load()] == [[2] * 20] * 2
+
+
+@pytest.mark.parametrize(
+    ("joints", "parts", "hinged"), [([], [3, 2], 0), (["cx", "xd"], [5], 2), (["cx", "xd", "ae"], [5], 0)]
+)
+def test_joints_hold_parts_together_but_map_no_photo(joints, parts, hinged):
+    kept, joints = dict.fromkeys(map(tuple, ["ab", "bc", "ac", "de"]), 100), [*map(tuple, joints)]
+    assert (measure_parts(kept, joints), count_hinged_photos(kept, joints)) == (parts, hinged)
 
 
 @pytest.mark.slow

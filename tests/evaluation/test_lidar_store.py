@@ -131,7 +131,7 @@ def test_chosen_classes_are_used_and_those_of_a_publisher_are_named(tmp_path, mo
         kept(9)
 
 
-@pytest.mark.parametrize(("last", "said"), [(22, ""), (64, "note: LiDAR returns in classes that the publisher")])
+@pytest.mark.parametrize(("last", "said"), [(22, ""), (64, "note: LiDAR returns in the publisher")])
 def test_standard_classes_and_a_few_others_give_no_warning(tmp_path, monkeypatch, capsys, last, said):
     monkeypatch.setattr(Work, "warn", lambda _, text: pytest.fail(text))
     classes = np.append(np.arange(399) % 23, last)

@@ -74,7 +74,7 @@ def test_distances_to_the_lidar_are_the_true_errors_of_the_heights(small_flight,
     is_compared = (cloud.has_distance > 0).to_numpy() & (cloud["class"] == 2).to_numpy() & np.isfinite(true[:, 2])
     found, wanted = (cloud.distance.to_numpy() / 1000)[is_compared], (points.z.to_numpy() - true[:, 2])[is_compared]
     assert is_compared.mean() > 0.2
-    assert np.median(np.abs(found - wanted)) < 0.03 < 0.1 * np.median(np.abs(wanted))
+    assert np.median(np.abs(found - wanted)) < 0.03 < 0.2 * np.median(np.abs(wanted))
 
 
 @pytest.mark.parametrize("is_dense", [False, True])

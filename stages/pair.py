@@ -72,7 +72,8 @@ def run(config: PairConfig, context: Context) -> str:
     wider = _wider_rules(rules, config)
     found, is_forward = select_for_any_motion(flight, rules, wider.epipole_margin_px)
     found = keep_best_pairs(found, flight.centre, scene.distance_m)
-    if start.first_poses:
+    oriented = context.facts_of(IngestFacts).orientation
+    if start.first_poses or (oriented and oriented.is_log_kept):
         index = {name: k for k, name in enumerate(start.logged_poses)}
         rows = context.read("overlaps").to_pylist()
         overlaps = {(index[row["frame_id"]], index[row["other_frame_id"]]): row["n_tie_points"] for row in rows}

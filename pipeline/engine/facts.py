@@ -111,6 +111,7 @@ class OrientationCounts(Facts):
     overlaps: int | None = None
     unfit_share: float = 0.0  # of the matched pairs: those that contradict the initial poses
     is_repeated: bool = False  # whether the scene repeats so that only the log told right matches from false ones
+    is_log_kept: bool = False  # see `Orientation`
 
 
 class OverruledPoses(Facts):

@@ -49,6 +49,7 @@ class Orientation:
     hinged_m: Mapping[str, float] = field(default_factory=dict)
     unfit_share: float = 0.0  # Of all links: those that contradict the first poses
     is_repeated: bool = False  # Whether the scene repeats so that only the log told right matches from false ones
+    is_log_kept: bool = False  # Whether the log is confirmed against a whole model, whose links these are
 
 
 def orient(
@@ -82,7 +83,7 @@ def orient(
                 found = _place_model(context, model, options)
             # 10: checks of the log and of the lenses.
             if contradicts_attitudes(found.flight) and (explained := find_explained_links(model.links, log)):
-                found = replace(_keep_log(log, explained), is_repeated=model.is_repeated)
+                found = replace(_keep_log(log, explained), is_repeated=model.is_repeated, is_log_kept=True)
             found = replace(found, unfit_share=measure_unfit_share(model, graph.list_links(), options))
         found = replace(found, undecoded={list(log.logged_poses)[k]: why for k, why in graph.undecoded.items()})
         if (revised := revise_lenses(found)) is None:

@@ -156,6 +156,7 @@ def orient_tables(
             "overlaps": len(found.links),
             "unfit_share": round(found.unfit_share, 3),
             "is_repeated": found.is_repeated,
+            "is_log_kept": found.is_log_kept,
         },
     }
     warnings = [*_warn_of_positions(found, options), *warn_of_heights(rows, lenses, found)]

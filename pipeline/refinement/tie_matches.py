@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pyarrow as pa
 
 from pipeline.flight import FramePair
 from pipeline.geometry.arrays import Singles
+from pipeline.geometry.groups import label_components
 from pipeline.geometry.matches import MatchRays
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from schemas import TIE_MATCHES
@@ -45,19 +47,20 @@ def read_ties(table: pa.Table) -> Iterator[TieMatches]:
 def find_lost_ties(ties: Sequence[TieMatches], inliers: Mapping[tuple[str, str], int]) -> list[TieMatches]:
     """Those whose frames `match` has joined by fewer inliers, directly or through one other frame.
 
-    A frame without any inliers gets no points, so it needs no tie.
+    A part without any inliers gets no points, so it needs no ties.
     """
-    of_frame: dict[str, dict[str, int]] = {}
+    names, ends = np.unique([(one.ref, one.src) for one in ties], return_inverse=True)
+    parts = dict(zip(names.tolist(), label_components(ends, len(names)).tolist(), strict=True))
+    of_frame: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for (ref, src), count in inliers.items():
-        if count:
-            of_frame.setdefault(ref, {})[src] = count
-            of_frame.setdefault(src, {})[ref] = count
+        of_frame[ref][src] = of_frame[src][ref] = count
+    matched = {parts[name] for name in parts if any(of_frame[name].values())}
 
     def reach(frame: str, least: int) -> set[str]:
         return {frame, *(other for other, count in of_frame[frame].items() if count >= least)}
 
-    matched = (one for one in ties if one.ref in of_frame and one.src in of_frame)
-    return [one for one in matched if reach(one.ref, len(one.pixels)).isdisjoint(reach(one.src, len(one.pixels)))]
+    wanted = (one for one in ties if parts[one.ref] in matched)
+    return [one for one in wanted if reach(one.ref, len(one.pixels)).isdisjoint(reach(one.src, len(one.pixels)))]
 
 
 def build_tie_tracks(

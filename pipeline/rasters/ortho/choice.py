@@ -67,7 +67,8 @@ def choose_photos(
         walls = _find_walls(site, drape, lifted, grid, np.where(strips, chosen, NO_PHOTO))
         chosen[cv2.morphologyEx((walls & unseen).view(np.uint8), cv2.MORPH_OPEN, disc(_HOLE_CELLS[0])) > 0] = NO_PHOTO
         drape = drape.lift(grid, strips & ~holes & ~walls, 2 * radius) if walls.any() else lifted
-    chosen[sieve((chosen != NO_PHOTO).view(np.uint8), _CRUMB_CELLS) == 0] = NO_PHOTO
+    if chosen.size > _CRUMB_CELLS:
+        chosen[sieve((chosen != NO_PHOTO).view(np.uint8), _CRUMB_CELLS) == 0] = NO_PHOTO
     return np.where(own == NO_PHOTO, chosen, own), drape
 
 

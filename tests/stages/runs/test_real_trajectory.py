@@ -76,5 +76,6 @@ def test_depths_of_a_headset_sequence(shared: Path, tmp_path: Path) -> None:
     error = np.abs(found[known] / measured[known] - 1.0)
     assert known.sum() > 1000
     # The sequence's own note: triangulated depths differ from its maps by 1.3 to 4.3 % (median) pair by pair.
-    assert 0.008 < np.median(error) < 0.045
+    # One adjustment of all photos does better, but not beyond the noise of those maps.
+    assert 0.003 < np.median(error) < 0.045
     assert np.mean(error < 0.1) > 0.8

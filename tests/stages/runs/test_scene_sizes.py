@@ -48,11 +48,11 @@ def map_scaled(flight, folder, scale):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("site_m", [0.2, 20_000.0])
-def test_cells_and_tiles_follow_the_scene(small_flight, tmp_path, site_m):
+def test_cells_and_tiles_follow_the_scene(small_flight, tmp_path):
     usual, _ = map_scaled(small_flight, tmp_path / "usual", 1.0)
-    found, tiles = map_scaled(small_flight, tmp_path / "scaled", site_m / SITE_M)
-    assert tiles <= 12
-    # Cells are 1, 2 or 5 times a power of ten.
-    for name, size in usual.items():
-        assert 0.4 < found[name] / size < 2.5, name
+    for site_m in (0.2, 20_000.0):
+        found, tiles = map_scaled(small_flight, tmp_path / str(site_m), site_m / SITE_M)
+        assert tiles <= 12
+        # Cells are 1, 2 or 5 times a power of ten.
+        for name, size in usual.items():
+            assert 0.4 < found[name] / size < 2.5, (site_m, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -145,7 +146,9 @@ def build_classes(
 
 
 def _classify_tile(surface: Surface, site: ClassMap, water: shapely.Geometry | None, tile: Grid) -> dict[str, AnyArray]:
-    window = tile.padded(_MARGIN_CELLS)
+    # Around a tiny site, the whole margin would be millions of the surface's cells.
+    side = math.ceil(max(surface.grid.shape) * surface.grid.cell / tile.cell)
+    window = tile.padded(min(_MARGIN_CELLS, side))
     layers = _classify_cells(CellFeatures.measure(surface, site.open_terrain(), window), site.options)
     layers["is_water"] = np.zeros(window.shape, np.bool_) if water is None else cells_inside(window, water)
     is_open = np.isin(layers["classes"], (PointClass.GROUND, NO_CLASS))

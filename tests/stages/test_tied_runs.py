@@ -148,7 +148,7 @@ def test_score_finds_the_shift_of_the_map(run, small_flight, small_run, returns,
 @pytest.mark.slow
 def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, returns, tmp_path):
     held = f"refine.control_points={small_flight / 'gcp_list.txt'}", "refine.control_height_datum=navd88"
-    tile = write_tile(tmp_path / "turned.laz", plant_similarity(returns, {"turn_deg": -5.0}))
+    tile = write_tile(tmp_path / "turned.laz", plant_similarity(returns, {"turn_deg": -3.0}))
     done = without_surveyed_points(small_flight, run, *held, f"score.lidar={tile}")
     assert done.returncode == 0, done.stderr
     metrics = json.loads((run / "scores" / "metrics.json").read_text())
@@ -157,7 +157,7 @@ def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, retu
     is_right = np.linalg.norm(points - true, axis=1) < 3.0
     own_deg = measure_similarity(points[is_right], true[is_right], points.mean(axis=0))["turn_deg"]
     turn = metrics["registration"]["turn_deg"]
-    assert abs(turn["value"] - own_deg - 5.0) < 2.5 * turn["sigma"] < 1.5
+    assert abs(turn["value"] - own_deg - 3.0) < 2.5 * turn["sigma"] < 1.5
     assert metrics["coverage"]["tiles"] == [{"file": "turned.laz", "state": "used", "reason": None}]
     assert re.search(r"Map is off the reference: it is [\d.]+ m off horizontally", done.stdout)
     assert f"The map is turned anticlockwise by {turn['value']:.3f}" in done.stdout

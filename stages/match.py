@@ -26,7 +26,7 @@ from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.matching.pair_matchers import FEATURE_SHARD, SIFT, TRACK, BandMatcher, PairMatcher, TrackMatcher
 from pipeline.matching.pair_matching import matches_table
 from pipeline.pairing import round_coarsely
-from stages.runs.loading import add_orientation, load_flight, resolve_nearest
+from stages.runs.loading import add_orientation, load_flight, read_overlaps, resolve_nearest
 from stages.runs.settings import MatchConfig
 
 
@@ -80,16 +80,13 @@ def run(config: MatchConfig, context: Context) -> str:
 
 def _guide_pairs(context: Context, flight: Flight) -> list[GuidedPair]:
     ground_m = context.facts_of(PairFacts).ground_height_m
-    if not flight.first_poses:
+    if not (overlaps := read_overlaps(context, flight)):
         return guide_pairs(flight, places_from_table(remove_geoid_slope(context.read("frames"))), ground_m, {})
     # First poses depend on all photos, and stay on the axes of the flight.
     places = {name: (None, pose.rotation) for name, pose in flight.start_poses().items()}
     if ground_m is not None and (origin := context.facts_of(IngestFacts).origin):
         ground_m -= origin.height_m
-    rows = context.read("overlaps").to_pylist()
-    return guide_pairs(
-        flight, places, ground_m, {(row["frame_id"], row["other_frame_id"]): row["n_tie_points"] for row in rows}
-    )
+    return guide_pairs(flight, places, ground_m, overlaps)
 
 
 def _build_matcher(config: MatchConfig, context: Context) -> tuple[PairMatcher, BandMatcher, str]:

@@ -40,7 +40,7 @@ from pipeline.pairing import (
     suggest_limits,
 )
 from schemas import PAIRS
-from stages.runs.loading import add_orientation
+from stages.runs.loading import add_orientation, read_overlaps
 from stages.runs.settings import PairConfig
 
 
@@ -72,11 +72,9 @@ def run(config: PairConfig, context: Context) -> str:
     wider = _wider_rules(rules, config)
     found, is_forward = select_for_any_motion(flight, rules, wider.epipole_margin_px)
     found = keep_best_pairs(found, flight.centre, scene.distance_m)
-    oriented = context.facts_of(IngestFacts).orientation
-    if start.first_poses or (oriented and oriented.is_log_kept):
+    if by_name := read_overlaps(context, start):
         index = {name: k for k, name in enumerate(start.logged_poses)}
-        rows = context.read("overlaps").to_pylist()
-        overlaps = {(index[row["frame_id"]], index[row["other_frame_id"]]): row["n_tie_points"] for row in rows}
+        overlaps = {(index[ref], index[src]): count for (ref, src), count in by_name.items()}
         found = add_connecting_pairs(found, flight, wider, overlaps)
     if start.tie_points:
         found = join_separate_parts(found, usable.num_rows, max(wider.min_overlap, LEAST_OVERLAP))

@@ -535,7 +535,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     ),
     Doubt.BASE_MOVED: Finding(
         "The flights of this map disagree on where the site is, and the map lies between them.",
-        "Give corrected positions of the wrong flight in ingest.logs, or map each flight alone.",
+        "Give corrected positions of the wrong flight, with their sigmas, in ingest.logs, or map each flight alone.",
         _base_moved,
     ),
     Doubt.REPEATED_SCENE: Finding(

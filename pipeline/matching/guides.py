@@ -44,7 +44,7 @@ def guide_pairs(
     overlaps: Mapping[tuple[str, str], int],
 ) -> list[GuidedPair]:
     """The pairs of a flight, under its start poses; `overlaps` has the numbers of tie points by ref and src."""
-    points = select(start.tie_points, start.first_poses)
+    points = start.tie_points if overlaps else select(start.tie_points, start.first_poses)
     poses, cameras = start.start_poses(), start.start_cameras()
     images = {
         name: _round_image(PosedImage(file, cameras[name], poses[name], *places[name], points.get(name)))

@@ -50,6 +50,15 @@ def add_orientation(context: Context, flight: Flight) -> Flight:
     return flight.with_first_poses(*map(context.read, ("frames", "first_poses", "first_cameras", "tie_points")))
 
 
+def read_overlaps(context: Context, flight: Flight) -> dict[tuple[str, str], int]:
+    """The numbers of tie points by ref and src; empty if a few pairs have confirmed the log above level ground."""
+    oriented = context.facts_of(IngestFacts).orientation
+    if not (flight.first_poses or (oriented and oriented.is_log_kept)):
+        return {}
+    rows = context.read("overlaps").to_pylist()
+    return {(row["frame_id"], row["other_frame_id"]): row["n_tie_points"] for row in rows}
+
+
 def resolve_nearest(context: Context, setting: float | str) -> float:
     """A setting in metres; for "auto" the nearest distance that `pair` found."""
     return require(context.facts_of(PairFacts).distances).nearest_m if setting == "auto" else float(setting)

@@ -49,7 +49,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
-	@echo "make bench-replay            orient 71 real and rendered cases again from kept matches, beside the last commit"
+	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit"
 	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/rules.md"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
@@ -216,7 +216,7 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
-# Takes about seven CPU minutes, and half an hour the first time. OPTIONS='--beside COMMIT' compares with another one.
+# Takes about 25 CPU minutes, and an hour the first time. OPTIONS='--beside COMMIT' compares with another one.
 bench-replay: $(READY)
 	$(call claim,runs/replay)
 	$(MAKE) data FLIGHTS='$(REPLAYED)'

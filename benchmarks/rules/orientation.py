@@ -61,7 +61,7 @@ def _measure_case(case: str, options: OrientationOptions, folder: Path) -> Figur
         "wrong photos": scores["wrong"],
         "error %": scores.get("error %", np.nan),
         "maps with a scale 50 % off": float(not -33.0 < scores.get("scale %", 0.0) < 50.0),
-        "scale error %": abs(scores.get("scale %", np.nan)),
+        **({"scale error %": abs(scores["scale %"])} if "scale %" in scores else {}),
         "pairs": tables["overlaps"].num_rows,
         "false pairs": tables["overlaps"]["n_tie_points"].to_pylist().count(_FALSE_MATCHES),
         "tie points twice too far": np.count_nonzero(depths > 2.0 * np.median(depths)) if len(depths) else 0,

@@ -11,7 +11,7 @@ import numpy as np
 from pipeline.depth.shared_errors import CommonScale
 from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Bools, Floats
 from pipeline.geometry.epipolar import epipolar_residuals
-from pipeline.geometry.groups import label_components, label_loops
+from pipeline.geometry.groups import label_loops, label_named_components
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import Depths, VirtualView, dlt_depth, parallax, transfer_angle, transfer_by_views
@@ -129,21 +129,18 @@ def count_hinged_photos(kept_by_pair: Mapping[tuple[str, str], int], joints: Seq
     if not (part_of := label_parts(kept_by_pair, joints)):
         return 0
     ((largest, size),) = Counter(part_of.values()).most_common(1)
-    names, ends = np.unique([*_list_mapping_pairs(kept_by_pair), *joints], return_inverse=True)
-    ends = ends.reshape(-1, 2)
-    is_own = np.array([part_of.get(name) == largest for name in names.tolist()])
-    part = label_components(ends, len(names))
-    loops = label_loops(ends[part[ends[:, 0]] == part[is_own][0]], len(names))
-    return size - int(np.bincount(loops[is_own]).max())
+    pairs = [*_list_mapping_pairs(kept_by_pair), *joints]
+    of_any_photo = label_named_components(pairs)
+    names, ends = np.unique([pair for pair in pairs if of_any_photo[pair[0]] == largest], return_inverse=True)
+    loops = label_loops(ends.reshape(-1, 2), len(names))
+    return size - int(np.bincount(loops[np.isin(names, list(part_of))]).max())
 
 
 def label_parts(kept_by_pair: Mapping[tuple[str, str], int], joints: Sequence[Sequence[str]] = ()) -> dict[str, int]:
     """The number of the part of each mapped photo. The pairs in `joints` hold parts together, but map nothing."""
-    if not (pairs := _list_mapping_pairs(kept_by_pair)):
-        return {}
-    names, indices = np.unique([*pairs, *joints], return_inverse=True)
-    is_mapped = np.isin(names, pairs)
-    return dict(zip(names[is_mapped].tolist(), label_components(indices, len(names))[is_mapped].tolist(), strict=True))
+    pairs = _list_mapping_pairs(kept_by_pair)
+    mapped = {name for pair in pairs for name in pair}
+    return {name: part for name, part in label_named_components([*pairs, *joints]).items() if name in mapped}
 
 
 def _list_mapping_pairs(kept_by_pair: Mapping[tuple[str, str], int]) -> list[Sequence[str]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -67,6 +68,12 @@ def label_components(ends: Ints, n_nodes: int) -> Ints:
         apart = root[one] != root[other]
         one, other = root[one[apart]], root[other[apart]]
     return number_groups(root)
+
+
+def label_named_components(pairs: Sequence[Sequence[str]]) -> dict[str, int]:
+    """As `label_components`, by the names of the nodes, in their sorted order."""
+    names, ends = np.unique(pairs, return_inverse=True)
+    return dict(zip(names.tolist(), label_components(ends, len(names)).tolist(), strict=True))
 
 
 def label_loops(ends: Ints, count: int) -> Ints:

@@ -98,6 +98,7 @@ def grid_cells(pixels: Floats, cells: tuple[int, int]) -> Ints:
 
 
 # Per ref frame. 200 well distributed tracks determine a pose to 0.01 px; more only cost time.
+# With fewer, the scale of the initial poses drifts along a strip that no positions hold.
 MAX_TRACKS = 200
 # Fewer long tracks are enough: those with 3.5 x MAX_TRACKS observations together, but at least half of MAX_TRACKS.
 _OBSERVATIONS = 3.5

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from pipeline.flight import FramePair
 from pipeline.geometry.arrays import Singles
-from pipeline.geometry.groups import label_components
+from pipeline.geometry.groups import label_named_components
 from pipeline.geometry.matches import MatchRays
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard, build_tracks
 from schemas import TIE_MATCHES
@@ -49,8 +49,7 @@ def find_lost_ties(ties: Sequence[TieMatches], inliers: Mapping[tuple[str, str],
 
     A part without any inliers gets no points, so it needs no ties.
     """
-    names, ends = np.unique([(one.ref, one.src) for one in ties], return_inverse=True)
-    parts = dict(zip(names.tolist(), label_components(ends, len(names)).tolist(), strict=True))
+    parts = label_named_components([(one.ref, one.src) for one in ties])
     of_frame: defaultdict[str, dict[str, int]] = defaultdict(dict)
     for (ref, src), count in inliers.items():
         of_frame[ref][src] = of_frame[src][ref] = count

@@ -14,11 +14,9 @@ from pipeline.refinement.flight.bundle_problem import ROBUST_SCALE, AdjustmentSt
 from pipeline.refinement.flight.error_model import choose_inflation
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
+from pipeline.refinement.pair.relative_pose import _CELLS, N_REF_CELLS
 from pipeline.refinement.sparse_cholesky import Covariances
 from pipeline.refinement.track_kernels import eliminate_depths, offset_gradients
-
-_CELLS = (8, 6)
-N_CELLS = _CELLS[0] * _CELLS[1]
 
 
 def measure_common_inflation(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
@@ -44,14 +42,14 @@ def offset_effects_of_shard(
 ) -> Floats:
     """(cells, 2, u) as `offset_effects`; `job` has the covariances (u, p) of the lenses with each ref's unknowns."""
     tracks, state, gains = job[0].load(), load_stored(job[1]), job[2]
-    out = np.zeros((N_CELLS, 2, len(self.lenses.unknown)))
+    out = np.zeros((N_REF_CELLS, 2, len(self.lenses.unknown)))
     linearised = self._linearise(tracks, state.residuals)
     for one, rays, depth, gain in zip(tracks, linearised, state.depths, gains, strict=True):
         at, cells = self._poses(one.frames), np.zeros(len(depth), np.int64)
         _, _, _, cross, of_depth = eliminate_depths(rays, at, depth, self.scale, cells, 1)
         cells = image_cells(self.lenses, one.src_frames, one.src_px)
         root = one.sqrt_information
-        out += offset_gradients(rays, at, depth, self.scale, cross, of_depth, root, cells, N_CELLS) @ gain.T
+        out += offset_gradients(rays, at, depth, self.scale, cross, of_depth, root, cells, N_REF_CELLS) @ gain.T
     return out
 
 

@@ -9,24 +9,25 @@ from itertools import pairwise
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from scipy.optimize import least_squares
-from scipy.spatial.transform import Rotation
 
 from pipeline._released.orientation import MatchedRays, measure_pair
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import epipolar_arc_distance
+from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import (
-    ENU_FROM_NED,
-    FRD_FROM_RDF,
-    gimbal_angles,
-    rotation_from_vector,
     vector_from_rotation,
 )
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.images.image_files import image_files
+from pipeline.images.image_files import ImageFile, image_files
+from pipeline.orientation.graph_averaging import SCHEDULE, weigh_robustly
+from pipeline.orientation.links import LinkedPhoto, fit_link
+from pipeline.orientation.log_checks import _WRONG_RAD, LogVerdict, suggest_mount
+from pipeline.orientation.log_fit import WRONG_SIGMAS
+from pipeline.orientation.rotation_averaging import LINK_SIGMA_RAD
 from pipeline.orientation.scene_distance import combine_pairs
 from pipeline.orientation.view_graph import ViewGraph
 
@@ -124,14 +125,9 @@ def epipolar_errors_by_turn(pair: MatchedRays) -> Floats | None:
 
 # --- attitudes that are all off by the same rotation, as with a wrong mount
 
-_MOST_PAIRS, _FEWEST_OFFSET_PAIRS = 60, 4
-_WRONG_MATCH_RAD, _OFFSET_FLOOR_RAD = np.radians(0.5), np.radians(0.1)
-# Typical angle between the rays of neighbouring photos.
-_PARALLAX_RAD = 0.2
-_STARTS = 4
-# Refinement corrects smaller rotations, such as those from a magnetic compass.
-_LEAST_DEG, _LEAST_RATIO, _LEAST_SIGMAS = 15.0, 2.0, 5.0
-_LARGEST_SIGMA_DEG = 10.0
+_FEWEST_OFFSET_PAIRS = 4
+# Turns rays into the pixels that a link needs.
+_ANY_CAMERA = Camera("pinhole", 640, 480, 500.0, 500.0, 319.5, 239.5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,78 +151,44 @@ def check_attitudes(pairs: Sequence[MatchedRays], mount: Mount, *, of_log: bool)
     if offset is None or not offset.certain:
         return
     hint = "the attitudes in the photos are not those of the camera: add the flight log with --set ingest.logs=FILE"
-    stated = mount.body_from_sensor
-    if of_log and stated is None:
+    if of_log and mount.body_from_sensor is None:
         hint = "is this the log of these photos? If so, set the angles of the camera on the drone in ingest.mount"
-    elif of_log and stated is not None and offset.complete:
-        true_mount = stated @ FRD_FROM_RDF @ offset.rotation
-        yaw, pitch, roll = np.round(np.degrees(gimbal_angles(ENU_FROM_NED @ true_mount))).astype(int).tolist()
-        lever = ", ".join(f"{value:g}" for value in mount.lever_arm_m)
-        hint = (
-            f"these camera angles fit to a few degrees: --set 'ingest.mount={{yaw_deg={yaw}, pitch_deg={pitch}, "
-            f"roll_deg={roll}, lever_arm_m=[{lever}]}}'"
-        )
+    elif of_log and offset.complete:
+        verdict = LogVerdict(yaw=True, tilt=True, position=False, logged_from_true=offset.rotation, off_m=0.0)
+        hint = f"these camera angles fit to a few degrees: {suggest_mount([verdict], mount)}"
     elif of_log:
         hint = "correct the angles in ingest.mount (pitch_deg: 0 forward, -90 down; yaw_deg: 0 forward, 90 right)"
     raise MissingInformationError(
         "E-ATTITUDE-02", "the attitudes do not fit the photos", where="ingest.mount" if of_log else "ingest.photos",
         found=f"all attitudes are off by about {offset.angle_deg:.0f} deg, as matches between neighbouring photos show",
-        expected=f"less than {_LEAST_DEG:.0f} deg", hint=hint,
+        expected=f"less than {np.degrees(_WRONG_RAD):.0f} deg", hint=hint,
     )  # fmt: skip
 
 
 def estimate_attitude_offset(pairs: Sequence[MatchedRays]) -> AttitudeOffset | None:
-    """The rotation of all cameras that fits the matches best; None with too few pairs."""
-    if len(pairs) < _FEWEST_OFFSET_PAIRS:
+    """The rotation of all cameras that turns the baselines of the photos onto the logged ones; None with few pairs."""
+    both = [(seen, -pair.towards @ pair.ref.rotation) for pair in pairs if (seen := _see_baseline(pair)) is not None]
+    if len(both) < _FEWEST_OFFSET_PAIRS:
         return None
-    some = [pairs[k] for k in np.unique(np.linspace(0, len(pairs) - 1, _MOST_PAIRS).astype(int))]
-    counts = [len(pair.in_ref) for pair in some]
-    ref, src = np.concatenate([pair.in_ref for pair in some]), np.concatenate([pair.in_src for pair in some])
-    ref_attitude, src_attitude, towards = (
-        np.repeat(values, counts, axis=0)
-        for values in zip(*((pair.ref.rotation, pair.src.rotation, pair.towards) for pair in some), strict=True)
-    )
-
-    def errors(rotation: Floats) -> Floats:
-        one, other = (
-            np.einsum("nij,nj->ni", attitude, rays @ rotation.T)
-            for attitude, rays in ((ref_attitude, ref), (src_attitude, src))
-        )
-        return epipolar_arc_distance(one, other, towards)
-
-    def median_error(rotation: Floats) -> float:
-        return float(np.median(errors(rotation)))
-
-    def refined(start: Floats) -> tuple[Floats, Floats]:
-        def turned(turn: Floats) -> Floats:
-            return errors(start @ rotation_from_vector(turn))
-
-        fit = least_squares(turned, np.zeros(3), loss="soft_l1", f_scale=_WRONG_MATCH_RAD, max_nfev=30)
-        # SciPy also has sparse Jacobians; this one is dense.
-        slopes: Floats = np.asarray(fit.jac, np.float64)
-        return start @ rotation_from_vector(fit.x), slopes
-
-    quarter_turns = Rotation.create_group("O").as_matrix()
-    found = [refined(start) for start in [np.eye(3), *sorted(quarter_turns, key=median_error)[:_STARTS]]]
-    rotation, slopes = min(found, key=lambda one: median_error(one[0]))
-    # All matches of a pair share the errors of its poses, so each pair counts as one.
-    noise_rad = float(np.median([_pose_noise_rad(pair) for pair in some]))
-    information = slopes.T @ slopes * (len(some) / len(slopes)) / noise_rad**2
-    turn = vector_from_rotation(rotation)
-    logged_rad, fitted_rad = (median_error(each) + _OFFSET_FLOOR_RAD for each in (np.eye(3), rotation))
+    seen, logged = np.array(both).swapaxes(0, 1)
+    # In straight flight, the least rotation is taken.
+    weights, prior = np.ones((len(seen), 1)), LINK_SIGMA_RAD * np.eye(3)
+    for is_convex in SCHEDULE:
+        rotation = best_rotation(np.vstack([weights * seen, prior]), np.vstack([logged, prior]))
+        misses = np.linalg.norm(seen @ rotation.T - logged, axis=1)
+        weights = weigh_robustly(misses / LINK_SIGMA_RAD, is_convex=is_convex)[:, None]
+    sigma_rad, turn = max(float(np.median(misses)), LINK_SIGMA_RAD), vector_from_rotation(rotation)
+    information = (len(seen) * np.eye(3) - seen.T @ seen) / sigma_rad**2
+    is_large = np.linalg.norm(turn) > max(_WRONG_RAD, WRONG_SIGMAS * sigma_rad)
     return AttitudeOffset(
         rotation,
-        certain=float(np.degrees(np.linalg.norm(turn))) >= _LEAST_DEG
-        and logged_rad >= _LEAST_RATIO * fitted_rad
-        and float(turn @ information @ turn) >= _LEAST_SIGMAS**2,
-        complete=np.linalg.eigvalsh(information)[0] >= np.radians(_LARGEST_SIGMA_DEG) ** -2,
+        certain=bool(is_large and turn @ information @ turn > WRONG_SIGMAS**2),
+        complete=bool(np.linalg.eigvalsh(information)[0] > _WRONG_RAD**-2),
     )
 
 
-def _pose_noise_rad(pair: MatchedRays) -> float:
-    """One sigma of a match's error that comes from the errors of both poses."""
-    baseline_m = max(float(np.linalg.norm(pair.ref.centre - pair.src.centre)), 1e-9)
-    own = pair.ref.own, pair.src.own
-    turn_rad = np.sqrt(2.0 * np.mean([np.square(sigmas.gimbal_rad) for sigmas in own]))
-    shift_m = np.sqrt(2.0 * np.mean([np.square(sigmas.position_m) for sigmas in own]))
-    return float(np.hypot(turn_rad, _PARALLAX_RAD * min(shift_m / baseline_m, 1.0)) + _OFFSET_FLOOR_RAD)
+def _see_baseline(pair: MatchedRays) -> Floats | None:
+    """(3,) the direction from ref to src on the true axes of ref, by their relative orientation."""
+    ref, src = (LinkedPhoto(0, ImageFile("", ""), _ANY_CAMERA, pose) for pose in (pair.ref, pair.src))
+    link = fit_link(ref, src, _ANY_CAMERA.project(pair.in_ref), _ANY_CAMERA.project(pair.in_src))
+    return link.direction if link else None

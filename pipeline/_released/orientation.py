@@ -7,21 +7,20 @@ from dataclasses import dataclass, replace
 
 import cv2
 import numpy as np
-from scipy import sparse
-from scipy.sparse.linalg import splu
 
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.pair_fit import RelativePosePrior, fit_reweighted
 from pipeline.geometry.poses import CameraPose, MeasuredPose
-from pipeline.geometry.rotations import compose_vectors, rotation_from_vector, vector_from_rotation
+from pipeline.geometry.rotations import compose_vectors
 from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
 from pipeline.orientation.links import Link, unit_vectors
+from pipeline.orientation.log_fit import WRONG_SIGMAS
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import fit_placement, place_poses
-from pipeline.orientation.rotation_averaging import average_relative_rotations, chain_rotations
+from pipeline.orientation.rotation_averaging import average_relative_rotations
 from pipeline.orientation.scene_distance import PairDistance, measure_points
 from pipeline.orientation.vertical import VerticalClues
 from pipeline.refinement.pair.relative_pose import _agreement_limit, limit_leverage, poses_of_plane
@@ -30,11 +29,6 @@ _FEWEST_ON_PLANE = 8
 # Poses farther from the log are ignored.
 _MOST_SIGMAS = 8.0
 _LARGEST_SIGMA_RAD = np.radians(10.0)
-# The first steps minimise the sum of the angles, which undoes a wrong link of the tree. Later ones ignore wrong links.
-_ABSOLUTE_STEPS, _ROBUST_STEPS = 20, 50
-_SMALL_RAD = np.radians(0.5)  # Smaller angles count as squares in the first steps
-_ROBUST_RAD = np.radians(5.0)  # Scale of Geman and McClure's weights
-_DONE_RAD = 1e-3
 _MOST_RAYS = 60
 
 
@@ -150,25 +144,13 @@ def homography_errors(rays: MatchRays, prior: RelativePosePrior) -> Floats:
 
 
 def average_rotations(ends: Ints, links: Sequence[Link]) -> Floats:
-    """(n, 3, 3) rotations from connected cameras to the axes of the first; `ends` (m, 2) count the photos from 0.
-
-    Source: Chatterjee and Govindu, "Efficient and Robust Large-Scale Rotation Averaging", ICCV 2013.
-    """
-    ref_from_src = np.array([link.ref_from_src for link in links])
-    rotation = chain_rotations(ends, links)
-    rows = np.repeat(np.arange(len(ends)), 2)
-    incidence = sparse.csc_array((np.tile([-1.0, 1.0], len(ends)), (rows, ends.ravel())))[:, 1:]
-    for steps, is_robust in ((_ABSOLUTE_STEPS, False), (_ROBUST_STEPS, True)):
-        for _ in range(steps):
-            miss = vector_from_rotation(rotation[ends[:, 0]] @ ref_from_src @ rotation[ends[:, 1]].swapaxes(1, 2))
-            angle = np.linalg.norm(miss, axis=1)
-            weight = (1.0 + (angle / _ROBUST_RAD) ** 2) ** -2 if is_robust else 1.0 / np.maximum(angle, _SMALL_RAD)
-            weighted = incidence.T @ sparse.diags_array(weight)
-            turn = splu(sparse.csc_array(weighted @ incidence)).solve(weighted @ miss)
-            rotation[1:] = rotation_from_vector(turn) @ rotation[1:]
-            if np.abs(turn).max() < _DONE_RAD:
-                break
-    return rotation
+    """(n, 3, 3) rotations from connected cameras to the axes of the first; `ends` (m, 2) count the photos from 0."""
+    renumbered = [replace(link, ref=ref, src=src) for link, (ref, src) in zip(links, ends.tolist(), strict=True)]
+    # Runs remove wrong links afterwards. Here, they lose their votes.
+    is_wrong = average_relative_rotations(renumbered).residuals > WRONG_SIGMAS
+    judged = [replace(link, n_matches=1) if wrong else link for link, wrong in zip(renumbered, is_wrong, strict=True)]
+    rotation = average_relative_rotations(judged).rotation
+    return rotation[0].T @ rotation
 
 
 def fit_shape(links: Sequence[Link], options: OrientationOptions = ALL_RULES) -> FreeNetwork:

@@ -7,19 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from types import SimpleNamespace
+from typing import cast
 
 import numpy as np
-import poselib
 
-from pipeline.geometry.arrays import AnyArray, Floats
-from pipeline.geometry.epipolar import intersect_rays
-from pipeline.geometry.poses import CameraPose
-from pipeline.orientation.links import LARGEST_ERROR_PX, Link, LinkedPhoto, link_by_poses, pixel_size
+from pipeline._released.second_pass import build_model
+from pipeline.geometry.arrays import Floats
+from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses, pixel_size
 from pipeline.orientation.options import OrientationOptions
-from pipeline.refinement.pair.relative_pose import IDEAL_CAMERA
-
-# Points have errors of their own, so they may miss by this many times as much as a match.
-_POINT_ERROR = 2.0
+from pipeline.orientation.reconstruction import Reconstruction
+from pipeline.orientation.resection import _resect
 
 ModelPoints = Mapping[int, Mapping[complex, Floats]]
 """Points (3,) by the index of a photo, and by the pixel of their feature in it: column + i row."""
@@ -27,18 +25,9 @@ ModelPoints = Mapping[int, Mapping[complex, Floats]]
 
 def triangulate_links(links: Iterable[Link], photos: Sequence[LinkedPhoto]) -> ModelPoints:
     """The points of links between photos whose `logged` poses are those of the model."""
-    found: dict[int, dict[complex, Floats]] = {}
-    for link in links:
-        ref, src = photos[link.ref], photos[link.src]
-        in_ref, in_src = link.rays(ref.camera, src.camera)
-        rays = in_ref @ ref.logged.rotation.T
-        baseline = src.logged.centre - ref.logged.centre
-        inverse_range, error_rad = intersect_rays(rays, in_src @ src.logged.rotation.T, baseline)
-        good = (inverse_range > 0.0) & (error_rad < _limit_rad(ref))
-        points = ref.logged.centre + rays[good] / inverse_range[good, None]
-        for photo, pixels in ((link.ref, link.ref_px), (link.src, link.src_px)):
-            found.setdefault(photo, {}).update(zip(_name_features(pixels[good]), points, strict=True))
-    return found
+    model = build_model(photos, list(links))
+    seen = {photo.index: model.list_points(photo.index) for photo in photos}
+    return {k: dict(zip((pixels @ (1.0, 1j)).tolist(), points, strict=True)) for k, (pixels, points) in seen.items()}
 
 
 def resect_photo(
@@ -51,22 +40,18 @@ def resect_photo(
 
     `matches` has photos of the model, each with the matched pixels (n, 2) of `photo` and its own.
     """
-    by_feature: dict[complex, Floats] = {}
-    for other, own_px, other_px in matches:
-        known = points.get(other.index, {})
-        pairs = zip(_name_features(own_px), _name_features(other_px), strict=True)
-        by_feature |= {own: known[theirs] for own, theirs in pairs if theirs in known}
-    if len(by_feature) < options.resection_points:
+
+    def list_points(index: int) -> tuple[Floats, Floats]:
+        known = points.get(index, {})
+        return np.array(list(known), complex).view(float).reshape(-1, 2), np.reshape(list(known.values()), (-1, 3))
+
+    cameras = {photo.index: photo.camera} | {other.index: other.camera for other, _, _ in matches}
+    pixel_rad = pixel_size(photo.camera) / photo.camera.focal_px
+    model = SimpleNamespace(cameras=cameras, list_points=list_points, measure_pixel=lambda _: pixel_rad)
+    numbered = [(other.index, own_px, other_px) for other, own_px, other_px in matches]
+    if not matches or not (pose := _resect(cast("Reconstruction", model), photo.index, numbered, options)):
         return []
-    features = np.array(list(by_feature))
-    rays = photo.camera.rays(np.column_stack([features.real, features.imag]))
-    is_seen = np.isfinite(rays).all(axis=1)
-    seen_points = np.array(list(by_feature.values()))[is_seen]
-    limits = {"max_reproj_error": _POINT_ERROR * _limit_rad(photo), "max_iterations": 2000}
-    found, report = poselib.estimate_absolute_pose(rays[is_seen, :2], seen_points, IDEAL_CAMERA, limits, {})
-    if report["num_inliers"] < options.resection_points:
-        return []
-    posed = replace(photo, logged=CameraPose(np.array(found.R).T, np.array(found.center())))
+    posed = replace(photo, logged=pose)
     links = (
         link_by_poses(posed, other, own_px, other_px)
         if photo.index > other.index
@@ -74,12 +59,3 @@ def resect_photo(
         for other, own_px, other_px in matches
     )
     return [link for link in links if link]
-
-
-def _limit_rad(photo: LinkedPhoto) -> float:
-    return LARGEST_ERROR_PX * pixel_size(photo.camera) / photo.camera.focal_px
-
-
-def _name_features(pixels: AnyArray) -> list[complex]:
-    """Links keep their pixels (n, 2) in single precision."""
-    return [complex(*pixel) for pixel in pixels.astype(np.float32).tolist()]

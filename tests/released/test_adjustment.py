@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 
 from pipeline._released.adjustment import choose_residual_terms, compare_halves, widen_drift
+from pipeline._released.consistent_matches import select_matches
 from pipeline._released.findings import describe_growth, facts
-from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
+from pipeline.refinement.feature_tracks import PairInliers, TrackShard, tracks_by_ref
 from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.flight.systematic_errors import model_systematic_errors
 from tests.support.truth.flight_errors import redraw
@@ -48,3 +49,17 @@ def test_a_drift_is_told_from_noise(drawn):
         drift[k] = held * drift[k - 1] + 0.6 * np.sqrt(1.0 - held**2) * rng.normal(size=3)
     assert widen_drift(model, noise, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.3)
     assert widen_drift(model, noise + drift, np.ones(n, bool)).drift_sigma_m == pytest.approx(0.6, rel=0.2)
+
+
+def test_wrong_matches_and_wrong_pairs_are_left_out(drawn):
+    def spoil(one, count):
+        src_px = one.src_px.copy()
+        src_px[:count] += np.random.default_rng(0).normal(0.0, 50.0, (count, 2))
+        return PairInliers.from_pixels(one.pair, len(one), one.ref_px, src_px, one.covariance_px2, drawn.log.cameras)
+
+    partly, wholly = spoil(drawn.matches[0], 30), spoil(drawn.matches[1], 100)
+    (kept, none), reasons = select_matches(drawn.log, [partly, wholly])
+    is_kept = np.isin(partly.ref_px[:, 0], kept.ref_px[:, 0])
+    assert is_kept[:30].sum() <= 2
+    assert is_kept[30:].mean() > 0.9
+    assert (len(none), list(reasons)) == (0, [wholly.pair.pair_id])

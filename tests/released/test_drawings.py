@@ -1,5 +1,8 @@
 """The released reader of the tags of a drawing."""
 
+from io import StringIO
+
+import ezdxf
 import pyogrio
 import pytest
 import shapely
@@ -23,3 +26,19 @@ def test_the_selected_shapes_are_written_for_gdal(tmp_path):
     assert shapely.distance(line, shapely.points([(100, 0), (110, 0), (105, 9)])).max() < 1e-6
     with pytest.raises(ValueError, match="cut off"):
         read_drawing(data[:-30])
+
+
+def test_each_shape_keeps_its_tags_and_gets_its_number_as_layer():
+    space, text = (document := ezdxf.new()).modelspace(), StringIO()
+    document.blocks.new("mark").add_circle((0, 0), 1)
+    space.add_blockref("mark", (50, 50))
+    space.add_polyline2d([(0, 0), (4, 0), (4, 3)], close=True)
+    space.add_hatch().paths.add_polyline_path([(0, 0), (2, 0), (2, 2), (0, 2)])
+    document.write(text)
+    drawing = read_drawing(text.getvalue().encode())
+    insertion, triangle, _ = drawing.shapes
+    assert (insertion.text(2), [one.kind for one in drawing.blocks["MARK"]]) == ("mark", ["BLOCK", "CIRCLE"])
+    assert (triangle.integer(70), [one.text(10) for one in triangle.parts[:3]]) == (1, ["0.0", "4.0", "4.0"])
+    _, _, shapes, (layers,) = pyogrio.raw.read(drawing.write_shapes([2, 1]), columns=["Layer"])
+    square, line = shapely.from_wkb(shapes)
+    assert (list(layers), square.area, line.length) == (["3", "2"], 4.0, 12.0)

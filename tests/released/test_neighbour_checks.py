@@ -8,10 +8,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pipeline._released.neighbour_checks import estimate_attitude_offset
+from pipeline._released.neighbour_checks import check_attitudes, estimate_attitude_offset
 from pipeline._released.orientation import MatchedRays
+from pipeline.engine.errors import MissingInformationError
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 from pipeline.geometry.rotations import enu_from_cam, rotation_from_vector
+from pipeline.georeferencing.log_streams import Mount
 from tests.support.flights import epitransfer
 from tests.support.truth.careless_cases import CASES, Case, Flights, Result, depth_errors, run_case
 from tests.support.truth.flight_truth import FlightTruth
@@ -91,3 +93,10 @@ def test_noise_is_no_common_rotation(noise_deg: float) -> None:
         found = estimate_attitude_offset(matched_pairs((0.0, 0.0, 0.0), noise_deg, seed))
         assert found is not None
         assert not found.certain
+
+
+def test_the_error_names_the_true_mount() -> None:
+    """The logged cameras are turned by 90 deg about their optical axes."""
+    with pytest.raises(MissingInformationError, match="E-ATTITUDE-02") as raised:
+        check_attitudes(matched_pairs((0.0, 0.0, 90.0), 0.1, 1), Mount((0.0, 0.0, 0.0)), of_log=True)
+    assert "yaw_deg=0, pitch_deg=0, roll_deg=-90" in raised.value.hint

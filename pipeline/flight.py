@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from pipeline.engine.tables import row_runs
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
@@ -158,7 +159,9 @@ class Flight:
             name, replaced = row["frame_id"], tuple(row[column] for column in REPLACED)
             camera = replace(lenses[camera_ids[name]], turn_rad=self.cameras[name].turn_rad)
             first[name] = FirstPose(pose.rotation, pose.centre, camera, row["distance_m"], replaced)
-        by_frame = {name: numpy_columns(rows, ("u", "v", "depth_m")) for name, rows in _split(points, "frame_id")}
+        by_frame = {
+            name: numpy_columns(points[rows], ("u", "v", "depth_m")) for name, rows in row_runs(points, "frame_id")
+        }
         return replace(self, first_poses=first, tie_points=by_frame)
 
     def with_barometric_heights(self, origin_m: float) -> Flight:
@@ -390,17 +393,8 @@ def selected_pairs(table: pa.Table) -> list[FramePair]:
 
 def split_by_pair(matches: pa.Table) -> Iterator[tuple[str, pa.Table]]:
     """The rows of each pair, in the table's order."""
-    return _split(matches, "pair_id")
-
-
-def _split(table: pa.Table, column: str) -> Iterator[tuple[str, pa.Table]]:
-    if not table.num_rows:
-        return
-    ids = table.column(column).combine_chunks().dictionary_encode()
-    codes = ids.indices.to_numpy()
-    ends = np.flatnonzero(np.diff(codes, append=-1)) + 1
-    for start, end in zip(np.concatenate([[0], ends[:-1]]), ends, strict=True):
-        yield ids.dictionary[int(codes[start])].as_py(), table.slice(start, end - start)
+    ids = pa.table({"pair_id": matches["pair_id"].cast(pa.string())})
+    return ((pair_id, matches[rows]) for pair_id, rows in row_runs(ids, "pair_id"))
 
 
 def relative_pose_row(pair_id: str, pose: RelativePose) -> dict[str, object]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from pipeline._released.lens_offsets import measure_common_inflation
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import (
@@ -195,6 +196,11 @@ def try_step(self: BundleProblem, state: AdjustmentState) -> tuple[dict[int, Flo
     return self.linear_step(trial, of_matches), self.covariances(trial, of_matches)
 
 
+def common_inflation(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> float:
+    """The factor by which the information is too large because all photos are distorted alike."""
+    return measure_common_inflation(self, state, covariances)
+
+
 def estimate_own_factors(problem: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
     """(n, 6) factors for `own_sigma`: one each for yaw, pitch, roll, level position and height, apart for RTK."""
     return _own_factors(problem, state, *covariances.of_rows((problem.log_keys(), problem.log_derivatives())))
@@ -204,6 +210,11 @@ def relative_gain(self: BundleProblem, state: AdjustmentState) -> float:
     """The share of the cost that the next step is expected to remove."""
     _, _, gain = self._step(state, self._linearise(state, [ROBUST_SCALE], 0), _LEAST_DAMPING)
     return gain / self._cost(state, [ROBUST_SCALE], 0, self.log_weights(state))
+
+
+def noise_factors(self: BundleProblem, state: AdjustmentState, covariances: Covariances) -> Floats:
+    """(n, 6) factors that bring `own_sigma` into line with the deviations from the log."""
+    return estimate_own_factors(self, state, covariances)
 
 
 def measure_drift(self: BundleProblem, state: AdjustmentState) -> SystematicErrors:

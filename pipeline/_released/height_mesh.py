@@ -22,14 +22,15 @@ from pipeline.exports.pictures import PictureSource, encode_picture
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import Floats, Ints, Singles
+from pipeline.meshes.model import _USUAL_TEXELS
 from pipeline.meshes.triangles import Mesh, MeshPart
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.raster_copies import open_raster
 
 # The mesh takes the first of these tolerances that keeps it small. It takes none above the edge of a cell.
 _TOLERANCES_M = np.array([0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0])
-# What a laptop shows with ease: about twice as many triangles, and half a gigabyte of textures.
-_USUAL_VERTICES, _MOST_TEXELS = 1_000_000, 100e6
+# What a laptop shows with ease: about twice as many triangles.
+_USUAL_VERTICES = 1_000_000
 # Edges of a block of the mesh, in cells, and of its texture. They limit the memory of a process.
 _BLOCK_CELLS, _TEXTURE_PX = (4, 8, 16, 32, 64, 128, 256), 2048
 _NO_COLOUR = (128, 128, 128, 255)
@@ -60,7 +61,7 @@ def write_glb(
         cell, (rows, columns) = file.res[0], file.shape
         grid = Grid(file.bounds.left, file.bounds.top, cell, rows, columns)
     frame = ModelFrame.around(transform, np.reshape(grid.box, (2, 2)).mean(axis=0), Y_UP)
-    texel = max(colours.cell, cell * math.sqrt(rows * columns / _MOST_TEXELS))
+    texel = max(colours.cell, cell * math.sqrt(rows * columns / _USUAL_TEXELS))
     block = max((one for one in _BLOCK_CELLS if one * cell <= _TEXTURE_PX * texel), default=_BLOCK_CELLS[0])
     model = _Model(
         surface, grid, colours, block, max(texel, block * cell / _TEXTURE_PX), frame.origin, frame.model_from_crs

@@ -13,7 +13,7 @@ from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
 from pipeline.geometry.matches import MatchRays
 from pipeline.geometry.pair_fit import RelativePosePrior, fit_reweighted
 from pipeline.geometry.poses import CameraPose, MeasuredPose
-from pipeline.geometry.rotations import compose_vectors
+from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotation
 from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
 from pipeline.orientation.links import Link, unit_vectors
@@ -115,6 +115,11 @@ def fit_minimal_samples(rays: MatchRays, prior: RelativePosePrior, rows: Ints, n
         return (noise_factor * limit_leverage(found, prior)) ** -2.0, False
 
     return fit_reweighted(rays.take(rows), prior, np.zeros((len(rows), 6)), weigh, 4, 0.0)[0]
+
+
+def compose_vectors(second: Floats, first: Floats) -> Floats:
+    """Rotation vector (..., 3) of a rotation after another, up to 180 deg."""
+    return vector_from_rotation(rotation_from_vector(second) @ rotation_from_vector(first))
 
 
 def compose_errors(step: Floats, error: Floats) -> Floats:

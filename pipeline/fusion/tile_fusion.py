@@ -129,8 +129,6 @@ _PLACED_PX = 0.75
 _SIGMAS = 3.0
 # Both points may lie on one slanted surface, such as level ground seen at 2 degrees below the horizon.
 _SHARE = 0.05
-# Smallest number of frames that can reject a point.
-_LEAST_FRAMES = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,10 +150,8 @@ def free_space_violations(observed: DepthObservations, track: Ints, merged: Fuse
     for number, sights in rows_by_group(observed.frames.T.reshape(-1)).items():
         placed, camera = scene.flight.refined_poses[names[number]], scene.flight.cameras[names[number]]
         claims[names[number]] = _find_occlusions(p_in_enu, placed, camera, pixel.take(sights, 0), of_track[sights])
-    needed, (possible, against) = (
-        np.maximum(merged.n_frames + 1, _LEAST_FRAMES),
-        np.zeros((2, len(merged.xyz)), np.int64),
-    )
+    needed = merged.n_frames + 1
+    possible, against = np.zeros((2, len(merged.xyz)), np.int64)
     for some in claims.values():
         possible[some.point] += 1
     for name, some in claims.items():

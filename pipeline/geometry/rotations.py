@@ -159,20 +159,3 @@ def vector_from_rotation(rotation: Floats) -> Floats:
     sine = np.linalg.norm(q[..., 1:], axis=-1, keepdims=True)
     angle = 2.0 * np.arctan2(sine, q[..., :1])
     return np.where(sine > 1e-12, angle / np.maximum(sine, 1e-12), 2.0) * q[..., 1:]
-
-
-def compose_vectors(second: Floats, first: Floats) -> Floats:
-    """Rotation vector (..., 3) of a rotation after another, up to 180 deg."""
-    (w, v), (first_w, first_v) = (_half_turns(vector) for vector in (second, first))
-    scalar = w * first_w - np.sum(v * first_v, axis=-1, keepdims=True)
-    vector = w * first_v + first_w * v + cross(v, first_v)
-    sine = np.sqrt(np.sum(vector * vector, axis=-1, keepdims=True))
-    # Both signs of a quaternion are the same rotation.
-    ratio = np.where(sine > 1e-12, 2.0 * np.arctan2(sine, np.abs(scalar)) / np.maximum(sine, 1e-12), 2.0)
-    return np.copysign(ratio, scalar) * vector
-
-
-def _half_turns(vector: Floats) -> tuple[Floats, Floats]:
-    """Scalar (..., 1) and vector (..., 3) of the quaternions of rotation vectors."""
-    half = 0.5 * np.sqrt(np.sum(vector * vector, axis=-1, keepdims=True))
-    return np.cos(half), 0.5 * np.sinc(half / np.pi) * vector

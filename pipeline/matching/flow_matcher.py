@@ -77,6 +77,7 @@ _SWEEP = DisFlow(finest_scale=1)
 _FLAT = 4.0
 # The second pass starts from the first one's flow, and finds larger motions.
 _PASSES = 2
+# Points with a larger forward-backward error are hidden in src, or the flow is wrong.
 _CONSISTENT_PX = 1.0
 
 
@@ -383,10 +384,6 @@ def _texture(grey: Bytes, top: int, bottom: int) -> Singles:
     return np.asarray(cv2.cornerMinEigenVal(rows, _BLOCK_PX), np.float32)[top - first : bottom - first]
 
 
-# Points with a larger error are hidden in src, or the flow is wrong.
-_MAX_FORWARD_BACKWARD_ERROR_PX = 1.0
-
-
 @dataclass(frozen=True, slots=True)
 class DenseMatcher:
     """Matches grid points by dense flow, and keeps those with a consistent flow back."""
@@ -409,7 +406,7 @@ class DenseMatcher:
         if asked is None:
             asked = grid_points(ref.image, self.max_points, limits.max_image_px)
         src_px, missed = field.sample(asked)
-        rows = np.flatnonzero(missed <= _MAX_FORWARD_BACKWARD_ERROR_PX)
+        rows = np.flatnonzero(missed <= _CONSISTENT_PX)
         ref_px, src_px, missed = asked[rows], src_px[rows], missed[rows]
         each = np.arange(len(rows))
         near = limits.epipolar_band(ref_px, ref.camera, src_px, src.camera, pose).allows(each, each)

@@ -26,14 +26,12 @@ CORNER_FIT = FitOptions(affine=True, steps=8, reach_px=3.0, still_px=0.05, prior
 # Features may lie on edges and be farther away than the tracker's corners.
 _FEATURE_FIT = CORNER_FIT._replace(steps=12, noise_gradient=0.5)
 _FULL_SIZE_FIT = CORNER_FIT._replace(reach_px=2.0)
-# Of patches at a larger size, which show more noise.
-_LEAST_FULL_SIZE_CORRELATION = 0.7
 # Weights of the covariance's parts: normal equations, scatter of the patch's parts, and the smallest sigma (px).
 # They were fitted by likelihood on photos warped by known homographies (noise of 2 grey values, JPEG 90) and on the
 # example flight's exact depths, and scaled to a compromise with real photos of a wall and a fountain.
 _COVARIANCE_PARTS = 0.65, 2.5, 0.012
 # Limits of a refined match.
-_LEAST_CORRELATION, _LARGEST_SIGMA_PX, _LONGEST_SHIFT_PX = 0.7, 0.5, 2.0
+LEAST_PATCH_CORRELATION, _LARGEST_SIGMA_PX, _LONGEST_SHIFT_PX = 0.7, 0.5, 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +136,7 @@ class PatchFits:
             one, other = (levels[min(level, len(levels) - 1)] for levels in (ref, src))
             size = math.sqrt(max(one.image.shape) / max(ref[0].image.shape))
             again = found.refit(one, other, (round(patch[0] * size), patch[1]), _FULL_SIZE_FIT)
-            found = found.update(again, again.correlation > _LEAST_FULL_SIZE_CORRELATION)
+            found = found.update(again, again.correlation > LEAST_PATCH_CORRELATION)
         return found
 
     def largest_sigma(self) -> Floats:
@@ -168,7 +166,7 @@ def refine_subpixel(
     for other in others:
         found = found.update(other, other.correlation > found.correlation)
     scale = src[0].scale[0]
-    good = (found.correlation > _LEAST_CORRELATION) & (found.largest_sigma() * scale < _LARGEST_SIGMA_PX)
+    good = (found.correlation > LEAST_PATCH_CORRELATION) & (found.largest_sigma() * scale < _LARGEST_SIGMA_PX)
     good &= np.linalg.norm(found.src_px - matches.src_px, axis=1) * scale < _LONGEST_SHIFT_PX
     found = found.refine(ref, src, _FEATURE_PATCH)
     return replace(

@@ -28,7 +28,7 @@ from pipeline.matching.pair_matching import PosedImage
 from pipeline.matching.patch_kernels import is_compilation_needed, predict_patches, strongest_corners
 from pipeline.matching.patch_options import FitOptions
 from pipeline.matching.point_search import DepthIntervals, LinePieces, search_lines
-from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, PatchFits, PhotoLevel
+from pipeline.matching.subpixel import CORNER_FIT, CORNER_PATCH, LEAST_PATCH_CORRELATION, PatchFits, PhotoLevel
 from pipeline.matching.warps import inverse_2x2
 
 # Longest side of the small images, in which the seeds are found; about.
@@ -55,7 +55,6 @@ _REPEATS, _OFF_LINE_PX = 2, 0.6
 _UNIQUE, _UNIQUE_AMONG_TWINS, _NOISE = 0.7, 0.5, 0.02
 # Patches at half size that correlate less are other places.
 _LEAST_COARSE_CORRELATION = 0.6
-_LEAST_CORRELATION = 0.7
 # The sigma in the worst direction and the change of the predicted warp may reach `_MEDIANS` of their pair, within the
 # ranges `_SIGMA_PX` and `_BEND`. In a wood all patches fit loosely; among better ones, a loose one lies on an outline.
 _MEDIANS, _SIGMA_PX, _BEND = 2.0, (0.18, 0.4), (0.2, 0.35)
@@ -258,10 +257,11 @@ class _Pair:
         predicted = found.warp
         found = found.refit(ref.fine[0], src.fine[0], CORNER_PATCH, _FINE_FIT)
         bend = np.abs(inverse_2x2(predicted) @ found.warp - np.eye(2)).max(axis=(1, 2), initial=0.0)
-        good = found.correlation > _LEAST_CORRELATION
+        is_alike = found.correlation > LEAST_PATCH_CORRELATION
+        good = is_alike.copy()
         if good.any():
             for values, limits in ((found.largest_sigma() * src.fine[0].scale[0], _SIGMA_PX), (bend, _BEND)):
-                good &= values < np.clip(_MEDIANS * np.median(values[found.correlation > _LEAST_CORRELATION]), *limits)
+                good &= values < np.clip(_MEDIANS * np.median(values[is_alike]), *limits)
         return found.take(good).refine(ref.fine, src.fine, CORNER_PATCH)
 
 

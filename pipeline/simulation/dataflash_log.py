@@ -10,7 +10,7 @@ import numpy as np
 
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, gimbal_angles, ned_from_frd
-from pipeline.readers.flight_log import HeightSource
+from pipeline.readers.flight_log import FIX_3D, HeightSource
 from pipeline.readers.gps_time import GPS_EPOCH, leap_seconds
 from pipeline.simulation.autopilot import SimulatedAutopilot, equip_example
 from pipeline.simulation.flight import SimulatedLog
@@ -37,7 +37,7 @@ _FIELD_TYPES = {
 }  # fmt: skip
 _HEADER_FIELDS = (("head", "S2"), ("kind", "u1"))
 _MAGIC = b"\xa3\x95"
-_FIX_3D, _RTK_FIXED = 3, 6
+_RTK_FIXED = 6
 # Delay from the arrival of a fix to its message, and from the exposure to its CAM message.
 _LOGGED_AFTER_US, _FEEDBACK_US = 26_000, 8_000
 _GPS_MS, _WEEK_MS = 200, 604_800_000
@@ -157,7 +157,7 @@ def _receiver(recording: SimulatedLog, autopilot: SimulatedAutopilot, number: in
     north, east, down = arrived.velocity_ned_m_s[which].T
     course = np.degrees(np.arctan2(east, north)) % 360.0
     fixes = encode_messages(
-        "GPS", TimeUS=time_us, I=number, Status=_RTK_FIXED if receiver.is_rtk else _FIX_3D, GMS=gps_ms % _WEEK_MS,
+        "GPS", TimeUS=time_us, I=number, Status=_RTK_FIXED if receiver.is_rtk else FIX_3D, GMS=gps_ms % _WEEK_MS,
         GWk=gps_ms // _WEEK_MS, NSats=_SATELLITES, HDop=_HDOP, Lat=arrived.latitude_deg[which],
         Lng=arrived.longitude_deg[which], Alt=arrived.amsl_m[which], Spd=np.hypot(north, east), GCrs=course, VZ=down,
         U=number == autopilot.in_use,

@@ -50,7 +50,7 @@ from pipeline.simulation.survey import (
 )
 
 # Mantissa bits of a float32 that are kept: the relative error is 1.2e-4 at most, and the files are a third as large.
-_MANTISSA_BITS, _KEPT_BITS = 23, 12
+_KEPT_BITS = 12
 POSE_COLUMNS = (
     *("frame_id", "leg", "time", "east_m", "north_m", "up_m", "qw", "qx", "qy", "qz", "yaw_deg", "pitch_deg"),
     *("roll_deg", "latitude_deg", "longitude_deg", "height_m"),
@@ -60,7 +60,7 @@ POSE_COLUMNS = (
 def save_depth(path: Path, depth_m: Floats) -> None:
     """Writes a depth map, (height, width) m, as .npz with float32 rounded to 12 bits; the same bytes every time."""
     bits = depth_m.astype(np.float32).view(np.uint32)
-    spare = np.uint32(_MANTISSA_BITS - _KEPT_BITS)
+    spare = np.uint32(np.finfo(np.float32).nmant - _KEPT_BITS)
     rounded = ((bits + (np.uint32(1) << (spare - np.uint32(1)))) >> spare) << spare
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
         data = io.BytesIO()

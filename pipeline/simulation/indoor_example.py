@@ -19,7 +19,9 @@ from pipeline.engine.errors import UsageError
 from pipeline.geometry.arrays import AnyArray, Bytes, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import quaternion_from_rotation, rotation_from_vector
+from pipeline.readers.flight_log import NS_PER_S
 from pipeline.simulation.example import new_folder, save_depth
+from pipeline.simulation.photos import QUALITY
 from pipeline.simulation.renderer import Renderer, Shader, add_sensor_noise, camera_rays
 from pipeline.simulation.site import ORIGIN, Site, Terrain
 from pipeline.simulation.solids import Building, Pole, Room, Solid
@@ -180,7 +182,6 @@ def simulate_lidar_scan(room: Site, begin_s: float, rng: np.random.Generator) ->
     return points
 
 
-_NS_PER_S = 1_000_000_000
 _TRANSIENT_LOCAL = Qos(
     QosHistory.KEEP_LAST, 1, QosReliability.RELIABLE, QosDurability.TRANSIENT_LOCAL, QosTime(0, 0), QosTime(0, 0),
     QosLiveliness.AUTOMATIC, QosTime(0, 0), avoid_ros_namespace_conventions=False,
@@ -202,7 +203,7 @@ class RosMessages:
 
     def header(self, time_ns: int, frame: str) -> Any:
         """A header with time and frame."""
-        seconds, nanoseconds = divmod(time_ns, _NS_PER_S)
+        seconds, nanoseconds = divmod(time_ns, NS_PER_S)
         stamp = self.new("builtin_interfaces/msg/Time", sec=seconds, nanosec=nanoseconds)
         return self.new("std_msgs/msg/Header", stamp=stamp, frame_id=frame)
 
@@ -269,7 +270,6 @@ _TYPES = {
 MOCAP_FRAME, BODY_FRAME, CAMERA_FRAME, LIDAR_FRAME = "mocap", "rig", "camera_optical", "velodyne"
 # 2024-06-03T09:00:00Z.
 START_NS = 1_717_405_200_000_000_000
-JPEG_QUALITY = 95
 # Delay from the stamp of a message to its recording.
 _POSE_LATE_S, _IMAGE_LATE_S, _SWEEP_LATE_S = 0.004, 0.038, 0.104
 # sensor_msgs/PointField: UINT16 and FLOAT32.
@@ -299,7 +299,7 @@ class _RigMessages(RosMessages):
 
     def image(self, at_s: float, picture: Bytes, camera: Camera) -> Iterator[TimedMessage]:
         """An RGB image as JPEG, and its calibration."""
-        jpeg = cv2.imencode(".jpg", picture[..., ::-1], (cv2.IMWRITE_JPEG_QUALITY, JPEG_QUALITY))[1]
+        jpeg = cv2.imencode(".jpg", picture[..., ::-1], (cv2.IMWRITE_JPEG_QUALITY, QUALITY))[1]
         header = self.header(utc_ns_from_recording(at_s), CAMERA_FRAME)
         heard_ns = utc_ns_from_recording(at_s + _IMAGE_LATE_S)
         yield heard_ns, IMAGE_TOPIC, self.new(_TYPES[IMAGE_TOPIC], header=header, format="jpeg", data=jpeg.reshape(-1))

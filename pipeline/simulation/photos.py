@@ -13,17 +13,17 @@ from PIL.TiffImagePlugin import IFDRational
 
 from pipeline.geometry.arrays import Bytes, Floats
 from pipeline.geometry.cameras import Camera
+from pipeline.simulation.flight import SIGMA_HORIZONTAL_M, SIGMA_VERTICAL_M
 
 MAKE, MODEL = "DJI", "EPISIM"
 QUALITY = 95
 # The sensor is 6.4 mm wide; the diagonal of 24 x 36 mm is 43.27 mm.
 _PIXEL_MM = 0.004
 _FULL_FRAME_MM = 43.2666
-_HORIZONTAL_ERROR_M = 0.39
 # The total errors of the simulated log, m and deg, in Pix4D's tags.
 _ACCURACY = {
-    "GPSXYAccuracy": _HORIZONTAL_ERROR_M,
-    "GPSZAccuracy": 0.39,
+    "GPSXYAccuracy": SIGMA_HORIZONTAL_M,
+    "GPSZAccuracy": SIGMA_VERTICAL_M,
     "IMUYawAccuracy": 0.3536,
     "IMUPitchAccuracy": 0.08,
     "IMURollAccuracy": 0.08,
@@ -79,7 +79,7 @@ def exif_tags(camera: Camera, pose: LoggedPose) -> Image.Exif:
             GPS.GPSLongitude: _sexagesimal(abs(pose.longitude_deg)),
             GPS.GPSAltitudeRef: b"\x00" if pose.navd88_m >= 0.0 else b"\x01",
             GPS.GPSAltitude: _rational(abs(pose.navd88_m), 1000),
-            GPS.GPSHPositioningError: _rational(_HORIZONTAL_ERROR_M, 100),
+            GPS.GPSHPositioningError: _rational(SIGMA_HORIZONTAL_M, 100),
         }
     )
     return tags

@@ -15,7 +15,7 @@ BUNDLE = 128
 # Below this vertical distance to the ground, one more Newton step has an error below 1e-10 m.
 _CLOSE_M = 1e-6
 _NEWTON_STEPS = 12
-_TINY = 1e-300
+TINY = 1e-300
 # The edges of areas swing by this much, over this distance per radian.
 _WAVY_M, _WAVE_M = 0.4, 17.0
 
@@ -94,7 +94,7 @@ def fill_box_hits(
             for j in range(3):
                 start += (origins[k, j] - centre[j]) * axes[axis, j]
                 step += directions[i, j] * axes[axis, j]
-            scale = 1.0 / (step or _TINY)
+            scale = 1.0 / (step or TINY)
             middle, reach = -start * scale, half[axis] * abs(scale)
             if middle - reach >= enters:
                 enters, face[i] = middle - reach, 2 * axis + (axis < 2 and step >= 0.0)

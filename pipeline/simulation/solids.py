@@ -8,7 +8,7 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 
 from pipeline.geometry.arrays import Floats, Ints, plain
-from pipeline.simulation.render_kernels import fill_box_hits
+from pipeline.simulation.render_kernels import TINY, fill_box_hits
 from pipeline.simulation.surfaces import PLAIN, Surface
 
 
@@ -32,7 +32,6 @@ def squared_distance_to_line(p: Floats, origin: Floats, direction: Floats) -> Fl
 # Faces of a building: two across its length, two along it, and the roof. Poles have SIDE and TOP.
 FRONT, BACK, RIGHT, LEFT, TOP = range(5)
 SIDE = FRONT
-_TINY = 1e-300
 _CORNERS: Floats = np.array([[x, y, z] for x in (-1, 1) for y in (-1, 1) for z in (-1, 1)], np.float64)
 
 
@@ -114,7 +113,7 @@ class Room(Building):
     def cast(self, origins: Floats, directions: Floats) -> tuple[Floats, Ints]:
         """As `Building.cast`, for rays from inside."""
         o, d = self.local_from_enu(np.atleast_2d(origins)), directions @ self.axes.T
-        d = np.where(d == 0.0, _TINY, d)
+        d = np.where(d == 0.0, TINY, d)
         with np.errstate(over="ignore"):
             x, y, z = ((np.copysign(self.half_m, d) - o) / d).T
         distance = np.minimum(np.minimum(x, y), z)
@@ -155,8 +154,8 @@ class Pole:
         o = np.atleast_2d(origins) - self.centre_in_enu_m
         half = 0.5 * (self.top_m - self.floor_m)
         ox, oy, oz, dx, dy = o[:, 0], o[:, 1], o[:, 2], directions[:, 0], directions[:, 1]
-        dz = np.where(directions[:, 2] == 0.0, _TINY, directions[:, 2])
-        a = np.maximum(dx * dx + dy * dy, _TINY)
+        dz = np.where(directions[:, 2] == 0.0, TINY, directions[:, 2])
+        a = np.maximum(dx * dx + dy * dy, TINY)
         b = ox * dx + oy * dy
         # Squared distance of the ray to the axis; b^2 - a c would lose digits.
         room = self.radius_m**2 * a - (ox * dy - oy * dx) ** 2

@@ -11,12 +11,13 @@ import numpy as np
 from laspy.vlrs.known import WktCoordinateSystemVlr
 from pyproj import CRS
 
+from pipeline.classes.codes import PointClass
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.simulation.flight import Trajectory, frame_id
 from pipeline.simulation.site import COMPOUND_CRS, GROUND, HORIZONTAL_CRS, Site, enu_from_flight_axes, grid_from_enu
 
-CLASS_GROUND, CLASS_NOISE = 2, 7
+CLASS_GROUND, CLASS_NOISE = PointClass.GROUND.value, PointClass.LOW_NOISE.value
 NOISE_M = 0.02
 SCANNER_HEIGHT_M = 380.0
 LARGEST_SCAN_ANGLE_DEG = 20.0

@@ -11,7 +11,6 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import (
-    compose_vectors,
     enu_from_cam,
     gimbal_angles,
     gimbal_error_axes,
@@ -78,15 +77,6 @@ def test_straight_down_and_up_keep_the_rotation_and_say_roll_0(pitch: float, rol
 @given(vectors)
 def test_rotation_from_vector_is_scipy_s(v: Floats) -> None:
     np.testing.assert_allclose(rotation_from_vector(v), Rotation.from_rotvec(v).as_matrix(), atol=1e-14)
-
-
-@pytest.mark.slow
-@given(v=vectors, w=vectors)
-def test_composed_vectors_are_the_product_of_the_rotations(v: Floats, w: Floats) -> None:
-    expected = Rotation.from_rotvec(v) * Rotation.from_rotvec(w)
-    found = Rotation.from_rotvec(compose_vectors(v, w))
-    assert (found.inv() * expected).magnitude() < 1e-7
-    assert np.linalg.norm(compose_vectors(v, w)) <= np.pi + 1e-9
 
 
 @pytest.mark.parametrize("size", [0.0, 1e-300, 1e-12, 1e-9, 9.9e-9, 1.01e-8, 1e-7, 1e-5, np.pi])

@@ -18,6 +18,7 @@ from pipeline._released.orientation import (
     align,
     average_rotations,
     compose_errors,
+    compose_vectors,
     fit_minimal_samples,
     homography_errors,
     measure_pair,
@@ -138,3 +139,9 @@ def test_the_second_pass_links_a_photo_that_is_left_over(survey):
     graph.links = {(1, 0): graph.links[1, 0]}
     assert join_left_over(graph, np.array([0, 0, 1]), np.array([True, True, False]))
     assert (2, 1) in graph.links
+
+
+def test_composed_vectors_are_the_product_of_the_rotations() -> None:
+    second, first = np.random.default_rng(0).normal(0.0, 2.0, (2, 50, 3))
+    expected = Rotation.from_rotvec(second) * Rotation.from_rotvec(first)
+    assert compose_vectors(second, first) == pytest.approx(expected.as_rotvec())

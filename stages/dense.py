@@ -17,6 +17,7 @@ from pipeline.engine.errors import EmptyResultError, memory_hint
 from pipeline.engine.facts import DenseFacts, FuseFacts
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.progress import count_item, pluralize
+from pipeline.engine.rules import turn_off
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
@@ -38,8 +39,6 @@ from stages.runs.settings import DenseConfig
 
 Result = TypeVar("Result")
 _SHARD = 2
-# With `maps = "needed"`, a photo gets no map if this number of others show each of its places as well.
-_ENOUGH_MAPS = 3
 # Sparse points that a pair must have.
 _FEWEST_SEEDS = 10
 # Sparse points that are taken from a pair.
@@ -54,11 +53,11 @@ _SMALLEST_PX, _AFFORDABLE_PX = 128, 1600
 
 def run(config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPTIONS) -> str:
     """Writes `dense`: the depth maps, their local sigmas and skies, and the points."""
-    job, plans = plan_photos(config, context)
+    job, plans = plan_photos(config, context, options)
     side_px = max(max(one.camera.width, one.camera.height) for one in job.views.values())
     smaller_px = min(max(side_px // 2, _SMALLEST_PX), _AFFORDABLE_PX)
     with memory_hint(f"smaller depth maps need less memory: --set dense.max_image_px={smaller_px}"):
-        return _compute(context, replace(job, options=replace(options, sky=config.mask_sky)), plans)
+        return _compute(context, job, plans)
 
 
 def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
@@ -67,7 +66,13 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     _for_each_photo(context, DenseJob.prepare, job, alone, "photos")
     remove_working_copies(context.cache)
     _for_each_photo(context, DenseJob.search, job, plans, "searches")
+    if partial_plans := [plan for plan in plans if plan.ranks is not None]:
+        lenders = {name for plan in partial_plans for name in plan.lenders}
+        lending = [plan for plan in plans if plan.frame_id in lenders]
+        _for_each_photo(context, DenseJob.check_early, job, lending, "first checks")
+        _for_each_photo(context, DenseJob.search_more, job, partial_plans, "rough places")
     _for_each_photo(context, DenseJob.check, job, plans, "checks")
+    _for_each_photo(context, DenseJob.complete, job, plans, "gaps")
     yields = _for_each_photo(context, DenseJob.finish, job, plans, "maps")
     by_tile: dict[str, list[TileShare]] = {}
     for share in (share for one in yields for share in one.shares):
@@ -82,7 +87,9 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
     return _summarize(context, job, plans, yields, rows)
 
 
-def plan_photos(config: DenseConfig, context: Context) -> tuple[DenseJob, list[ViewPlan]]:
+def plan_photos(
+    config: DenseConfig, context: Context, options: DenseOptions = DENSE_OPTIONS
+) -> tuple[DenseJob, list[ViewPlan]]:
     """What the steps need, and the plan of each mapped photo."""
     flight = load_flight(context, "refined_cameras", "poses", "pose_covariances", "pairs", "images")
     transform = _transform_of_points(context)
@@ -104,10 +111,15 @@ def plan_photos(config: DenseConfig, context: Context) -> tuple[DenseJob, list[V
     folders = context.scratch / "photos", context.output_path("dense") / DENSE_DEPTH
     # Earlier versions of fuse did not record it.
     tile_m = context.facts_of(FuseFacts).tile_m or context.setting("fuse.tile_m") or USUAL_TILE_M
-    job = DenseJob(flight, lenses, views, levels, range_m, transform, tile_m, *folders, cache=context.cache)
+    options = replace(options, sky=config.mask_sky)
+    if config.maps == "all":
+        options = turn_off(options, "smooth_maps")
+    job = DenseJob(
+        flight, lenses, views, levels, range_m, transform, tile_m, *folders, options=options, cache=context.cache
+    )
     if context.setting("depth.max_range_m") != "auto":
         job = replace(job, map_range_m=range_m)
-    return job, list(plan_views(views, seeds, _ENOUGH_MAPS if config.maps == "needed" else np.inf))
+    return job, list(plan_views(views, seeds, options.smooth_maps, options))
 
 
 def _transform_of_points(context: Context) -> MetricTransform:
@@ -170,6 +182,7 @@ def _summarize(
     maps, photos = len(plans) - len(empty), context.read("frames").num_rows
     filled = sum(one.filled for one in yields) / maps
     spacing_m = float(np.median(np.concatenate([one.spacings_m for one in yields])))
+    searched = sum(one.searched for one in yields) / len(yields)
     sky_shares = {plan.frame_id: round(one.sky, 4) for plan, one in zip(plans, yields, strict=True) if one.sky}
     sparse = context.facts_of(FuseFacts)
     facts = DenseFacts(
@@ -193,6 +206,7 @@ def _summarize(
     return (
         f"depth maps for {maps} of {pluralize(photos, 'photo')}, {100.0 * filled:.0f} % of their pixels; "
         f"{rows} dense points, {spacing_m:.2g} m apart"
+        + (f"; {100.0 * searched:.0f} % of the pixels were searched, the rest is drawn" if searched < 1.0 else "")
         + (f"; the sky of {pluralize(len(sky_shares), 'photo')} is left out" if sky_shares else "")
     )
 

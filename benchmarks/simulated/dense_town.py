@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Mapping
 from functools import cache
 from itertools import product
 from pathlib import Path
@@ -42,16 +43,16 @@ POSES = {
 }
 
 
-def render(folder: Path) -> None:
+def render(folder: Path, poses: Mapping[str, CameraPose] = POSES, camera: Camera = CAMERA) -> None:
     """Writes photos, poses and camera."""
     (folder / "photos").mkdir(parents=True)
-    renderer, rows = Renderer(CAMERA, camera_rays(CAMERA), Shader.from_site(SITE)), ["image,x_m,y_m,z_m,qx,qy,qz,qw"]
-    for name, pose in POSES.items():
+    renderer, rows = Renderer(camera, camera_rays(camera), Shader.from_site(SITE)), ["image,x_m,y_m,z_m,qx,qy,qz,qw"]
+    for name, pose in poses.items():
         picture = add_sensor_noise(renderer.render(pose.rotation, pose.centre)[0], np.random.default_rng(int(name)))
         cv2.imwrite(str(folder / "photos" / f"{name}.jpg"), picture[..., ::-1])
         rows.append(",".join(map(str, [f"{name}.jpg", *pose.centre, *Rotation.from_matrix(pose.rotation).as_quat()])))
     (folder / "poses.csv").write_text("\n".join(rows))
-    lens = {key: getattr(CAMERA, key) for key in ("width", "height", "fx", "fy", "cx", "cy")}
+    lens = {key: getattr(camera, key) for key in ("width", "height", "fx", "fy", "cx", "cy")}
     (folder / "camera.yaml").write_text(json.dumps(lens))
 
 
@@ -113,7 +114,7 @@ def print_scores(run: Path) -> None:
     """Errors of three maps, and the completeness of the points."""
     print(f"{'':14}{'filled':>8}{'gross':>8}{'median':>8}{'2 sigma':>8}")
     for kind, (filled, gross, median, honest) in score_maps(run).items():
-        print(f"{kind:14}{filled:8.1%}{gross:8.2%}{median:8.3%}{honest:8.1%}")
+        print(f"{kind:14}{filled:8.1%}{gross:8.2%}{median:8.4%}{honest:8.1%}")
     for kind, share in score_points(run).items():
         print(f"{kind}: {share:.2%}")
 

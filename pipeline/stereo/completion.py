@@ -37,6 +37,7 @@ from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, enlarg
 from pipeline.stereo.edge_kernels import EDGE_PX
 from pipeline.stereo.edges import ColourView, NearPhotos, search_edges
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.regions import Region
 from pipeline.stereo.sky import find_sky
 from pipeline.stereo.sweep import GreyView
 from pipeline.stereo.sweep_kernels import WINDOW, map_pixel, parallax_rate, take_quantiles
@@ -78,6 +79,33 @@ class CompleteDepths:
     is_overruled: Bools | None = None  # The samples that are sky, or belong to another surface than the search found
     is_sky: Bools | None = None  # Of the pixels
     is_confirmed: Bools | None = None  # Of the samples
+    is_drawn: Bools | None = None  # Of the pixels: those that come from other maps
+
+    @classmethod
+    def unknown(cls, view: PinholeView) -> CompleteDepths:
+        """A map without any depth."""
+        inverse, sigma = np.zeros((2, view.pinhole.height, view.pinhole.width), f32)
+        return cls(inverse, sigma, np.inf)
+
+    def paste(self, region: Region) -> CompleteDepths:
+        """The map of a whole view, from that of the rectangle of a region."""
+        return CompleteDepths(
+            region.paste(self.inverse),
+            region.paste(self.sigma),
+            self.largest_sigma,
+            is_sky=None if self.is_sky is None else region.paste(self.is_sky),
+            is_confirmed=None if self.is_confirmed is None else region.paste(self.is_confirmed, STRIDE),
+        )
+
+    def with_drawn(self, inverse: Singles, sigma: Singles) -> CompleteDepths:
+        """With a result of `draw_depths` wherever it has no depth."""
+        is_drawn = self.inverse == 0.0
+        return replace(
+            self,
+            inverse=np.where(is_drawn, enlarge_samples(inverse), self.inverse),
+            sigma=np.where(is_drawn, enlarge_samples(sigma), self.sigma),
+            is_drawn=is_drawn,
+        )
 
     def within(self, view: PinholeView, range_m: float) -> CompleteDepths:
         """Without the depths beyond a range."""
@@ -119,7 +147,10 @@ class CompleteDepths:
         return self.resample_with_local(view, shared)[0]
 
     def resample_with_local(self, view: PinholeView, shared: Singles) -> tuple[Singles, AnyArray]:
-        """As `resample`; and the sigmas (height, width) of the matches and guesses alone, as shares of the depths."""
+        """As `resample`; and the sigmas (height, width) of the matches and guesses alone, as shares of the depths.
+
+        These are infinite where the map is drawn.
+        """
         u, v = view.pixels_in_view()
         look_up = partial(cv2.remap, map1=u, map2=v, interpolation=cv2.INTER_NEAREST, borderMode=cv2.BORDER_REPLICATE)
         nearest, between = look_up(self.inverse), look_up(self.inverse, interpolation=cv2.INTER_LINEAR)
@@ -136,6 +167,8 @@ class CompleteDepths:
         # Across an edge, an interpolation would leave the surface.
         inverse = np.where(np.abs(between - nearest) < 0.005 * nearest, between, nearest)
         depth_m = 1.0 / np.where(inside & (inverse > 0.0) & is_sure & np.isfinite(sigma), inverse, np.nan)
+        if self.is_drawn is not None:
+            local[look_up(self.is_drawn.view(np.uint8)) > 0] = np.inf
         return np.stack([depth_m, sigma * depth_m]), local
 
 

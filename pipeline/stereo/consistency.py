@@ -13,6 +13,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.geometry.compiled import in_place
 from pipeline.geometry.lanes import LANES, add_up, gather, least, load, store, to_int, where
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.regions import Region
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
 
@@ -43,19 +44,42 @@ class CheckedDepths:
         """Drops some samples."""
         return replace(self, inverse=self.inverse * ~is_wrong, is_best=self.is_best & ~is_wrong)
 
+    def paste(self, region: Region) -> CheckedDepths:
+        """The samples of a whole view, from those of the rectangle of a region."""
+        layers = (region.paste(one, STRIDE) for one in (self.inverse, self.sigma, self.n_maps, self.is_best))
+        spacing = None if self.spacing is None else region.paste(self.spacing, STRIDE)
+        return CheckedDepths(*layers, spacing=spacing)
+
 
 @dataclass(frozen=True, slots=True)
 class RawDepths:
     """The unchecked map of a view."""
 
     inverse: Singles  # (height, width) 1/m; 0 where unknown, negative where it is only a guess
-    samples: Singles  # (2, height / STRIDE, width / STRIDE) its sigma and its support
+    samples: Singles  # (2, height / STRIDE, width / STRIDE) its sigma, and its support; see `finish_only`
 
     @classmethod
     def from_search(cls, found: Singles, options: DenseOptions = DENSE_OPTIONS) -> RawDepths:
         """A result of `search_depths`, in which what no other map could confirm is a guess."""
         usable = (found[2] >= options.least_support / _MOST_MAPS) & (found[1] / options.checked_sigma < found[0])
         return cls(np.where(usable, found[0], -found[0]), np.ascontiguousarray(found[1:, ::STRIDE, ::STRIDE]))
+
+    @classmethod
+    def unknown(cls, view: PinholeView) -> RawDepths:
+        """A map without any depth."""
+        height, width = view.pinhole.height, view.pinhole.width
+        samples = np.zeros((2, height // STRIDE, width // STRIDE), f32)
+        # Weights divide by the sigma.
+        samples[0] = 1.0
+        return cls(np.zeros((height, width), f32), samples)
+
+    def finish_only(self, region: Region) -> None:
+        """Makes the sigmas outside a region negative. Such samples confirm others, but take no point from them."""
+        np.copysign(self.samples[0], region.mask(STRIDE) - f32(0.5), out=self.samples[0])
+
+    def cut(self, region: Region) -> RawDepths:
+        """The rectangle of a region, without the depths outside the region."""
+        return RawDepths(region.cut(self.inverse) * region.cut(region.mask()), np.abs(region.cut(self.samples, STRIDE)))
 
 
 def enlarge_samples(samples: AnyArray) -> AnyArray:
@@ -152,7 +176,7 @@ def _compare(
         )
         # How much larger the slope of the surface makes it in the other view.
         facing = f32(1) - right * load(own[5], i) - down * load(own[6], i) - ahead * load(own[7], i)
-        is_finer = both & (their_slant < slant * zoom * zoom) & (facing * scale > foreshortening)
+        is_finer = both & (sigma > 0) & (their_slant < slant * zoom * zoom) & (facing * scale > foreshortening)
         # A finer map takes the point over if it agrees. If it only could see the point, two such maps are needed.
         better = where(is_finer, f32(0.5) * (count + where(apart, zero, f32(1))), zero)
         through = where(both & apart & (nearer < 0), f32(1), zero)

@@ -1,4 +1,4 @@
-"""The four steps from a photo to its depth map and its dense points.
+"""The steps from a photo to its depth map and its dense points.
 
 Each step needs the results of the step before from other photos. They pass through files, so memory does not grow with
 the flight, and an interrupted run continues.
@@ -6,9 +6,12 @@ the flight, and an interrupted run continues.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
@@ -18,7 +21,7 @@ from pipeline.flight import Flight, select
 from pipeline.fusion.tile_fusion import grade_quality
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geodesy.enu import has_unit
-from pipeline.geometry.arrays import AnyArray, Bytes, Floats, Ints
+from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singles
 from pipeline.geometry.matches import SeenLens
 from pipeline.images.cache import WORKING_PX, read_luminance, read_preview
 from pipeline.images.false_colours import convert_to_grey
@@ -41,9 +44,12 @@ from pipeline.stereo.depth_files import (
     write_local_sigma,
     write_sky,
 )
+from pipeline.stereo.drawing import LentMap, draw_depths, find_rough
 from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.record_files import read_record, write_record
+from pipeline.stereo.regions import Region, average_blocks, choose_blocks
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.view_selection import ViewPlan
 from pipeline.stereo.views import PinholeView
@@ -54,7 +60,6 @@ _ACROSS_PX = 0.3
 _DOUBTFUL = 0.02
 # The search at the edges also takes this number of near photos, which look into narrow gaps.
 _NEAR_SOURCES = 1
-_CHECKED = ("inverse", "sigma", "n_maps", "is_best")
 _UP = np.array([0.0, 0.0, 1.0])
 
 
@@ -66,6 +71,25 @@ class PhotoYield:
     shares: list[TileShare]
     spacings_m: AnyArray  # Of every thousandth point
     sky: float = 0.0  # Share of its pixels
+    searched: float = 1.0  # Likewise
+
+
+class _Photo(NamedTuple):
+    grey: Bytes
+    colour: Bytes  # Of the samples
+    tones: Singles
+
+
+class _Search(NamedTuple):
+    raw: RawDepths
+    searched: Bools  # Of the blocks
+    finished: Region  # The part that is checked and completed. The rest only confirms other maps
+
+
+class _Check(NamedTuple):
+    view: PinholeView  # Of the finished rectangle
+    fine: CheckedDepths
+    foliage: RawDepths | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +112,11 @@ class DenseJob:
     def subset(self, plans: list[ViewPlan]) -> DenseJob:
         """Only what some photos need."""
         names = sorted(
-            {name for plan in plans for name in (plan.frame_id, *plan.partners, *plan.sources, *plan.neighbours)}
+            {
+                name
+                for plan in plans
+                for name in (plan.frame_id, *plan.partners, *plan.sources, *plan.neighbours, *plan.lenders)
+            }
         )
         lenses, views = select(self.lenses, names), select(self.views, names)
         return replace(self, flight=self.flight.subset(names), lenses=lenses, views=views)
@@ -96,7 +124,7 @@ class DenseJob:
     def prepare(self, plan: ViewPlan) -> None:
         """Step 1: stores the view of the photo."""
         name, view = plan.frame_id, self.views[plan.frame_id]
-        if self._file(name, "grey").exists():
+        if self._file(name, "photo").exists():
             return
         size = view.camera.width, view.camera.height
         image = self.flight.images[name]
@@ -109,79 +137,132 @@ class DenseJob:
         grey, colour = view.undistort(
             prepare_grey(image, luminance), _tint(luminance, photo), hidden_pixels(image, size)
         )
-        self._save(name, colour=colour, tones=sample_tones(colour, grey), grey=grey)
+        self._save(name, "photo", _Photo(grey, colour, sample_tones(colour, grey)))
 
     def load_view(self, name: str) -> GreyView:
         """What step 1 stored."""
-        return GreyView(self.views[name], self._load(name, "grey"))
+        return GreyView(self.views[name], self._load(name, "photo").grey)
 
     def search(self, plan: ViewPlan) -> None:
-        """Step 2: stores the unchecked depths."""
-        if self._file(plan.frame_id, "inverse").exists():
-            return
-        ref, *sources = map(self.load_view, (plan.frame_id, *plan.sources))
-        raw = RawDepths.from_search(search_depths(ref, sources, plan.seeds, self.levels, self.options), self.options)
-        self._save(plan.frame_id, samples=raw.samples, inverse=raw.inverse)
+        """Step 2: stores the unchecked depths of the places that this photo shows best."""
+        if not self._file(plan.frame_id, "search").exists():
+            self._search(plan, 0.0)
+
+    def check_early(self, plan: ViewPlan) -> None:
+        """Step 3: stores some of the depths that these maps confirm."""
+        name = plan.frame_id
+        if not self._file(name, "early").exists():
+            checked, view = self._check(plan), self._load_region(name).crop(self.views[name])
+            self._save(name, "early", LentMap(view, checked.inverse, checked.sigma).halve())
+
+    def search_more(self, plan: ViewPlan) -> None:
+        """Step 4: adds the unchecked depths of the places that are rough in the maps of step 3."""
+        view = self.views[plan.frame_id]
+        is_rough = find_rough(view.halve(1), self._load_lent(plan, "early"), self.options)
+        shares = average_blocks(is_rough.astype(np.float32), view, self.levels)
+        self._search(plan, np.minimum(shares / self.options.rough_share, 1.0))
 
     def check(self, plan: ViewPlan) -> None:
-        """Step 3: stores the checked depths, and unchecked ones of the foliage that is left."""
+        """Step 5: stores the checked depths, and unchecked ones of the foliage that is left."""
         name = plan.frame_id
-        if self._file(name, "foliage").exists():
+        if self._file(name, "check").exists():
             return
-        checked = self._check(plan)
-        self._save(name, **{f"checked_{kind}": getattr(checked, kind) for kind in _CHECKED})
-        if plan.sources[1:] and self.options.foliage:
-            ref, *sources = map(self.load_view, (name, *plan.sources))
-            halvings = count_halvings(ref.view, self.levels)
+        region, checked, coarse = self._load_region(name), self._check(plan), None
+        ref = self.load_view(name).crop(region)
+        if plan.sources[1:] and self.options.foliage and region.cells.any():
+            sources = [self.load_view(other) for other in plan.sources]
+            halvings = count_halvings(self.views[name], self.levels)
             coarse = sweep_foliage(ref, sources, plan.seeds, checked.inverse, halvings, self.options)
-            self._save(name, foliage_samples=coarse.samples, foliage=coarse.inverse)
+        self._save(name, "check", _Check(ref.view, checked, coarse))
+
+    def complete(self, plan: ViewPlan) -> None:
+        """Step 6: checks the foliage, and fills the gaps of the finished region."""
+        name = plan.frame_id
+        if self._file(name, "samples").exists():
+            return
+        checked, part = self._complete(plan)
+        if plan.ranks is None:
+            # Nothing is drawn into it, so it need not wait on the disk.
+            self._write_map(plan, checked, part)
+        else:
+            self._save(name, "part", (checked, part))
+        samples = (one[::STRIDE, ::STRIDE].copy() for one in (part.inverse, part.sigma))
+        self._save(name, "samples", LentMap(self._load(name, "check").view, *samples))
 
     def finish(self, plan: ViewPlan) -> PhotoYield:
-        """Step 4: checks the foliage, writes the map, and stores the points that this photo shows best."""
+        """Step 7: draws the rest, writes the map, and stores the points that this photo shows best."""
         name = plan.frame_id
+        self.complete(plan)
         if not self._file(name, "points").exists():
-            of_pixels, points = self._write_map(plan)
-            self._save(name, filled=np.array(of_pixels), points=sort_by_tile(points, self.tile_m))
+            checked, part = self._load(name, "part")
+            drawn = draw_depths(self.views[name], self._load_lent(plan, "samples"))
+            region = self._load_region(name)
+            self._write_map(plan, checked.paste(region), part.paste(region).with_drawn(*drawn))
         shares = list(list_shares(self._file(name, "points"), self.tile_m))
-        spacings_m = self._load(name, "points")["spacing_m"][::1000].copy()
-        filled, sky = self._load(name, "filled").tolist()
-        return PhotoYield(filled, shares, spacings_m, sky)
+        spacings_m = np.load(self._file(name, "points"), mmap_mode="r")["spacing_m"][::1000].copy()
+        filled, sky = self._load(name, "filled")
+        return PhotoYield(
+            filled, shares, np.asarray(spacings_m), sky, float(self._load(name, "search").searched.mean())
+        )
+
+    def _search(self, plan: ViewPlan, roughness: AnyArray | float) -> None:
+        """Searches the blocks that it lacks; `roughness` (rows, columns) is from 0 to 1."""
+        name, view = plan.frame_id, self.views[plan.frame_id]
+        searched, finished = choose_blocks(plan.ranks, roughness, view, self.levels, self.options)
+        raw, lacking = RawDepths.unknown(view), searched
+        if self._file(name, "search").exists():
+            # A copy, since the file is replaced.
+            before = deepcopy(self._load(name, "search"))
+            raw, lacking = before.raw, searched & ~before.searched
+        if lacking.any():
+            region = Region.from_blocks(lacking, view, self.levels)
+            wider = region.widen()
+            ref, *sources = map(self.load_view, (name, *plan.sources))
+            found = search_depths(ref, sources, plan.seeds, self.levels, self.options, wider)
+            new = RawDepths.from_search(found, self.options)
+            np.copyto(wider.cut(raw.inverse), new.inverse, where=wider.cut(region.mask()))
+            np.copyto(wider.cut(raw.samples, STRIDE), new.samples, where=wider.cut(region.mask(STRIDE), STRIDE))
+        region = Region.from_blocks(finished, view, self.levels)
+        raw.finish_only(region)
+        self._save(name, "search", _Search(raw, searched, region))
 
     def _check(self, plan: ViewPlan) -> CheckedDepths:
-        name = plan.frame_id
-        if self._file(name, f"checked_{_CHECKED[-1]}").exists():
-            return CheckedDepths(*(self._load(name, f"checked_{kind}") for kind in _CHECKED))
-        neighbours = [(self.views[other], self._raw(other)) for other in plan.neighbours]
-        return check_depths(self.views[name], self._raw(name), neighbours, self.max_range_m, self.options)
+        """The samples of the rectangle that is finished."""
+        name, region = plan.frame_id, self._load_region(plan.frame_id)
+        view, raw = region.crop(self.views[name]), self._load(name, "search").raw.cut(region)
+        return check_depths(view, raw, self._load_raws(plan.neighbours), self.max_range_m, self.options)
 
-    def _complete(self, plan: ViewPlan) -> tuple[CheckedDepths, CompleteDepths] | None:
-        """The samples and the whole map, both with the foliage; None if no depth is confirmed."""
-        name, checked = plan.frame_id, self._check(plan)
-        fine, coarse = checked, None
-        if self._file(name, "foliage").exists():
-            names = [one for one in (name, *plan.neighbours) if self._file(one, "foliage").exists()]
-            own, *others = ((self.views[one], self._raw_foliage(one)) for one in names)
-            checked, coarse = add_foliage(fine, *own, others, self.max_range_m, self.options)
+    def _complete(self, plan: ViewPlan) -> tuple[CheckedDepths, CompleteDepths]:
+        """The samples and the map of the finished rectangle, both with the foliage."""
+        name, region = plan.frame_id, self._load_region(plan.frame_id)
+        view, fine, foliage = self._load(name, "check")
+        checked, coarse = fine, None
+        if foliage:
+            checks = (self._load(other, "check") for other in plan.neighbours)
+            others = [(other.view, other.foliage) for other in checks if other.foliage]
+            checked, coarse = add_foliage(fine, view, foliage, others, self.max_range_m, self.options)
         if not checked.inverse.any():
-            return None
-        nearest = [(self.views[other], self._raw(other)) for other in plan.neighbours[: len(plan.sources)]]
-        sources = [self._load_colours(other) for other in plan.neighbours[: len(plan.sources) + _NEAR_SOURCES]]
-        photos = NearPhotos(self._load_colours(name), sources, plan.seeds)
-        whole = complete_depths(photos.ref.photo, self._raw(name), fine, nearest, _UP, self.options, photos)
-        if whole.is_overruled is not None and whole.is_sky is not None:
-            checked = checked.without((whole.is_overruled & (fine.inverse > 0.0)) | whole.is_sky[::STRIDE, ::STRIDE])
+            return checked, CompleteDepths.unknown(view)
+        count = len(plan.sources)
+        sources = [self._load_colours(other) for other in plan.neighbours[: count + _NEAR_SOURCES]]
+        photos = NearPhotos(self._load_colours(name).crop(region), sources, plan.seeds)
+        raw, nearest = self._load(name, "search").raw.cut(region), self._load_raws(plan.neighbours[:count])
+        part = complete_depths(photos.ref.photo, raw, fine, nearest, _UP, self.options, photos)
+        if part.is_overruled is not None and part.is_sky is not None:
+            checked = checked.without((part.is_overruled & (fine.inverse > 0.0)) | part.is_sky[::STRIDE, ::STRIDE])
         if not checked.inverse.any():
-            return None
-        return checked, (whole.with_foliage(coarse) if coarse else whole).within(self.views[name], self.map_range_m)
+            return checked, CompleteDepths.unknown(view)
+        return checked, part.with_foliage(coarse) if coarse else part
 
-    def _write_map(self, plan: ViewPlan) -> tuple[tuple[float, float], AnyArray]:
-        """Returns the shares of its pixels with a depth and with sky, and its points."""
+    def _write_map(self, plan: ViewPlan, checked: CheckedDepths, whole: CompleteDepths) -> None:
+        """Also stores its points, and the shares of its pixels with a depth and with sky."""
         name, view = plan.frame_id, self.views[plan.frame_id]
-        if (found := self._complete(plan)) is None:
-            return (0.0, 0.0), np.zeros(0, DENSE_POINT)
-        checked, whole = found
+        whole = whole.within(view, self.map_range_m)
         inverse = np.where(checked.inverse > 0.0, checked.inverse, whole.sample())
         kept = inverse > 0.0
+        if not kept.any():
+            self._save_points(name, np.zeros(0, DENSE_POINT), 0.0, 0.0)
+            return
         pixels, depth_m = np.stack(np.nonzero(kept)[::-1]).T * STRIDE, 1.0 / inverse[kept]
         cell, rows = group_cells(view, pixels, depth_m)
         anchors = view.points(pixels[rows], depth_m[rows])
@@ -198,12 +279,21 @@ class DenseJob:
         if (sky := whole.resample_sky(view)) is not None:
             with finished_file(sky_path(self.maps, name), self.scratch) as path:
                 write_sky(path, sky)
-        points = self._make_points(name, checked, cell[checked.is_best[kept]], anchors, errors)
-        tones = ((self.views[other], self._load(other, "tones")) for other in plan.neighbours)
-        colour = balance_colours(view, self._load(name, "colour"), inverse, self._load(name, "tones"), tones)
-        points["red"], points["green"], points["blue"] = colour[checked.is_best].T
+        points = np.zeros(0, DENSE_POINT)
+        if checked.is_best.any():
+            points = self._make_points(name, checked, cell[checked.is_best[kept]], anchors, errors)
+            own = self._load(name, "photo")
+            tones = ((self.views[other], self._load(other, "photo").tones) for other in plan.neighbours)
+            searched = inverse * self._load_region(name).mask(STRIDE)
+            colour = balance_colours(view, own.colour, searched, own.tones, tones)
+            points["red"], points["green"], points["blue"] = colour[checked.is_best].T
         filled = np.count_nonzero(bands[0] > 0.0) / bands[0].size
-        return (filled, 0.0 if sky is None else float(sky.mean())), points
+        self._save_points(name, points, filled, 0.0 if sky is None else float(sky.mean()))
+
+    def _save_points(self, name: str, points: AnyArray, filled: float, sky: float) -> None:
+        self._save(name, "filled", (filled, sky))
+        with finished_file(self._file(name, "points"), self.scratch) as path, path.open("wb") as file:
+            np.save(file, sort_by_tile(points, self.tile_m))
 
     def _make_points(
         self, name: str, checked: CheckedDepths, cell: Ints, anchors: Floats, errors: SharedErrors
@@ -237,26 +327,32 @@ class DenseJob:
         return points
 
     def _load_colours(self, name: str) -> ColourView:
-        return ColourView(self.load_view(name), self._load(name, "colour"), self._load(name, "checked_inverse"))
+        photo = self._load(name, "photo")
+        checked = self._load_region(name).paste(self._load(name, "check").fine.inverse, STRIDE)
+        return ColourView(GreyView(self.views[name], photo.grey), photo.colour, checked)
 
-    def _raw(self, name: str) -> RawDepths:
-        return RawDepths(self._load(name, "inverse"), self._load(name, "samples"))
+    def _load_region(self, name: str) -> Region:
+        region: Region = self._load(name, "search").finished
+        return region
 
-    def _raw_foliage(self, name: str) -> RawDepths:
-        return RawDepths(self._load(name, "foliage"), self._load(name, "foliage_samples"))
+    def _load_raws(self, names: Iterable[str]) -> list[tuple[PinholeView, RawDepths]]:
+        return [(self.views[name], self._load(name, "search").raw) for name in names]
+
+    def _load_lent(self, plan: ViewPlan, kind: str) -> Iterator[LentMap]:
+        for name in plan.lenders:
+            # A caller may finish a map before its lenders.
+            with suppress(FileNotFoundError):
+                yield self._load(name, kind)
 
     def _file(self, name: str, kind: str) -> Path:
-        return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}.npy"
+        return self.scratch / f"{self.flight.pose_covariances.index[name]}-{kind}"
 
-    def _load(self, name: str, kind: str) -> AnyArray:
-        # Most of a neighbour's map is never read.
-        return np.asarray(np.load(self._file(name, kind), mmap_mode="c"))
+    def _load(self, name: str, kind: str) -> Any:
+        return read_record(self._file(name, kind))
 
-    def _save(self, name: str, **arrays: AnyArray) -> None:
-        """Stores arrays in their order: the last one marks the step as done."""
-        for kind, values in arrays.items():
-            with finished_file(self._file(name, kind), self.scratch) as path:
-                np.save(path, values)
+    def _save(self, name: str, kind: str, record: object) -> None:
+        with finished_file(self._file(name, kind), self.scratch) as path:
+            write_record(path, record)
 
 
 def _tint(luminance: Bytes, small: Bytes) -> Bytes:

@@ -17,6 +17,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
 BANDS = ("depth_m", "sigma_depth_m")
 # Significant bits that are stored: the error is below 0.004 % of a depth and 2 % of a sigma. The rest is noise.
 DEPTH_BITS, SIGMA_BITS = 14, 5
+_DRAWN = np.iinfo(np.uint8).max
 
 
 def depth_map_path(folder: Path, frame_id: str) -> Path:
@@ -45,15 +46,20 @@ def local_sigma_path(maps: Path, frame_id: str) -> Path:
 
 
 def write_local_sigma(path: Path, shares: Singles) -> None:
-    """Writes a PNG of half the size. A pixel p is the largest share of the depth in its place: 2 ** (-p / 2)."""
+    """Writes a PNG of half the size. A pixel p is the largest share of the depth in its place: 2 ** (-p / 2).
+
+    An infinite share stands for a drawn depth, and becomes white.
+    """
     largest = cv2.dilate(cv2.patchNaNs(shares.copy(), 0.0), np.ones((2, 2), np.uint8), anchor=(0, 0))[::2, ::2]
     levels = np.rint(-2.0 * np.log2(largest.clip(2.0**-10, 1.0))).astype(np.uint8)
+    levels[np.isinf(largest)] = _DRAWN
     path.write_bytes(cv2.imencode(".png", levels)[1].tobytes())
 
 
 def read_local_sigma(path: Path, shape: tuple[int, ...]) -> Singles:
-    """What `write_local_sigma` wrote, for a map of this height and width."""
-    shares = np.exp2(np.float32(-0.5) * _read_image(path))
+    """What `write_local_sigma` wrote, for a map of this height and width; NaN where it is drawn."""
+    levels = _read_image(path)
+    shares = np.where(levels == _DRAWN, np.float32(np.nan), np.exp2(np.float32(-0.5) * levels))
     return np.asarray(shares.repeat(2, axis=0).repeat(2, axis=1)[: shape[0], : shape[1]])
 
 

@@ -24,6 +24,7 @@ from pipeline.geometry.lanes import LANES
 from pipeline.stereo.consistency import STRIDE, enlarge_samples
 from pipeline.stereo.edge_kernels import EDGE_PX, PackedSources, score_pixels, spread_values, take_medians
 from pipeline.stereo.options import DenseOptions
+from pipeline.stereo.regions import Region
 from pipeline.stereo.sweep import GreyView, match_tones, pack_sources
 from pipeline.stereo.sweep_kernels import pick_of_three
 
@@ -53,6 +54,11 @@ class ColourView:
     def from_grey(cls, photo: GreyView, checked: Singles) -> ColourView:
         """For a photo without colours."""
         return cls(photo, np.dstack([photo.grey[::STRIDE, ::STRIDE]] * 3), checked)
+
+    def crop(self, region: Region) -> ColourView:
+        """The rectangle of a region, with all else masked."""
+        colour = np.dstack(list(region.cut(self.colour.transpose(2, 0, 1), STRIDE)))
+        return ColourView(self.photo.crop(region), colour, region.cut(self.checked, STRIDE))
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from math import inf
+from math import inf, radians
 
 from pipeline.engine.rules import rule
 
 
 @dataclass(frozen=True, slots=True)
 class DenseOptions:
-    """The rules in the order of their steps: search, walls, checks, completion, sky, edges and foliage."""
+    """The rules in the order of their steps: plan, search, walls, checks, completion, sky, edges and foliage."""
 
+    # A smooth place is searched only in this number of views, those that show it largest. That saves time.
+    smooth_maps: float = rule(4.0, off=inf)
+    # Only this number of them are checked and completed. The others just confirm these, which saves time.
+    finished_maps: float = rule(2.0, off=4.0)
+    # Where these show a wall or a crown, or confirm nothing, up to this number more are searched and finished.
+    rough_maps: float = rule(14.0, off=0.0)
+    # Rough blocks are left out if they fill less than this share of what they add to a rectangle. That saves time.
+    frame_cost: float = rule(0.1, off=0.0)
+    # A view is searched whole if this share of it is needed anyway. The rest costs little, and shows the poles.
+    whole_share: float = rule(0.6, off=1.0)
     # The search follows a plane through the sparse points if that leaves less than this share of their scatter.
     # With one source, the limit is half of that: there, a wrong slope spoils plain surfaces.
     main_plane: float = rule(0.7, off=0.0)
@@ -81,6 +91,12 @@ class DenseOptions:
     foliage_sigma: float = rule(0.02, off=inf)
     # Coarse maps agree by chance on patches of up to this number of samples; two maps alone on twice as many.
     foliage_patch: int = rule(48, off=0)
+
+    # Limits within the plan.
+    same_side_rad: float = radians(60.0)  # Views count against each other only within this angle
+    rough_step_px: float = 16.0  # A wall or a crown changes the depth among 3 by 3 samples by more pixel sizes
+    rough_share: float = 0.1  # A block with this share of rough or unconfirmed samples gets all `rough_maps`
+    most_lenders: int = 40  # Maps from which the rest of a map is drawn
 
     # Limits within the rules of the sky.
     sky_smooth_levels: int = 8  # A smooth sample differs from its neighbours by less, in each colour

@@ -19,6 +19,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Singles
 from pipeline.geometry.lanes import LANES
 from pipeline.stereo import sweep_kernels as kernels
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.regions import Region
 from pipeline.stereo.views import PinholeView
 from pipeline.stereo.walls import add_walls
 from pipeline.stereo.window_kernels import Windows, find_peaks, find_ranges, find_tiles, mark_tiles, score_tiles
@@ -66,14 +67,23 @@ class GreyView:
         darkest = cv2.erode(self.grey, np.ones((2, 2), np.uint8))[1::2, 1::2]
         return GreyView(self.view.halve(1), grey * (darkest > 0))
 
+    def crop(self, region: Region) -> GreyView:
+        """The rectangle of a region, with all else masked."""
+        return GreyView(region.crop(self.view), region.cut(self.grey) * region.cut(region.mask()))
+
 
 def search_depths(
-    ref: GreyView, sources: Sequence[GreyView], seeds: Floats, levels: int, options: DenseOptions = DENSE_OPTIONS
+    ref: GreyView,
+    sources: Sequence[GreyView],
+    seeds: Floats,
+    levels: int,
+    options: DenseOptions = DENSE_OPTIONS,
+    region: Region | None = None,
 ) -> Singles:
     """(3, height, width): inverse depth (1/m), its sigma, and the support by the sources, of which each gives up to 1.
 
     `seeds` (n, 3) are sparse points that ref sees, ENU. The views can be halved `levels` times. The inverse depth is 0
-    where it is unknown.
+    where it is unknown. With a `region`, only that is searched, and the result is its rectangle.
     """
     plane, lowest, highest = _fit_plane(ref.view, seeds, options.main_plane if sources[1:] else options.main_plane / 2)
     step = measure_parallax_step(ref.view, [one.view for one in sources], seeds)
@@ -86,6 +96,8 @@ def search_depths(
     excess = max(count * plane.size / _MOST_CELLS, count * len(sources) / _EFFORT if sources[1:] else 0.0, 1.0)
     first = min(int(np.ceil(np.log2(excess) / 3.0)), levels)
     tones = np.array([match_tones(ref, src, seeds) for src in sources], np.float32)
+    if region:
+        ref, plane = ref.crop(region), region.cut(plane).copy()
     pyramid = [_Level(ref, sources, tones, plane, step, options)]
     for _ in range(max(first, 1)):
         pyramid.append(pyramid[-1].halve())
@@ -229,7 +241,7 @@ class _Level:
         reliefs[0] = relief
         cv2.erode(relief, window, reliefs[1])
         cv2.dilate(relief, window, reliefs[2])
-        tried = find_tiles(cv2.max(relief - reliefs[1], reliefs[2] - relief) >= self.step)
+        tried = find_tiles((cv2.max(relief - reliefs[1], reliefs[2] - relief) >= self.step) & (self._ref.grey > 0))
         contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8))
         words = contrast.astype(np.int32) << 24 | _STAYING
         support = words.view(np.uint8).reshape(*relief.shape, 4)

@@ -105,10 +105,10 @@ def pick_of_many(support: Bytes, ranges: AnyArray, grey: Bytes, slope: int, jump
     """Semi-global matching (Hirschmueller 2008) on eight paths: the best of surfaces in a row, with a fraction.
 
     `support` is (height, width, k), with k a multiple of LANES. A pixel takes a surface in its `ranges` (height, width,
-    2). The next surface costs `slope`, any other `jumps` (256,) of the change of grey.
+    2), or 0 if it has none. The next surface costs `slope`, any other `jumps` (256,) of the change of grey.
     """
     (height, width, count), lane = support.shape, load(LANE_NUMBERS, 0)
-    gains, total, out = support.ravel(), np.zeros(support.size, np.uint16), np.empty((height, width), f32)
+    gains, total, out = support.ravel(), np.zeros(support.size, np.uint16), np.zeros((height, width), f32)
     size = count + LANES
     for way in (1, -1):
         # By the parity of the row, the column and the path. Columns and surfaces have a margin.
@@ -121,6 +121,9 @@ def pick_of_many(support: Bytes, ranges: AnyArray, grey: Bytes, slope: int, jump
                 if written[y & 1, x, 0] != first or written[y & 1, x, 1] != last:
                     written[y & 1, x, 0], written[y & 1, x, 1] = first, last
                     costs[own * size + LANES : (own + 4) * size] = _BARRED
+                if first == last:
+                    lowest[own : own + 4] = _BARRED
+                    continue
                 for path in range(4):
                     row, column = (y - way, x + path - 2) if path else (y, x - way)
                     other = grey[min(max(row, 0), height - 1), min(max(column, 0), width - 1)]

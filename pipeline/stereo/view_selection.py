@@ -1,4 +1,8 @@
-"""Chooses the views that get a depth map, those in which each is searched, and those whose maps check its own."""
+"""Plans each depth map: which parts of its view are searched, in which other views, and whose maps it needs.
+
+The *rank* of a view at a place is the number of other views that show this place larger, and from the same side.
+Searching only up to some rank gives each place that many maps, however much the photos overlap.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +13,11 @@ import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 from scipy.spatial import cKDTree
 
-from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.views import PinholeView, grid_pixels
 
-_CANDIDATES, _NODES = 32, 14
+_CANDIDATES, _NODES = 200, 14
 _MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
 # The sources together cover the view up to about this number of times; the time of the search grows with it.
 _MOST_COVER = 3.3
@@ -22,10 +27,6 @@ _BEST_PARALLAX_RAD = np.radians(6.5)
 _SAME_PLACE_RAD = np.radians(0.5)
 # A view without sparse matches in common may have other light, or a pose that fits less well.
 _UNPROVEN = 0.75
-# A view stands in for another at a place that it sees from within this angle, and at least this large.
-_SAME_SIDE_RAD, _SAME_SIZE = np.radians(45.0), 0.8
-# The share of a view that may lack enough stand-ins.
-_SPARED = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,15 +37,20 @@ class ViewPlan:
     seeds: Floats  # (n, 3) sparse points that it sees, ENU
     partners: tuple[str, ...]  # The frames with which it shares them
     sources: tuple[str, ...]  # The frames to search in
-    neighbours: tuple[str, ...]  # The frames to compare the map with; first those of the sources that have a map
+    neighbours: tuple[str, ...]  # The frames to compare the map with; first the sources
+    ranks: Singles | None = None  # At the `grid_pixels` of the view, row by row; None if all of it is searched
+    lenders: tuple[str, ...] = ()  # The frames from whose maps the rest is drawn
 
 
 def plan_views(
-    views: Mapping[str, PinholeView], seeds: Mapping[tuple[str, str], Floats], enough: float = np.inf
+    views: Mapping[str, PinholeView],
+    seeds: Mapping[tuple[str, str], Floats],
+    enough: float = np.inf,
+    options: DenseOptions = DENSE_OPTIONS,
 ) -> Iterator[ViewPlan]:
     """Plans the views from the sparse points (n, 3) of pairs; views that no chain of pairs connects never meet.
 
-    A view gets no plan if `enough` others show each of its places as well.
+    `enough` is the number of maps of a smooth place. By default, all views are searched whole.
     """
     names, parts = list(views), DisjointSet(views)
     shared: dict[str, dict[str, Floats]] = {name: {} for name in names}
@@ -52,18 +58,51 @@ def plan_views(
         shared[ref][src] = shared[src][ref] = points
         parts.merge(ref, src)
     seen = {name: np.concatenate(list(shared[name].values())) for name in names}
+    ahead = {name: points[views[name].project(points)[1] > 0.0] for name, points in seen.items()}
+    nodes = {name: _place_nodes(views[name], ahead[name]) for name in names}
     # Similar views stand at the same place and look at the same place.
     places = np.array([[*views[name].pose.centre, *np.median(seen[name], axis=0)] for name in names])
-    nearest = np.asarray(cKDTree(places).query(places, min(_CANDIDATES, len(names)))[1])
-    overlaps, ahead = {}, {name: points[views[name].project(points)[1] > 0.0] for name, points in seen.items()}
-    for name, near in zip(names, nearest, strict=True):
-        others = {*shared[name], *(names[k] for k in near if parts.connected(name, names[k]))} - {name}
-        overlaps[name] = _Overlaps.measure(views[name], {other: views[other] for other in sorted(others)}, ahead[name])
-    mapped = _thin_out(overlaps, enough)
-    for name in filter(mapped.__contains__, names):
-        chosen = _choose(overlaps[name], shared[name], mapped)
-        nearer = _nearer_points(views[name], ahead[name], np.concatenate([seen[one] for one in chosen[1] or chosen[0]]))
-        yield ViewPlan(name, np.concatenate([ahead[name], nearer]), tuple(shared[name]), *chosen)
+    nearest = dict(zip(names, np.asarray(cKDTree(places).query(places, min(_CANDIDATES, len(names)))[1]), strict=True))
+
+    def measure(name: str) -> _Overlaps:
+        others = {*shared[name], *(names[k] for k in nearest[name] if parts.connected(name, names[k]))} - {name}
+        return _Overlaps.measure(views[name], {other: views[other] for other in sorted(others)}, nodes[name])
+
+    ranks = {name: _rank(views[name], measure(name), enough, options) for name in names}
+    deepest = options.finished_maps + options.rough_maps
+    searched = {name: _estimate_chance(one, enough, deepest) for name, one in ranks.items()}
+    finished = {name: _estimate_chance(one, options.finished_maps, deepest) for name, one in ranks.items()}
+    for name in names:
+        overlaps, is_partial = measure(name), ranks[name].any()
+        sources = _choose_sources(overlaps, shared[name])
+        # The nearest cameras decide which view gives a point.
+        checks = overlaps.look_up(searched) / (1.0 + overlaps.parallax_rad / _BEST_PARALLAX_RAD)
+        neighbours = overlaps.name(_cover(checks[:, finished[name] > 0.0], sources, _MOST_NEIGHBOURS))
+        # Nearly every place must come from a view that surely finishes it.
+        lends = overlaps.look_up(finished) ** 4 * (finished[name] < 1.0)
+        lenders = _cover(lends, [], options.most_lenders) if is_partial else []
+        nearer = _nearer_points(views[name], ahead[name], np.concatenate([seen[one] for one in neighbours]))
+        yield ViewPlan(
+            name,
+            np.concatenate([ahead[name], nearer]),
+            tuple(shared[name]),
+            overlaps.name(sources),
+            neighbours,
+            ranks[name].reshape(_NODES, _NODES) if is_partial else None,
+            overlaps.name(lenders),
+        )
+
+
+def _estimate_chance(ranks: Singles, surely: float, deepest: float) -> Floats:
+    """That a view gets depths at some places. Between both ranks, this depends on their roughness."""
+    return np.where(ranks < surely, 1.0, 0.5 * (ranks < deepest))
+
+
+def _place_nodes(view: PinholeView, seeds: Floats) -> Floats:
+    """(places, 3) a grid all over a view, at the depths of the nearest sparse points."""
+    pixels, depth_m = view.project(seeds)
+    nodes = grid_pixels(view.pinhole, _NODES)
+    return view.points(nodes, depth_m[cKDTree(pixels).query(nodes)[1]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,43 +111,41 @@ class _Overlaps:
 
     names: list[str]
     visible: Bools
+    nodes: Ints  # The nearest place of their own grid
     parallax_rad: Floats
     zoom: Floats  # The size of a place in them, over that in this view
 
     @classmethod
-    def measure(cls, ref: PinholeView, others: Mapping[str, PinholeView], seeds: Floats) -> _Overlaps:
-        pixels, depth_m = ref.project(seeds)
-        nodes = grid_pixels(ref.pinhole, _NODES)
-        points = ref.points(nodes, depth_m[cKDTree(pixels).query(nodes)[1]])
-        visible = np.array([view.pinhole.contains(view.project(points)[0]) for view in others.values()])
+    def measure(cls, ref: PinholeView, others: Mapping[str, PinholeView], points: Floats) -> _Overlaps:
         rays = points - np.array([view.pose.centre for view in (ref, *others.values())])[:, None]
+        x, y, z = np.moveaxis(rays[1:] @ np.array([view.pose.rotation for view in others.values()]), 2, 0)
+        lenses = (view.pinhole for view in others.values())
+        focal, cx, cy, width, height = np.array([(c.fx, c.cx, c.cy, c.width, c.height) for c in lenses]).T[..., None]
+        scale = focal / np.where(z > 0.0, z, np.nan)
+        shares = np.array([(x * scale + cx + 0.5) / width, (y * scale + cy + 0.5) / height])
+        visible = np.all((shares >= 0.0) & (shares <= 1.0), axis=0)
+        column, row = np.rint((_NODES - 1) * np.where(visible, shares, 0.0)).astype(np.int64)
         range_m = np.linalg.norm(rays, axis=2)
         cosine = np.sum(rays[1:] * rays[0], axis=2) / (range_m[1:] * range_m[0])
-        zoom = np.array([[view.pinhole.fx / ref.pinhole.fx] for view in others.values()]) * range_m[0] / range_m[1:]
-        return cls(list(others), visible, np.arccos(np.clip(cosine, -1.0, 1.0)), zoom)
+        zoom = focal / ref.pinhole.fx * range_m[0] / range_m[1:]
+        return cls(list(others), visible, row * _NODES + column, np.arccos(np.clip(cosine, -1.0, 1.0)), zoom)
+
+    def look_up(self, values: Mapping[str, Floats]) -> Floats:
+        """What the views have at these places, from their values on their own grids; 0 outside them."""
+        return self.visible * np.take_along_axis(np.array([values[name] for name in self.names]), self.nodes, axis=1)
+
+    def name(self, rows: list[int]) -> tuple[str, ...]:
+        return tuple(self.names[k] for k in rows)
 
 
-def _thin_out(overlaps: Mapping[str, _Overlaps], enough: float) -> set[str]:
-    """The views that remain after all that can be spared are left out, the best covered first."""
-    stand_ins = {
-        name: dict(
-            zip(one.names, one.visible & (one.parallax_rad < _SAME_SIDE_RAD) & (one.zoom > _SAME_SIZE), strict=True)
-        )
-        for name, one in overlaps.items()
-    }
-    counts = {name: np.sum(list(rows.values()), axis=0) for name, rows in stand_ins.items()}
-    served: dict[str, list[str]] = {name: [] for name in overlaps}
-    for name, one in overlaps.items():
-        for other in one.names:
-            served[other].append(name)
-    kept = set(overlaps)
-    for name in sorted(overlaps, key=lambda name: -np.quantile(counts[name], _SPARED)):
-        after = {other: counts[other] - stand_ins[other][name] for other in served[name]}
-        left_out = counts[name], *(count for other, count in after.items() if other not in kept)
-        if all(np.mean(count < enough) <= _SPARED for count in left_out):
-            kept.remove(name)
-            counts |= after
-    return kept
+def _rank(view: PinholeView, overlaps: _Overlaps, enough: float, options: DenseOptions) -> Singles:
+    """(places,) the ranks of a view; 0 everywhere if all of it is searched."""
+    is_finer = overlaps.visible & (overlaps.zoom > 1.0) & (overlaps.parallax_rad < options.same_side_rad)
+    ranks = is_finer.sum(axis=0, dtype=np.float32)
+    # No other map can tell a view where its sky is.
+    corners = view.pinhole.rays(grid_pixels(view.pinhole, 2)) @ view.pose.rotation.T
+    is_whole = np.any(corners[:, 2] > 0.0) or np.mean(ranks < enough) >= options.whole_share
+    return np.zeros_like(ranks) if is_whole else ranks
 
 
 def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
@@ -119,30 +156,25 @@ def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
     return found[:: max(30 * len(found) // len(own), 3)]
 
 
-def _choose(overlaps: _Overlaps, partners: Collection[str], mapped: Collection[str]) -> tuple[tuple[str, ...], ...]:
-    """Sources, and neighbours among the `mapped` views, such that each part of the view has some."""
+def _choose_sources(overlaps: _Overlaps, partners: Collection[str]) -> list[int]:
+    """Views such that each part of this one has some with good parallax."""
     names, visible, parallax = overlaps.names, overlaps.visible, overlaps.parallax_rad / _BEST_PARALLAX_RAD
     worth = visible * np.minimum(overlaps.zoom, 1.0 / overlaps.zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
     worth *= np.array([[1.0 if name in partners else _UNPROVEN] for name in names])
     worth[parallax.max(axis=1) * _BEST_PARALLAX_RAD < _SAME_PLACE_RAD] = 0.0
     sources = _cover(worth, [], _MOST_SOURCES) or [names.index(min(partners))]
     before = np.cumsum([0.0, *visible[sources].mean(axis=1)])[:-1]
-    sources = [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]
-    # The nearest cameras decide which view gives a point.
-    has_map = np.array([name in mapped for name in names])
-    given = [k for k in sources if has_map[k]]
-    neighbours = _cover(visible * has_map[:, None] / (1.0 + parallax), given, _MOST_NEIGHBOURS)
-    return tuple(names[k] for k in sources), tuple(names[k] for k in neighbours)
+    return [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]
 
 
 def _cover(worth: Floats, given: list[int], count: int) -> list[int]:
     """Rows of `worth` (views, places), best first; a place that is well covered gains little from another view."""
-    chosen = list(given)
-    while len(chosen) < count:
-        covered = worth[chosen].sum(axis=0) + 0.1
-        gain = np.log1p(worth / covered).sum(axis=1)
-        gain[chosen] = 0.0
-        if gain.max() <= 0.0:
-            break
-        chosen.append(int(gain.argmax()))
+    chosen, covered = list(given), worth[given].sum(axis=0) + 0.1
+    rows = np.setdiff1d(np.flatnonzero(worth.any(axis=1)), given)
+    left = worth[rows].astype(np.float32)
+    for _ in range(min(count - len(given), len(rows))):
+        best = np.log1p(left / covered.astype(np.float32)).sum(axis=1).argmax()
+        chosen.append(int(rows[best]))
+        covered += left[best]
+        left[best] = 0.0
     return chosen

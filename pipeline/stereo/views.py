@@ -62,6 +62,17 @@ class PinholeView:
         pinhole = self.pinhole.resize(self.pinhole.width >> times, self.pinhole.height >> times)
         return replace(self, pinhole=pinhole, row_motion_m=self.row_motion_m * 2**times)
 
+    def crop(self, rows: slice, columns: slice) -> PinholeView:
+        """The view of a rectangle of its pixels."""
+        pinhole = replace(
+            self.pinhole,
+            width=columns.stop - columns.start,
+            height=rows.stop - rows.start,
+            cx=self.pinhole.cx - columns.start,
+            cy=self.pinhole.cy - rows.start,
+        )
+        return replace(self, pinhole=pinhole)
+
     def points(self, pixels: AnyArray, depth_m: AnyArray) -> Floats:
         """(n, 3) ENU of pixels (n, 2) of the view with their depths (n,)."""
         x, y = pixels[:, 0] - self.pinhole.cx, pixels[:, 1] - self.pinhole.cy

@@ -124,7 +124,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        13,
+        14,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -136,7 +136,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        3,
+        4,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),

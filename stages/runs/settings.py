@@ -510,7 +510,8 @@ class DenseConfig(StageConfig):
         description="Longer side of a depth map; twice as much takes four times as long; auto: by the photos (px)",
     )
     maps: Literal["needed", "all"] | None = Field(
-        None, description="needed: no map for a photo whose places three others show as well; default: all"
+        None,
+        description="needed, the default: search each place only in the photos that it needs; all: search every pixel",
     )
     mask_sky: bool = Field(True, description="Find the sky, and leave it out of depth maps, points and textures")
 

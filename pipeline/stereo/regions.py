@@ -1,0 +1,101 @@
+"""The part of a view that is searched. The steps work on the rectangle around it, as if the rest were masked."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Singles
+from pipeline.stereo.options import DenseOptions
+from pipeline.stereo.views import PinholeView
+
+# The side of a block, in cells.
+_BLOCK = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Region:
+    """Some cells of a view. A cell is a pixel of the coarsest level, so a region fits all levels."""
+
+    cells: Bools  # (rows, columns)
+    cell_px: int
+
+    @classmethod
+    def from_blocks(cls, blocks: Bools, view: PinholeView, levels: int) -> Region:
+        """From a mask with the shape of `average_blocks`."""
+        cells = blocks.repeat(_BLOCK, axis=0).repeat(_BLOCK, axis=1)
+        return cls(
+            np.ascontiguousarray(cells[: view.pinhole.height >> levels, : view.pinhole.width >> levels]), 2**levels
+        )
+
+    def widen(self) -> Region:
+        """With one more cell all around, for the windows at its border."""
+        return Region(cv2.dilate(self.cells.view(np.uint8), np.ones((3, 3), np.uint8)) > 0, self.cell_px)
+
+    def mask(self, stride: int = 1) -> Bools:
+        """Its pixels in the whole view, or those of every so many rows and columns."""
+        factor = self.cell_px // stride
+        return cv2.resize(self.cells.view(np.uint8), None, fx=factor, fy=factor, interpolation=cv2.INTER_NEAREST).view(
+            np.bool_
+        )
+
+    def crop(self, view: PinholeView) -> PinholeView:
+        """The view of its rectangle."""
+        return view.crop(*self._find_box(1))
+
+    def cut(self, image: AnyArray, stride: int = 1) -> AnyArray:
+        """Its rectangle in an image (..., rows, columns) of the view; no copy."""
+        return image[..., *self._find_box(stride)]
+
+    def paste(self, part: AnyArray, stride: int = 1) -> AnyArray:
+        """The reverse of `cut`, with 0 outside the rectangle."""
+        factor = self.cell_px // stride
+        image = np.zeros((factor * len(self.cells), factor * self.cells.shape[1]), part.dtype)
+        image[self._find_box(stride)] = part
+        return image
+
+    def _find_box(self, stride: int) -> tuple[slice, slice]:
+        # An empty region has the first cell, so that no step meets an empty image.
+        box = cv2.boundingRect(self.cells.view(np.uint8)) if self.cells.any() else (0, 0, 1, 1)
+        left, top, width, height = (side * self.cell_px // stride for side in box)
+        return slice(top, top + height), slice(left, left + width)
+
+
+def average_blocks(image: Singles, view: PinholeView, levels: int) -> AnyArray:
+    """(rows, columns) the mean in each block of an image that covers the view."""
+    rows, columns = view.pinhole.height >> levels, view.pinhole.width >> levels
+    cells = cv2.resize(image, (columns, rows), interpolation=cv2.INTER_AREA)
+    padded = np.pad(cells, ((0, -rows % _BLOCK), (0, -columns % _BLOCK)), mode="symmetric")
+    return cv2.resize(padded, None, fx=1 / _BLOCK, fy=1 / _BLOCK, interpolation=cv2.INTER_AREA)
+
+
+def choose_blocks(
+    ranks: Singles | None, roughness: AnyArray | float, view: PinholeView, levels: int, options: DenseOptions
+) -> tuple[Bools, Bools]:
+    """The blocks to search, and those of them to finish; from the ranks of a `ViewPlan`, and a roughness of 0 to 1."""
+    nodes = np.zeros((2, 2), np.float32) if ranks is None else ranks
+    middles = (
+        (np.arange(0, side >> levels, _BLOCK) + _BLOCK / 2) / (side >> levels) * (len(nodes) - 1)
+        for side in (view.pinhole.width, view.pinhole.height)
+    )
+    u, v = np.array(np.meshgrid(*middles), np.float32)
+    rank = cv2.remap(nodes, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) + 0.5
+    if ranks is None:
+        return rank > 0.0, rank > 0.0
+    finished = rank < options.finished_maps + roughness * options.rough_maps
+    finished &= _frame_blocks(np.where(rank < options.finished_maps, rank.size, finished) - options.frame_cost)
+    return finished | (rank < options.smooth_maps), finished
+
+
+def _frame_blocks(gains: Floats) -> Bools:
+    """The rectangle with the largest sum of gains (rows, columns); empty if no sum is positive."""
+    above = np.pad(gains.cumsum(axis=0).cumsum(axis=1), ((1, 0), (1, 0)))
+    # By top, bottom and right side: the sum from the left rim on.
+    strips = np.triu(np.ones((len(above),) * 2))[..., None] * (above[None] - above[:, None])
+    top, bottom, right = np.unravel_index(np.argmax(strips - np.minimum.accumulate(strips, axis=2)), strips.shape)
+    left = np.argmin(strips[top, bottom, : right + 1])
+    frame = np.zeros(gains.shape, np.bool_)
+    frame[top:bottom, left:right] = True
+    return frame

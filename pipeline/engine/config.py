@@ -17,13 +17,12 @@ from pydantic.fields import FieldInfo
 from pipeline.engine.errors import InputError, UsageError
 from pipeline.engine.limits import WORKFLOW_BYTES, check_limit
 from pipeline.engine.text_encodings import decode_text
-from pipeline.engine.workflow_text import parse_toml
+from pipeline.engine.workflow_text import MAX_SHOWN_CHARACTERS, parse_toml
 
 Sections = dict[str, dict[str, Any]]
 # The default of `max_failed_share` in every stage.
 MAX_FAILED_SHARE = 0.5
 ConfigModels = Mapping[str, type[BaseModel]]
-_MAX_SHOWN_CHARACTERS = 200
 _NONE = "none"
 WHOLE_SECTION = "*"
 """In a layer, the key that takes back its section, with all that earlier layers have set in it."""
@@ -244,7 +243,7 @@ def _from_windows(path: str) -> str:
     if _WINDOWS_ROOT.match(path):
         raise UsageError(
             "E-CONFIG-10", "a path names a drive or server of Windows, but this is another system",
-            found=path[:_MAX_SHOWN_CHARACTERS],
+            found=path[:MAX_SHOWN_CHARACTERS],
             hint="give the path on this computer, with forward slashes instead of backslashes",
         )  # fmt: skip
     return path.replace("\\", "/")
@@ -338,7 +337,7 @@ def _shorten(value: Any) -> str:
         text = repr(value)
     except (ValueError, RecursionError):
         return "a number with too many digits"
-    return text if len(text) <= _MAX_SHOWN_CHARACTERS else f"{text[:_MAX_SHOWN_CHARACTERS]}... ({len(text)} characters)"
+    return text if len(text) <= MAX_SHOWN_CHARACTERS else f"{text[:MAX_SHOWN_CHARACTERS]}... ({len(text)} characters)"
 
 
 def _nested_keys(field: FieldInfo) -> list[str]:

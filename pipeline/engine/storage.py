@@ -18,7 +18,7 @@ from typing import Any, BinaryIO, TypeVar, cast
 from pipeline.engine.errors import ResourceError, UsageError, remote_errors
 
 # A download may take any time, as long as data keep coming.
-_SILENCE_S = 60.0
+SILENCE_S = 60.0
 # The driver for web servers never tries again by itself.
 _TRIES, _FIRST_PAUSE_S = 3, 0.5
 
@@ -33,7 +33,7 @@ def find_filesystem(location: str) -> tuple[Any, str]:
     configured, options = fsspec.config.conf.get(scheme, {}), dict[str, Any]()
     if scheme in {"http", "https"}:
         aiohttp = importlib.import_module("aiohttp")
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=_SILENCE_S, sock_read=_SILENCE_S)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=SILENCE_S, sock_read=SILENCE_S)
         options["client_kwargs"] = {"timeout": timeout, **configured.get("client_kwargs", {})}
     elif scheme == "s3":
         importlib.import_module("s3fs")

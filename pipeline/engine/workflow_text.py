@@ -26,7 +26,7 @@ _ESCAPED_PATH = re.compile(
 )
 _PLAIN_PATH = re.compile(r'"(?P<plain>[^"\n]{1,32767}+)"')
 _MINUS = str.maketrans("\u2212\u2013", "--")
-_MAX_SHOWN_CHARACTERS = 200
+MAX_SHOWN_CHARACTERS = 200
 # The usual slips in a line, and what to write instead.
 _HINTS = (
     (r"=\s*[-+]?\d+,\d", "write numbers with a decimal point: 1.5, not 1,5"),
@@ -49,11 +49,11 @@ def parse_toml(text: str, where: str, text_keys: Collection[str], path_keys: Col
         found = str(error).partition(";")[0]
         number = re.search(r"at line (\d+)", found)
         lines = text.rstrip().split("\n")
-        line = lines[min(int(number[1]), len(lines)) - 1 if number else -1][:_MAX_SHOWN_CHARACTERS].strip()
+        line = lines[min(int(number[1]), len(lines)) - 1 if number else -1][:MAX_SHOWN_CHARACTERS].strip()
         hint = next((hint for pattern, hint in _HINTS if re.search(pattern, line)), "")
         raise UsageError(
             "E-CONFIG-02", "the workflow file is not valid TOML", where=where,
-            found=f"{found[:_MAX_SHOWN_CHARACTERS]}: {''.join(filter(str.isprintable, line))}",
+            found=f"{found[:MAX_SHOWN_CHARACTERS]}: {''.join(filter(str.isprintable, line))}",
             expected="lines such as [section] and key = value; each section and key only once", hint=hint,
         ) from error  # fmt: skip
 

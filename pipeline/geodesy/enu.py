@@ -17,6 +17,8 @@ FLATTENING = 1.0 / INVERSE_FLATTENING
 ECCENTRICITY_SQUARED = FLATTENING * (2.0 - FLATTENING)
 SEMI_MINOR_M = SEMI_MAJOR_M * (1.0 - FLATTENING)
 _SECOND_ECCENTRICITY_SQUARED = ECCENTRICITY_SQUARED / (1.0 - ECCENTRICITY_SQUARED)
+# Of latitude; good enough to compare a distance with a limit.
+M_PER_DEG = 111_000.0
 # Each step of Bowring's iteration adds about five digits near the surface; the start has four.
 _BOWRING_STEPS = 4
 # The datum of positions for which none is stated.

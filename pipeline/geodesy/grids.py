@@ -15,11 +15,11 @@ from pyproj.datadir import get_user_data_dir  # type: ignore[attr-defined]
 from pyproj.sync import get_proj_endpoint  # type: ignore[attr-defined]
 
 from pipeline.engine.errors import ResourceError, UsageError
+from pipeline.engine.storage import SILENCE_S
 
 _NAME = re.compile(r"\w[\w.+-]*\.(tif|json)")
 # TIFF in both byte orders, and JSON for triangulations.
 _FIRST_BYTES = (b"II", b"MM", b"{")
-_SILENCE_S = 60.0
 
 
 def grid_folder() -> Path:
@@ -59,7 +59,7 @@ def fetch_grid(name: str) -> Path:
 
 
 def _download(url: str, path: Path) -> None:
-    with urlopen(url, timeout=_SILENCE_S) as answer, path.open("w+b") as file:  # noqa: S310 - PROJ's own setting
+    with urlopen(url, timeout=SILENCE_S) as answer, path.open("w+b") as file:  # noqa: S310 - PROJ's own setting
         shutil.copyfileobj(answer, file)
         expected = int(answer.headers.get("Content-Length", file.tell()))
         if file.tell() != expected:

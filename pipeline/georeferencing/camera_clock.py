@@ -27,7 +27,9 @@ from pipeline.georeferencing.exposure_alignment import (
     align_photos_to_events,
 )
 from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.readers.files import numbered
 from pipeline.readers.flight_log import SHUTTER_LAG_SIGMA_S, ExposureStream, Nanoseconds, nearest_index, unix_us
+from pipeline.readers.gps_time import ZONE_STEP_S
 from pipeline.readers.interpolation import find_brackets, interpolate
 from pipeline.readers.photos.photo_records import UNIX_NAME, PhotoRecord
 
@@ -37,7 +39,6 @@ LOCAL_TIME_SOURCES = frozenset({"exif (zone unknown)", "file name (zone unknown)
 _BY_SATELLITE = frozenset({"utc_at_exposure", "gps", "mrk"})
 _TICKS_NS = (1_000_000_000, 100_000_000, 10_000_000, 1_000_000)
 _FINEST_TICK_S = 1e-6
-_DIGITS = re.compile(r"(\d+)")
 _LEAST_SHARE = 0.5
 # A clock that is off by more than any time zone was never set. A log of another flight is then more likely than a clock
 # that is years off, so more photos must match.
@@ -50,14 +51,13 @@ _SLOWEST_TRACK_S, _LEAST_ROW_SHARE = 1.25, 0.9
 # The shutter opens within this time after its trigger.
 _LONGEST_DELAY_NS = 1_000_000_000
 # One sigma of photo clocks that show UTC, of offsets from users, and of images in a log.
-_TRUSTED_SIGMA_S, _STATED_SIGMA_S, _HEADER_SIGMA_S = 2.0, 0.4, 0.001
+_TRUSTED_SIGMA_S, _STATED_SIGMA_S, STAMP_SIGMA_S = 2.0, 0.4, 0.001
 # Largest difference between an offset from the user and the log's; users often give whole seconds.
 _STATED_SLACK_S = 1.5
 # Position tags are late by seconds. A larger distance means another flight.
 _OTHER_FLIGHT_M = 500.0
 # How much the delay between exposure and written time varies from photo to photo.
 _WRITE_SIGMA_S = 0.05
-_QUARTER_S = 900
 # Files of events round the time of a mark to milliseconds.
 _SAME_EVENT_NS = 5_000_000
 # The times of photos are cut to microseconds.
@@ -122,7 +122,7 @@ def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
     """The photos of one camera, sorted by time and then name: cameras number the photos of one second in order."""
     time_ns = {k: unix_us(record.time) * 1000 for k, record in enumerate(records) if record.time is not None}
     # Folders count too: 100MEDIA/DJI_0999 comes before 101MEDIA/DJI_0001.
-    order = sorted(time_ns, key=lambda k: (time_ns[k], _natural_sort_key(records[k].location)))
+    order = sorted(time_ns, key=lambda k: (time_ns[k], numbered(records[k].location)))
     times = np.array([time_ns[k] for k in order], np.int64)
     tick_s = next((tick_ns / 1e9 for tick_ns in _TICKS_NS if np.all(times % tick_ns == 0)), _FINEST_TICK_S)
     photos = tuple(records[k] for k in order)
@@ -131,16 +131,11 @@ def photo_times(records: Sequence[PhotoRecord]) -> PhotoTimes:
 
 def image_times(records: Sequence[PhotoRecord], streams: LogStreams, log_ns: Sequence[int]) -> PhotoTimes:
     """Images from a log or video, with times in UTC, or since its start if UTC is unknown."""
-    order = sorted(range(len(records)), key=lambda k: (log_ns[k], _natural_sort_key(records[k].frame_id)))
+    order = sorted(range(len(records)), key=lambda k: (log_ns[k], numbered(records[k].frame_id)))
     time_ns = streams.utc_from_log(np.array([log_ns[k] for k in order], np.int64))
     # These times are exact, even if all of them are whole seconds.
     is_utc = streams.clock is not None
     return PhotoTimes(tuple(records[k] for k in order), time_ns, _FINEST_TICK_S, is_utc, from_log=True)
-
-
-def _natural_sort_key(name: str) -> list[tuple[int, str]]:
-    """A sort key that puts IMG_9 before IMG_10."""
-    return [(int(part or -1), "") if k % 2 else (0, part) for k, part in enumerate(_DIGITS.split(name))]
 
 
 def expect_offset(
@@ -203,7 +198,7 @@ def _match_by_marks(photos: PhotoTimes, streams: LogStreams) -> ClockMatch | Non
         return None
     reasons = tuple("" if has else "the file has no position at the time of its mark" for has in known)
     return ClockMatch(
-        log_ns, np.full(count, _HEADER_SIGMA_S), event, reasons, "GPS times of the .MRK file", 0.0, _HEADER_SIGMA_S,
+        log_ns, np.full(count, STAMP_SIGMA_S), event, reasons, "GPS times of the .MRK file", 0.0, STAMP_SIGMA_S,
         anchors=int(known.sum()), events=events, evidence=ClockEvidence.SAME_CLOCK, score=_EXACT_ODDS * known.sum(),
     )  # fmt: skip
 
@@ -223,8 +218,8 @@ def _match_by_samples(photos: PhotoTimes, streams: LogStreams, stated_s: float |
     if hits < max(min(FEWEST_MATCHES, count), _LEAST_SHARE * inside) or (by_chance and not is_stamp):
         return None
     return ClockMatch(
-        np.where(row >= 0, track_ns[row], log_ns), np.full(count, _HEADER_SIGMA_S), np.full(count, -1, np.int64),
-        ("",) * count, f"times of {hits} poses of {streams.track.stream}", stated_s or 0.0, _HEADER_SIGMA_S,
+        np.where(row >= 0, track_ns[row], log_ns), np.full(count, STAMP_SIGMA_S), np.full(count, -1, np.int64),
+        ("",) * count, f"times of {hits} poses of {streams.track.stream}", stated_s or 0.0, STAMP_SIGMA_S,
         anchors=int(hits), evidence=ClockEvidence.SAME_CLOCK, score=_EXACT_ODDS * hits,
     )  # fmt: skip
 
@@ -354,7 +349,7 @@ def _match_by_rows(photos: PhotoTimes, streams: LogStreams, prior: tuple[float, 
         return []
     if np.median(np.diff(track.time_ns)) < _SLOWEST_TRACK_S * 1e9:
         return []
-    rows = ExposureStream(track.stream, track.time_ns, np.full(len(track.time_ns), -1), True, _HEADER_SIGMA_S)
+    rows = ExposureStream(track.stream, track.time_ns, np.full(len(track.time_ns), -1), True, STAMP_SIGMA_S)
     found = _match_by_events(photos, streams, _Events.of(rows), None)
     if not isinstance(found, str) and len(found) > 1 and prior is not None:
         # Regular rows may also be those of a slow track, so a photo must have its row at the expected time.
@@ -618,7 +613,7 @@ def _match_by_stated_offset(
     if not np.any((at_ns >= first_ns) & (at_ns <= last_ns)):
         return hint
     if header:
-        own_s = _HEADER_SIGMA_S
+        own_s = STAMP_SIGMA_S
     elif stated_s is not None or all(record.time_source in _BY_SATELLITE for record in photos.records):
         own_s = _STATED_SIGMA_S
     else:
@@ -675,7 +670,7 @@ def _clock_match_from_offset(
 
 def no_overlap_hint(time_ns: Nanoseconds, first_ns: int, last_ns: int, what: str) -> str:
     """Suggests the offset, in quarters of an hour, that puts most photos or images (`what`) inside the log."""
-    quarters_s = np.arange(-14 * 4, 14 * 4 + 1) * _QUARTER_S
+    quarters_s = np.arange(-14 * 4, 14 * 4 + 1) * ZONE_STEP_S
     at_ns = time_ns + quarters_s[:, None] * 1_000_000_000
     inside = np.count_nonzero((at_ns >= first_ns) & (at_ns <= last_ns), axis=1)
     best = int(np.argmax(inside))

@@ -24,15 +24,13 @@ from pipeline.geometry.rotations import (
 from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.sensor_frames import FRD_FROM_FLU, place_sensor
 from pipeline.readers.flight_log import AttitudeStream, Frame, LocalPoseStream, Nanoseconds, PositionStream, SweepStream
-from pipeline.readers.interpolation import Bracket, find_brackets, interpolate, rotations_at
+from pipeline.readers.interpolation import HALF_SPEED_NS, Bracket, find_brackets, interpolate, rotations_at
 from pipeline.readers.photos.dji_tags import PhotoAttitude
 
 # A larger angle between gimbal and stated mount is a contradiction; flexing and levelling stay below it.
 LARGEST_MOUNT_ERROR_DEG = 5.0
 # Half the time over which the angular rate is measured.
 _HALF_NS = 50_000_000
-# The same for the velocity. Over a shorter time, the noise of the positions would look like a change of speed.
-_HALF_SPEED_NS = 250_000_000
 _HEIGHTS, _SIGMAS = ("ellipsoidal_m", "amsl_m", "above_home_m"), ("sigma_horizontal_m", "sigma_vertical_m")
 _FRD_FROM_AXES = {"flu": FRD_FROM_FLU, "frd": np.eye(3), "rdf": FRD_FROM_RDF}
 
@@ -133,10 +131,10 @@ def camera_poses(streams: LogStreams, at_ns: Nanoseconds) -> CameraPoses:
     path = partial(_camera_at, streams, track)
     rotation, centre_m = path(at_ns)
     before, after = (path(at_ns + k * _HALF_NS)[0] for k in (-1, 1))
-    before_m, after_m = (path(at_ns + k * _HALF_SPEED_NS)[1] for k in (-1, 1))
+    before_m, after_m = (path(at_ns + k * HALF_SPEED_NS)[1] for k in (-1, 1))
     seconds = 2.0 * _HALF_NS / 1e9
     way_m = _over_both_sides(after_m - before_m, after_m - centre_m, centre_m - before_m)
-    velocity = way_m / (2.0 * _HALF_SPEED_NS / 1e9)
+    velocity = way_m / (2.0 * HALF_SPEED_NS / 1e9)
     turn = _over_both_sides(_turn(before, after), _turn(rotation, after), _turn(before, rotation))
     about = np.abs(np.einsum("kij,ki->kj", gimbal_error_axes(np.nan_to_num(rotation)), turn)) / seconds
     gimbal = _gimbal(streams)

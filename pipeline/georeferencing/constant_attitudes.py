@@ -8,6 +8,7 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.engine.errors import MissingInformationError
+from pipeline.geodesy.enu import M_PER_DEG
 from pipeline.geometry.arrays import Floats
 from pipeline.readers.photos.photo_records import PhotoRecord
 
@@ -17,7 +18,6 @@ _FEWEST_WITH_HEADING, _FEWEST_WITHOUT_HEADING = 3, 8
 _LEAST_TURN_DEG = 20.0
 # Shorter steps between photos have no clear direction.
 _LEAST_STEP_M = 3.0
-_M_PER_DEG = 111_000.0
 _CONSTANT = "the gimbal attitude is the same in all photos"
 _HINT = "Add the flight log: --set ingest.logs=FILE"
 
@@ -72,7 +72,7 @@ def _courses_deg(records: Sequence[PhotoRecord]) -> Floats:
     """Directions of the steps between photos, in order of time, clockwise from north."""
     timed = sorted((r for r in records if r.position), key=lambda r: (r.time is None, r.time or 0, r.frame_id))
     places = np.array([(r.position.longitude_deg, r.position.latitude_deg) for r in timed if r.position]).reshape(-1, 2)
-    steps = np.diff(places, axis=0) * _M_PER_DEG
+    steps = np.diff(places, axis=0) * M_PER_DEG
     if len(steps):
         steps[:, 0] *= np.cos(np.radians(places[0, 1]))
     steps = steps[np.linalg.norm(steps, axis=1) >= _LEAST_STEP_M]

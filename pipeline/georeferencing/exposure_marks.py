@@ -14,15 +14,13 @@ from pipeline.georeferencing.offers import offer_mark
 from pipeline.georeferencing.photo_sets import distance_m
 from pipeline.georeferencing.pose_choice import build_record, choose_poses
 from pipeline.readers.files import parent
-from pipeline.readers.gps_time import leap_seconds
+from pipeline.readers.gps_time import ZONE_STEP_S, leap_seconds
 from pipeline.readers.photos.mrk import ExposureMark
 from pipeline.readers.photos.photo_records import PhotoRecord
 
 # DJI_0012, DJI_20220525101750_0012_MS_NIR, MAX_0012: the running number, then the sensor or the name of a waypoint.
 _RUNNING_NUMBER = re.compile(r"_(\d{3,5})(?:_[^\W\d].*)?$")
 _SAME_TIME_S = 2.0
-# Time zones are multiples of a quarter of an hour. Any other difference may mean that the numbers are shifted.
-_QUARTER_S = 900.0
 # Photo positions are rounded and ignore the lever arm, but lie this close to the right exposure.
 _SAME_PLACE_M = 25.0
 # The tags of an RTK photo come from the same receiver as its mark. Another flight of the same plan misses by more.
@@ -138,7 +136,8 @@ def _check_times_and_positions(pairs: Sequence[tuple[PhotoRecord, ExposureMark]]
     offset = float(round(median(difference for _, _, difference in timed)))
     left = offset - clock_offset_s
     if not clock_offset_s and not any(photo.time_source in UTC_TIME_SOURCES for photo, _, _ in timed):
-        left -= _QUARTER_S * round(left / _QUARTER_S)
+        # Any other difference than a time zone may mean that the numbers are shifted.
+        left -= ZONE_STEP_S * round(left / ZONE_STEP_S)
     if all(photo.time_source == "utc_at_exposure" for photo, _, _ in timed):
         # This tag may hold GPS time, which a wrong camera clock hides.
         leap_s = leap_seconds(timed[0][1].time)

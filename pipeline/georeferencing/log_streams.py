@@ -29,6 +29,7 @@ from pipeline.georeferencing.sensor_frames import (
 )
 from pipeline.readers.bags.frame_tree import BODY_FRAME
 from pipeline.readers.flight_log import (
+    EARLIEST_SHARE,
     UNIX_EPOCH,
     AttitudeStream,
     ExposureStream,
@@ -47,8 +48,7 @@ _DRIFT_ANCHORS = 10
 # Anchors further from the median than this many deviations are outliers, such as times before the first GNSS fix.
 _OUTLIER_MADS = 6.0
 _LEAST_TOLERANCE_S = 0.02
-# For late anchors: the earliest arrivals have almost no delay. The sigma covers the rest of the delay.
-_EARLIEST_SHARE = 0.95
+# Of the delay that even the earliest of late anchors have.
 _LATE_SIGMA_S = 0.1
 _ANCHOR_SIGMA_S = 0.001
 
@@ -87,7 +87,7 @@ def fit_clock(own_ns: Nanoseconds, other_ns: Nanoseconds, *, late: bool = False,
     good = off_s <= tolerance_s + LARGEST_DRIFT * float(np.ptp(time_s))
     slope = _slope(time_s[good], rest_s[good])
     flat = rest_s - slope * time_s
-    level = float(np.quantile(flat[good], _EARLIEST_SHARE)) if late else float(np.median(flat[good]))
+    level = float(np.quantile(flat[good], EARLIEST_SHARE)) if late else float(np.median(flat[good]))
     residual_s = float(np.sqrt(np.mean((flat[good] - level) ** 2)))
     count = int(np.count_nonzero(good))
     # A clock with a gross drift has no steady rate, so its residuals do not average out.

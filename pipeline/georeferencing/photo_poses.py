@@ -13,6 +13,7 @@ import numpy as np
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.georeferencing.camera_clock import (
+    STAMP_SIGMA_S,
     ClockMatch,
     PhotoTimes,
     expect_offset,
@@ -34,8 +35,6 @@ from pipeline.readers.files import ImageNames
 from pipeline.readers.photos.mrk import ExposureMark
 from pipeline.readers.photos.photo_records import PhotoRecord
 
-# Images in a log have exact times on the clock of its poses.
-_STAMP_SIGMA_S = 0.001
 # A camera's clock drifts less between the flights of a card. It may be set anew, but only many photos can show that.
 _SAME_CLOCK_S, _FEWEST_FOR_NEW_CLOCK = 10.0, 8
 # A glitch spoils the photos within this time.
@@ -112,7 +111,7 @@ class GeoreferencedPhotos:
         names = [name for name, stamp in self.stamps.items() if stamp.log_index == number and name in self.as_read]
         if count := len(names):
             log_ns = np.array([self.stamps[name].log_ns for name in names], np.int64)
-            match = ClockMatch(log_ns, np.full(count, _STAMP_SIGMA_S), np.full(count, -1), ("",) * count, "", 0.0, 0.0)
+            match = ClockMatch(log_ns, np.full(count, STAMP_SIGMA_S), np.full(count, -1), ("",) * count, "", 0.0, 0.0)
             self._take_offers(names, streams, match, "log stamp")
             self._choose()
 

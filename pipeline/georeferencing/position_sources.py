@@ -30,14 +30,12 @@ from pipeline.readers.flight_log import (
     interpolate_finite,
 )
 from pipeline.readers.gnss_fixes import PLAIN_SIGMAS_M
-from pipeline.readers.interpolation import find_brackets, interpolate, rotations_at
+from pipeline.readers.interpolation import HALF_SPEED_NS, find_brackets, interpolate, rotations_at
 
 Preference = Literal["auto", "filter", "receiver"]
 
 # A slower vehicle hovers or stands. It shows no delay, and few photos are taken there.
 _LEAST_SPEED_M_S = 1.0
-# Half the time over which the velocity is measured.
-_HALF_NS = NS_PER_S // 4
 # Neither firmware can make up for a longer delay. Source: ArduPilot, AP_GPS_Params.cpp; PX4, EKF2_GPS_DELAY.
 _LONGEST_DELAY_S = 0.3
 # The distance between filter and fixes is averaged over this time before and after each sample.
@@ -128,8 +126,8 @@ def _level_m(stream: PositionStream, frame: EnuFrame) -> Floats:
 def _velocities_m_s(stream: PositionStream, at_ns: Nanoseconds, frame: EnuFrame) -> Floats:
     """(k, 3) level velocities; NaN where unknown."""
     level_m = _level_m(stream, frame)
-    before_m, after_m = (interpolate(level_m, find_brackets(stream, at_ns + k * _HALF_NS)) for k in (-1, 1))
-    return (after_m - before_m) / (2.0 * _HALF_NS / NS_PER_S)
+    before_m, after_m = (interpolate(level_m, find_brackets(stream, at_ns + k * HALF_SPEED_NS)) for k in (-1, 1))
+    return (after_m - before_m) / (2.0 * HALF_SPEED_NS / NS_PER_S)
 
 
 def _is_flying(path: PositionStream, at_ns: Nanoseconds, frame: EnuFrame) -> Bools:

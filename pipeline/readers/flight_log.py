@@ -263,8 +263,14 @@ SHUTTER_LAG_SIGMA_S = 0.1
 MAX_GEOID_SEPARATION_M = 120.0
 # Quaternions that differ more from unit length are damaged, or mean "unknown".
 _QUATERNION_NORM_TOLERANCE = 0.05
+# The same for those that a program has computed and written as a pose.
+NOT_UNIT = 0.01
+# Larger angles are damaged.
+MAX_ANGLE_DEG = 720.0
+# Of messages that arrive late, those beyond this quantile of earliness have almost no delay.
+EARLIEST_SHARE = 0.95
 # Rotation matrices need ten times the memory of quaternions, so long streams are converted in chunks.
-_CHUNK_SAMPLES = 1 << 16
+CHUNK_SAMPLES = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,7 +317,7 @@ def after_first(good: Bools) -> Bools:
 
 # Threads and radio links write intact messages up to seconds late. Times that differ more from those around them are
 # damaged, or from another boot.
-_MAX_DISORDER_NS = 5 * NS_PER_S
+MAX_DISORDER_NS = 5 * NS_PER_S
 
 
 def time_order(time_ns: Nanoseconds, *, unique: bool = False) -> Ints:
@@ -321,7 +327,7 @@ def time_order(time_ns: Nanoseconds, *, unique: bool = False) -> Ints:
     if len(ordered) < len(index):
         after = np.searchsorted(ordered, index)
         around = ordered[np.clip([after - 1, after], 0, len(ordered) - 1)]
-        index = np.flatnonzero(np.min(np.abs(time_ns[around] - time_ns), axis=0) <= _MAX_DISORDER_NS)
+        index = np.flatnonzero(np.min(np.abs(time_ns[around] - time_ns), axis=0) <= MAX_DISORDER_NS)
         index = index[np.argsort(time_ns[index], kind="stable")]
     return index[np.diff(time_ns[index], prepend=-1) > 0] if unique else index
 
@@ -445,8 +451,8 @@ def _geoid_separation_m(receiver: PositionStream) -> Floats:
 def quaternions_from_euler(yaw_rad: AnyArray, pitch_rad: AnyArray, roll_rad: AnyArray) -> Floats:
     """Unit quaternions ned_from_frd, (n, 4) w first, from yaw (clockwise), pitch (up) and roll (right side down)."""
     q_wxyz = np.empty((len(yaw_rad), 4))
-    for begin in range(0, len(yaw_rad), _CHUNK_SAMPLES):
-        part = slice(begin, begin + _CHUNK_SAMPLES)
+    for begin in range(0, len(yaw_rad), CHUNK_SAMPLES):
+        part = slice(begin, begin + CHUNK_SAMPLES)
         angles = np.stack([angle[part] for angle in (yaw_rad, pitch_rad, roll_rad)]).astype(np.float64)
         angles[~np.isfinite(angles)] = np.nan
         q_wxyz[part] = quaternion_from_rotation(ned_from_frd(*angles))

@@ -23,7 +23,9 @@ LEAP_DAYS = tuple(
 LEAP_SECONDS = tuple((day, seconds) for seconds, day in enumerate(LEAP_DAYS, 1) if day.year >= 2006)[::-1]
 # Expiry date of the IERS list of 2026-07-06, as in the time zone database.
 LEAP_SECONDS_VALID_UNTIL = datetime(2027, 6, 28, tzinfo=UTC)
-_WEEK_S = 604_800.0
+WEEK_S = 604_800
+# Time zones differ by multiples of a quarter of an hour.
+ZONE_STEP_S = 900
 _ROLL_OVER_WEEKS = 1024
 # The year 2075.
 _MOST_WEEKS = 5000
@@ -49,8 +51,8 @@ def leap_seconds(gps: datetime) -> int:
 
 def utc_ns_from_gps(week: Ints, tow_s: Floats) -> npt.NDArray[np.int64]:
     """Converts (n,) GPS weeks and times of week to UTC, (n,) ns since 1970; -1 if invalid."""
-    good = (week > 0) & (week < _MOST_WEEKS) & (tow_s >= 0.0) & (tow_s < _WEEK_S + 1.0)
-    week_ns = round(_WEEK_S) * NS_PER_S
+    good = (week > 0) & (week < _MOST_WEEKS) & (tow_s >= 0.0) & (tow_s < WEEK_S + 1.0)
+    week_ns = WEEK_S * NS_PER_S
     gps_ns = _unix_ns(GPS_EPOCH) + np.where(good, week, 0) * week_ns
     gps_ns += np.rint(np.where(good, tow_s, 0.0) * NS_PER_S).astype(np.int64)
     period_ns = _ROLL_OVER_WEEKS * week_ns

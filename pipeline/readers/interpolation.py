@@ -24,6 +24,8 @@ _LONGEST_POSITION_GAP_S, _LONGEST_ATTITUDE_GAP_S = 2.5, 1.5
 _SAME_EXPOSURE_NS = NS_PER_S
 # Files round times to milliseconds. An instant this close to a sample has its value, also beside a gap or an end.
 _SAME_INSTANT_NS = NS_PER_MS
+# Half the time over which a velocity is measured. Over a shorter one, noise would look like a change of speed.
+HALF_SPEED_NS = 250_000_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from pipeline.readers.logs import trajectory
 from pipeline.readers.logs.boots import read_joined_files
 from pipeline.readers.text.positions_crs import PositionSettings
 
-_HEAD_BYTES = 16_384
+HEAD_BYTES = 16_384
 # Modules with `is_format(head, name)` and `read(location)`; binary formats, which have a magic number, before text.
 # Those that begin each boot with a new file have the pattern of its `BEGINNING`.
 _FORMATS = (
@@ -34,7 +34,7 @@ _HINTS = {
 
 def is_known_format(location: str) -> bool:
     """Whether a reader recognises a file."""
-    return _find_reader(read_source(location, _HEAD_BYTES), location) is not None
+    return _find_reader(read_source(location, HEAD_BYTES), location) is not None
 
 
 def read_log(
@@ -49,7 +49,7 @@ def read_log(
     The keywords are the settings of `ingest` with the same names; they apply to tables of positions in a CRS.
     """
     is_folder = not is_url(location) and Path(location).is_dir()
-    head = b"" if is_folder else read_source(location, _HEAD_BYTES)
+    head = b"" if is_folder else read_source(location, HEAD_BYTES)
     if reader := _find_reader(head, location):
         if reader is trajectory:
             return trajectory.read(location, PositionSettings(positions_crs, position_datum, position_epoch))

@@ -31,7 +31,7 @@ from pipeline.readers.files import (
     relative_to,
     without_suffix,
 )
-from pipeline.readers.log_formats import is_known_format
+from pipeline.readers.log_formats import HEAD_BYTES, is_known_format
 from pipeline.readers.mask_names import MASK_SUFFIXES
 from pipeline.readers.table_kinds import TEXT_SUFFIXES, TableKind, find_table_kind
 
@@ -43,7 +43,6 @@ _SIDECARS = (".xmp", ".lrf", ".lrv", ".thm", ".scr", ".aae", ".aux.xml", ".ovr")
 _RAW_GNSS = re.compile(r"(\.(obs|nav|rtk|rtb|ubx|sbf|\d\d[onp])|(ppkraw|eventlog)\.bin)$")
 _ARCHIVES = (".zip", ".7z", ".rar", ".tar", ".tgz", ".gz", ".bz2", ".xz")
 _OTHER_CLOUDS = (".zlas", ".e57", ".ply", ".pcd", ".pts", ".ptx")
-_HEAD_BYTES = 16_384
 # Of each reason; a card may have thousands of raw files.
 _MOST_NAMES = 100
 
@@ -216,7 +215,7 @@ def _bare_name(location: str) -> str:
 
 def _find_reason_by_content(location: str, name: str) -> Reason:
     if name.endswith((".yaml", ".yml")):
-        text = decode_text(read_source(location, _HEAD_BYTES))
+        text = decode_text(read_source(location, HEAD_BYTES))
         return Reason.CALIBRATION if re.search(r"(?mi)^\W*(camera_?matrix|k)\s*:", text) else Reason.UNKNOWN
     if name.endswith(TEXT_SUFFIXES) and (kind := find_table_kind(location)):
         return _TABLES[kind]

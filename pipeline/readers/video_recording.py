@@ -15,6 +15,7 @@ from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geometry.arrays import Bools, Ints
 from pipeline.readers.files import find_subtitles, parent
 from pipeline.readers.flight_log import NS_PER_S, ImageStream, Nanoseconds, nearest_index
+from pipeline.readers.gps_time import ZONE_STEP_S
 from pipeline.readers.logs.dji_srt import Subtitles, parse_subtitles
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration, camera_from_subtitles, zoom_camera
 from pipeline.readers.photos.video import describe_video, read_frames, read_subtitle_track
@@ -24,8 +25,8 @@ from pipeline.readers.text.text_table import load_text
 _SAME_END_S = 0.3
 # The first subtitle of a recording begins before this time.
 _LATEST_START_S = 2.0
-# Time zones differ by multiples of the first time. A file is created within the second of its start or its end.
-_ZONE_STEP_S, _SAME_DATE_S = 900.0, 5.0
+# A file is created within this time of its start or its end.
+_SAME_DATE_S = 5.0
 # Two subtitles of one video agree within 20 m.
 _SAME_PLACE_DEG = 2e-4
 # A lens that keeps its zoom for a shorter time is zooming.
@@ -80,7 +81,7 @@ class VideoRecording:
         apart_s = self.files[0].created_s - self.subtitles.start_s
         if not np.isfinite(apart_s):
             return None
-        rest_s = (apart_s - np.array([0.0, self.files[0].duration_s]) + _SAME_DATE_S) % _ZONE_STEP_S
+        rest_s = (apart_s - np.array([0.0, self.files[0].duration_s]) + _SAME_DATE_S) % ZONE_STEP_S
         return bool(abs(apart_s) < 15.0 * 3600.0 and np.any(rest_s <= 2.0 * _SAME_DATE_S))
 
     @property

@@ -12,11 +12,11 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.manifests import MISSING, PRODUCTS, Records
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
+from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
 
 _EARLIER_RANGE_M = 100.0
 _CORNER_RANGE = 1.3  # per depth, of a usual lens
-_GRS80_SEMI_MAJOR_M = 6378137.0
 # The length of the mean of all headings: 1 for a single heading, and 0 for strips that are flown there and back.
 _ONE_HEADING = 0.5
 _THERMAL_WIDTH_PX, _LARGE_THERMAL_PX = 640, ((1024, 768), (1280, 1024))
@@ -173,7 +173,7 @@ class RunTraits:
             ellipsoid = CRS.from_user_input(name).ellipsoid
         except CRSError:
             return False
-        return ellipsoid is not None and ellipsoid.semi_major_metre != _GRS80_SEMI_MAJOR_M
+        return ellipsoid is not None and ellipsoid.semi_major_metre != SEMI_MAJOR_M
 
     def has_patches(self) -> bool:
         """The orthophoto has patches from a drawing."""

@@ -23,6 +23,7 @@ from pipeline.readers.files import BAG_METADATA, MCAP_MAGIC, ROSBAG1_MAGIC, SQLI
 from pipeline.readers.flight_log import (
     DELAY_SIGMA_S,
     E7_PER_DEG,
+    EARLIEST_SHARE,
     EARLIEST_UTC_NS,
     FEEDBACK_SIGMA_S,
     FIX_3D,
@@ -195,7 +196,7 @@ _Key = tuple[str, str, str]
 # "trigger", "variance".
 _Streams = dict[str, dict[_Key, _Stream]]
 _STATUS_GBAS_FIX = 2
-_INT32_MAX = 2**31 - 1
+_INT32_MAX = np.iinfo(np.int32).max
 
 
 def _store(
@@ -386,7 +387,7 @@ def read(location: str, more: Sequence[str] = ()) -> FlightLog:
 # Time references of a trigger line are more precise than trigger commands sent through an autopilot.
 _TRIGGER_LINE_SIGMA_S = 0.01
 # The quickest messages of a sensor are recorded within a second of their stamps, and nearly all within five.
-_QUICKEST, _USUAL_DELAY_NS, _LONGEST_DELAY_NS = 0.95, NS_PER_S, 5 * NS_PER_S
+_USUAL_DELAY_NS, _LONGEST_DELAY_NS = NS_PER_S, 5 * NS_PER_S
 # Fewer stamps that disagree are damaged, or belong to latched messages.
 _FEWEST_ODD = 3
 # Rotations by 180 degrees, w first: about east + north, and about forward.
@@ -484,7 +485,7 @@ class _FlightLogBuilder:
         odd = stamped & (np.abs(ahead_ns) > _LONGEST_DELAY_NS)
         if odd.sum() < _FEWEST_ODD:
             # A slow link or queue delays some messages; another clock shifts all.
-            odd = stamped & (abs(np.quantile(ahead_ns[stamped], _QUICKEST, method="lower")) > _USUAL_DELAY_NS)
+            odd = stamped & (abs(np.quantile(ahead_ns[stamped], EARLIEST_SHARE, method="lower")) > _USUAL_DELAY_NS)
         if odd.sum() < _FEWEST_ODD:
             return none, ""
         outside_ns = [np.maximum(first_ns - time_ns[odd], time_ns[odd] - last_ns).max() for time_ns in (stamps, log)]

@@ -19,6 +19,7 @@ import numpy as np
 from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.executors import ProcessExecutor
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.readers.gps_time import GPS_EPOCH, WEEK_S
 from pipeline.readers.lidar.tiles import (
     NOISE_CLASSES,
     ChunkTable,
@@ -42,7 +43,7 @@ _FIELDS = (
 )
 _CLASSES = 256
 # LAS counts GPS time less this adjustment. Some writers claim so, but give the seconds of the week.
-_GPS_EPOCH, _ADJUSTMENT_S, _WEEK_S = date(1980, 1, 6), 1e9, 604_800
+_ADJUSTMENT_S = 1e9
 # The extent in a header is tested on the returns of one such chunk, taken from so many all over the tile.
 _USUAL_CHUNK, _TESTED_CHUNKS = 50_000, 5
 # Writers round the extent, by a step of the coordinates and up to this share of it.
@@ -135,8 +136,8 @@ def read_survey_date(tile: LidarTile) -> date | None:
         with convert_tile_errors(tile.path):
             piece = _make_piece(tile, read_chunk_table(tile.path), 0, 1)
             seconds = float(next(_decode_piece(piece, 1, laspy.DecompressionSelection.all())).gps_time[0])
-        if _WEEK_S < abs(seconds) < _ADJUSTMENT_S:
-            return _GPS_EPOCH + timedelta(seconds=_ADJUSTMENT_S + seconds)
+        if WEEK_S < abs(seconds) < _ADJUSTMENT_S:
+            return (GPS_EPOCH + timedelta(seconds=_ADJUSTMENT_S + seconds)).date()
     written: date | None = header.creation_date
     return written
 

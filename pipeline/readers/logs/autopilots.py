@@ -53,6 +53,11 @@ class Autopilot:
         return stated - 1 if stated else camera
 
 
+def decode_field(raw: bytes) -> str:
+    """The text in a field of fixed length, which zeros fill."""
+    return raw.partition(b"\0")[0].decode("utf-8", "replace").strip()
+
+
 def find_firmware(texts: Sequence[str]) -> str:
     """The text message of ArduPilot that names its firmware; empty without one."""
     return next((text for banner in (_BANNER, _OTHER_BANNER) for text in texts if banner.search(text)), "")

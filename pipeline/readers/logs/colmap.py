@@ -21,9 +21,16 @@ from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.rotations import rotation_from_quaternion
 from pipeline.readers.files import open_source
-from pipeline.readers.flight_log import FlightLog, LocalPoseStream, LoggedCamera, TimeBase, normalize_quaternions
+from pipeline.readers.flight_log import (
+    NOT_UNIT,
+    FlightLog,
+    LocalPoseStream,
+    LoggedCamera,
+    TimeBase,
+    normalize_quaternions,
+)
 from pipeline.readers.photos.calibration_files import validate_camera
-from pipeline.readers.text.text_table import image_name, is_comment
+from pipeline.readers.text.text_table import LONGEST_LINE, MOST_BAD_SHARE, image_name, is_comment
 
 # Names of COLMAP's camera models, by number.
 MODEL_NAMES = (
@@ -48,9 +55,6 @@ _CAMERA = struct.Struct("<IiQQ")
 _IMAGE = struct.Struct("<I7dI")
 _POINT2D_BYTES = 24
 _LONGEST_NAME = 4096
-_LONGEST_LINE = 1 << 16
-_NOT_UNIT = 0.01
-_MOST_BAD_SHARE = 0.05
 
 
 def is_format(head: bytes, name: str) -> bool:
@@ -93,7 +97,7 @@ _Image = tuple[str, int, tuple[float, ...]]
 
 
 def _check_image(name: str, camera: int, pose: tuple[float, ...]) -> _Image:
-    if not name or not all(map(math.isfinite, pose)) or abs(math.hypot(*pose[:4]) - 1.0) > _NOT_UNIT:
+    if not name or not all(map(math.isfinite, pose)) or abs(math.hypot(*pose[:4]) - 1.0) > NOT_UNIT:
         raise ValueError("no name, unit quaternion and position")
     return image_name(name), camera, pose
 
@@ -214,7 +218,7 @@ def _read_text_images(stream: BinaryIO, location: str, losses: list[str]) -> lis
             bad += [] if after_image else [number]
             after_image = False
     # One bad line is always accepted: the last one of a file that was cut off.
-    if len(bad) > max(1.0, _MOST_BAD_SHARE * (len(images) + len(bad))):
+    if len(bad) > max(1.0, MOST_BAD_SHARE * (len(images) + len(bad))):
         where, expected = f"{location}:{bad[0]}", "IMAGE_ID QW QX QY QZ TX TY TZ CAMERA_ID NAME, and a line of points"
         raise _invalid_model_error(where, f"{len(bad)} invalid lines", expected)
     if bad:
@@ -239,7 +243,7 @@ def _lines(stream: BinaryIO) -> Iterator[tuple[int, str]]:
     # The file may have gigabytes of 2D points, so each line is decoded alone. Latin-1 keeps its bytes until then.
     with io.TextIOWrapper(stream, wide or "latin-1", errors="replace") as text:
         number, within = 0, False
-        while line := text.readline(_LONGEST_LINE):
+        while line := text.readline(LONGEST_LINE):
             begins, within = not within, not line.endswith("\n")
             if begins:
                 number += 1

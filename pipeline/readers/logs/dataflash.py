@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, Literal
 import numpy as np
 
 from pipeline.engine.errors import InputError
+from pipeline.geodesy.enu import M_PER_DEG
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.files import open_source, read_source
 from pipeline.readers.flight_log import (
@@ -41,9 +42,10 @@ from pipeline.readers.flight_log import (
     warn_left_out,
 )
 from pipeline.readers.gps_time import utc_ns_from_gps
-from pipeline.readers.logs.autopilots import Autopilot, correct_heights, find_firmware, parse_version
+from pipeline.readers.logs.autopilots import Autopilot, correct_heights, decode_field, find_firmware, parse_version
 from pipeline.readers.logs.gimbals import correct_gimbals
 from pipeline.readers.logs.receivers import describe_blend, describe_filter, describe_receiver
+from pipeline.readers.text.text_table import LONGEST_LINE
 
 _BOOT = ("TimeUS", "TimeMS")
 _RECEIVER = ("TimeUS", "T", "I", "Status", "GMS", "GWk", "TimeMS", "Week", "Lat", "Lng", "Alt", "RelAlt", "RAlt", "U")
@@ -93,13 +95,9 @@ class DataFlashMessages:
     def add_text(self, name: str, row: Mapping[str, Any]) -> None:
         """Adds a text message or a parameter, if its fields are complete."""
         if name == "MSG" and "Message" in row and len(self.texts) < _MOST_TEXTS:
-            self.texts.append(_text(row["Message"]))
+            self.texts.append(decode_field(row["Message"]))
         elif "Name" in row and "Value" in row and len(self.parameters) < _MOST_TEXTS:
-            self.parameters[_text(row["Name"])] = _number(row["Value"])
-
-
-def _text(raw: bytes) -> str:
-    return raw.split(b"\0")[0].decode("utf-8", "replace").strip()
+            self.parameters[decode_field(row["Name"])] = _number(row["Value"])
 
 
 def _number(cell: Any) -> float:
@@ -301,8 +299,6 @@ def _parse_format(raw: bytes) -> _MessageFormat:
     return _MessageFormat(raw, name, stated, 3 + size if size <= 252 else 0, layout, divisors)
 
 
-# Longer lines are damaged.
-_LONGEST_LINE = 1 << 16
 _MOST_NAMES, _LONGEST_NAME = 512, 16
 
 
@@ -311,7 +307,7 @@ def _read_text_log(stream: BinaryIO, found: DataFlashMessages) -> None:
     formats: dict[str, list[str]] = {}
     values: dict[str, array[float]] = {}
     bad = 0
-    for line in iter(partial(stream.readline, _LONGEST_LINE), b""):
+    for line in iter(partial(stream.readline, LONGEST_LINE), b""):
         name = line.partition(b",")[0].strip().decode("latin-1")
         fields = formats.get(name, [])
         # Only the last field may contain commas, and only in texts.
@@ -479,7 +475,6 @@ def find_time_base(seen: Sequence[MessageTable]) -> TimeBase:
 _JUMP_M, _JUMP_WITHIN_NS = 50.0, NS_PER_S
 # A gap is longer than this, and longer than several sample intervals.
 _GAP_NS, _GAP_SAMPLES = 2 * NS_PER_S, 5
-_METRES_PER_DEGREE = 111_320.0
 # With GPS_AUTO_SWITCH = 2, the blend of both receivers is logged as a third one.
 _BLEND = 2
 # Old firmware, which does not log image numbers, reads the feedback pin only 50 times per second.
@@ -557,9 +552,9 @@ def _segments(stream: MessageTable) -> Ints:
     """Starts a new segment after an outage, a gap or a jump."""
     time_ns, latitude, longitude = stream.time_ns, stream.columns["Lat"], stream.columns["Lng"]
     step_ns = np.diff(time_ns)
-    north_m = np.diff(latitude) * _METRES_PER_DEGREE
+    north_m = np.diff(latitude) * M_PER_DEG
     east_m = (np.diff(longitude) + 180.0) % 360.0 - 180.0
-    east_m = east_m * _METRES_PER_DEGREE * np.cos(np.radians(latitude[1:]))
+    east_m = east_m * M_PER_DEG * np.cos(np.radians(latitude[1:]))
     broken = (np.hypot(north_m, east_m) > _JUMP_M) & (step_ns <= _JUMP_WITHIN_NS)
     if len(step_ns):
         broken |= step_ns > max(_GAP_NS, _GAP_SAMPLES * int(np.median(step_ns)))

@@ -13,6 +13,7 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.readers.flight_log import (
+    MAX_ANGLE_DEG,
     NS_PER_S,
     NS_PER_US,
     TRIGGER_SIGMA_S,
@@ -61,8 +62,6 @@ _DATES = ("datetime", "custom.datetime")
 AIRDATA, FLIGHT_RECORD = "AirData CSV", "DJI flight record CSV"
 # Names of the streams with positions, and attitudes of vehicle and gimbal.
 _STREAMS = {AIRDATA: ("AirData", "AirData compass", "AirData gimbal"), FLIGHT_RECORD: ("OSD", "OSD", "GIMBAL")}
-# Larger angles are damaged.
-_MAX_ANGLE_DEG = 720.0
 # UTC times that differ more from most others are damaged, or from before the first fix. The limit for early times is
 # stricter, because the earliest arrivals are used.
 _LATE_US, _EARLY_US = 2e6, 0.3e6
@@ -144,7 +143,7 @@ def _read_flight(location: str, program: str, values: dict[str, AnyArray], count
         facts["height_note"] = _HEIGHT_NOTE
     if "gimbal_roll" not in table.columns and np.isfinite(table.column("gimbal_pitch")).any():
         facts["gimbal_roll_note"] = "the file has no gimbal roll; 0 is used"
-    aimed = np.abs([table.column("gimbal_yaw"), table.column("gimbal_pitch")]) <= _MAX_ANGLE_DEG
+    aimed = np.abs([table.column("gimbal_yaw"), table.column("gimbal_pitch")]) <= MAX_ANGLE_DEG
     if aimed.any():
         warn_left_out(losses, ~(aimed[0] & aimed[1]), len(table), attitude_streams[1], "lack the heading or the pitch")
     photos = read_photos(table)
@@ -217,7 +216,7 @@ def read_attitudes(
         angles = np.stack([table.column(f"{subject}_{axis}") for axis in ("yaw", "pitch", "roll")], axis=1)
         if subject == "gimbal" and "gimbal_roll" not in table.columns:
             angles[:, 2] = 0.0
-        good = np.all(np.abs(angles) <= _MAX_ANGLE_DEG, axis=1)
+        good = np.all(np.abs(angles) <= MAX_ANGLE_DEG, axis=1)
         if good.any():
             part = segment[good] + segment_numbers(np.cumsum(~good)[good])
             chosen = slice(None) if select is None else select(angles[good], part)

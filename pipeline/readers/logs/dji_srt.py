@@ -13,6 +13,7 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
+from pipeline.geodesy.enu import M_PER_DEG
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.flight_log import (
     NS_PER_MS,
@@ -114,7 +115,6 @@ _JUMP_NS = 2.5e9
 _POSITION_UPDATE_S, _ATTITUDE_UPDATE_S = 1.0, 0.7
 # At a lower speed, a drone hovers.
 _SLOWEST_M_S = 1.0
-_M_PER_DEG = 111_000.0
 _HEIGHT_NOTES = {
     "abs_alt": "abs_alt is used as the height above mean sea level; its datum is unknown and it can be wrong by tens "
     "of metres",
@@ -214,7 +214,7 @@ def _resolution_m(degrees: Floats) -> float:
     """The length of the last digit of coordinates; old drones write only four decimals."""
     known = degrees[np.abs(degrees) <= 180.0]
     digits = next((n for n in (4, 5) if np.allclose(known, np.round(known, n), rtol=0.0, atol=1e-9)), 6)
-    return _M_PER_DEG * 0.1**digits
+    return M_PER_DEG * 0.1**digits
 
 
 def _without_repeats(stream: AttitudeStream) -> AttitudeStream:

@@ -18,6 +18,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Ints
 from pipeline.readers.flight_log import (
     EARLIEST_UTC_NS,
     FIX_3D,
+    MAX_DISORDER_NS,
     NS_PER_MS,
     NS_PER_US,
     Nanoseconds,
@@ -35,7 +36,7 @@ Sender = tuple[int, int]
 STAMP_BYTES = 8
 # 2100-01-01.
 LATEST_STAMP_US = 4_102_444_800_000_000
-_V1, _V2 = 0xFE, 0xFD
+MAGIC_V1, MAGIC_V2 = 0xFE, 0xFD
 _SIGNED, _SIGNATURE_BYTES, _CHECKSUM_BYTES = 0x01, 13, 2
 # Stamp, header, payload, checksum and signature.
 _SHORTEST, _LONGEST = 8 + 6 + 2, 8 + 10 + 255 + 2 + 13
@@ -75,16 +76,16 @@ def _parse_frame(data: bytes | mmap.mmap, at: int) -> _Frame | None:
         return None
     begin = at + STAMP_BYTES
     magic, length = data[begin], data[begin + 1]
-    if magic == _V1:
+    if magic == MAGIC_V1:
         payload, signature = begin + 6, 0
         ident, sender = data[begin + 5], (data[begin + 3], data[begin + 4])
-    elif magic == _V2 and begin + 10 <= len(data) and not data[begin + 2] & ~_SIGNED:
+    elif magic == MAGIC_V2 and begin + 10 <= len(data) and not data[begin + 2] & ~_SIGNED:
         payload, signature = begin + 10, _SIGNATURE_BYTES if data[begin + 2] else 0
         ident, sender = int.from_bytes(data[begin + 7 : payload], "little"), (data[begin + 5], data[begin + 6])
     else:
         return None
     end = payload + length + _CHECKSUM_BYTES + signature
-    frame = _Frame(1 if magic == _V1 else 2, ident, sender, begin, payload, payload + length, end)
+    frame = _Frame(1 if magic == MAGIC_V1 else 2, ident, sender, begin, payload, payload + length, end)
     return frame if end <= len(data) else None
 
 
@@ -340,7 +341,6 @@ _NO_AUTOPILOT = 8
 # MAV_TYPE of components that are not vehicles: antenna tracker, ground station, onboard controller, gimbal, ADS-B,
 # camera, charging station, FLARM, servo, remote ID, battery, parachute, log, OSD, IMU, GPS, winch, lamp, gripper.
 _NO_VEHICLE = (5, 6, 18, 26, 27, 30, 31, 32, 33, 34, 36, 37, 38, 39, 40, 41, 42, 44, 48)
-_STRAY_NS = 5_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -442,7 +442,7 @@ def _other_boot_warnings(timed: MessageRows, clock: BootClock) -> list[str]:
     """Warns about a few messages of another boot within this one."""
     here = timed[(timed["at"] >= clock.span[0]) & (timed["at"] < clock.span[1])]
     expected = np.interp(here["at"], clock.at, clock.boot_ns)
-    strays = int(np.count_nonzero(np.abs(here["time_boot_ms"] * NS_PER_MS - expected) > _STRAY_NS))
+    strays = int(np.count_nonzero(np.abs(here["time_boot_ms"] * NS_PER_MS - expected) > MAX_DISORDER_NS))
     return [f"{strays} messages of another boot of the autopilot were left out"] if strays else []
 
 

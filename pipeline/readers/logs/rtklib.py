@@ -29,7 +29,7 @@ from pipeline.readers.flight_log import (
     unix_us,
 )
 from pipeline.readers.gnss_fixes import FIX_FIXED, FIX_FLOAT, FIX_PPP, limit_sigmas
-from pipeline.readers.gps_time import GPS_EPOCH, utc_ns_from_gps
+from pipeline.readers.gps_time import GPS_EPOCH, WEEK_S, utc_ns_from_gps
 from pipeline.readers.text.text_table import (
     SPACES,
     TextColumn,
@@ -45,7 +45,6 @@ _CLOCKS = ("gpst", "utc", "jst")
 _GEODETIC, _ECEF = ("latitude", "longitude", "height"), ("x-ecef", "y-ecef", "z-ecef")
 _OPTIONAL = ("q", "sdn", "sde", "sdu", "sdx", "sdy", "sdz")
 _FIXED, _FLOAT, _PPP = 1, 2, 6
-_WEEK_S = 604_800
 _UNSOLVED_EVENT = re.compile(r"(?m)^(.{1,60})Q=0, Time mark is not valid.*$")
 _HINT = "in RTKPOST, write the solution with its header, as Lat/Lon/Height on WGS84"
 
@@ -162,12 +161,12 @@ def _convert_times(rows: TextRows, clock: str) -> None:
     """Sets "time" to UTC, from the columns of date and time on a clock."""
     values, epoch_ns = rows.values, unix_us(GPS_EPOCH) * NS_PER_US
     if "week" in values:
-        rows.leave_out((np.abs(values["week"]) > 9999) | (np.abs(values["second"]) > _WEEK_S), "an impossible time")
-        values["day"] = epoch_ns + values["week"].astype(np.int64) * _WEEK_S * NS_PER_S
+        rows.leave_out((np.abs(values["week"]) > 9999) | (np.abs(values["second"]) > WEEK_S), "an impossible time")
+        values["day"] = epoch_ns + values["week"].astype(np.int64) * WEEK_S * NS_PER_S
         values["time"] = np.rint(values["second"] * NS_PER_S).astype(np.int64)
     values["time"] += values.pop("day", 0)
     if clock == "gpst":
-        week, within_ns = np.divmod(values["time"] - epoch_ns, _WEEK_S * NS_PER_S)
+        week, within_ns = np.divmod(values["time"] - epoch_ns, WEEK_S * NS_PER_S)
         values["time"] = utc_ns_from_gps(week, within_ns / NS_PER_S)
     elif clock == "jst":
         values["time"] -= 9 * 3600 * NS_PER_S

@@ -42,6 +42,7 @@ from pipeline.readers.logs.autopilots import (
     Autopilot,
     captures_are_feedback,
     correct_heights,
+    decode_field,
     find_firmware,
     parse_version,
 )
@@ -50,6 +51,8 @@ from pipeline.readers.logs.gimbals import correct_gimbals, gimbal_from_captures,
 from pipeline.readers.logs.mavlink import (
     HOUR_NS,
     LATEST_STAMP_US,
+    MAGIC_V1,
+    MAGIC_V2,
     STAMP_BYTES,
     UNIX_FROM_US,
     MessageRows,
@@ -69,7 +72,6 @@ _WANTED = (
     "GIMBAL_DEVICE_ATTITUDE_STATUS", "MOUNT_ORIENTATION", "MOUNT_STATUS", "CAMERA_FEEDBACK", "CAMERA_IMAGE_CAPTURED",
     "CAMERA_TRIGGER", "PARAM_VALUE", "STATUSTEXT", "AUTOPILOT_VERSION",
 )  # fmt: skip
-_MAGIC = (0xFE, 0xFD)
 # 2000-01-01.
 _EARLIEST_STAMP_US = 946_684_800_000_000
 
@@ -80,7 +82,7 @@ def is_format(head: bytes, name: str) -> bool:
         return True
     stamp_us = int.from_bytes(head[:STAMP_BYTES], "big")
     dated = _EARLIEST_STAMP_US <= stamp_us < LATEST_STAMP_US
-    return dated and len(head) > STAMP_BYTES and head[STAMP_BYTES] in _MAGIC
+    return dated and len(head) > STAMP_BYTES and head[STAMP_BYTES] in {MAGIC_V1, MAGIC_V2}
 
 
 def read(location: str) -> FlightLog:
@@ -155,16 +157,12 @@ def _read_autopilot(vehicle: Vehicle) -> Autopilot:
     for row in so_far("PARAM_VALUE"):
         # PX4 sends the bytes of an integer in this float; ArduPilot sends its value.
         value, as_bytes = row["param_value"], vehicle.autopilot == _PX4 and row["param_type"] == _INT32
-        parameters[_text(row["param_id"])] = float(value.view(np.int32) if as_bytes else value)
-    version = parse_version(find_firmware([_text(row["text"]) for row in so_far("STATUSTEXT")]))
+        parameters[decode_field(row["param_id"])] = float(value.view(np.int32) if as_bytes else value)
+    version = parse_version(find_firmware([decode_field(row["text"]) for row in so_far("STATUSTEXT")]))
     for row in so_far("AUTOPILOT_VERSION")[-1:]:
         major, minor, patch, stage = int(row["flight_sw_version"]).to_bytes(4, "big")
         version = (major, minor, patch, stage == _OFFICIAL) if major else version
     return Autopilot(parameters, version)
-
-
-def _text(raw: bytes) -> str:
-    return raw.split(b"\0", 1)[0].decode("utf-8", "replace")
 
 
 # A larger difference between the time of a receiver and the arrival of its message means a different clock.
@@ -330,7 +328,7 @@ def _read_exposures(
         index = index[(np.diff(time_ns[index], prepend=-1) != 0) | (np.diff(numbers[index], prepend=-1) != 0)]
         if len(index):
             urls = rows["file_url"][index] if "file_url" in (rows.dtype.names or ()) else ()
-            names = tuple(_text(url) for url in urls)
+            names = tuple(decode_field(url) for url in urls)
             sigma_s = max(sigma_s, FEEDBACK_SIGMA_S if feedback else TRIGGER_SIGMA_S)
             out.append(ExposureStream(label, time_ns[index], numbers[index], feedback, sigma_s, names))
 

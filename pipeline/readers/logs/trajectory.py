@@ -22,7 +22,10 @@ from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, quaternion_from_rotation
 from pipeline.readers.flight_log import (
+    CHUNK_SAMPLES,
     EARLIEST_UTC_NS,
+    MAX_ANGLE_DEG,
+    NOT_UNIT,
     NS_PER_S,
     NS_PER_US,
     AttitudeStream,
@@ -58,9 +61,6 @@ ANGLES = ("yaw_deg", "pitch_deg", "roll_deg")
 SIGMAS = ("sigma_horizontal_m", "sigma_vertical_m")
 # The year 2255; larger numbers are not seconds.
 _MAX_UNIX_NS = 9_000_000_000 * NS_PER_S
-_NOT_UNIT = 0.01
-_MAX_ANGLE_DEG = 720.0
-_CHUNK_ROWS = 1 << 16
 
 
 def is_format(head: bytes, name: str) -> bool:  # noqa: ARG001 - the readers' common signature
@@ -229,9 +229,9 @@ def _check_attitudes(layout: PoseLayout, rows: TextRows, losses: list[str]) -> A
     rows.leave_out(empty.any(axis=1) & ~empty.all(axis=1), "a part of the attitude is missing")
     values = rows.values["attitude"]
     if layout.angles is AngleConvention.QUATERNION:
-        rows.leave_out(np.abs(np.linalg.norm(values, axis=1) - 1.0) > _NOT_UNIT, "a quaternion whose length is not 1")
+        rows.leave_out(np.abs(np.linalg.norm(values, axis=1) - 1.0) > NOT_UNIT, "a quaternion whose length is not 1")
         return layout.angles
-    rows.leave_out(np.any(np.abs(values) > _MAX_ANGLE_DEG, axis=1), "an impossible angle")
+    rows.leave_out(np.any(np.abs(values) > MAX_ANGLE_DEG, axis=1), "an impossible angle")
     known = rows.values["attitude"][np.isfinite(rows.values["attitude"][:, 0])]
     if 0 < len(known) < len(rows.line):
         losses.append(f"{len(rows.line) - len(known)} of {len(rows.line)} rows have no angles")
@@ -286,8 +286,8 @@ def _quaternions(rows: TextRows, convention: AngleConvention, *, is_local: bool)
         return normalize_quaternions(values)
     q_wxyz = np.full((len(values), 4), np.nan)
     known = np.flatnonzero(np.isfinite(values[:, 0]))
-    for begin in range(0, len(known), _CHUNK_ROWS):
-        part = known[begin : begin + _CHUNK_ROWS]
+    for begin in range(0, len(known), CHUNK_SAMPLES):
+        part = known[begin : begin + CHUNK_SAMPLES]
         rotation = pose_layouts.world_from_cam(convention, values[part])
         if "enu_from_grid" in rows.values:
             rotation = rows.values["enu_from_grid"][part] @ rotation

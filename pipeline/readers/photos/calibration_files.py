@@ -17,7 +17,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.readers.calibration_checks import StatedCamera, check_matrix
 from pipeline.readers.files import NoAliasLoader, load_yaml
 
-_LARGEST_PX = 1 << 24
+LARGEST_PX = 1 << 24
 # As shares of the long side: wider than any fisheye, and longer than any lens that flies.
 _SHORTEST_FOCAL, _LONGEST_FOCAL = 0.1, 100.0
 # A principal point nearer to the edge than this share is in other units, or counts from the centre.
@@ -292,7 +292,7 @@ def _pixels(value: object) -> int:
     value = int(value) if isinstance(value, str) and re.fullmatch(r"\d{1,8}", value) else value
     # Compare first: int() fails for infinity, repr() for very long numbers.
     size = value if isinstance(value, int | float) and not isinstance(value, bool) else -1
-    if 0 <= size < _LARGEST_PX and size == int(size):
+    if 0 <= size < LARGEST_PX and size == int(size):
         return int(size)
     raise ValueError(f"{value!r:.80} instead of an image size in whole pixels")
 

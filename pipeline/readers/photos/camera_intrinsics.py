@@ -25,14 +25,13 @@ from pipeline.readers.calibration_checks import (
 )
 from pipeline.readers.files import read_source
 from pipeline.readers.photos import makers
-from pipeline.readers.photos.calibration_files import parse_lens_accuracy, parse_stated_camera
+from pipeline.readers.photos.calibration_files import LARGEST_PX, parse_lens_accuracy, parse_stated_camera
 from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
 from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
 
 # Equivalent focal lengths refer to the diagonal of the 36 x 24 mm frame (CIPA DC-008, FocalLengthIn35mmFilm).
 _FULL_FRAME_DIAGONAL_MM = math.hypot(36.0, 24.0)
 
-_LARGEST_PX = 1 << 24
 # Lenses have their principal point nearer to the middle than this share of the image.
 _OFF_CENTRE = 0.05
 # Resizing moves both coordinates of the principal point by the same factor, within this share.
@@ -464,12 +463,12 @@ def _px_per_mm(exif: Exif, width: int) -> float:
 def _tagged_centre(exif: Exif, xmp: Xmp, width: int) -> tuple[float, float] | None:
     """Camera:PrincipalPoint in pixels, if the resolution of the focal plane is known."""
     point = [_px_per_mm(exif, width) * mm - 0.5 for mm in parse_numbers(xmp.tags.get("Camera:PrincipalPoint", ""))]
-    return (point[0], point[1]) if len(point) == 2 and 1.0 < min(point) <= max(point) < _LARGEST_PX else None
+    return (point[0], point[1]) if len(point) == 2 and 1.0 < min(point) <= max(point) < LARGEST_PX else None
 
 
 def _optical_centre(xmp: Xmp, prefix: str) -> tuple[float, float] | None:
     cx, cy = (xmp_number(xmp, prefix + axis) for axis in "XY")
-    return (cx, cy) if cx is not None and cy is not None and 1.0 < min(cx, cy) <= max(cx, cy) < _LARGEST_PX else None
+    return (cx, cy) if cx is not None and cy is not None and 1.0 < min(cx, cy) <= max(cx, cy) < LARGEST_PX else None
 
 
 def _is_central(point: Sequence[float], width: int, height: int) -> bool:

@@ -12,6 +12,7 @@ import numpy as np
 from pyproj import CRS
 from pyproj.exceptions import CRSError
 
+from pipeline.geodesy.enu import M_PER_DEG
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, height_datum_from_crs
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, gimbal_angles, ned_from_frd
 from pipeline.readers.flight_log import RTK_SIGMA_M
@@ -27,7 +28,7 @@ _ROUNDING_DEG, _ROUNDING_M = (1e-6, 1e-4 / 60.0, 0.01 / 3600.0), (0.1, 1.0)
 # Firmware may convert the radians of XMP with a rounded constant, which moves a position by up to metres. The Mavic 2
 # Enterprise Advanced takes 57.2958 degrees for a radian; the others are as common in programs, but were not seen.
 _ROUNDED_DEG_PER_RAD = (57.2958, 57.29578, 180.0 / 3.14159)
-_M_PER_DEG, _LARGEST_FIX_ERROR_M = 111_000.0, 25.0
+_LARGEST_FIX_ERROR_M = 25.0
 _LATITUDE = ("GpsLatitude", "Latitude")
 # "Longtitude" is DJI's spelling.
 _LONGITUDE = ("GpsLongitude", "GpsLongtitude", "Longitude", "Longtitude")
@@ -139,7 +140,7 @@ def read_position(exif: Exif, xmp: Xmp) -> PhotoPosition:
     flown_m = xmp_number(xmp, "AbsoluteAltitude")
     raised_m = 0.0 if flown_m is None or exif.altitude_m is None else exif.altitude_m - flown_m
     pairs = zip((position.latitude_deg, position.longitude_deg), (latitude, longitude), strict=True)
-    apart_m = _M_PER_DEG * max((abs(new - old) for new, old in pairs if old), default=0.0)
+    apart_m = M_PER_DEG * max((abs(new - old) for new, old in pairs if old), default=0.0)
     note = f"EXIF and XMP positions differ by {apart_m:.0f} m: EXIF is used" if apart_m > _LARGEST_FIX_ERROR_M else ""
     return replace(position, note=note, trust=PositionTrust.CORRECTED_EXIF, raised_m=raised_m)
 

@@ -44,13 +44,13 @@ SEPARATORS = (";", "\t", ",", "|", SPACES)
 COMMENT_MARKS = ("#", "%", "//")
 _NO_CONTENT = ' \t,;|"\0\u00a0'
 _QUOTED_OR_WORD = re.compile(r'"([^"]*)"|(\S+)')
-_LONGEST_LINE = 1 << 17
+LONGEST_LINE = 1 << 17
 _TITLE_LINES = 200
 _SAMPLE_ROWS = 50
 # Larger chunks keep the garbage collector busy.
 _CHUNK_ROWS = 250
 _HOPELESS_ROWS = 50_000
-_MOST_BAD_SHARE = 0.05
+MOST_BAD_SHARE = 0.05
 
 Line = tuple[int, str]  # Number, from 1, and text
 
@@ -83,8 +83,8 @@ def split_lines(text: str, where: str = "") -> Iterator[str]:
         if where and time.monotonic() - shown_s > INTERVAL_S:
             shown_s = time.monotonic()
             ProgressReporter().print_message(f"reading {where}: {100 * begin // len(text)} %")
-        end = text.find("\n", begin + _LONGEST_LINE) % (len(text) + 1)
-        yield from (line[:_LONGEST_LINE] for line in text[begin:end].split("\n"))
+        end = text.find("\n", begin + LONGEST_LINE) % (len(text) + 1)
+        yield from (line[:LONGEST_LINE] for line in text[begin:end].split("\n"))
         begin = end + 1
 
 
@@ -209,7 +209,7 @@ class TextRows:
         for name, column in self.values.items():
             self.values[name] = column[which]
 
-    def check(self, location: str, code: str, hint: str, most_bad_share: float = _MOST_BAD_SHARE) -> list[str]:
+    def check(self, location: str, code: str, hint: str, most_bad_share: float = MOST_BAD_SHARE) -> list[str]:
         """The warnings about invalid lines and cells; raises an error if there are too many."""
         bad = sorted(self.problems)
         count = len(bad) + len(self.line)
@@ -324,7 +324,7 @@ class TextTable:
 
     def _is_cut_in_number(self, used: set[int]) -> bool:
         """Whether the text ends without a line break, in a number that has fewer digits than those above it."""
-        lines = self.text[-_LONGEST_LINE:].split("\n")[-_SAMPLE_ROWS:]
+        lines = self.text[-LONGEST_LINE:].split("\n")[-_SAMPLE_ROWS:]
         *above, last = (split_cells(line, self.separator, self.image_column) for line in lines)
         index = len(last) - 1
         if index not in used - {0} or is_comment(lines[-1]) or not re.fullmatch(r" *-?\d*[.,]?\d{0,7}", last[index]):

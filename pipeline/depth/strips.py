@@ -14,6 +14,7 @@ from pipeline.depth.estimation import label_parts
 from pipeline.engine.tables import parquet_files, row_runs
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
+from pipeline.refinement.control.gcp_solver import meet_lines
 
 # Photos overlap if the middles of their views are nearer than this share of the long side of a view.
 _OVERLAP_REACH = 0.7
@@ -56,7 +57,8 @@ def measure_beside_share(
     axes = np.array([pose.rotation[:, 2] for pose in poses])
     middles = centres + distance[:, None] * axes
     # The median depth of an orbit is often that of the background. Its photos overlap at what they circle.
-    target = _intersect_axes(centres, axes)
+    # Parallel axes meet nowhere.
+    target = np.full(3, np.nan) if np.allclose(axes, axes[0]) else meet_lines(axes, centres)
     for i, (pose, camera) in enumerate(zip(poses, cameras, strict=True)):
         seen = (target - pose.centre) @ pose.rotation
         if 0.0 < seen[2] < distance[i] and camera.contains(camera.project(seen[None]))[0]:
@@ -68,12 +70,6 @@ def measure_beside_share(
         near = np.array(tree.query_ball_point(middle, reach[i], return_sorted=True))
         beside += _leave_line(centres[near[part[near] == part[i]]] - centres[i], _LEAST_BASELINE * distance[i])
     return beside / len(part_of)
-
-
-def _intersect_axes(centres: Floats, axes: Floats) -> Floats:
-    """(3,) the point that is nearest to the optical axes (n, 3) of all cameras."""
-    across = np.eye(3) - axes[:, :, None] * axes[:, None, :]
-    return np.asarray(np.linalg.pinv(across.sum(axis=0)) @ np.einsum("nij,nj->i", across, centres))
 
 
 def _leave_line(baselines_m: Floats, least_m: float) -> bool:

@@ -22,7 +22,7 @@ from pipeline.engine.facts import (
     require,
 )
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
-from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.progress import format_length, list_first, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
 from pipeline.engine.remarks import Remark
 
@@ -33,7 +33,7 @@ _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the b
 _MOST_UNFIT_SHARE = 1.0 / 3.0  # of the pairs that match; see `make bench-replay` for ordinary flights
 _FEWEST_DRIFTING = 100  # points; fewer cover too little ground to matter
 _FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
-_LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
+LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
 # See `measure_control_gap`: points at both ends of a strip leave 1/2, and one more in its middle 1/4.
 _LARGEST_CONTROL_GAP = 1.0 / 3.0
 _CALIBRATED_FOCAL = 0.5  # %; the sigma of a calibrated focal length is smaller
@@ -43,10 +43,10 @@ _KEPT_PLAN = 0.5  # of the error that a focal length gives the depths; in an obl
 _LARGE_ERROR = 0.02  # of heights, as a share of the distance of the scene; ordinary flights stay below 1 %
 _USELESS_ERROR = 0.1  # the same share; ten times that of an ordinary flight
 _USUAL_PLACEMENT = 0.01  # sigma of the scale, and of the tilt in rad; more moves points more than in an ordinary flight
-_WRONG_POINT_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point
-_DOUBTFUL_SURVEY_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
+WRONG_SIGMAS = 4.0  # chance does not explain four sigmas at one surveyed point, length or logged value
+DOUBTFUL_SIGMAS = 3.0  # chance does not explain three sigmas at half of the points
 _WRONG_SURVEY_SIGMAS = 6.0  # a survey that is a little worse than stated does not explain six
-_MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed points are often that far off
+MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed points are often that far off
 _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
 _MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
@@ -120,7 +120,7 @@ def _not_refined(facts: RunFacts) -> str | None:
 def find_loose_placement(facts: RunFacts) -> ModelPlacement | None:
     """How the map was placed, if neither good positions nor surveyed points hold it."""
     placement, control = facts.ingest.placement, facts.refine.control_points
-    is_held = facts.refine.reference or (control and control.points >= _LEVELLING_POINTS and not control.in_row)
+    is_held = facts.refine.reference or (control and control.points >= LEVELLING_POINTS and not control.in_row)
     return None if placement is None or placement.by is PlacedBy.CONTROL_POINTS or is_held else placement
 
 
@@ -308,7 +308,7 @@ def _misplaced(facts: RunFacts) -> str | None:
         if error is None or predicted_m is None:
             return False
         sigma_m = math.hypot(predicted_m, error.sigma, of_reference_m)
-        return abs(error.value) > max(_DOUBTFUL_SURVEY_SIGMAS * sigma_m, _MARK_ERROR * _distance_m(facts))
+        return abs(error.value) > max(DOUBTFUL_SIGMAS * sigma_m, MARK_ERROR * _distance_m(facts))
 
     level_m = expected.horizontal_m
     across_m, up_m = facts.score.reference_sigma_m
@@ -355,8 +355,8 @@ def _find_misfits(facts: RunFacts, points: Sequence[SurveyError], *, unusable: b
         # A single point that is off may be a mistake in the list.
         wrong = beyond(_WRONG_SURVEY_SIGMAS, _WRONG_SURVEY_ERROR)
         return wrong if len(wrong) > max(1, len(points) / 2) else []
-    doubtful = beyond(_DOUBTFUL_SURVEY_SIGMAS, _MARK_ERROR)
-    return doubtful if len(doubtful) > len(points) / 2 else beyond(_WRONG_POINT_SIGMAS, _MARK_ERROR)
+    doubtful = beyond(DOUBTFUL_SIGMAS, MARK_ERROR)
+    return doubtful if len(doubtful) > len(points) / 2 else beyond(WRONG_SIGMAS, MARK_ERROR)
 
 
 def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
@@ -406,10 +406,10 @@ def _reference_shift(facts: RunFacts) -> str | None:
     if fit is None or (check := fit.check) is None:
         return None
     where = "in the blocks that the tie did not use, the map"
-    if abs(check.scale) > max(_WRONG_POINT_SIGMAS * check.scale_sigma, _MARK_ERROR):
+    if abs(check.scale) > max(WRONG_SIGMAS * check.scale_sigma, MARK_ERROR):
         return f"{where} is {100.0 * abs(check.scale):.2f} % too {'large' if check.scale > 0.0 else 'small'}"
     for off_m, sigma_m in zip(check.shift_m, check.shift_sigma_m, strict=True):
-        if abs(off_m) > max(_WRONG_POINT_SIGMAS * sigma_m, _MARK_ERROR * _distance_m(facts)):
+        if abs(off_m) > max(WRONG_SIGMAS * sigma_m, MARK_ERROR * _distance_m(facts)):
             return f"{where} lies {format_length(math.hypot(*check.shift_m))} beside the reference"
     return None
 
@@ -448,8 +448,7 @@ def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
 def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
     names = [f"{name} ({format_length(size_m)} off)" for size_m, name in off]
     names += [f"{name} (its marks are far off)" for name in far if all(name != other for _, other in off)]
-    more = len(names) - _MOST_NAMES
-    return ", ".join(names[:_MOST_NAMES]) + (f" and {pluralize(more, 'other')}" if more > 0 else "")
+    return list_first(names, _MOST_NAMES)
 
 
 FINDINGS: dict[Doubt | Remark, Finding] = {

@@ -42,6 +42,11 @@ def pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
+def list_first(names: Sequence[object], most: int = 5, separator: str = ", ") -> str:
+    """The first of some names, and the number of the others: "a, b and 3 more"."""
+    return separator.join(map(str, names[:most])) + (f" and {len(names) - most} more" if len(names) > most else "")
+
+
 _COUNT: ContextVar[Callable[[], None] | None] = ContextVar("count", default=None)
 
 

@@ -19,6 +19,7 @@ from pipeline.classes.features import measure_greenness
 from pipeline.classes.options import CLASS_OPTIONS
 from pipeline.classes.points import CLASS_COLUMNS, Classifier, leave_unclassified
 from pipeline.engine.tables import open_dataset, table_errors
+from pipeline.evaluation.lidar_depth import LEAST_ROUNDNESS
 from pipeline.evaluation.lidar_store import LidarSurvey, box_in_crs
 from pipeline.evaluation.reference import FrameReturns, FrameView, NearbyReturns, build_tree, measure_roughness
 from pipeline.flight import numpy_column
@@ -40,8 +41,6 @@ _REACH_SPACINGS = 3.5
 # The returns surround the foot if their mean is within this share of their spread. Typical values are 0.25 on a surface
 # and 0.75 at an edge.
 _OFF_CENTRE = 0.5
-# Returns that are almost in a line do not define a plane.
-_LEAST_ROUNDNESS = 0.02
 # Largest residual of a plane: this share of the smaller extent, but at least what the noise explains.
 _LARGEST_SPREAD = 0.15
 # A point away from the plane may have its nearest return further along the plane, by 4 sigmas of noise.
@@ -89,7 +88,7 @@ def _fit_block(
     spread = np.sqrt(value[:, 0] * NEIGHBOURS / (NEIGHBOURS - 3))
     reach = np.sqrt((_REACH_SPACINGS * spacing_m) ** 2 + 2.0 * np.abs(signed) * _FAR_NOISES * spread)
     sound: Bools = is_planar(spread, np.sqrt(value[:, 1]), rough_m)
-    sound &= value[:, 1] * value[:, 2] > (_LEAST_ROUNDNESS * extent) ** 2
+    sound &= value[:, 1] * value[:, 2] > (LEAST_ROUNDNESS * extent) ** 2
     sound &= np.einsum("ni,ni->n", aside, aside) <= _OFF_CENTRE**2 * extent
     sound &= np.linalg.norm(near - foot[:, None, :], axis=2).max(axis=1) <= reach
     return distance[:, 0], signed, normal, sound

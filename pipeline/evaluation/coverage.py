@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import Any, Self
 
 from pipeline.engine.facts import TileState, TileUse, UnusedInputs
-from pipeline.engine.progress import pluralize
+from pipeline.engine.progress import list_first, pluralize
 from pipeline.evaluation.lidar_store import ReturnStore
 from pipeline.geometry.arrays import Floats
 from pipeline.readers.files import as_list, common_root, is_url, printable_location, relative_to, with_sidecars
 from pipeline.readers.lidar.tile_sets import TileSet
 from pipeline.readers.unused_files import Reason, describe_suspects, list_unused_tiles
 
-_MOST_NAMES = 5
 # Other files in a folder of tiles, such as its metadata, are no tiles.
 _NO_TILES = frozenset({Reason.RUN, Reason.HIDDEN, Reason.UNKNOWN, Reason.COPY})
 
@@ -80,7 +79,7 @@ class TileAccount:
         return tiles
 
     def _join(self, paths: Sequence[Path]) -> str:
-        return ", ".join(self.names[path] for path in paths[:_MOST_NAMES]) + ", ..." * (len(paths) > _MOST_NAMES)
+        return list_first([self.names[path] for path in paths])
 
 
 def measure_coverage(metrics: Mapping[str, Any], n_points: int | None, tiles: Collection[TileUse]) -> dict[str, Any]:

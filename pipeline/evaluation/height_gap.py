@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from pipeline.evaluation.lidar_store import LidarSurvey
+from pipeline.evaluation.metrics import GROSS_SHARE
 from pipeline.geodesy.crs import CrsTransform
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, Geoid, is_orthometric, parse_height_datum
 from pipeline.refinement.control.limits import OUTLIER_SIGMAS
 
 # Barometers and plain GNSS are some metres off. So smaller differences need no other cause.
 _RECEIVER_M = 5.0
-# Of the distance of the scene. With a larger difference, every depth would be a gross error.
-_GROSS_SHARE = 0.25
 
 
 def hides_errors(above_m: float, sigma_m: float, distance_m: float) -> bool:
     """Whether a map, whose height has this sigma, lies so far above a survey that the scores would show only that."""
-    return abs(above_m) > min(max(_RECEIVER_M, OUTLIER_SIGMAS * sigma_m), _GROSS_SHARE * distance_m)
+    # With a larger share of the distance, every depth would be a gross error.
+    return abs(above_m) > min(max(_RECEIVER_M, OUTLIER_SIGMAS * sigma_m), GROSS_SHARE * distance_m)
 
 
 def explain_gap(above_m: float, survey: LidarSurvey, log_setting: str | None) -> str:

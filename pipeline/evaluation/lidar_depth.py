@@ -260,7 +260,7 @@ AERIAL_SPREAD = 0.01
 # From nearby, a kerb or a hedge is a larger share of the depth. Depths that lie evenly within 10 % have this residual.
 CLOSE_RANGE_SPREAD = 0.03
 # Neighbours that are almost in a line do not define a plane.
-_LEAST_ROUNDNESS = 0.02
+LEAST_ROUNDNESS = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,7 +291,7 @@ class ReferenceDepths:
         planes = fit_heights(np.dstack([offset, inverse]))
         level, residual, trace = planes.height_at(np.zeros(2)), planes.scatter, planes.moments.trace(axis1=1, axis2=2)
         # The neighbours must lie on no line, and surround the pixel.
-        sound = np.linalg.det(planes.moments) > (_LEAST_ROUNDNESS * trace) ** 2
+        sound = np.linalg.det(planes.moments) > (LEAST_ROUNDNESS * trace) ** 2
         sound &= np.sum(planes.middle[:, :2] ** 2, axis=1) <= _OFF_CENTRE**2 * trace / offset.shape[1]
         sound &= (level > 0.0) & (residual <= largest_spread * level)
         rows, level, residual = rows[sound], level[sound], residual[sound]

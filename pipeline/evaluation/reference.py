@@ -49,12 +49,12 @@ from pipeline.readers.lidar.depth_images import read_depth_image
 from pipeline.readers.lidar.tile_sets import read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.refinement.control.limits import OUTLIER_SIGMAS
+from pipeline.refinement.control.reference_surface import N_NEAR
 from pipeline.refinement.control.surface_shift import SAMPLE_POINTS, SEARCH_M
 
 _RIM_SHARE = 0.2  # of the distance of the scene
 _FEWEST_FRAMES = 16  # fewer frames see hardly fewer returns
 _MOST_PROJECTED = 100_000  # returns; they give a share to 0.2 %, and each frame thousands of pixels
-_IN_PLANE = 12  # returns whose scatter shows their noise
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,8 +150,8 @@ def build_tree(returns: Floats) -> cKDTree:
 
 def measure_roughness(tree: cKDTree) -> float:
     """The scatter about a plane, m, that the noise of the returns in a tree explains."""
-    _, near = tree.query(tree.data[:: 1 + tree.n // SAMPLE_POINTS], [*range(1, min(tree.n, _IN_PLANE) + 1)])
-    variance = fit_normals(tree.data[near])[2][:, 0] * _IN_PLANE / (_IN_PLANE - 3)
+    _, near = tree.query(tree.data[:: 1 + tree.n // SAMPLE_POINTS], [*range(1, min(tree.n, N_NEAR) + 1)])
+    variance = fit_normals(tree.data[near])[2][:, 0] * N_NEAR / (N_NEAR - 3)
     return OUTLIER_SIGMAS * measure_noise(np.sqrt(variance))
 
 

@@ -11,7 +11,7 @@ import numpy as np
 from pyproj import CRS
 
 from pipeline.engine.errors import MissingInformationError
-from pipeline.engine.progress import pluralize
+from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.work import Work
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.geodesy.crs import crs_height_datum
@@ -113,4 +113,4 @@ def _name_date(day: date) -> str:
 
 
 def _name_tiles(tiles: Sequence[LidarTile]) -> str:
-    return ", ".join(tile.path.name for tile in tiles[:2]) + ", ..." * (len(tiles) > 2)
+    return list_first([tile.path.name for tile in tiles], 2)

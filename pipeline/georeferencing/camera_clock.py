@@ -490,7 +490,8 @@ _FARTHEST_M = 15.0
 _LEAST_SIGMA_M = 0.5
 # Offsets that differ by more than this are rivals.
 _APART_S = 3.0
-_LEAST_SPEED_M_S = 0.5
+# A slower camera shows no error of a time: its direction is mostly noise.
+LEAST_SPEED_M_S = 0.5
 # A rival of the best offset must be less likely by this margin (log-odds).
 OFFSET_MARGIN = 6.0
 # Logged positions and attitudes are late by an unknown time. This lag is systematic, so averaging does not remove it.
@@ -581,7 +582,7 @@ def fit_offset_to_track(photo_s: Floats, photo_m: Floats, track_s: Floats, track
         return f"the photo positions are {np.median(apart_m[np.isfinite(apart_m)]):.0f} m from the track at best"
     step_s = np.diff(track_s)
     speed = np.linalg.norm(np.diff(track_m, axis=0), axis=1)[step_s > 0] / step_s[step_s > 0]
-    if not np.any(speed > _LEAST_SPEED_M_S):
+    if not np.any(speed > LEAST_SPEED_M_S):
         return "the vehicle hardly moved, so positions cannot show the clock offset"
     sigma_m = max(float(np.median(apart_m[inside])) / np.sqrt(2.0 * np.log(2.0)), _LEAST_SIGMA_M)
     if not (found := choose_offset(offsets_s, 0.5 * costs / sigma_m**2, _APART_S)):

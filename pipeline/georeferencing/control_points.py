@@ -39,7 +39,7 @@ from pipeline.readers.text.known_lengths import surveyed_list
 from pipeline.readers.text.positions_crs import coordinate_units_m
 
 # No camera sees further than this. Swapped axes or a wrong UTM zone give larger distances.
-_FARTHEST_M = 50_000.0
+FARTHEST_POINT_M = 50_000.0
 _CHECKPOINT = "CHK-"
 
 
@@ -169,11 +169,11 @@ def _places_in_enu(
         places = transform.enu_from_crs(np.array([point.xyz for point in listed.points], np.float64))
         away = np.linalg.norm(places[:, :2], axis=1)
     for point, away_m in enumerate(away.tolist()):
-        if not away_m < _FARTHEST_M:
+        if not away_m < FARTHEST_POINT_M:
             line = next(sighting.line for sighting in listed.image_points if sighting.point_index == point)
             x, y, z = listed.points[point].xyz
             with np.errstate(invalid="ignore"):
-                is_swapped = np.linalg.norm(transform.enu_from_crs(np.array([y, x, z]))[:2]) < _FARTHEST_M
+                is_swapped = np.linalg.norm(transform.enu_from_crs(np.array([y, x, z]))[:2]) < FARTHEST_POINT_M
             raise InputError(
                 "E-CONTROL-11", "a control point is far from the flight", where=f"{listed.where}:{line}",
                 found=f"x = {x:g}, y = {y:g} in {crs.name}, "

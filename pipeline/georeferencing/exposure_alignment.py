@@ -8,7 +8,7 @@ from functools import reduce
 import numpy as np
 from scipy.special import ndtr
 
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
 
 # Quartz clocks drift by less than 100 parts per million. A larger slope comes from wrong pairs.
 LARGEST_DRIFT = 2e-4
@@ -228,7 +228,7 @@ def _fit_offset_and_drift(problem: _Problem, at: Ints, event: Ints) -> _Alignmen
     rest_s = rest_s - drift * photo_s
     if problem.tick_s < COARSE_TICK_S:
         offset_s = float(np.median(rest_s))
-        sigma_s = np.clip(1.4826 * np.median(np.abs(rest_s - offset_s)), _LEAST_SIGMA_S, _JITTER_S)
+        sigma_s = np.clip(SIGMA_PER_MAD * np.median(np.abs(rest_s - offset_s)), _LEAST_SIGMA_S, _JITTER_S)
     else:
         # A coarse tick spreads the residuals evenly.
         offset_s = float(np.mean(np.quantile(rest_s, (0.05, 0.95))))

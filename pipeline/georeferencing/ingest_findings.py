@@ -6,10 +6,12 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
+from functools import partial
 from pathlib import PurePosixPath
 
 from pipeline.engine.facts import IngestFacts, Origin, PlacedBy
-from pipeline.engine.progress import format_length, pluralize
+from pipeline.engine.findings import LEVELLING_POINTS
+from pipeline.engine.progress import format_length, list_first, pluralize
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import UNKNOWN
 from pipeline.georeferencing.ingest_tables import IngestTables
@@ -19,8 +21,7 @@ from pipeline.georeferencing.position_sources import Preference
 from pipeline.readers.photos.dji_tags import PositionTrust
 from pipeline.readers.photos.photo_records import PhotoRecord, group_notes
 
-# A similarity fits this number of control points almost whatever their coordinates are.
-_UNCHECKED_POINTS = 3
+_join_first = partial(list_first, separator="; ")
 
 
 def collect_facts(found: IngestTables, placed: GeoreferencedPhotos, root: str) -> IngestFacts:
@@ -109,10 +110,6 @@ def list_source_problems(logs: Sequence[LogStreams], preference: Preference) -> 
         yield "ingest.position_source is not used: no log has the fixes of an autopilot's receiver"
 
 
-def _join_first(texts: Sequence[str]) -> str:
-    return "; ".join(texts[:5]) + (f" and {len(texts) - 5} more" if len(texts) > 5 else "")
-
-
 def _list_without_position(found: IngestTables) -> list[PhotoRecord]:
     """The usable photos that have their position only from the other photos."""
     rows = zip(found.records, found.frames.column("usable").to_pylist(), strict=True)
@@ -143,7 +140,7 @@ def describe_placement(found: IngestTables, facts: IngestFacts) -> Iterator[str]
     if placement.by is PlacedBy.CONTROL_POINTS:
         if placement.in_row:
             yield f"the control points lie in a row, so across it the map is levelled by {by}"
-        if placement.points <= _UNCHECKED_POINTS:
+        if placement.points <= LEVELLING_POINTS:
             yield f"only {placement.points} control points place the map, so a wrong one may pass; add more"
     elif not placement.is_tilt_logged:
         yield f"the map is levelled by {by}, to about {placement.tilt_sigma_deg:.1f} deg"

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
 from pipeline.geometry.rotations import (
     ENU_FROM_NED,
     FRD_FROM_RDF,
@@ -83,7 +83,7 @@ def fit_clock(own_ns: Nanoseconds, other_ns: Nanoseconds, *, late: bool = False,
     time_s = (own_ns - at_ns).astype(np.float64) / 1e9
     rest_s = (difference_ns - middle).astype(np.float64) / 1e9 - drift * time_s
     off_s = np.abs(rest_s - np.median(rest_s))
-    tolerance_s = max(_OUTLIER_MADS * 1.4826 * float(np.median(off_s)), _LEAST_TOLERANCE_S)
+    tolerance_s = max(_OUTLIER_MADS * SIGMA_PER_MAD * float(np.median(off_s)), _LEAST_TOLERANCE_S)
     good = off_s <= tolerance_s + LARGEST_DRIFT * float(np.ptp(time_s))
     slope = _slope(time_s[good], rest_s[good])
     flat = rest_s - slope * time_s

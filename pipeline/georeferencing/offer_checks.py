@@ -9,6 +9,7 @@ from pathlib import PurePath
 import numpy as np
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.findings import DOUBTFUL_SIGMAS
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
@@ -20,8 +21,8 @@ from pipeline.georeferencing.pose_choice import PoseChoice, receiver_sigmas_m, w
 from pipeline.readers.gnss_fixes import FIXED_BELOW_M
 from pipeline.readers.photos.dji_tags import PhotoPosition
 
-# Chance explains neither three sigmas in most photos, nor five in one.
-_SIGMAS_OF_MOST, _SIGMAS_OF_ONE = 3.0, 5.0
+# Chance does not explain five sigmas in one of many photos.
+_SIGMAS_OF_ONE = 5.0
 _LONGEST_LEVER_ARM_M = 0.7
 # No receiver and no change of datum explains a larger distance between a list of positions and the tags.
 _OTHER_PLACE_M = 1000.0
@@ -78,8 +79,8 @@ def _compare(winner: str, offered: _Offered) -> str:
     apart_m = np.array([_subtract_m(*pair) for pair in offered])
     sigmas_m = [np.hypot(_total_sigmas_m(one, offer), _total_sigmas_m(one, one.position)) for one, offer in offered]
     sigmas = np.max(np.abs(apart_m) / np.maximum(sigmas_m, 0.01), axis=1)
-    is_general = np.median(sigmas) > _SIGMAS_OF_MOST
-    rows = np.flatnonzero(sigmas > (_SIGMAS_OF_MOST if is_general else _SIGMAS_OF_ONE))
+    is_general = np.median(sigmas) > DOUBTFUL_SIGMAS
+    rows = np.flatnonzero(sigmas > (DOUBTFUL_SIGMAS if is_general else _SIGMAS_OF_ONE))
     if not len(rows):
         return ""
     level_m = float(np.median(np.linalg.norm(apart_m[rows, :2], axis=1)))

@@ -12,6 +12,7 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.facts import OverruledPoses
+from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.engine.progress import pluralize
 from pipeline.flight import OFFSET_SIGMAS, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
@@ -26,7 +27,6 @@ from pipeline.geometry.rotations import (
     vector_from_rotation,
 )
 from pipeline.georeferencing.log_streams import Mount
-from pipeline.orientation.log_fit import WRONG_SIGMAS
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.parts import has_pose, stack_poses

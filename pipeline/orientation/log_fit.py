@@ -7,6 +7,7 @@ from itertools import compress
 
 import numpy as np
 
+from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.flight import Flight
 from pipeline.geometry.rotations import vector_from_rotation
 from pipeline.orientation.links import Link, pixel_size
@@ -18,8 +19,6 @@ from pipeline.orientation.tie_points import LinkPoints, intersect_links
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 
-WRONG_SIGMAS = 4.0
-"""A logged value that is off by more is wrong."""
 # This share of the photos must have a link, and this share of the links must agree, to confirm a log.
 _NEARLY_ALL = 0.8
 

@@ -13,6 +13,7 @@ from pipeline.geometry.robust_fit import best_rotation
 from pipeline.geometry.rotations import rotation_from_vector
 from pipeline.orientation.links import Link
 from pipeline.orientation.vertical import NO_PRIORS, VerticalClues, VerticalPriors
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 
 # Errors of neighbouring positions are alike. Unless they show otherwise, all count as this number of independent ones.
 _INDEPENDENT = 4.0
@@ -25,7 +26,7 @@ _CARRIED_RAD = np.radians(35.0)
 # Walls and trees reflect signals there. Positions then drift by their whole sigma, and heights by this one, m.
 _CARRIED_HEIGHT_M = 10.0
 # Such heights cannot hold a model if they leave its tilt open by more than this angle.
-_OPEN_TILT_RAD = np.radians(2.0)
+_OPEN_TILT_RAD = np.radians(DEFAULT_OPTIONS.open_tilt_deg)
 _ROUNDS = 4
 # Information that keeps the sigmas of what is open finite.
 _FLOOR = 1e-2

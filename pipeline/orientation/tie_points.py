@@ -12,12 +12,10 @@ from pipeline.geometry.arrays import Floats, Singles
 from pipeline.geometry.epipolar import intersect_rays
 from pipeline.orientation.links import Link
 from pipeline.orientation.scene_distance import PairDistance, measure_points
-from pipeline.refinement.feature_tracks import grid_cells
+from pipeline.refinement.feature_tracks import IMAGE_CELLS, grid_cells
 
 # Rays give a depth at an angle above `_LEAST_PARALLAX_RAD`, or above `_LEAST_SIGMAS` errors of rays and attitudes.
 _LEAST_PARALLAX_RAD, _LEAST_SIGMAS = 0.01, 10.0
-# A photo keeps one tie point in each cell of this grid.
-_CELLS = (12, 9)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +60,7 @@ def spread_points(links: Sequence[LinkPoints]) -> dict[int, Floats]:
     found = {}
     for index in sorted(by_photo):
         points = np.concatenate(by_photo[index], dtype=np.float64)
-        cell = grid_cells(points[:, :2], _CELLS)
+        cell = grid_cells(points[:, :2], IMAGE_CELLS)
         order = np.lexsort((points[:, 2], cell))
         _, first, count = np.unique(cell[order], return_index=True, return_counts=True)
         found[index] = points[order[first + count // 2]]

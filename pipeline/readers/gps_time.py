@@ -30,7 +30,7 @@ _ROLL_OVER_WEEKS = 1024
 # The year 2075.
 _MOST_WEEKS = 5000
 # No drone log is older. Earlier dates come from receivers that store the week number in 10 bits.
-_EARLIEST = datetime(2010, 1, 1, tzinfo=UTC)
+EARLIEST_LOG = datetime(2010, 1, 1, tzinfo=UTC)
 
 
 def utc_from_gps(week: int, tow_s: float) -> datetime:
@@ -56,7 +56,7 @@ def utc_ns_from_gps(week: Ints, tow_s: Floats) -> npt.NDArray[np.int64]:
     gps_ns = _unix_ns(GPS_EPOCH) + np.where(good, week, 0) * week_ns
     gps_ns += np.rint(np.where(good, tow_s, 0.0) * NS_PER_S).astype(np.int64)
     period_ns = _ROLL_OVER_WEEKS * week_ns
-    gps_ns += np.maximum(-((gps_ns - _unix_ns(_EARLIEST)) // period_ns), 0) * period_ns
+    gps_ns += np.maximum(-((gps_ns - _unix_ns(EARLIEST_LOG)) // period_ns), 0) * period_ns
     begins_ns = [_unix_ns(since) + seconds * NS_PER_S for since, seconds in reversed(LEAP_SECONDS)]
     leap_s = LEAP_SECONDS[-1][1] + np.searchsorted(begins_ns, gps_ns, side="right") - 1
     return np.where(good, gps_ns - leap_s * NS_PER_S, -1)

@@ -104,7 +104,8 @@ MAX_TRACKS = 200
 _OBSERVATIONS = 3.5
 # Each pair has at least an eighth of MAX_TRACKS.
 _PAIR_SHARE = 8
-_CELLS = (12, 9)
+# Tracks and tie points are spread over the cells of this grid in an image.
+IMAGE_CELLS = (12, 9)
 _GOLDEN = 0.618034
 # Error of moving a match to the feature beside it, as a share of the distance.
 _MOVE_SIGMA = 0.05
@@ -276,7 +277,7 @@ def build_tracks(matched: Sequence[PairInliers], number: Mapping[str, int], most
 
 def _select_evenly(pixels: Floats, seen: Ints, uncertain: Floats, most: int) -> Ints:
     """Rows of the best pixel of each image cell, then of the second best, and so on."""
-    cell = grid_cells(pixels, _CELLS)
+    cell = grid_cells(pixels, IMAGE_CELLS)
     order = np.lexsort((uncertain, -seen, cell))
     starts = np.searchsorted(cell[order], cell[order])
     rank = np.arange(len(order)) - starts

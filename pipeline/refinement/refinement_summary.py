@@ -12,10 +12,10 @@ import pyarrow as pa
 from pipeline.engine.facts import CheckedSigmas, OverruledPoses, ParameterKind, RefineFacts, SharedError
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.focal_length import is_determined
+from pipeline.refinement.flight.options import DEFAULT_OPTIONS
 from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 
-_WRONG_LENS_SIGMAS = 4.0  # of its prior; a focal length that moves farther belongs to another camera
 _ONLY_IN_REPORT = frozenset(
     {"aspect", "cx", "cy", "k1", "k2", "k3", "p1", "p2", "datum_east_m", "datum_north_m", "datum_up_m"}
     | {"eaves_m", "smoothing"}
@@ -118,7 +118,7 @@ def warn_of_refinement(facts: RefineFacts, parameters: Sequence[EstimatedParamet
         warnings.append(f"{pluralize(len(left), 'frame')} without matches, such as {left[0]}: logged pose kept")
     focals = [one for one in parameters if one.name == "focal"]
     for number, focal in enumerate(focals, start=1):
-        if abs(focal.value) > _WRONG_LENS_SIGMAS * focal.prior_sigma:
+        if abs(focal.value) > DEFAULT_OPTIONS.wrong_lens_sigmas * focal.prior_sigma:
             camera = f" of camera {number}" if len(focals) > 1 else ""
             warnings.append(
                 f"the focal length{camera} found from the photos differs by {100.0 * focal.value:+.1f} % from the "

@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from pipeline.engine.errors import EpiTransferError, InputError, UsageError, quote
-from pipeline.engine.progress import say
+from pipeline.engine.progress import list_first, say
 from pipeline.readers.files import (
     BAG_SUFFIXES,
     IMAGE_SUFFIXES,
@@ -81,8 +81,7 @@ def _find_inputs(folder: Path) -> dict[str, list[str]]:
     for key, names in named.items():
         typer.echo(f"{key}: {', '.join(names)}")
     if unused:
-        more = f" and {len(unused) - _MOST_NAMED} more" if len(unused) > _MOST_NAMED else ""
-        say(f"note: not in the workflow: {', '.join(map(str, unused[:_MOST_NAMED]))}{more}")
+        say(f"note: not in the workflow: {list_first(unused, _MOST_NAMED)}")
     return named
 
 

@@ -175,7 +175,7 @@ def _layout(kind: Any) -> np.dtype[np.void]:
 UNIX_FROM_US = EARLIEST_UTC_NS // NS_PER_US
 HOUR_NS = 3_600_000_000_000
 # A clock that jumps back further was restarted. Packets that arrive out of order differ by less.
-_LEAP_MS = 5_000
+_LEAP_MS = MAX_DISORDER_NS // NS_PER_MS
 # After a gap in reception, a larger difference to the ground station's clock means that the autopilot was restarted.
 _OTHER_START_MS = 60_000
 # Number of messages before and after a restart that must confirm it.

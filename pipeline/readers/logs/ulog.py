@@ -42,8 +42,10 @@ from pipeline.readers.flight_log import (
     is_valid_position,
     normalize_quaternions,
     segment_numbers,
+    unix_us,
     warn_left_out,
 )
+from pipeline.readers.gps_time import EARLIEST_LOG
 from pipeline.readers.logs.autopilots import FIXED_WING_TYPES, Autopilot, captures_are_feedback, correct_heights
 from pipeline.readers.logs.gimbals import correct_gimbals, gimbal_from_captures, yaw_frames
 from pipeline.readers.logs.mavlink import LATEST_STAMP_US
@@ -60,8 +62,6 @@ _TOPICS = frozenset({_FUSED, *_RECEIVERS, _VEHICLE, _GIMBAL, _CAPTURE, _TRIGGER,
 # Information messages.
 _NAMES = {"sys_name": "autopilot", "ver_hw": "hardware"}
 _RELEASE = "ver_sw_release"
-# 2010.
-_FIRST_UTC_US = 1_262_304_000_000_000
 # The year 2096; later times are damaged.
 _LAST_US = 4_000_000_000_000_000
 
@@ -298,7 +298,7 @@ def _time_base(receivers: Sequence[MessageTable], captures: Sequence[MessageTabl
         # UTC may arrive in a separate message; this field is the time difference.
         delay_us = np.nan_to_num(table.column("timestamp_time_relative"))
         time_us = table.columns["timestamp"].astype(np.int64) + np.rint(np.clip(delay_us, -1e7, 1e7)).astype(np.int64)
-        good = (utc_us > _FIRST_UTC_US) & (utc_us < LATEST_STAMP_US) & (time_us > 0)
+        good = (utc_us > unix_us(EARLIEST_LOG)) & (utc_us < LATEST_STAMP_US) & (time_us > 0)
         if np.count_nonzero(good) > len(best.anchor_log_ns):
             # Late, because the log times are arrival times at the autopilot; they scatter by tens of milliseconds.
             utc_ns = utc_us[good].astype(np.int64) * NS_PER_US

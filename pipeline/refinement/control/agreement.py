@@ -15,9 +15,10 @@ import numpy as np
 from pipeline.engine.facts import Cause, Contradiction
 from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geometry.arrays import Floats
+from pipeline.readers.text.typed_text import LENGTHS
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 
-_FOOT_M = 0.3048
+_FOOT_M = LENGTHS["ft"]
 _MOST_GEOID_M = 110.0  # no two height datums are farther apart
 _SAME_M = 0.005  # heights within this range were not measured one by one
 _PER_UNKNOWN = 4.0  # a cause with one more unknown must explain this much more: two sigmas, squared

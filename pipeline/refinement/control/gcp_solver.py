@@ -14,24 +14,24 @@ import numpy as np
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import Cause
+from pipeline.engine.findings import LEVELLING_POINTS
 from pipeline.engine.progress import pluralize
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose, PoseCovariances
 from pipeline.geometry.rotations import skew
-from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.georeferencing.control_points import FARTHEST_POINT_M, GroundControlPoint
 from pipeline.refinement.control.agreement import Comparison, Datums, find_contradictions
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS, OUTLIER_SIGMAS
 from pipeline.refinement.sparse_cholesky import ReducedCameraSystem
 
 SIGMA_PX = 1.0
 """One sigma of a measured pixel, by hand or by a detector."""
-FEWEST_POINTS = 3
+FEWEST_POINTS = LEVELLING_POINTS
 """The number of points that hold a flight, or one photo."""
 _STEPS = 4  # of each least squares
 _DONE_SIGMAS = 1e-3  # a smaller step ends a triangulation
-_ANY_SHIFT_M = 50_000.0  # sigma of a shift that is not known at all
 _MEDIAN_LENGTH = 0.83  # of an error on two independent axes, in units of its root mean square
 LEAST_PARALLAX_RAD = np.radians(1.0)
 """Rays with a smaller angle between them give no position."""
@@ -268,7 +268,8 @@ class SurveyedFlight:
         for rows in self._rows_by_frame:
             pose = by_pose[rows].reshape(-1, 6)
             weighted[rows] = _decorrelate(weighted[rows], weight[rows], pose @ self._own[rows[0]] @ pose.T)
-        sigma = np.append(self._sigmas_m, np.full(3, _ANY_SHIFT_M))
+        # The shift is not known at all.
+        sigma = np.append(self._sigmas_m, np.full(3, FARTHEST_POINT_M))
         covariance = np.linalg.inv(np.diag(sigma**-2) + np.einsum("mku,mkv->uv", weighted, by_all, optimize=True))
         return (covariance @ np.einsum("mku,mk->u", weighted, residual)).reshape(-1, 3), covariance
 

@@ -10,9 +10,10 @@ import numpy as np
 
 from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.engine.facts import LengthFit, LengthResidual
-from pipeline.engine.progress import format_length
+from pipeline.engine.findings import WRONG_SIGMAS
+from pipeline.engine.progress import format_length, list_first
 from pipeline.flight import Flight, frames_of_pairs
-from pipeline.geometry.arrays import Bools, Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.control_points import GroundControlPoint
@@ -23,10 +24,6 @@ from pipeline.refinement.control.mark_intersection import MarkIntersection, inte
 
 # No model is distorted by a larger share, so lengths that differ by more contradict each other.
 _MOST_DISTORTION = 0.05
-# Chance does not explain an error of more sigmas in one of a few lengths.
-_OFF_SIGMAS = 4.0
-# The median size of a normal error, in sigmas.
-_MEDIAN_SIGMAS = 0.6745
 _KEY = "refine.distances"
 
 
@@ -118,7 +115,7 @@ class MapLengths:
         known_m, sigma_m = np.transpose([(one.length_m, one.sigma_m) for one in self.known])
         logs = np.log(known_m / self.measured)
         sigmas = np.hypot(sigma_m / known_m, self.sigmas / self.measured)
-        used = np.abs(logs) <= _OFF_SIGMAS * np.hypot(sigmas, scale_sigma)
+        used = np.abs(logs) <= WRONG_SIGMAS * np.hypot(sigmas, scale_sigma)
         used[used] = _find_majority(logs[used], sigmas[used])
         if not used.any():
             if np.isinf(scale_sigma):
@@ -149,7 +146,7 @@ class MapLengths:
             error_m = measured_m - one.length_m
             sigma_m = float(np.linalg.norm([one.sigma_m, marks_m, scale_sigma * measured_m]))
             values = {"known_m": one.length_m, "error_m": round(error_m, 4), "sigma_m": round(sigma_m, 4)}
-            residuals.append(LengthResidual(name=one.name, **values, is_off=abs(error_m) > _OFF_SIGMAS * sigma_m))
+            residuals.append(LengthResidual(name=one.name, **values, is_off=abs(error_m) > WRONG_SIGMAS * sigma_m))
         return LengthFit(lengths=residuals)
 
 
@@ -162,7 +159,7 @@ def _find_majority(logs: Floats, sigmas: Floats) -> Bools:
     if 2 * np.count_nonzero(used) <= len(used):
         return np.zeros_like(used)
     off = np.abs(logs - np.median(logs[used])) / sigmas
-    return np.asarray(used & (off <= MISTAKE_SIGMAS * max(1.0, float(np.median(off[used])) / _MEDIAN_SIGMAS)))
+    return np.asarray(used & (off <= MISTAKE_SIGMAS * max(1.0, SIGMA_PER_MAD * float(np.median(off[used])))))
 
 
 def scale_flight(log: Flight, scale: float, middle_m: Floats | float = 0.0) -> Flight:
@@ -188,8 +185,7 @@ def measure_scale_sigma(flight: Flight) -> float:
 
 def describe_lengths(fit: LengthFit) -> str:
     """The residuals, as a part of the summary of refine."""
-    errors = ", ".join(f"{one.name} {one.error_m:+.3f} m" for one in fit.lengths[:5])
-    errors += f" and {len(fit.lengths) - 5} more" if len(fit.lengths) > 5 else ""
+    errors = list_first([f"{one.name} {one.error_m:+.3f} m" for one in fit.lengths])
     if fit.scale_sigma is None:
         return f"errors of the known lengths: {errors}"
     return f"known lengths give the scale to {100.0 * fit.scale_sigma:.2g} %, residuals: {errors}"

@@ -32,13 +32,13 @@ FEWEST_POINTS = 30
 """Fewer points show neither their scatter nor a bend."""
 _BLOCK_SHARE = 0.3  # width of a block, as a share of the distance of the scene
 _SPACING_SHARE = 0.01  # spacing of returns that is dense enough, as a share of that distance
-_NEAR = 12  # neighbours that make a plane, or show whether a place is rough or has changed
-_CURVED = 36  # returns of a quadratic, whose height is about as accurate as that of the `_NEAR` ones
+N_NEAR = 12  # neighbours that make a plane, or show whether a place is rough or has changed
+_CURVED = 36  # returns of a quadratic, whose height is about as accurate as that of the `N_NEAR` ones
 _WIDE = 96  # returns of a wider plane, which has a better slope on even ground
 _SMOOTH = 1.5  # a wider fit that scatters 1.5 times as much as the returns do has an edge in it
 _DAMPING = 1e-9  # of the normal equations of a quadratic, as a share
-_ROUNDS = 10  # of the robust fit of the main plane
-_INDEPENDENT = 4.0  # the mean of the `_NEAR` neighbours is as accurate as that of four independent points
+PLANE_ROUNDS = 10  # of the robust fit of the main plane of a site
+_INDEPENDENT = 4.0  # the mean of the `N_NEAR` neighbours is as accurate as that of four independent points
 _GAP = 2.5  # a plane lies in a gap if its returns reach 2.5 times as far as usual
 _STEEPEST = 1.2  # slope of ground and roofs
 _TILT = 0.1  # a plane with less tilt counts as level, or as upright
@@ -101,8 +101,8 @@ class ReferenceSurface:
         self._tree, self._tree_3d = (cKDTree(self._returns[:, :axes], balanced_tree=False) for axes in (2, 3))
         near, reach_m = self._find_returns(mixed[:SAMPLE_POINTS, :2])
         self._reach_m = _GAP * float(np.median(reach_m))
-        self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / _NEAR))
-        noise_m = measure_noise(fit_heights(near[:, :_NEAR]).scatter)
+        self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / N_NEAR))
+        noise_m = measure_noise(fit_heights(near[:, :N_NEAR]).scatter)
         self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
         self._noise_m = float(np.clip(noise_m, 0.3 * self.sigma_m, 2.0 * self.sigma_m))
 
@@ -114,7 +114,7 @@ class ReferenceSurface:
         `loose_m` is the sigma of their horizontal places; without it, roofs would look changed before they fit.
         """
         near, reach_m = self._find_returns(points[:, :2])
-        planes = fit_heights(near[:, :_NEAR])
+        planes = fit_heights(near[:, :N_NEAR])
         surface_m = self._find_heights(points[:, :2], near[:, :_CURVED], planes)
         above_m, covered = points[:, 2] - surface_m, reach_m < self._reach_m
         even = covered & (planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST)
@@ -129,7 +129,7 @@ class ReferenceSurface:
         trend_m = _fit_trend(points, relief_m, above_m, even)
         off_m = above_m - trend_m
         factor = float(np.clip(SIGMA_PER_MAD * np.median(np.abs(off_m / sigma_m)[even]), 1.0, most_factor))
-        around_m = off_m[even][cKDTree(points[even, :2]).query(points[:, :2], _NEAR)[1]]
+        around_m = off_m[even][cKDTree(points[even, :2]).query(points[:, :2], N_NEAR)[1]]
         middle_m = np.median(around_m, axis=1)
         # A model of the terrain has no trees, but the map has.
         of_one_m, of_middle_m = (
@@ -151,10 +151,10 @@ class ReferenceSurface:
     def _add_walls(self, found: SurfaceComparison, points: Floats, covariance: Floats, loose_m: float) -> None:
         """Rewrites the rows of points on walls that the survey has too. Among flat roofs, only these fix x and y."""
         rows = np.flatnonzero(found.covered & ~found.even)
-        distance, nearest = map(np.asarray, self._tree_3d.query(points[rows], _NEAR))
+        distance, nearest = map(np.asarray, self._tree_3d.query(points[rows], N_NEAR))
         middle, normal, spread_m2 = fit_normals(self._returns[nearest])
         # The plane took three degrees of freedom.
-        lean, normal, spread_m2 = normal[:, 2], normal * (1.0, 1.0, 0.0), spread_m2 * _NEAR / (_NEAR - 3)
+        lean, normal, spread_m2 = normal[:, 2], normal * (1.0, 1.0, 0.0), spread_m2 * N_NEAR / (N_NEAR - 3)
         before_m = np.sum(normal * (points[rows] - middle), axis=1)
         own_m2 = np.einsum("ni,nij,nj->n", normal, covariance[rows], normal) + spread_m2[:, 0]
         sigma_m = np.sqrt(own_m2 + self.sigma_m**2)
@@ -242,9 +242,9 @@ class ReferenceSurface:
         return points[self.covers(points)]
 
     def _find_returns(self, xy: Floats) -> tuple[Floats, Floats]:
-        """The returns (n, k, 3) around n places, nearest first, and the distance (n,) of the last `_NEAR` one."""
+        """The returns (n, k, 3) around n places, nearest first, and the distance (n,) of the last `N_NEAR` one."""
         distance, rows = map(np.asarray, self._tree.query(xy, min(_WIDE, len(self._returns))))
-        return self._returns[rows], distance[:, :_NEAR][:, -1]
+        return self._returns[rows], distance[:, :N_NEAR][:, -1]
 
     def _find_heights(self, xy: Floats, near: Floats, planes: HeightPlanes) -> Floats:
         """(n,) of quadratics through returns (n, k, 3); of the planes beside an edge.
@@ -282,7 +282,7 @@ class ReferenceSurface:
         if even.sum() < FEWEST_POINTS:
             return height_m, slope, np.zeros(len(xy))
         terms = np.column_stack([xy - xy[even].mean(axis=0), np.ones(len(xy))])
-        main = fit_most(terms[even], height_m[even], geman_mcclure, _ROUNDS)
+        main = fit_most(terms[even], height_m[even], geman_mcclure, PLANE_ROUNDS)
         has_main_height = np.abs(height_m - terms @ main) < OUTLIER_SIGMAS * self.sigma_m
         # A gentle slope shows only in a whole block. Without it, a shift would pass for a stretch of the relief.
         of_block, planes = self._average_slopes(np.column_stack([xy, height_m]), wide.slope, is_wide & even)

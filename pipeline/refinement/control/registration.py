@@ -26,10 +26,11 @@ from pipeline.refinement.control.limits import (
 from pipeline.refinement.control.reference_surface import (
     FEWEST_POINTS,
     LOOSE_STEPS,
+    PLANE_ROUNDS,
     ReferenceSurface,
     SurfaceComparison,
 )
-from pipeline.refinement.control.surface_errors import similarity_terms
+from pipeline.refinement.control.surface_errors import N_SIMILARITY, similarity_terms
 from pipeline.refinement.control.surface_shift import SEARCH_M, measure_likeness, quadratic_terms
 
 EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
@@ -38,7 +39,6 @@ EAST, NORTH, UP, ABOUT_EAST, ABOUT_NORTH, TURN, SCALE = range(7)
 USUAL_LIDAR_M = 0.05
 """Sigma of the heights of airborne LiDAR."""
 
-_PARAMETERS = 7
 _IN_PLAN, _IN_HEIGHT = [EAST, NORTH, TURN, SCALE], [UP, ABOUT_EAST, ABOUT_NORTH]
 _MOST_TURN_RAD = 0.1
 # While planes and edges are searched, what they do not show moves the points by about so many steps of the search.
@@ -52,7 +52,6 @@ _MOST_NOISE = 0.3
 _FREE_SIGMAS = 1e4
 # The forms of other ground correlate less. Among the many far places, chance reaches more.
 _LIKENESS, _FAR_LIKENESS = 0.3, 0.7
-_PLANE_ROUNDS = 10
 # Sigma of the doming of a map before the fit, as a share of the distance of the scene.
 _DOMING_SHARE = 0.05
 # The height of a point on a flatter ray tells little about the error of its depth.
@@ -79,7 +78,7 @@ class Registration:
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
-        at_ground = np.zeros(_PARAMETERS)
+        at_ground = np.zeros(N_SIMILARITY)
         at_ground[[UP, SCALE]] = 1.0, self.ground_m
         return float(at_ground @ self.similarity), float(np.sqrt(at_ground @ self.covariance @ at_ground))
 
@@ -103,7 +102,7 @@ def fit_map(
     """As `register_map`, but with the best similarity even if it fits badly. A map that `is_placed` needs no search."""
     if len(points) < FEWEST_POINTS:
         return None
-    start = np.zeros((2, _PARAMETERS)) if is_placed else _search_place(surface, points, is_wide=True)
+    start = np.zeros((2, N_SIMILARITY)) if is_placed else _search_place(surface, points, is_wide=True)
     found = _fit_from(start, surface, points, covariance)
     # Rows of trees or panels also fit far away, but give no unique place.
     is_unique = found and found.fits and np.diag(found.shift_covariance).max() < surface.step_m**2
@@ -204,7 +203,7 @@ def _judge_fit(
 
 def _search_place(surface: ReferenceSurface, points: Floats, *, is_wide: bool) -> Floats:
     """(2, 7) the similarity in the plan that fits best, and the smallest one that fits as well."""
-    found, middle_m = np.zeros((2, _PARAMETERS)), points.mean(axis=0)
+    found, middle_m = np.zeros((2, N_SIMILARITY)), points.mean(axis=0)
     for _ in range(_SEARCH_ROUNDS):
         found[:, :3] = 0.0
         turned = middle_m + _undo_similarity(found[0], points - middle_m)
@@ -228,7 +227,7 @@ def _find_relief(points: Floats, found: SurfaceComparison, sigma_m: float) -> Bo
     used = found.unchanged & ~found.on_wall
     terms = np.column_stack(quadratic_terms(*points[:, :2].T)[:3])
     relief_m = _measure_relief(points, found)
-    off_m = relief_m - terms @ fit_most(terms[used], relief_m[used], geman_mcclure, _PLANE_ROUNDS)
+    off_m = relief_m - terms @ fit_most(terms[used], relief_m[used], geman_mcclure, PLANE_ROUNDS)
     return (np.abs(off_m) > OUTLIER_SIGMAS * sigma_m) & found.over_plane & ~found.on_wall
 
 
@@ -284,14 +283,14 @@ def _find_blind_columns(design: Floats, by_noise: Floats, unknown: Floats) -> Fl
     """
     normal = design.T @ design + np.diag(_weigh_priors(unknown, design.shape[1]))
     of_noise = np.zeros_like(normal)
-    of_noise[:_PARAMETERS, :_PARAMETERS] = by_noise.T @ by_noise
+    of_noise[:N_SIMILARITY, :N_SIMILARITY] = by_noise.T @ by_noise
     noise_share, movements = eigh(of_noise, normal)
     return np.asarray(_FREE_SIGMAS * design @ movements[:, noise_share > _MOST_NOISE], np.float64)
 
 
 def _weigh_priors(sigma: Floats, unknowns: int) -> Floats:
     """The weights of a similarity with these sigmas (7,), and of further unknowns of one sigma."""
-    return np.append(sigma**-2.0, np.ones(unknowns - _PARAMETERS))
+    return np.append(sigma**-2.0, np.ones(unknowns - N_SIMILARITY))
 
 
 def _remove_plane(heights: Floats, plane_terms: Floats, used: Bools) -> Floats:
@@ -303,6 +302,6 @@ def _solve(design: Floats, residuals: Floats, now: Floats, expected: Floats, sig
     """The similarity (7,) after a step from `now`, and its covariance; `expected` with `sigma` is its prior."""
     weight = _weigh_priors(sigma, design.shape[1])
     gradient = design.T @ residuals
-    gradient[:_PARAMETERS] += (expected - now) / sigma**2
+    gradient[:N_SIMILARITY] += (expected - now) / sigma**2
     covariance = np.linalg.inv(design.T @ design + np.diag(weight)).astype(np.float64)
-    return now + (covariance @ gradient)[:_PARAMETERS], covariance[:_PARAMETERS, :_PARAMETERS]
+    return now + (covariance @ gradient)[:N_SIMILARITY], covariance[:N_SIMILARITY, :N_SIMILARITY]

@@ -13,8 +13,8 @@ from pipeline.refinement.control.limits import FREE_M, OUTLIER_SIGMAS
 
 # The stated sigma of the blocks counts like this number of them, and that of the points like this number of points.
 _STATED_BLOCKS, _STATED_POINTS = 2.0, 10
-# Degrees of freedom that a map takes from the blocks: its place, rotation and scale.
-_FITTED = 7
+# The degrees of freedom of a map: its place, rotation and scale.
+N_SIMILARITY = 7
 # The share of its noise that a point has in common with its group, as a variance, until the groups show it.
 _SHARED_NOISE = 0.1
 # Neighbouring groups share errors too, so this many count as one. Measured on rendered sites.
@@ -53,7 +53,7 @@ def _estimate_shared_variances(mean_m: Floats, noise_m2: Floats, own_m2: Floats,
     """
     parts = np.array([np.ones(len(mean_m)), own_m2])
     stated = np.array([stated_m**2, _SHARED_NOISE])
-    redundancy = len(mean_m) / (len(mean_m) + _FITTED)
+    redundancy = len(mean_m) / (len(mean_m) + N_SIMILARITY)
     factors = stated
     for _ in range(_ROUNDS):
         shares = factors[:, None] * parts / (factors @ parts + noise_m2)

@@ -10,6 +10,7 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import ModelPlacement, require
+from pipeline.engine.findings import MARK_ERROR
 from pipeline.engine.progress import format_length
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats
@@ -21,8 +22,6 @@ from pipeline.refinement.flight.survey_checks import check_gcps
 
 # No lens error changes level distances in first poses by this share, so such a misfit is that of the points.
 _SURE_MISFIT = 0.03
-# Marks are often off by this share of their distance, about three pixels.
-_MARK_SHARE = 0.001
 # The noise has settled if it changes by a smaller factor.
 _SETTLED = 1.3
 _ROUNDS = 3
@@ -51,12 +50,12 @@ def adjust_to_control(
         return loose, adjust(loose, control=points)
 
     stated_m, noise_m = np.median([point.sigmas_m[1:] for point in control], axis=0), np.array(placement.noise_m)
-    if np.all(noise_m <= np.maximum(stated_m, _MARK_SHARE * distance_m)):
+    if np.all(noise_m <= np.maximum(stated_m, MARK_ERROR * distance_m)):
         return *attempt(np.zeros(2)), None
     if placement.misfit < _SURE_MISFIT or noise_m[0] < OUTLIER_SIGMAS * stated_m[0]:
         with suppress(EmptyResultError, InputError):
             loose, flight = attempt(np.zeros(2))
-            if not _are_most_off(control, loose, flight, _MARK_SHARE * distance_m):
+            if not _are_most_off(control, loose, flight, MARK_ERROR * distance_m):
                 return loose, flight, None
     found_m = np.maximum(noise_m, stated_m)
     for _ in range(_ROUNDS):

@@ -15,6 +15,7 @@ from pipeline.flight import Flight
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS
 from pipeline.geometry.poses import PoseCovariances
+from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
 from pipeline.refinement.flight.systematic_errors import DRIFTS
@@ -22,8 +23,6 @@ from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
 # In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
 _MOST_DISTRUST = 10.0
-# Sigma of a guessed focal length, as a share. Beside it, noise in the logged heights passes for a longer lens.
-_GUESS_SIGMA = 0.25
 # Sigma of all attitudes together, where they hold a tilt. Each alone is then too weak to twist the shape.
 _HELD_TILT_RAD = np.radians(0.3)
 
@@ -76,7 +75,8 @@ def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_m
     free = replace(free, inflation=problem.options.most_inflation)
     variance = np.diag(free.covariances(state, of_matches).block(free.key_of_lens)) * count_surplus(problem)
     # A prior that an earlier round has widened must not make a vague result count as determined.
-    prior = np.minimum(sigma[unknown], _GUESS_SIGMA)
+    # Beside a larger sigma, noise in the logged heights passes for a longer lens.
+    prior = np.minimum(sigma[unknown], GUESSED_FOCAL_SIGMA)
     return is_focal & ~is_determined(np.sqrt(variance), prior, problem.options.open_focal_share)
 
 

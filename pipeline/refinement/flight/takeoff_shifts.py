@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 
 from pipeline.engine.facts import FlightShift
+from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import rows_by_group
 from pipeline.geometry.poses import MeasuredPose
@@ -14,8 +15,6 @@ from pipeline.geometry.rotations import skew
 from pipeline.refinement.flight.bundle_problem import RTK_M
 from pipeline.refinement.flight.systematic_errors import number_takeoffs
 
-# Chance does not explain more on any axis of any flight.
-_MOST_SIGMAS = 4.0
 # Prior of the rotation, rad, and of the change of scale by which the map has given way to a shift.
 _YIELD_SIGMA = 0.02
 
@@ -50,6 +49,6 @@ def find_flight_shifts(
         shift_m = difference @ solution
         stated_m = np.hypot(receivers_m[0], receivers_m[number])
         sigma_m = np.sqrt(stated_m**2 + noise_m**2 * np.diag(difference @ inverse @ difference.T))
-        if np.any(np.abs(shift_m) > _MOST_SIGMAS * sigma_m):
+        if np.any(np.abs(shift_m) > WRONG_SIGMAS * sigma_m):
             photos = [names[flights[k][0]] for k in (0, number)]
             yield FlightShift(photos=photos, shift_m=shift_m.round(3).tolist(), has_rtk=bool(stated_m[0] < RTK_M))

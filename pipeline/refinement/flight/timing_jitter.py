@@ -12,10 +12,8 @@ import numpy as np
 
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import MeasuredPose
+from pipeline.georeferencing.camera_clock import LEAST_SPEED_M_S
 from pipeline.refinement.flight.systematic_errors import SystematicErrors
-
-# The direction of a slower camera is mostly noise.
-_LEAST_SPEED_M_S = 0.5
 
 
 def split_stated_jitter(poses: Sequence[MeasuredPose]) -> tuple[Floats, Floats]:
@@ -34,7 +32,7 @@ def measure_steps(errors_m: Floats, velocity_m_s: Floats, fewest: float) -> tupl
     """
     steps_m, mean_m_s = np.diff(errors_m, axis=0), (velocity_m_s[1:, :2] + velocity_m_s[:-1, :2]) / 2.0
     speed = np.linalg.norm(mean_m_s, axis=1)
-    moves = speed > _LEAST_SPEED_M_S
+    moves = speed > LEAST_SPEED_M_S
     if 2 * np.count_nonzero(moves) <= len(moves) or np.count_nonzero(moves) < fewest:
         return None
     forward = mean_m_s[moves] / speed[moves, None]

@@ -180,18 +180,20 @@ def correct_frame(row: dict[str, Any], verdict: LogVerdict, found: Orientation, 
         for column, common_deg in zip(columns, np.degrees(attitude_sigmas(found, name)), strict=False):
             # The own sigmas also say how steady a camera is, and a wrong compass does not change that.
             widen(column, float(np.degrees(OWN_SIGMA_RAD)) if verdict.tilt else 0.0, common_deg)
-        at_camera = rotation
-        if origin is not None:
-            here = EnuFrame(row["latitude_deg"], row["longitude_deg"], 0.0)
-            at_camera = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ rotation
-        row.update(
-            zip(("yaw_deg", "pitch_deg", "roll_deg"), np.degrees(gimbal_angles(at_camera)).tolist(), strict=True)
-        )
+        write_angles(row, rotation, origin)
         sources.append(f"{what} from {SOURCE}")
         notes.append(_describe_attitude(verdict, what))
     if verdict.position or verdict.yaw:
         row.update(camera_pose_row(CameraPose(rotation, centre)))
         row.update(pose_source=", ".join(filter(None, sources)), problem="; ".join(filter(None, notes)))
+
+
+def write_angles(row: dict[str, Any], enu_from_cam: Floats, origin: EnuFrame | None) -> None:
+    """Writes yaw, pitch and roll into a row of `frames`. They refer to the vertical at the position in that row."""
+    if origin is not None:
+        here = EnuFrame(row["latitude_deg"], row["longitude_deg"], 0.0)
+        enu_from_cam = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ enu_from_cam
+    row.update(zip(("yaw_deg", "pitch_deg", "roll_deg"), np.degrees(gimbal_angles(enu_from_cam)).tolist(), strict=True))
 
 
 def _describe_attitude(verdict: LogVerdict, what: str) -> str:

@@ -12,7 +12,7 @@ from pipeline.flight import REPLACED, FirstPose, Flight, camera_pose_row
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_components
-from pipeline.geometry.rotations import gimbal_angles
+from pipeline.orientation.log_checks import write_angles
 from pipeline.orientation.parts import move_pose
 from pipeline.orientation.placement import Similarity
 from schemas import FIRST_POSES, FRAMES, TIE_POINTS
@@ -54,15 +54,9 @@ def move_tables(
                 row.update(usable=False, problem="it is not joined to the largest part of the photos")
             row.update(dict.fromkeys((*_PLACE, *_POSITION)), geoid_m=None, height_datum=heights)
             continue
-        place, at_camera = [None, None, float(pose.centre[2])], pose.rotation
-        if origin:
-            latitude, longitude, height_m = map(float, origin.geodetic_from_enu(pose.centre))
-            place, here = [latitude, longitude, height_m], EnuFrame(latitude, longitude, 0.0)
-            at_camera = here.rotation_ecef_from_enu.T @ origin.rotation_ecef_from_enu @ pose.rotation
+        place = map(float, origin.geodetic_from_enu(pose.centre)) if origin else (None, None, float(pose.centre[2]))
         row.update(zip(_PLACE, place, strict=True), geoid_m=None, height_datum=heights, **camera_pose_row(pose))
-        row.update(
-            zip(("yaw_deg", "pitch_deg", "roll_deg"), np.degrees(gimbal_angles(at_camera)).tolist(), strict=True)
-        )
+        write_angles(row, pose.rotation, origin)
         for column, common_m in zip(_POSITION, noise_m, strict=True):
             own_m = moved.scale * row[f"own_sigma_{column}"]
             row.update({f"own_sigma_{column}": own_m, f"sigma_{column}": float(np.hypot(own_m, common_m))})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import numpy as np
 
-from pipeline.rasters import visual_hull
 from pipeline.rasters.grid import Grid, Relief
 from pipeline.rasters.gridding import average_cells, fill_surface
 from pipeline.rasters.ortho.kernels import add_squares, sample_cells
@@ -16,6 +15,5 @@ def compile_kernels() -> None:
     grid, cells = Grid(0.0, 0.0, 1.0, 2, 2), np.arange(2)
     height = fill_surface(average_cells(grid, [(cells, np.ones(2), np.ones((1, 2)))], 1)[2][0], 1.0)[0]
     Obstacles([Relief(grid, height)]).hide(np.zeros((1, 3)), np.ones(3))
-    visual_hull.compile_kernels()
     sample_cells(height, grid, grid, cells, cells)
     add_squares(np.zeros((1, 1, 1, 1), np.uint8), np.zeros((1, 2), np.int64), np.zeros((1, 1, 1), np.uint8))

@@ -16,7 +16,7 @@ from pipeline.geodesy.units import metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.rasters.clipping import cells_inside
-from pipeline.rasters.grid import Grid, Relief
+from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import (
     Layer,
     PointCells,
@@ -27,7 +27,7 @@ from pipeline.rasters.gridding import (
     find_outline,
     resample,
 )
-from pipeline.rasters.unseen import DepthMap, search_gaps
+from pipeline.rasters.unseen import DepthMap, fill_crowns, find_eye_height, find_patches, survey_gaps
 from pipeline.rasters.water import find_water_floor
 
 # Its cells in distances between points, and their largest number.
@@ -96,33 +96,26 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], w
     floor_m = np.maximum(find_water_floor(lowest_m, grid.cell * unit_m, is_dense=points.is_dense), _NO_FLOOR_M)
     measured_m = np.where(lowest_m > floor_m, lowest_m, np.nan)
     ray_m, agreed_m = np.full((2, *grid.shape), np.nan, np.float32)
+    failures = np.zeros((3, *grid.shape), np.float32)
     if maps:
-        ray_m, agreed_m = (unit_m * one for one in search_gaps(grid, measured_m / unit_m, maps, work))
+        heights, failures = np.split(survey_gaps(grid, measured_m / unit_m, maps, work), [2])
+        ray_m, agreed_m = unit_m * heights
         agreed_m = _smooth_patches(np.where(agreed_m > floor_m, agreed_m, np.nan), measured_m)
-    inside = find_outline(np.isfinite(lowest_m), _BAY_CELLS)
+    # A wood belongs to the map if two photos show it, even where it has no points.
+    inside = find_outline(np.isfinite(lowest_m) | find_patches(failures[0] > 1.0, grid.cell * unit_m), _BAY_CELLS)
     # The worst points would show as spikes. Beyond the outline, they still tell the orthophoto where the ground is.
     guess_m = np.fmin(agreed_m, np.where(cv2.dilate(inside.view(np.uint8), disc(1)), np.nan, worst_m))
     height_m, added_m = fill_surface(np.fmin(measured_m, guess_m), grid.cell * unit_m)
-    crown_m, sigma_crown_m = _find_crowns(grid, height_m, maps, unit_m, work)
+    eye_m = unit_m * find_eye_height(maps)
+    crown_m, sigma_crown_m = fill_crowns(grid.cell * unit_m, eye_m, height_m, measured_m, ray_m, failures)
     if (is_crown := np.isfinite(crown_m)).any():
         known_m = np.fmin(measured_m, guess_m)
         is_point = known_m > crown_m - sigma_crown_m
         height_m, added_m = fill_surface(np.where(is_crown & ~is_point, crown_m, known_m), grid.cell * unit_m)
         added_m = np.fmax(added_m, sigma_crown_m)
-        inside = find_outline(inside | is_crown, _BAY_CELLS)
     local_m, common_m = (fill_gaps(layer)[0] for layer in sigmas_m)
     local_m = np.hypot(local_m, added_m)
     return np.array([height_m, local_m, common_m, floor_m, inside, guess_m, ray_m, crown_m, sigma_crown_m], np.float32)
-
-
-def _find_crowns(grid: Grid, height_m: Singles, maps: Sequence[DepthMap], unit_m: float, work: Work) -> Singles:
-    """Their heights and sigmas (2, rows, columns) in m, or NaN."""
-    if not maps:
-        return np.full((2, *grid.shape), np.nan, np.float32)
-    from pipeline.rasters.crowns import estimate_crowns  # noqa: PLC0415 - it imports numba, which is slow
-
-    ground = Relief(grid, height_m / np.float32(unit_m))
-    return np.float32(unit_m) * estimate_crowns(ground, maps, unit_m, work)
 
 
 def _smooth_patches(agreed_m: Singles, measured_m: Singles) -> Singles:

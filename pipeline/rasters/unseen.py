@@ -1,4 +1,4 @@
-"""What the depth maps say of places without points: how high the surface may be there, and how high it probably is."""
+"""What the depth maps say of places without points: how high the surface may be, and which of them hold a tree."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import cv2
 import numpy as np
+from scipy import ndimage
 
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import InputError
@@ -23,7 +24,7 @@ from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import to_full_pixels
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid
-from pipeline.rasters.gridding import gap_distance, resample
+from pipeline.rasters.gridding import disc, fill_gaps, find_wide_gaps, gap_distance, resample
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
 from pipeline.stereo.depth_files import depth_map_path, read_depth_map
 
@@ -37,8 +38,20 @@ _GUESS_SIGMA = 0.04
 _USUAL_SIGMAS = 1.5
 # Maps agree on a height within this share of their depth.
 _SAME_SHARE = 0.01
-# Two maps may share a wrong guess.
+# The search gives a place with texture but no match at least this sigma, as a share of the depth.
+_UNMATCHED_SIGMA = 0.3
+# Two maps may share a wrong guess, or fail where each hides the ground from the other.
 _SURE_MAPS = 3
+# A bough is this wide. A crown has more points than fit on one, and reaches so far over the ground that was measured.
+_BOUGH_M = 1.0
+# In the fine cells of a room, wider filters would be slow.
+_MOST_BOUGH_CELLS = 10
+# A tree is at least so high, and at most so many times as high as it is wide.
+_LOWEST_TREE_M, _MOST_SLENDERNESS = 3.0, 2.0
+# This share of a patch lies below its ground. Points below the second share of its rays are no top, but chance.
+_GROUND_SHARE, _TOP_SHARE = 0.1, 0.7
+# The sigma of a crown, as a share of the height of its tree.
+_CROWN_SIGMA = 0.08
 # A hole fills most of a square of this size. Depths are continued in steps of this share, from this least one.
 _HOLE_PX, _LEVEL_SHARE, _LEAST_M = 31, 0.03, 1e-3
 # What has less than this share of the depth of a place is another surface.
@@ -55,7 +68,7 @@ class DepthMap:
     path: Path
     photo: PlacedPhoto
     store: ArrayStore = _NO_STORE  # keeps the depths in its holes
-    previews: Path | None = None  # the cache of the run; with it, `search_gaps` fills the store
+    previews: Path | None = None  # the cache of the run; with it, `survey_gaps` fills the store
 
     @property
     def name(self) -> str:
@@ -91,23 +104,98 @@ class _Sight:
     lowest_ray: Singles  # (rows, columns); infinite without one
     cells: Ints  # (n,) those without points in which it has a depth
     heights: Floats  # (2, n) the highest there, and within what another map would agree
+    unmatched: Ints  # the cells behind its pixels with texture but no match
+    leans: Singles  # (2, m) from these back to the photo: east and north for each unit of height
 
 
-def search_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: Work) -> tuple[Singles, Singles]:
-    """The lowest ray above each cell, and the height on which most maps agree, or NaN.
+def find_eye_height(maps: Sequence[DepthMap]) -> float:
+    """The median height of the photos, in the unit of x and y; NaN without any."""
+    return float(np.median([one.photo.centre[2] for one in maps] or np.nan))
 
+
+def survey_gaps(grid: Grid, measured: AnyArray, maps: Sequence[DepthMap], work: Work) -> Singles:
+    """(5, rows, columns) the lowest ray; the height on which most maps agree, or NaN; and the three `failures`.
+
+    These are the number of maps that could not match what stands before a cell, and the sums of their `leans`.
     `measured` (rows, columns) is the height of the points, or NaN. Heights have the unit of x and y.
     """
     lowest_ray, cells, heights = np.full(grid.shape, np.inf, np.float32), [], []
+    failures = np.zeros((3, *grid.shape), np.float32)
     for sight in work.map_each(partial(_look, grid, measured), maps, "gaps of the surface"):
         at = grid.slices(sight.window)
         lowest_ray[at] = np.minimum(lowest_ray[at], sight.lowest_ray)
         cells.append(sight.cells)
         heights.append(sight.heights)
+        failures.reshape(3, -1)[:, sight.unmatched] += np.insert(sight.leans, 0, 1.0, axis=0)
     # Nothing reaches above the cameras.
-    lowest_ray[np.isinf(lowest_ray)] = np.median([one.photo.centre[2] for one in maps])
+    lowest_ray[np.isinf(lowest_ray)] = find_eye_height(maps)
     agreed, ceiling = _agree(grid, np.concatenate(cells), *np.hstack(heights))
-    return np.fmin(lowest_ray, ceiling), agreed
+    return np.array([np.fmin(lowest_ray, ceiling), agreed, *failures])
+
+
+def _count_bough_cells(cell_m: float) -> int:
+    return min(math.ceil(_BOUGH_M / cell_m), _MOST_BOUGH_CELLS)
+
+
+def find_patches(cells: Bools, cell_m: float) -> Bools:
+    """Some cells without the holes and specks among them that are smaller than a bough."""
+    bough = disc(_count_bough_cells(cell_m))
+    patches = cv2.morphologyEx(cv2.medianBlur(cells.view(np.uint8), 5), cv2.MORPH_CLOSE, bough)
+    return np.asarray(cv2.morphologyEx(patches, cv2.MORPH_OPEN, bough) > 0)
+
+
+def fill_crowns(
+    cell_m: float, eye_m: float, floor_m: Singles, measured_m: Singles, ray_m: Singles, failures: Singles
+) -> Singles:
+    """Heights and sigmas (2, rows, columns) of the gaps that hold a tree, or NaN.
+
+    Such a gap has texture, and yet no match. Its crown is a dome as high as its few points, or as its lowest rays.
+    `eye_m` is the height of the photos, and `floor_m` the surface of the points.
+    `ray_m` and `failures` are from `survey_gaps`.
+    """
+    crowns = np.full((2, *floor_m.shape), np.nan, np.float32)
+    bough = _count_bough_cells(cell_m)
+    is_gap = find_wide_gaps(np.isfinite(measured_m))
+    # A tree also hides measured ground from some photos. Rippled water does not.
+    is_shaded = cv2.morphologyEx(((failures[0] > 0.0) & ~is_gap).view(np.uint8), cv2.MORPH_OPEN, disc(1)) > 0
+    patches, _ = ndimage.label(find_patches(failures[0] >= _SURE_MAPS, cell_m))
+    for number, box in enumerate(ndimage.find_objects(patches), 1):
+        at = tuple(slice(max(part.start - bough, 0), part.stop + bough) for part in box)
+        is_own = patches[at] == number
+        if not (is_empty := is_own & is_gap[at]).any():
+            continue
+        ground_m = np.quantile(floor_m[at][is_own], _GROUND_SHARE)
+        # The patch is a little wider than its tree.
+        inset_m = np.maximum(cell_m * gap_distance(is_own) - 0.5 * _BOUGH_M, 0.0)
+        radius_m = inset_m.max()
+        tree_m = np.median(ray_m[at][is_empty]) - ground_m
+        # No rays pass low above a wood, or at the rim of the flight.
+        is_closed = _LOWEST_TREE_M < tree_m < min(2.0 * _MOST_SLENDERNESS * radius_m, 0.5 * (eye_m - ground_m))
+        is_top = is_own & (measured_m[at] - ground_m > max(_LOWEST_TREE_M, _TOP_SHARE * tree_m * is_closed))
+        corner = np.array([part.start for part in at])
+        if is_top.sum() > bough**2:
+            top_m, distance = fill_gaps(np.where(is_top, measured_m[at], np.nan))
+            top_m = cv2.GaussianBlur(top_m, (0, 0), bough)
+            is_own &= _MOST_SLENDERNESS * cell_m * distance < top_m - ground_m
+            # Away from its points, a crown may as well fall at 45 degrees; that is two sigmas.
+            carried_m = 0.5 * cell_m * distance
+        elif is_closed and is_shaded[at].sum() > 0.5 * is_empty.sum():
+            top_m = ground_m + tree_m
+            carried_m = np.zeros(is_own.shape)
+            # The patch is the shadow of this crown, which stands nearer to the photos.
+            count, east, north = failures[:, *at][:, is_own].sum(axis=1)
+            middle_cells = max(tree_m - radius_m, 0.0) / cell_m
+            corner += np.round(middle_cells * np.array([-north, east]) / count).astype(np.int64)
+        else:
+            continue
+        dome_m = top_m - radius_m + np.sqrt(inset_m * (2.0 * radius_m - inset_m))
+        # The outermost bough may as well be ground.
+        sigma_m = np.where(inset_m < _BOUGH_M, 0.5 * (dome_m - ground_m), _CROWN_SIGMA * (dome_m.max() - ground_m))
+        is_own &= (inset_m > 0.0) & (gap_distance(~is_empty) < bough)
+        is_own &= dome_m > np.maximum(floor_m[at], ground_m)
+        places = np.clip(np.argwhere(is_own) + corner, 0, np.subtract(floor_m.shape, 1))
+        crowns[:, *places.T] = dome_m[is_own], np.hypot(sigma_m, carried_m)[is_own]
+    return crowns
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,10 +260,20 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
         with suppress(InputError):
             depth_map.store.save(depth_map.name, _continue_depths(depths, photo.image, depth_map.previews))
     fair, shares = np.flatnonzero(depths.is_fair), depths.shares
-    sights = np.array([(axis * depths.depth_m).take(fair) for axis in _find_rays(photo, depths)])
-    # NaN, beyond the fold of a lens, lies on no grid.
-    cell, on_grid = grid.cell_numbers((photo.centre[:2, None] + np.fmax(sights[:2], -1e12)).T)
-    sights, shares = sights.compress(on_grid, axis=1), shares.take(fair[on_grid])
+    all_sights = np.array([(axis * depths.depth_m).ravel() for axis in _find_rays(photo, depths)])
+
+    def locate(sights: Singles) -> tuple[Ints, Bools]:
+        # NaN, beyond the fold of a lens, lies on no grid.
+        return grid.cell_numbers((photo.centre[:2, None] + np.fmax(sights[:2], -1e12)).T)
+
+    failed = all_sights.compress(shares.ravel() > _UNMATCHED_SIGMA, axis=1)
+    cell, on_grid = locate(failed)
+    unmatched, first = np.unique(cell, return_index=True)
+    failed = failed[:, on_grid][:, first]
+    # A level ray counts as one at 45 degrees.
+    leans = -failed[:2] / np.maximum(-failed[2], np.hypot(*failed[:2]))
+    cell, on_grid = locate(all_sights.take(fair, axis=1))
+    sights, shares = all_sights.take(fair[on_grid], axis=1), shares.take(fair[on_grid])
     height, same = photo.centre[2] + sights[2], _SAME_SHARE * np.sqrt(np.square(sights).sum(axis=0))
     off = np.abs(height - measured.take(cell))
     is_firm = off < same
@@ -184,7 +282,7 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
     gaps = gaps[np.argsort(-height[gaps])]
     top = gaps[np.unique(cell[gaps], return_index=True)[1]]
     window, lowest_ray = _find_lowest_rays(grid, photo.centre, sights.compress(is_firm, axis=1))
-    return _Sight(window, lowest_ray, cell[top], np.array([height[top], same[top]]))
+    return _Sight(window, lowest_ray, cell[top], np.array([height[top], same[top]]), unmatched, leans)
 
 
 def _find_lowest_rays(grid: Grid, eye: Floats, sights: Singles) -> tuple[Grid, Singles]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import product
 from pathlib import Path
 
 import cv2
@@ -16,8 +15,6 @@ from scipy.ndimage import distance_transform_edt
 
 from pipeline.engine.export_settings import ContourInterval
 from pipeline.engine.work import Work
-from pipeline.geometry.cameras import Camera
-from pipeline.images.image_files import ImageFile
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import ScaleErrors, measure_each
 from pipeline.rasters.contours import trace_contours
@@ -26,39 +23,24 @@ from pipeline.rasters.grid import Grid
 from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import add_unseen, build_terrain
-from pipeline.rasters.unseen import DepthMap
+from pipeline.rasters.unseen import DepthMap, fill_crowns
 from pipeline.stereo.depth_files import write_depth_map
 from tests.support.flights import epitransfer
-from tests.support.scenes.park import Park
+from tests.support.scenes.park import CAMERA, DOWN, RAYS, SHED, TREE, Park, write_park_maps
 from tests.support.scenes.suburb import Plant, build_suburb, write_suburb
 from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, write_heights
 from tests.support.scenes.town_photos import store_photo
 
-TREE, SHED = (-8.0, 0.0), (8.0, 0.0)
-PARK = Park(0, np.array([[*TREE, 3.0]]), np.array([[*SHED, 3.0, 4.0]]))
-CAMERA, DOWN = Camera("pinhole", 400, 400, 330.0, 330.0, 199.5, 199.5), np.diag([1.0, -1.0, -1.0])
 XY = np.mgrid[-15.9:16:0.2, -11.9:12:0.2].reshape(2, -1).T
 # No point lies below the tree, or on the plain roof.
 SEEN = XY[(np.hypot(*(XY - TREE).T) > 3.0) & (np.abs(XY - SHED).max(axis=1) > 3.0)]
-RAYS = CAMERA.rays(np.mgrid[:400, :400].T.astype(float)) @ DOWN
-
-
-def depth_maps(folder: Path) -> list[DepthMap]:
-    """Exact but for the tree, through which they guess the ground, with a large sigma."""
-    maps = []
-    for number, at in enumerate(product((-10.0, 0.0, 10.0), (-8.0, 8.0))):
-        hit, kind = PARK.cast(np.array([*at, 40.0]), RAYS)
-        write_depth_map(folder / f"{number}.tif", 40.0 - hit[..., 2] * (kind != 1), np.where(kind == 1, 13.0, 0.05))
-        photo = PlacedPhoto(ImageFile("", ""), CAMERA, np.array([*(CORNER + at), 40.0]), DOWN)
-        maps.append(DepthMap(folder / f"{number}.tif", photo))
-    return maps
 
 
 @pytest.fixture(scope="module")
 def surface(tmp_path_factory: pytest.TempPathFactory) -> Surface:
     folder = tmp_path_factory.mktemp("park")
     points = write_heights(folder / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
-    return Surface.build(points, Work(scratch=folder), maps=depth_maps(folder))
+    return Surface.build(points, Work(scratch=folder), maps=write_park_maps(folder, tree_sigma_m=8.0))
 
 
 def around(middle: tuple[float, float], half_m: float) -> Grid:
@@ -77,6 +59,34 @@ def test_two_sigma_reach_the_top_of_an_unseen_tree_but_not_far_above(surface: Su
     # The crown ends at 7 m.
     assert 7.0 < 2.0 * middle.sigma_m.min() < 2.0 * middle.sigma_m.max() < 16.0
     np.testing.assert_allclose(lawn.sigma_m, NOISE_M, rtol=0.01)
+
+
+def test_a_tree_with_texture_but_no_match_gets_a_crown(tmp_path: Path) -> None:
+    points = write_heights(tmp_path / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
+    surface = Surface.build(points, Work(scratch=tmp_path), maps=write_park_maps(tmp_path))
+    middle, lawn = surface.read(around(TREE, 0.5)), surface.read(around((-2.0, 0.0), 2.0))
+    assert middle.crown.all()
+    np.testing.assert_allclose(middle.height_m, 7.0, atol=1.0)
+    assert 0.5 < middle.sigma_m.min() <= middle.sigma_m.max() < 2.0
+    assert lawn.is_measured.any()
+    assert lawn.height_m.max() < 0.1
+
+
+@pytest.mark.parametrize(("ray_m", "point_m", "top_m"), [(40.0, 12.0, 12.0), (40.0, np.nan, np.nan), (9.0, 4.0, 9.0)])
+def test_a_crown_is_as_high_as_its_points_or_its_rays(ray_m: float, point_m: float, top_m: float) -> None:
+    """Rays as high as the cameras say nothing. Points far below the rays are chance."""
+    away_m = 0.5 * np.hypot(*np.mgrid[-40:41, -40:41])
+    floor_m = np.zeros(away_m.shape, np.float32)
+    measured_m = np.select([away_m < 1.0, away_m < 4.0], [point_m, np.nan], floor_m)
+    rays_m = np.where(away_m < 4.0, ray_m, floor_m)
+    failures = np.select([away_m < 4.5, away_m < 6.0], [4.0, 1.0], floor_m)
+    crown_m = fill_crowns(0.5, 40.0, floor_m, measured_m, rays_m, np.array([failures, floor_m, floor_m]))[0]
+    np.testing.assert_allclose(crown_m[40, 43], top_m, atol=0.5)
+    assert np.isnan(crown_m[away_m > 4.5]).all()
+    # Photos from the north-east see the tree before ground that lies south-west of it. Points pin it.
+    leaning_m = fill_crowns(0.5, 40.0, floor_m, measured_m, rays_m, np.array([failures, *[0.3 * failures] * 2]))[0]
+    cells = 3 if top_m == ray_m else 0
+    np.testing.assert_array_equal(leaning_m, np.roll(crown_m, (-cells, cells), (0, 1)))
 
 
 def test_volumes_allow_for_the_tree(surface: Surface) -> None:

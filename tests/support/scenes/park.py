@@ -13,10 +13,20 @@ import rasterio
 from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.cameras import Camera
+from pipeline.images.image_files import ImageFile
+from pipeline.rasters.placed_photos import PlacedPhoto
+from pipeline.rasters.unseen import DepthMap
+from pipeline.stereo.depth_files import write_depth_map
+from tests.support.scenes.terrain_scenes import CORNER
 
 WIDTH, HEIGHT, FOCAL_PX, FLYING_M = 720, 540, 560.0, 45.0
 EXACT = ("ingest.pose_sigma_m=0.001", "ingest.pose_sigma_deg=0.001", "refine.mode=none")
 YARD_M = 4.0  # half the edge of the plain yard in the middle
+# Of the small park that `write_park_maps` shows.
+TREE, SHED = (-8.0, 0.0), (8.0, 0.0)
+CAMERA, DOWN = Camera("pinhole", 400, 400, 330.0, 330.0, 199.5, 199.5), np.diag([1.0, -1.0, -1.0])
+RAYS = CAMERA.rays(np.mgrid[:400, :400].T.astype(float)) @ DOWN
 
 
 @dataclass(frozen=True)
@@ -99,6 +109,18 @@ class Park:
         }  # fmt: skip
         both, known = np.array([height - top[:, 2], sigma]), np.isfinite(height) & (away < 24.0)
         return {name: both[:, cells & known] for name, cells in kinds.items()}
+
+
+def write_park_maps(folder: Path, tree_sigma_m: float = 13.0) -> list[DepthMap]:
+    """Exact but for the tree, through which they guess the ground. A third of the depth marks texture with no match."""
+    park, maps = Park(0, np.array([[*TREE, 3.0]]), np.array([[*SHED, 3.0, 4.0]])), []
+    for number, at in enumerate(product((-10.0, 0.0, 10.0), (-8.0, 8.0))):
+        hit, kind = park.cast(np.array([*at, 40.0]), RAYS)
+        sigma_m = np.where(kind == 1, tree_sigma_m, 0.05)
+        write_depth_map(folder / f"{number}.tif", 40.0 - hit[..., 2] * (kind != 1), sigma_m)
+        photo = PlacedPhoto(ImageFile("", ""), CAMERA, np.array([*(CORNER + at), 40.0]), DOWN)
+        maps.append(DepthMap(folder / f"{number}.tif", photo))
+    return maps
 
 
 def _texture(rng: np.random.Generator, shape: tuple[int, ...]) -> Floats:

@@ -175,7 +175,7 @@ def fill_crowns(
         corner = np.array([part.start for part in at])
         if is_top.sum() > bough**2:
             top_m, distance = fill_gaps(np.where(is_top, measured_m[at], np.nan))
-            top_m = cv2.GaussianBlur(top_m, (0, 0), bough)
+            top_m = np.asarray(cv2.GaussianBlur(top_m, (0, 0), bough), np.float64)
             is_own &= _MOST_SLENDERNESS * cell_m * distance < top_m - ground_m
             # Away from its points, a crown may as well fall at 45 degrees; that is two sigmas.
             carried_m = 0.5 * cell_m * distance

@@ -14,17 +14,14 @@ from pipeline.meshes.model import build_mesh
 from stages.runs.archived_runs import check_photos
 from stages.runs.mesh_inputs import load_mesh_inputs
 from stages.runs.settings import MeshConfig
-from stages.runs.surfaces import check_ground, load_product_points, load_transform, open_surface
-
-# Of the map around an area: for what hides it.
-_MARGIN_M = 15.0
+from stages.runs.surfaces import MARGIN_M, check_ground, load_product_points, load_transform, open_surface
 
 
 def run(config: MeshConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/mesh`: textured tiles in the local frame."""
     folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["mesh"])
     check_photos(folder)
-    whole, points = load_product_points(folder, options, _MARGIN_M)
+    whole, points = load_product_points(folder, options, MARGIN_M)
     if not points.is_dense:
         check_ground(folder)
     surface = open_surface(folder, whole, context, options.max_quality)

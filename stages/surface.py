@@ -19,10 +19,15 @@ from pipeline.rasters.coverage import describe_cover
 from pipeline.rasters.ortho.views import outline_surface, sample_surface_points
 from pipeline.rasters.surface import Surface, identify_points
 from stages.runs.settings import SurfaceConfig
-from stages.runs.surfaces import SITE_FILE, load_depth_maps, load_posed_photos, load_product_points, load_transform
+from stages.runs.surfaces import (
+    MARGIN_M,
+    SITE_FILE,
+    load_depth_maps,
+    load_posed_photos,
+    load_product_points,
+    load_transform,
+)
 
-# Of the map around an area: for what hides it, and for the gaps at its edge.
-_MARGIN_M = 15.0
 # The surface ends with the site if that has this share of the points. Photos from the ground look down on fewer.
 _LEAST_SHARE = 0.5
 
@@ -30,7 +35,7 @@ _LEAST_SHARE = 0.5
 def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_PRODUCT) -> str:
     """Writes `products/surface`: the tiles, a coarse model of the whole map, and the outline of the site."""
     folder, output = DeclaredRun(context), context.empty_output(PRODUCTS["surface"])
-    whole, near = load_product_points(folder, replace(options, max_quality=None), _MARGIN_M)
+    whole, near = load_product_points(folder, replace(options, max_quality=None), MARGIN_M)
     points = select_quality(whole, options.max_quality)
     surface = Surface.build(points, context, ArrayStore((output,)), load_depth_maps(folder, whole))
     outside_share = 0.0

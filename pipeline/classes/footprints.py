@@ -25,9 +25,8 @@ from pipeline.engine.work import Work
 from pipeline.geodesy.units import GroundScale, metres_per_unit
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.rasters.clipping import cells_inside
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import TILE_CELLS, Grid
 from pipeline.rasters.gridding import disc
-from pipeline.rasters.surface import TILE_CELLS
 
 _FILE = "footprints.parquet"
 _SCHEMA = pa.schema(

@@ -16,8 +16,8 @@ from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.rasters.clipping import clip_tile, clip_tiles, require_values, touches
 from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.surface import TILE_CELLS, Surface
+from pipeline.rasters.grid import TILE_CELLS, Grid
+from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import TerrainModel
 from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from functools import partial
 from pathlib import Path
 
@@ -15,10 +14,9 @@ from pipeline.exports.pictures import PictureSource
 from pipeline.exports.styles import write_ramp_style
 from pipeline.radiometry.indices import compute_vari, spread_index_colours
 from pipeline.rasters.geotiff import Band, write_blocks
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import TILE_CELLS, Grid
 from pipeline.rasters.ortho.bands import OrthoBands
 from pipeline.rasters.raster_copies import StoredRaster, open_raster
-from pipeline.rasters.surface import TILE_CELLS
 from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile, RasterTile
 
 VARI_MEANING = "VARI, uncalibrated: from the colours of the photos"
@@ -45,7 +43,7 @@ def write_vari(orthophoto: Path, path: Path, work: Work, verdict: Judgement | No
         )  # fmt: skip
     raster = StoredRaster.open(orthophoto)
     own = raster.layout.grid
-    grid = Grid(own.west, own.north, step * own.cell, *(math.ceil(count / step) for count in own.shape))
+    grid = own.with_cell(step * own.cell)
     layout = BlockLayout(grid, 1)
     convert = partial(_convert_tile, PictureSource.of(orthophoto), layout)
     tiles = work.map_each(convert, grid.tiles(TILE_CELLS), "tiles of the VARI")

@@ -22,7 +22,7 @@ from pipeline.orientation.vertical import VerticalClues
 FEWEST_MARKED = 3  # Two points fit any map, so they show no mistake
 MOST_MISFIT = 0.5  # Noise of the marked points over their spread; with more, a prediction says nothing
 UPSIDE_DOWN = -0.5  # Cosine of the tilt; a mirrored survey fits a map that is turned over
-_LEAST_NOISE_M = 0.02
+SURVEY_SIGMA_M = 0.02  # Of a point that states none; no fit is better
 PHOTO_FOLDER, PREVIEW_PX = "photos", 640
 _JPEG = [cv2.IMWRITE_JPEG_QUALITY, 85]
 
@@ -45,7 +45,7 @@ def fit_survey(surveyed_m: Floats, known: Mapping[int, Floats], photos: Sequence
     poses = CameraPose(np.array([one.pose.rotation for one in photos]), np.array([one.pose.centre for one in photos]))
     # The map is about level already.
     clues = VerticalClues.of(poses, poses.rotation, ())
-    fit = fit_placement(np.array(list(known.values())), marked_m, _LEAST_NOISE_M, clues)
+    fit = fit_placement(np.array(list(known.values())), marked_m, SURVEY_SIGMA_M, clues)
     if (
         not math.isfinite(fit.scale_sigma)
         or fit.misfit > MOST_MISFIT

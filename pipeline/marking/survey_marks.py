@@ -35,7 +35,7 @@ from pipeline.marking.carrying import (
     stack_close_ups,
 )
 from pipeline.marking.ground_views import GroundSquare, MappedGround, PosedPhoto, choose_photos, intersect_marks
-from pipeline.marking.loose_maps import FEWEST_MARKED, fit_survey
+from pipeline.marking.loose_maps import FEWEST_MARKED, SURVEY_SIGMA_M, fit_survey
 from pipeline.marking.pattern import MOST_SIGMAS, OffsetModel, TargetPattern, match_pattern
 from pipeline.marking.survey_places import ON_MAP_M, place_by_crs, place_site_grid, place_without_map
 from pipeline.marking.targets import TargetKind, centre_target, weigh_kinds
@@ -48,7 +48,6 @@ _SEARCH_SIGMAS = 3.5
 _WIDER = 2.5  # The second search, if the first finds no pattern
 _SEARCHED_PHOTOS, _FEWEST_PHOTOS, _MOST_PHOTOS = 4, 4, 18  # Of each point
 _MOST_POINTS = 500
-_SURVEY_SIGMA_M = 0.02
 MOST_RESIDUAL_PX = 3.0
 _WRONG_MARK_PX = 30.0  # Marks by hand that miss each other by more show different things
 _LOOSE_SIGMAS = 10.0  # Of its positions; a loose map is no further off
@@ -264,7 +263,7 @@ class _Search:
         self._site, self._work, self._points = site, work, points
         self._surveyed_m, self._given, self._known_m = surveyed_m, given, known_m
         stated = [(point.sigma_horizontal_m, point.sigma_vertical_m) for point in points]
-        self._sigmas_m = np.maximum([[sigma or _SURVEY_SIGMA_M for sigma in both] for both in stated], least_sigmas_m)
+        self._sigmas_m = np.maximum([[sigma or SURVEY_SIGMA_M for sigma in both] for both in stated], least_sigmas_m)
         self._searched = [SearchedSquare()] * len(points)
         self._weights = weigh_kinds(())
         self._shift_sigma_m = math.hypot(site.sigma_m, _DATUM_SIGMA_M)

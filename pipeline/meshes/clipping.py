@@ -14,14 +14,12 @@ from pipeline.engine.work import Work
 from pipeline.geodesy.crs import FrameTransform
 from pipeline.geometry.arrays import Floats
 from pipeline.meshes.model import MeshModel
-from pipeline.meshes.textures import encode_texture
+from pipeline.meshes.textures import MARGIN_PX, encode_texture
 from pipeline.meshes.tiles import MeshTile
 from pipeline.meshes.triangles import Mesh, MeshPart, join_meshes
 from pipeline.meshes.views import UNSEEN, decode_texture
 from pipeline.points.selection import empty_area_error
 
-# Viewers interpolate between texels, so these stay around each triangle.
-_MARGIN_PX = 2
 # The columns of a corner: ENU, its place in the texture, and x and y in the CRS.
 _ENU, _IN_TEXTURE, _ON_MAP = slice(0, 3), slice(3, 5), slice(5, 7)
 
@@ -96,5 +94,5 @@ def _erase_around(part: MeshPart, triangles: Floats) -> bytes:
     is_used = np.zeros(texture.shape[:2], np.uint8)
     for corners in (triangles * texture.shape[1::-1]).astype(np.int32):
         cv2.fillConvexPoly(is_used, corners, (1,))
-    texture[cv2.dilate(is_used, np.ones((2 * _MARGIN_PX + 1,) * 2, np.uint8)) == 0] = UNSEEN
+    texture[cv2.dilate(is_used, np.ones((2 * MARGIN_PX + 1,) * 2, np.uint8)) == 0] = UNSEEN
     return encode_texture(texture)

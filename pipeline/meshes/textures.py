@@ -28,8 +28,10 @@ _ROUNDS = 6
 _CREVICE_SHARE = 0.5
 # A hole takes the colour of its rim if all of it lies so near to that. The far side of a tree does, a tower's does not.
 _HOLE_VOXELS = 45.0
-# Patches are cut at about this size, so that they pack well. Then their margin, and the largest texture; px.
-_PATCH_PX, _MARGIN_PX, _PAGE_PX = 256, 2, 4096
+# Patches are cut at about this size, so that they pack well. Then the largest texture; px.
+_PATCH_PX, _PAGE_PX = 256, 4096
+# Viewers interpolate between texels, so these stay around each triangle.
+MARGIN_PX = 2
 _JPEG_QUALITY = 85
 
 
@@ -205,8 +207,8 @@ def _cut_patches(mesh: Mesh, chosen: Ints, sources: Sequence[TextureSource], tex
     low, high = (one.reduceat(shares[order], firsts) for one in (np.minimum, np.maximum))
     whole = np.maximum.reduceat(whole[order], firsts)
     whole /= np.maximum(((high - low) * whole).max(axis=1, keepdims=True) / (4 * _PATCH_PX), 1.0)
-    start = np.floor(low * whole) - _MARGIN_PX
-    size = (np.ceil(high * whole) + _MARGIN_PX - start).astype(np.int64)
+    start = np.floor(low * whole) - MARGIN_PX
+    size = (np.ceil(high * whole) + MARGIN_PX - start).astype(np.int64)
     return _Patches(mesh, of_vertex, shares * whole[of_vertex] - start[of_vertex], source, Cutouts(whole, start, size))
 
 

@@ -25,9 +25,9 @@ from pipeline.engine.progress import say
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import is_foot, metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import Bools, Floats
-from pipeline.rasters.grid import Grid, round_up
-from pipeline.rasters.surface import TILE_CELLS
+from pipeline.rasters.grid import TILE_CELLS, Grid, round_up
 from pipeline.rasters.terrain import TerrainModel
+from pipeline.readers.text.typed_text import LENGTHS
 
 # 90 % of the heights must be right to half an interval (US National Map Accuracy Standards).
 _SIGMAS_PER_INTERVAL = 2.0 * 1.645
@@ -42,7 +42,6 @@ _STRETCH_CELLS, _FILLED_SHARE = 22.0, 0.2
 _SEEN_SHARE = 0.4
 # Shorter stretches of seen or unseen ground do not show as dashes, in cells.
 _DASHED_CELLS = 5
-_FOOT_M = 0.3048
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +120,7 @@ def _choose_levels(terrain: TerrainModel, interval: ContourInterval | None, *, i
     # A CRS in feet decides which foot is meant.
     crs_in_feet = is_foot(z_m)
     in_feet = crs_in_feet if in_feet is None else in_feet
-    unit, unit_m = ("ft", z_m if crs_in_feet else _FOOT_M) if in_feet else ("m", 1.0)
+    unit, unit_m = ("ft", z_m if crs_in_feet else LENGTHS["ft"]) if in_feet else ("m", 1.0)
     lowest = float(terrain.height.min(where=terrain.mapped, initial=np.inf))
     highest = float(terrain.height.max(where=terrain.mapped, initial=-np.inf))
     low, high = lowest * z_m / unit_m, highest * z_m / unit_m

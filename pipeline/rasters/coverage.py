@@ -16,10 +16,9 @@ from pipeline.engine.facts import SurfaceFacts
 from pipeline.engine.work import Work
 from pipeline.geometry.arrays import Bools, Floats
 from pipeline.rasters.clipping import cells_inside, touches
-from pipeline.rasters.grid import Grid
+from pipeline.rasters.grid import TILE_CELLS, Grid
 from pipeline.rasters.gridding import disc, resample
 
-_TILE_CELLS = 1024
 # A hole lies at least this many cells within the outline.
 _RIM_CELLS = 2
 
@@ -117,7 +116,7 @@ def count_coverage(
     work: Work | None = None,
 ) -> Coverage:
     """`read` gives the measured and the known cells of a window, and `covers` those of the site, if it is known."""
-    tiles = [tile for tile in grid.tiles(_TILE_CELLS) if touches(tile, area)]
+    tiles = [tile for tile in grid.tiles(TILE_CELLS) if touches(tile, area)]
     return Coverage.join((work or Work()).map_each(partial(_count_tile, read, covers, area), tiles, "coverage"))
 
 

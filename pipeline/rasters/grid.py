@@ -15,6 +15,8 @@ from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 
 MOST_CELLS = 4_000_000_000
 """The largest raster; docs/exports.md states it."""
+TILE_CELLS = 1024
+"""The edge of the tiles in which rasters are computed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,11 @@ class Grid:
     def padded(self, cells: int) -> Grid:
         """The grid with more cells on each side."""
         return self.window(-cells, -cells, self.rows + 2 * cells, self.columns + 2 * cells)
+
+    def with_cell(self, cell: float) -> Grid:
+        """The same corner with other cells; the last ones may reach beyond it."""
+        rows, columns = (math.ceil(count * self.cell / cell - 1e-6) for count in self.shape)
+        return Grid(self.west, self.north, cell, rows, columns)
 
     def overlap(self, window: Grid) -> Grid:
         """The part of a window that lies inside."""

@@ -34,7 +34,7 @@ from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.clipping import cells_inside, clip_tile, crop_grid, require_values, touches
 from pipeline.rasters.coverage import Coverage, SiteOutline, count_coverage
 from pipeline.rasters.geotiff import Band, RasterTile, write_blocks, write_cog
-from pipeline.rasters.grid import Grid, Relief, check_size
+from pipeline.rasters.grid import TILE_CELLS, Grid, Relief, check_size
 from pipeline.rasters.gridding import REACH_CELLS, STEP_CELLS, Layer, PointCells, fill_surface, find_wide_gaps, resample
 from pipeline.rasters.surface_overview import SurfaceOverview, build_overview
 from pipeline.rasters.tiff_blocks import BlockLayout, EncodedTile
@@ -43,7 +43,6 @@ from pipeline.rasters.walls import WALL_MARGIN_CELLS, straighten_walls
 
 # Points in a usual cell; edges of cells are one of these times a power of ten.
 _POINTS_PER_CELL, _EDGES = 4.0, (1.0, 2.0, 5.0)
-TILE_CELLS = 1024
 MOST_HEIGHTS = 1_000_000_000
 """The most cells of a surface or terrain model."""
 SIGMA_BAND = Band("sigma_height", "m, one sigma, including common errors of the map")

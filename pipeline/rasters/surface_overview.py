@@ -34,7 +34,7 @@ from pipeline.rasters.water import find_water_floor
 _SPACINGS, _MOST_CELLS = 2.0, 2_000_000
 _TILE_CELLS = 256
 # Bays of the map with up to this radius belong to it, in cells.
-_BAY_CELLS = 8
+BAY_CELLS = 8
 # Depth maps fill parts of a gap with at least this radius, in cells.
 _PATCH_CELLS = 3
 # Below any point; infinity cannot be interpolated.
@@ -102,7 +102,7 @@ def build_overview(points: PointDataset, grid: Grid, maps: Sequence[DepthMap], w
         ray_m, agreed_m = unit_m * heights
         agreed_m = _smooth_patches(np.where(agreed_m > floor_m, agreed_m, np.nan), measured_m)
     # A wood belongs to the map if two photos show it, even where it has no points.
-    inside = find_outline(np.isfinite(lowest_m) | find_patches(failures[0] > 1.0, grid.cell * unit_m), _BAY_CELLS)
+    inside = find_outline(np.isfinite(lowest_m) | find_patches(failures[0] > 1.0, grid.cell * unit_m), BAY_CELLS)
     # The worst points would show as spikes. Beyond the outline, they still tell the orthophoto where the ground is.
     guess_m = np.fmin(agreed_m, np.where(cv2.dilate(inside.view(np.uint8), disc(1)), np.nan, worst_m))
     height_m, added_m = fill_surface(np.fmin(measured_m, guess_m), grid.cell * unit_m)

@@ -26,18 +26,11 @@ from pipeline.points.selection import WORST_QUALITY
 from pipeline.rasters.clipping import clip_tiles
 from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.geotiff import Band, RasterTile, write_cog
-from pipeline.rasters.grid import Grid, round_up
+from pipeline.rasters.grid import TILE_CELLS, Grid, round_up
 from pipeline.rasters.gridding import fill_gaps, find_outline, gap_distance, resample
 from pipeline.rasters.ground import GROUND_M, find_ground
-from pipeline.rasters.surface import (
-    MOST_HEIGHTS,
-    SIGMA_BAND,
-    TILE_CELLS,
-    Surface,
-    cell_size,
-    check_good_points,
-    covered_tiles,
-)
+from pipeline.rasters.surface import MOST_HEIGHTS, SIGMA_BAND, Surface, cell_size, check_good_points, covered_tiles
+from pipeline.rasters.surface_overview import BAY_CELLS
 
 # Cells below `_FINEST_M` show grass, not terrain. A small site still gets `_FEWEST_ACROSS` cells across.
 _FINEST_M, _FEWEST_ACROSS = 0.5, 100
@@ -48,8 +41,6 @@ _OVERVIEW_CELLS = 2_000_000
 _GROUND_TILE_CELLS = 640
 # A tile is filled with 8 cells of the overview around it.
 _MARGIN_CELLS = 8
-# Bays of the map with up to this radius belong to it, in cells.
-_BAY_CELLS = 8
 # Squares of the ground with these edges are hidden and filled again, to measure the error of filling.
 _HIDDEN_CELLS = (8, 32)
 # Error of filling per distance: the least, and the one to assume if there is too little ground to measure it.
@@ -196,7 +187,7 @@ class _Overview:
     @classmethod
     def from_ground(cls, fine: Grid, ground: AnyArray, measured: Bools, has_points: Bools, unit_m: float) -> _Overview:
         factor = math.ceil(math.sqrt(fine.rows * fine.columns / _OVERVIEW_CELLS))
-        grid = Grid(fine.west, fine.north, factor * fine.cell, *(math.ceil(count / factor) for count in fine.shape))
+        grid = fine.with_cell(factor * fine.cell)
         sums, starts = np.zeros((5, *grid.shape)), np.arange(0, fine.columns, factor)
         for row in range(grid.rows):
             strip = slice(row * factor, (row + 1) * factor)
@@ -209,7 +200,7 @@ class _Overview:
         firm = noise_m <= max(_FIRM_M, np.nanquantile(noise_m, 0.25))
         thicket_m = 0.5 * np.maximum(filled_m - _fill_heights(np.where(firm, filled_m, np.nan))[0], 0.0)
         layers = np.array([filled_m, fill_gaps(noise_m)[0], fill_gaps(common_m)[0]], np.float32)
-        mapped = find_outline(sums[4] > 0.0, math.ceil(_BAY_CELLS / factor))
+        mapped = find_outline(sums[4] > 0.0, math.ceil(BAY_CELLS / factor))
         return cls(grid, factor, layers, np.hypot(growth_m * distance, thicket_m), growth_m / factor, mapped)
 
     def fill(self, ground: AnyArray, window: Grid) -> AnyArray:

@@ -17,7 +17,7 @@ from pipeline.rasters.tiff_blocks import BLOCK_CELLS, Block, BlockLayout, BlockP
 _Tags = dict[int, tuple[int, bytes]]
 _SHORT, _LONG, _LONG8 = 3, 4, 16
 _TYPE_BYTES = {1: 1, 2: 1, _SHORT: 2, _LONG: 4, 5: 8, 7: 1, 12: 8, _LONG8: 8}
-_KIND, _WIDTH, _HEIGHT, _OFFSETS, _SIZES, _JPEG_TABLES, _NO_DATA = 254, 256, 257, 324, 325, 347, 42113
+_KIND, _WIDTH, _HEIGHT, _OFFSETS, _SIZES, _JPEG_TABLES, NO_DATA_TAG = 254, 256, 257, 324, 325, 347, 42113
 _IS_OVERVIEW, _IS_MASK = 1, 4
 # From here on, tags give the place and the meaning of the raster. Overviews do not repeat them.
 _FIRST_PRIVATE = 32768
@@ -46,7 +46,7 @@ def write_tiff(
     is_big, own = bool(lengths.sum() > _MOST_CLASSIC_BYTES), _read_tags(model)
 
     def describe(level: int, is_mask: bool, first: int) -> _Tags:
-        tags = {tag: one for tag, one in own.items() if not level or tag < _FIRST_PRIVATE or tag == _NO_DATA}
+        tags = {tag: one for tag, one in own.items() if not level or tag < _FIRST_PRIVATE or tag == NO_DATA_TAG}
         if is_mask:
             tags = {tag: _numbers(_SHORT, value) for tag, value in _MASK_TAGS.items()}
         if kind := _IS_OVERVIEW * bool(level) + _IS_MASK * is_mask:

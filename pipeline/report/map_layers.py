@@ -90,6 +90,12 @@ class MapLayer:
         channels = [np.interp(np.linspace(stops[0], stops[-1], 256), stops, one) for one in np.transpose(colours)]
         return (stops[0], stops[-1]), np.column_stack(channels).round().astype(np.uint8)
 
+    def paint(self) -> MapLayer:
+        """The layer with the picture of its values."""
+        values, (limits, scale) = require(self.values), self.colour_scale
+        colours = apply_colormap(np.nan_to_num(values, nan=limits[0]), *limits, scale)
+        return replace(self, picture=_with_alpha(colours, np.isfinite(values)))
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SurfaceLayer(MapLayer):
@@ -148,7 +154,7 @@ def build_map_layers(
     # The few points of a small map are worth finer cells.
     heights = (model.with_cell(grid.cell) if grid.cell < model.grid.cell else model).read(grid, work)
     drape = Drape.from_surface(heights, float(site.units_m[0]), grid, site.relief)
-    photo = _reduce_orthophoto(run.orthophoto, _refine(grid, zoom)) if run.orthophoto else None
+    photo = _reduce_orthophoto(run.orthophoto, grid.with_cell(grid.cell / zoom)) if run.orthophoto else None
     has_bands = any(view.photo.image.other_lenses for view in site.views)
     previews = _choose_previews(run, site, grid.cell / zoom) if has_bands or not photo else {}
     photo = photo or _orthophoto(site, drape, zoom, previews)
@@ -245,11 +251,9 @@ def _orthophoto(site: CoarseSite, drape: Drape, zoom: int, previews: _Previews) 
     colours = [sample_colours(view, picture) for view, picture in previews.values()]
     balanced = balance_exposure(replace(site, views=views), colours)
     mosaic = render_mosaic(balanced, drape, drape.grid, zoom, 3, lambda view: previews[view.photo.image][1])
-    return MapLayer("orthophoto", _refine(drape.grid, zoom), _with_alpha(mosaic.values, mosaic.valid))
-
-
-def _refine(grid: Grid, zoom: int) -> Grid:
-    return Grid(grid.west, grid.north, grid.cell / zoom, grid.rows * zoom, grid.columns * zoom)
+    return MapLayer(
+        "orthophoto", drape.grid.with_cell(drape.grid.cell / zoom), _with_alpha(mosaic.values, mosaic.valid)
+    )
 
 
 def _measured_layers(
@@ -275,7 +279,7 @@ def _draw_values(
     survey: BandSurvey | ThermalSurvey, choose_colours: Callable[[Singles], _Colours], drape: Drape, zoom: int
 ) -> MapLayer:
     """A layer with the mosaic of one measured quantity, as values and as their picture."""
-    values, pixels = survey.values, _refine(drape.grid, zoom)
+    values, pixels = survey.values, drape.grid.with_cell(drape.grid.cell / zoom)
     read = partial(OrthoBands.from_values(values).read, pixels.cell)
     mosaic = render_mosaic(survey.site, drape, drape.grid, zoom, len(survey.site.views[0].lenses) or 1, read)
     band = np.where(mosaic.valid, (values.combine(mosaic.values) if values.combine else mosaic.values)[..., 0], np.nan)
@@ -284,9 +288,7 @@ def _draw_values(
         " ".join(f"{one[0].upper()}{one[1:]}." for one in (values.meaning, *survey.warnings)),
     )
     quantity = f"{name} ({values.unit})" if values.unit else name
-    layer = MapLayer(name, pixels, None, band, quantity, choose_colours(band), caption)
-    limits, scale = layer.colour_scale
-    return replace(layer, picture=_with_alpha(apply_colormap(np.nan_to_num(band), *limits, scale), np.isfinite(band)))
+    return MapLayer(name, pixels, None, band, quantity, choose_colours(band), caption).paint()
 
 
 def _shaded_surface(

@@ -24,7 +24,7 @@ from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.volume import Volume
 from pipeline.readers.text.outlines import SkippedOutline
-from pipeline.report.figures import MISSING, apply_colormap, format_number
+from pipeline.report.figures import MISSING, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
 from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
@@ -127,15 +127,8 @@ def _layers(run: RunData, boundary: Sequence[Area], work: Work | None) -> list[M
             "E-REPORT-02", "the outlines contain nothing of the map", found=", ".join(one.name for one in boundary[:5]),
             hint="draw them on the map of report/index.html, or leave out --area",
         )  # fmt: skip
-    overlaps = [enlarge_layer(_paint(one)) for one in layers if one.name == "overlap"]
+    overlaps = [enlarge_layer(one.paint()) for one in layers if one.name == "overlap"]
     return [*pictures, *(clip_layer(one, boundary) if boundary else one for one in overlaps)]
-
-
-def _paint(layer: MapLayer) -> MapLayer:
-    """A layer of values with its picture."""
-    values, (limits, scale) = require(layer.values), layer.colour_scale
-    colours = apply_colormap(np.nan_to_num(values, nan=limits[0]).astype(np.float64), *limits, scale)
-    return replace(layer, picture=np.dstack([colours, 255 * np.isfinite(values)]).astype(np.uint8))
 
 
 def _legend(layer: MapLayer) -> dict[str, Any]:

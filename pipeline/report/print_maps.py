@@ -17,13 +17,11 @@ from pipeline.engine.facts import require
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
 from pipeline.measuring.areas import Area
-from pipeline.rasters.grid import Grid
-from pipeline.report.figures import round_up
+from pipeline.rasters.grid import Grid, round_up
 from pipeline.report.map_figures import MOST_CLOUD_POINTS, subsample_points
 from pipeline.report.map_layers import MapLayer, SurfaceLayer
 from pipeline.report.run_data import RunData, checkpoint_places, control_point_places
 
-_ROUND = (1.0, 2.0, 5.0, 10.0)
 # Least length of the scale bar and least distance between ticks, as shares of the longer side.
 _BAR_SHARE, _TICK_SHARE = 0.12, 0.18
 # Of the longer side; with fewer, edges look jagged.
@@ -45,8 +43,8 @@ def draw_points(run: RunData) -> MapLayer:
 
 def enlarge_layer(layer: MapLayer) -> MapLayer:
     """A layer whose picture has enough pixels for print."""
-    zoom, grid = math.ceil(_LEAST_PX / max(layer.grid.shape)), layer.grid
-    grid = replace(grid, cell=grid.cell / zoom, rows=grid.rows * zoom, columns=grid.columns * zoom)
+    zoom = math.ceil(_LEAST_PX / max(layer.grid.shape))
+    grid = layer.grid.with_cell(layer.grid.cell / zoom)
     picture = np.asarray(cv2.resize(require(layer.picture), (grid.columns, grid.rows)), np.uint8)
     picture[..., 3] *= picture[..., 3] > 127
     return replace(layer, grid=grid, picture=picture)
@@ -76,12 +74,12 @@ def write_print_map(run: RunData, layer: MapLayer, outlines: Sequence[Area], fil
         return list(((places[..., :2] - (west, north)) / (east - west, south - north)).tolist())
 
     def ticks(start: float, end: float) -> list[tuple[float, str]]:
-        step, low, high = round_up(_TICK_SHARE * side, _ROUND), min(start, end), max(start, end)
+        step, low, high = round_up(_TICK_SHARE * side), min(start, end), max(start, end)
         values = step * np.arange(math.ceil(low / step), math.floor(high / step) + 1)
         return [((value - start) / (end - start), f"{value:,.10g}") for value in values.tolist()]
 
     metres = float(points.ground_scale()[0])
-    bar_m = round_up(_BAR_SHARE * side * metres, _ROUND)
+    bar_m = round_up(_BAR_SHARE * side * metres)
     here, northward = run.map_frame.from_enu(np.array([[0.0, 0.0, 0.0], [0.0, 1.0, 0.0]]))
     control, checks = (
         {name: at for name, at in places.items() if grid.cell_numbers(at[None])[1].all()}

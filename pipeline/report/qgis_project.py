@@ -19,6 +19,7 @@ from pipeline.flight import numpy_columns
 from pipeline.geodesy.enu import has_unit
 from pipeline.geodesy.units import unit_symbols
 from pipeline.geometry.arrays import Floats
+from pipeline.rasters.tiff_file import NO_DATA_TAG
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
 from pipeline.report.run_data import RunData, left_out_photos, thin_rows
@@ -30,8 +31,8 @@ _COLUMNS = ("x", "y", "z", "sigma_z_m", "sigma_local_m", "quality", "n_pairs", "
 # Smaller gaps between points belong to the covered area.
 _GAP_CELLS = 5
 _MOST_CELLS = 400
-# Tags of GeoTIFF, and of GDAL.
-_PIXEL_SCALE, _TIE_POINT, _NO_DATA = 33550, 33922, 42113
+# Tags of GeoTIFF.
+_PIXEL_SCALE, _TIE_POINT = 33550, 33922
 _PICTURE_RENDERER = (
     '<pipe><rasterrenderer type="multibandcolor" redBand="1" greenBand="2" blueBand="3" alphaBand="4" opacity="1"/>'
     '<rasterresampler maxOversampling="2" zoomedInResampler="bilinear" zoomedOutResampler="bilinear"/></pipe>'
@@ -109,7 +110,7 @@ def _write_raster(layer: MapLayer, folder: Path, *, shown: bool) -> Iterator[_La
     grid, stem = layer.grid, layer.name.replace(" ", "_")
     tags = {_PIXEL_SCALE: (grid.cell, grid.cell, 0.0), _TIE_POINT: (0.0, 0.0, 0.0, grid.west, grid.north, 0.0)}
     if layer.values is not None and (known := layer.values[np.isfinite(layer.values)]).size:
-        Image.fromarray(layer.values).save(folder / f"{stem}_values.tif", tiffinfo={**tags, _NO_DATA: "nan"})
+        Image.fromarray(layer.values).save(folder / f"{stem}_values.tif", tiffinfo={**tags, NO_DATA_TAG: "nan"})
         renderer = ramp_renderer(layer.colours) if layer.colours else raster_renderer(known)
         yield _Layer(layer.quantity, f"{stem}_values.tif", "", renderer, shown=shown and bool(layer.colours))
     if layer.picture is not None and not layer.colours:

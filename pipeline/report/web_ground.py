@@ -14,8 +14,8 @@ from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats
 from pipeline.measuring.areas import clip_terrain
 from pipeline.rasters.clipping import cells_inside, crop_grid
-from pipeline.rasters.grid import Grid
-from pipeline.rasters.surface import TILE_CELLS, Surface
+from pipeline.rasters.grid import TILE_CELLS, Grid
+from pipeline.rasters.surface import Surface
 from pipeline.report.map_layers import MapLayer, shade_relief
 from pipeline.report.web_layers import Entry, Painter, WebLayers, describe_legend, make_painter
 

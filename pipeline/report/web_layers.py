@@ -119,7 +119,7 @@ class WebLayers:
         """The picture of a raster, and its values for clicks."""
         (entry,) = self._write_pyramids([key], grid.cell / pixels_per_cell, partial(_draw_inside, draw, self.area))
         step = math.ceil(math.sqrt(grid.rows * grid.columns / _MOST_SITE_VALUES))
-        coarse = Grid(grid.west, grid.north, step * grid.cell, *(math.ceil(count / step) for count in grid.shape))
+        coarse = grid.with_cell(step * grid.cell)
         windows = coarse.tiles(_TILE_CELLS)
         tiles: list[Entry] = []
         found = self.work.map_each(partial(_pack_values, read, self.area), windows, "values of the web map")
@@ -175,9 +175,7 @@ class WebLayers:
         entry, values, grid = {"name": layer.name, "box": layer.grid.box}, layer.values, layer.grid
         if values is None:
             return entry | {"picture": data_uri(require(layer.picture))}
-        picture = (
-            _with_alpha(make_painter(layer)(values), np.isfinite(values)) if layer.picture is None else layer.picture
-        )
+        picture = require(layer.paint().picture) if layer.picture is None else layer.picture
         entry |= describe_legend(layer) | {"picture": data_uri(picture), "has_cells": layer.picture is None}
         if isinstance(layer, SurfaceLayer):
             return entry | {"caption": "Grey heights are filled, pink ones missing."}

@@ -37,6 +37,8 @@ from stages.runs.results import can_use_dense_points, check_unchanged, load_poin
 
 SITE_FILE = "site.npz"
 """The outline of the site, in the output of the stage `surface`."""
+MARGIN_M = 15.0
+"""Of the map around an area: for what hides it, and for the gaps at its edge."""
 _POSES = ("frames", "refined_cameras", "poses")
 
 

@@ -24,14 +24,12 @@ from pipeline.images.image_files import ImageFile
 from pipeline.images.reading import read_bands, read_bands_with_tags, read_reduced
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.ortho.drape import halve_values
-from pipeline.rasters.ortho.exposure import measure_steps, median_of_known, sample_values
+from pipeline.rasters.ortho.exposure import VISIBLE_STEP, measure_steps, median_of_known, sample_values
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 from pipeline.readers.photos.image_decoding import Bands
 from pipeline.readers.photos.radiometry import Radiometry
 
 _RGB = ("red", "green", "blue")
-# Larger differences between overlapping photos get a warning.
-_VISIBLE_STEP = 0.1
 # Tags do not describe the values if they make these differences `_WORSE` times larger, and larger than `_NOISE_STEP`.
 _WORSE, _NOISE_STEP = 3.0, 0.03
 # The black level and the factor of a band that stays as it is stored.
@@ -131,7 +129,7 @@ def equalise_exposures(bands: OrthoBands, site: CoarseSite, work: Work) -> Ortho
         say("note: bands of 8 bits keep their values, and are not brought to one exposure: they are seldom linear")
     else:
         bands, steps = _apply_tags(bands, site, samples, tags, steps)
-    if (uneven := steps > _VISIBLE_STEP).any():
+    if (uneven := steps > VISIBLE_STEP).any():
         say(
             f"warning: photos differ from their neighbours by about {steps.max():.0%} in {_name(bands, uneven)}: "
             "the orthophoto shows changes of exposure or light, not only the ground"

@@ -153,8 +153,7 @@ def _smooth_low_relief(height: Singles, cell: float, width: float) -> Singles:
 
 def _soften_crowns(height: Singles, is_crown: Bools, grid: Grid) -> Singles:
     """Lowers the steep parts of estimated crowns. A tree then leans a little; on its far side, it would be smeared."""
-    rows, columns = (-(-count // _CROWN_CELLS) for count in grid.shape)
-    blocks = Grid(grid.west, grid.north, _CROWN_CELLS * grid.cell, rows, columns)
+    blocks = grid.with_cell(_CROWN_CELLS * grid.cell)
     top, beyond = float(height.max()), resample(is_crown, grid, blocks) < 1.0
     limit = np.where(beyond, top, resample(height, grid, blocks)).astype(np.float32)
     for _ in range(_CROWN_BLOCKS):

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 import cv2
 import numpy as np
 
-from pipeline.geometry.arrays import AnyArray, Floats, Ints, Singles
+from pipeline.geometry.arrays import SIGMA_PER_MAD, AnyArray, Floats, Ints, Singles
 from pipeline.geometry.robust_fit import find_median
 from pipeline.images.image_files import ImageFile
 from pipeline.radiometry.balance import WIDE, Balance, Observations, solve_balance
@@ -42,7 +42,6 @@ _NOISE_K, _STEP_K = 0.05, 0.15
 # A step by this many sigmas has half the weight. It may be a jump, as when the camera closes its shutter.
 _JUMP_SIGMAS = 1.5
 _ROUNDS, _DRAWS = 12, 32
-_SIGMA_PER_MEDIAN = 1.4826
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +176,7 @@ def _time_steps(photos: Sequence[PlacedPhoto]) -> tuple[Ints, Floats, Floats]:
 
 def _measure_noise(residuals: Floats) -> float:
     """Their sigma, without outliers."""
-    return float(np.fmax(_SIGMA_PER_MEDIAN * find_median(np.abs(residuals)), _NOISE_K))
+    return float(np.fmax(SIGMA_PER_MAD * find_median(np.abs(residuals)), _NOISE_K))
 
 
 def _spread_sigma(site: CoarseSite, seen: Observations, balance: Balance, covariance: Floats) -> Singles:

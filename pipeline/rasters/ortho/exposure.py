@@ -21,9 +21,11 @@ from pipeline.rasters.sight import Obstacles
 
 # The damping with which the sharpness of a photo is compared with that of its neighbours.
 _NEIGHBOURS_ONLY = 2.0
-_SAMPLE_PX = 40
+SAMPLE_PX = 40
 # Of the median of a band: lower values count as this.
-_DARK_SHARE = 0.05
+DARK_SHARE = 0.05
+# Larger differences between overlapping photos get a warning.
+VISIBLE_STEP = 0.1
 # Sharp photos differ by up to this in the logarithm of their detail.
 _USUAL_DETAIL = 0.1
 # Beyond that, the merit of a photo falls with this power of its detail.
@@ -46,7 +48,7 @@ def sample_detail(view: GroundView, picture: Bytes) -> Singles:
 
 def sample_values(view: GroundView, picture: AnyArray) -> Singles:
     """The values (rows, columns[, bands]) themselves, likewise."""
-    picture = halve_values(picture, _SAMPLE_PX)
+    picture = halve_values(picture, SAMPLE_PX)
     camera = view.photo.camera
     scale = np.array([picture.shape[1] / camera.width, picture.shape[0] / camera.height], np.float32)
     u, v = cv2.split((view.pixels + 0.5) * scale - 0.5)
@@ -77,7 +79,7 @@ def measure_steps(site: CoarseSite, values: Sequence[Singles]) -> Singles:
     """(bands,) by what share the `sample_values` of a photo usually differ from those of the photos that overlap it."""
     known = np.concatenate([one[view.inset > 0.0] for view, one in zip(site.views, values, strict=True)])
     usual = np.nan_to_num(median_of_known(known, axis=0))
-    dark = _DARK_SHARE * np.abs(usual) + np.finfo(np.float32).tiny
+    dark = DARK_SHARE * np.abs(usual) + np.finfo(np.float32).tiny
     logs = [np.log(np.maximum(np.where(np.isfinite(one), one, usual), dark)) for one in values]
     return np.asarray(
         np.expm1(np.sqrt(np.mean(solve_balance(list_observations(site, logs), len(logs)).offsets ** 2, axis=0))),

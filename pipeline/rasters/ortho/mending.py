@@ -12,6 +12,7 @@ import shapely
 from pipeline.engine.errors import InputError
 from pipeline.engine.progress import say
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.geometry.robust_fit import fit_most, huber
 from pipeline.images.image_files import ImageFile
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
@@ -103,14 +104,10 @@ def _check_photo(outline: PatchOutline, places: Floats, images: Mapping[str, Ima
 
 
 def _fit_plane(places: Floats) -> tuple[float, ...]:
-    """The plane with the least absolute residuals, which chimneys and spikes do not tilt."""
+    """A robust plane, which chimneys and spikes do not tilt."""
     middle = places.mean(axis=0)
     design = np.column_stack([np.ones(len(places)), places[:, :2] - middle[:2]])
-    weights = np.ones(len(places))
-    least_m = 1e-3 * np.ptp(places[:, 2]) + 1e-9
-    for _ in range(_PLANE_ROUNDS):
-        found = np.linalg.lstsq(design * weights[:, None], places[:, 2] * weights, rcond=None)[0]
-        weights = np.maximum(np.abs(places[:, 2] - design @ found), least_m) ** -0.5
+    found = fit_most(design, places[:, 2], huber, _PLANE_ROUNDS)
     return tuple(map(float, (*middle[:2], *found)))
 
 

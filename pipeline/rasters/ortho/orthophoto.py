@@ -166,8 +166,8 @@ def draw_orthophoto(
     sigma_cells = 2 ** max(math.ceil(math.log2(_SIGMA_PX / zoom)), 0)
     sigma_grid = Grid.covering(enclose(site.grid, site.overlap > 0.0).box, cell * zoom * sigma_cells)
     sigma_grid = crop_grid(sigma_grid, points.area)
-    surface_grid = _rescale(sigma_grid, cell * zoom)
-    grid = _rescale(sigma_grid, cell)
+    surface_grid = sigma_grid.with_cell(cell * zoom)
+    grid = sigma_grid.with_cell(cell)
     check_size(grid, points.crs)
     site, bands, samples = _even_out(add_depth_maps(site, surface.maps, cache), bands, work, cache)
     ground = (replace(site, views=()), spread_ground_colours(site, samples)) if fill_holes and samples else None
@@ -241,12 +241,6 @@ def _even_out(
     return prefer_sharp_photos(balance_exposure(site, colours), details), bands, colours
 
 
-def _rescale(grid: Grid, cell: float) -> Grid:
-    """The same area in other cells."""
-    rows, columns = (round(count * grid.cell / cell) for count in grid.shape)
-    return Grid(grid.west, grid.north, cell, rows, columns)
-
-
 def _sample_preview(cache: Path, view: GroundView) -> tuple[Singles, Singles]:
     preview = read_preview(view.photo.image, cache)
     return sample_colours(view, preview), sample_detail(view, preview)
@@ -255,7 +249,7 @@ def _sample_preview(cache: Path, view: GroundView) -> tuple[Singles, Singles]:
 def _plan_tile(job: _TileJob, part: tuple[int, Grid, CoarseSite]) -> _TilePlan:
     """Stores the patches of a window of the surface."""
     number, tile, site = part
-    around, coarse = tile.padded(MARGIN_CELLS), _rescale(tile, tile.cell * job.sigma_cells)
+    around, coarse = tile.padded(MARGIN_CELLS), tile.with_cell(tile.cell * job.sigma_cells)
     mends = [mend for mend in job.mends if touches(around if mend.plane else tile.padded(_BLEND_CELLS), mend.polygon)]
     name = job.kept.name(number, [mend.key for mend in mends]) if job.kept else ""
     if job.kept and (found := job.kept.load(name)):
@@ -321,7 +315,7 @@ def _finish_tile(job: _TileJob, plan: _TilePlan) -> EncodedTile:
     if values.dtype.kind == "f" and not job.layout.is_float:
         limits = np.iinfo(job.layout.dtype)
         np.clip(np.rint(values, out=values), limits.min, limits.max, out=values)
-    tile = RasterTile(_rescale(plan.window, job.layout.grid.cell), np.moveaxis(values, 2, 0), valid)
+    tile = RasterTile(plan.window.with_cell(job.layout.grid.cell), np.moveaxis(values, 2, 0), valid)
     encoded = job.layout.encode(clip_tile(tile, job.area))
     if job.kept:
         job.kept.save(plan.name, plan.facts, encoded)

@@ -102,8 +102,7 @@ class TileSeams:
         self._site, self._drape, self._read, self._options = site, drape, read, options
         cells = site.grid.cell / drape.grid.cell / _BLOCKS_PER_CELL
         self._step = step = min(_BLOCK_CELLS, key=lambda step: abs(np.log(step / cells)))
-        rows, columns = (-(-count // step) for count in drape.grid.shape)
-        self.grid = Grid(drape.grid.west, drape.grid.north, drape.grid.cell * step, rows, columns)
+        self.grid = drape.grid.with_cell(drape.grid.cell * step)
         height = resample(drape.height, drape.grid, self.grid, nearest=True)
         self._walls = _find_walls_below(height, drape.grid.cell, step)
         self._is_gap = resample(drape.is_gap, drape.grid, self.grid, nearest=True) > 0.0

@@ -30,15 +30,13 @@ from pipeline.radiometry.bands import (
 from pipeline.radiometry.indices import INDEX_BANDS, compute_index
 from pipeline.radiometry.photo_values import PhotoValues
 from pipeline.rasters.grid import Relief
-from pipeline.rasters.ortho.exposure import measure_offsets, sample_values
+from pipeline.rasters.ortho.exposure import DARK_SHARE, VISIBLE_STEP, measure_offsets, sample_values
 from pipeline.rasters.ortho.rig import LensMatches, match_lenses, place_lenses
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 from pipeline.readers.photos.band_tags import BandTags, Scale
 
-# Photos that differ by more from their neighbours, and bands that lie further apart, get a warning.
-_VISIBLE_STEP, _VISIBLE_PX = 0.1, 1.0
-# Of the median of a photo: lower values count as this.
-_DARK_SHARE = 0.05
+# Bands that lie further apart get a warning.
+_VISIBLE_PX = 1.0
 _PANEL_HINT = "photograph a reflectance panel, and set ingest.panel_reflectance"
 _ROUGH = (Scale.ROUGH_RATIO, Scale.ROUGH_REFLECTANCE)
 
@@ -91,7 +89,7 @@ def survey_bands(
         for photos, row in zip(exposures, offsets, strict=True):
             for photo, offset in zip(photos, row, strict=True):
                 tags[photo.image.location] = scale_response(tags[photo.image.location], float(np.exp(-offset)))
-    elif step > _VISIBLE_STEP:
+    elif step > VISIBLE_STEP:
         warnings.append(f"despite the sun sensor, photos differ from their neighbours by {step:.0%}: look for clouds")
     read, first = partial(read_signal, tags), [photo.tags for photo in exposures[0]]
     if index:
@@ -164,7 +162,7 @@ def _measure_exposure(
         pixels = camera.project(main.camera.rays(view.pixels.astype(np.float64)))
         lens = replace(view, photo=replace(main, camera=camera), pixels=np.nan_to_num(pixels).astype(np.float32))
         values = sample_values(lens, picture)
-        dark = _DARK_SHARE * abs(float(np.median(np.nan_to_num(values)))) + 1e-30
+        dark = DARK_SHARE * abs(float(np.median(np.nan_to_num(values)))) + 1e-30
         samples.append(np.where(camera.contains(pixels), np.log(np.maximum(values, dark)), np.nan))
     return dict(zip(others, matches, strict=True)), np.dstack(samples).astype(np.float32)
 

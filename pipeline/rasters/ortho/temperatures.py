@@ -30,7 +30,7 @@ from pipeline.rasters.grid import Relief
 from pipeline.rasters.gridding import fill_gaps
 from pipeline.rasters.ortho.drape import halve_values
 from pipeline.rasters.ortho.drift import Drift, estimate_drift
-from pipeline.rasters.ortho.exposure import sample_values
+from pipeline.rasters.ortho.exposure import SAMPLE_PX, sample_values
 from pipeline.rasters.ortho.rig import LensMatches, match_lenses, place_lenses
 from pipeline.rasters.ortho.views import CoarseSite, GroundView
 from pipeline.rasters.placed_photos import PlacedPhoto
@@ -47,7 +47,6 @@ _LARGE_RAMP_K = 1.0
 _EDGE_SIZE, _LEAST_CORRELATION = (80, 64), 0.3
 # Thermal photos that lie further from those of the main lens are not placed.
 _LENS_PX = 2.0
-_SAMPLE_PX = 40
 _Lens = tuple[PlacedPhoto, ImageFile, Camera, LensMatches]
 _CONDITIONS = ("emissivity {}", "reflected {} °C", "air {} °C", "distance {} m", "humidity {} %")
 
@@ -138,7 +137,7 @@ def _sample_photo(settings: TemperatureConfig, relief: Relief, view: GroundView)
     elif len(used) > 2:
         edges = _find_edges(read_reduced(image, _EDGE_SIZE[0])), _find_edges(found.values)
         correlation = float(cv2.matchTemplate(*edges, cv2.TM_CCOEFF_NORMED)[0, 0])
-    return _Sample(halve_values(celsius, _SAMPLE_PX), found.source, used, correlation, lens)
+    return _Sample(halve_values(celsius, SAMPLE_PX), found.source, used, correlation, lens)
 
 
 def _match_lens(view: GroundView, relief: Relief, image: ImageFile, celsius: Singles) -> _Lens:

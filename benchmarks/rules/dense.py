@@ -23,6 +23,7 @@ from benchmarks.flights.two_views import RectifiedPair
 from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated import dense_town
 from benchmarks.simulated.dense_truth import measured_rows
+from benchmarks.speed import dense_overlap
 from pipeline.depth.pair_depth import orient_pair
 from pipeline.flight import numpy_columns
 from pipeline.geometry.arrays import Bytes
@@ -154,6 +155,16 @@ def _measure_town(_: str, options: DenseOptions, folder: Path) -> Figures:
     return {f"{name} %": 100.0 * share for name, share in (shares | dense_town.score_points(run)).items()}
 
 
+def _measure_survey(_: str, options: DenseOptions, folder: Path) -> Figures:
+    poses = dense_overlap.plan_survey((85, 75))
+    if not (folder / "camera.yaml").exists():
+        dense_town.render(folder, poses, dense_overlap.CAMERA)
+    exact = [word for setting in dense_town.EXACT for word in ("--set", setting)]
+    run, cpu_s = _run_dense((*_name_inputs(folder / "photos", folder), *exact), 800, options, folder)
+    shares = dense_town.score_points(run, poses, dense_overlap.CAMERA)
+    return {"CPU s": cpu_s} | {f"{name} %": 100.0 * share for name, share in shares.items()}
+
+
 def _measure_suburb(seed: str, options: DenseOptions, folder: Path) -> Figures:
     site = build_suburb(int(seed))
     if not (folder / "camera.yaml").exists():
@@ -195,6 +206,8 @@ _BAD, _OFF = ["bad %"], ["points over 10 % off %"]
 _WOODS = "`brighton`, half of `weedon`"
 _EDGES, _SIDES = "`art`, the town, 7 pairs", ["gross, roof's side %", "gross, ground's side %"]
 _STREET = "10 photos of `lund`"
+_SURVEY, _OVERLAP = "rendered survey of 85/75 %", "`sheffield`, 60 photos of `seneca`, rendered surveys"
+_SAVED = {_SURVEY: ["CPU s", "walls with a point %", "poles with a point %"]}
 _HALF = "the 12 pairs of this table"
 
 SUITE = Suite(
@@ -206,6 +219,7 @@ SUITE = Suite(
         _KITTI: Trial(["kitti"], _measure_kitti),
         _STREET: Trial(["lund"], _measure_street),
         _TOWN: Trial(["town"], _measure_town),
+        _SURVEY: Trial(["survey"], _measure_survey),
         _SUBURB: Trial(["10"], _measure_suburb),
         _HORIZON: Trial(["example"], _measure_horizon),
         _CLEAR: Trial(["clear"], _measure_generated),
@@ -213,6 +227,11 @@ SUITE = Suite(
         _MOVING: Trial(["moving"], _measure_generated),
     },
     {
+        "smooth_maps": Evidence(_OVERLAP, _SAVED),
+        "finished_maps": Evidence(_OVERLAP, _SAVED),
+        "rough_maps": Evidence(_OVERLAP, _SAVED),
+        "frame_cost": Evidence(_OVERLAP, _SAVED),
+        "whole_share": Evidence("the town, `chia`", {_TOWN: ["poles with a point %", "gross, all %"]}),
         "main_plane": Evidence(f"{_HALF}, `kitti`", {_KITTI: ["AbsRel", "thousand points"], _ETH3D: _BAD}),
         "range_margin": Evidence("not recorded", {_ETH3D: _BAD}),
         "infinity_range": Evidence("not recorded", {_CLOUDS: ["sky with a depth %"]}),

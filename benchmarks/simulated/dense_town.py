@@ -68,8 +68,7 @@ def true_map(name: str, shape: tuple[int, ...]) -> dict[str, Floats]:
     return {"depth": depth, **kinds, "walls": building & (face != TOP)}
 
 
-@cache
-def samples_seen_twice() -> dict[str, Floats]:
+def samples_seen_twice(poses: Mapping[str, CameraPose], camera: Camera) -> dict[str, Floats]:
     """Points (n, 3) on walls and poles that two photos see, evenly spread over their area."""
     rng, found = np.random.default_rng(0), {"walls": [], "poles": []}
     for solid in SITE.solids:
@@ -78,9 +77,9 @@ def samples_seen_twice() -> dict[str, Floats]:
         starts = np.column_stack([np.tile(solid.centre_in_enu_m[:2], (400, 1)), height]) + 20.0 * outwards
         points = starts - solid.cast(starts, -outwards)[0][:, None] * outwards
         seen = sum(
-            CAMERA.contains(CAMERA.project((points - pose.centre) @ pose.rotation))
+            camera.contains(camera.project((points - pose.centre) @ pose.rotation))
             & SITE.is_visible(pose.centre, points)
-            for pose in POSES.values()
+            for pose in poses.values()
         )
         found["walls" if isinstance(solid, Building) else "poles"].append(points[seen >= 2])
     return {kind: np.concatenate(points) for kind, points in found.items()}
@@ -100,13 +99,14 @@ def score_maps(run: Path) -> dict[str, tuple[float, float, float, float]]:
     return rows
 
 
-def score_points(run: Path) -> dict[str, float]:
+def score_points(run: Path, poses: Mapping[str, CameraPose] = POSES, camera: Camera = CAMERA) -> dict[str, float]:
     """The shares of walls and of poles that have a point nearby, and that of the points with a gross error."""
     table = pa.concat_tables(PointDataset(run / "dense" / "points").tables())
     points, frames = coordinates(table), np.array(table["frame_id"].to_pylist())
     tree = cKDTree(points, balanced_tree=False)
-    shares = {f"{kind} with a point": np.mean(tree.query(on)[0] < NEAR_M) for kind, on in samples_seen_twice().items()}
-    hits = [SITE.cast(pose.centre, points[frames == name] - pose.centre).distance for name, pose in POSES.items()]
+    samples = samples_seen_twice(poses, camera)
+    shares = {f"{kind} with a point": np.mean(tree.query(on)[0] < NEAR_M) for kind, on in samples.items()}
+    hits = [SITE.cast(pose.centre, points[frames == name] - pose.centre).distance for name, pose in poses.items()]
     return shares | {"gross points": np.mean(np.abs(np.concatenate(hits) - 1.0) > GROSS)}
 
 

@@ -109,9 +109,9 @@ def _print_row(name: str, trials: list[Trial], decoding_s: float) -> float:
 def main() -> None:
     """Prints the rows of each flight as soon as they are known."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("flights", nargs="*", default=["chia", "brighton", "seneca"])
+    parser.add_argument("flights", nargs="*", default=["chia", "sheffield", "seneca"])
     parser.add_argument("--out", type=Path, default=Path("runs/chain"))
-    parser.add_argument("--against", default="e237652", metavar="COMMIT")
+    parser.add_argument("--against", default="cc1d7ba", metavar="COMMIT")
     parser.add_argument("--trials", type=int, default=3)
     parser.add_argument("--keep", action="store_true", help="take the trials that are recorded in --out")
     options = parser.parse_args()

@@ -83,6 +83,8 @@ def main(folder: Path, *settings: str) -> None:
         poses = plan_survey(overlaps)
         print(f"{place.name}: {len(poses)} photos, {statistics.median(seconds[overlaps]):.1f} CPU s")
         print_errors(place / "run", poses)
+        for kind, share in dense_town.score_points(place / "run", poses, CAMERA).items():
+            print(f"  {kind}: {share:.2%}")
 
 
 if __name__ == "__main__":

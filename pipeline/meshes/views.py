@@ -63,6 +63,7 @@ class MeshPhoto:
             if self.local:
                 # The maps share the errors of poses and lenses, and so agree far better than their sigmas say.
                 shares = np.hypot(read_local_sigma(self.local, depth_m.shape), np.float32(_POSE_SIGMA))
+                # Drawn depths become NaN, so they confirm nothing.
                 np.minimum(sigma_m, shares * depth_m, out=sigma_m)
             is_free = depth_m - 3.0 * sigma_m > self.reach_m
             bands[~((sigma_m < _WORST_SIGMA * depth_m) & (depth_m < self.reach_m))] = np.nan

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import disc, fill_gaps, find_wide_gaps, gap_distance, resample
 from pipeline.rasters.placed_photos import PlacedPhoto, place_photos
-from pipeline.stereo.depth_files import depth_map_path, read_depth_map
+from pipeline.stereo.depth_files import depth_map_path, local_sigma_path, read_depth_map, read_local_sigma
 
 # Along the longer side of a depth map; a usual one gives a ray in every second row and column.
 _MOST_RAYS = 700
@@ -69,6 +69,7 @@ class DepthMap:
     photo: PlacedPhoto
     store: ArrayStore = _NO_STORE  # keeps the depths in its holes
     previews: Path | None = None  # the cache of the run; with it, `survey_gaps` fills the store
+    local: Path | None = None  # its local sigmas, which show where it is only drawn from other maps
 
     @property
     def name(self) -> str:
@@ -93,7 +94,10 @@ def list_depth_maps(flight: Flight, transform: FrameTransform, folder: Path) -> 
     """Those that exist in a folder."""
     flight = flight.subset(name for name in flight.refined_poses if depth_map_path(folder, name).is_file())
     photos = place_photos(flight, transform) if flight.refined_poses else ()
-    return [DepthMap(depth_map_path(folder, name), one) for name, one in zip(flight.refined_poses, photos, strict=True)]
+    return [
+        DepthMap(depth_map_path(folder, name), one, local=local_sigma_path(folder, name))
+        for name, one in zip(flight.refined_poses, photos, strict=True)
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,6 +221,11 @@ class _Depths:
         is_fair = shares < math.hypot(_quantile(shares[np.isfinite(shares)], 0.25), _GUESS_SIGMA)
         return cls(depth_m, shares, is_fair, stride, (whole_m.shape[1], whole_m.shape[0]))
 
+    def without_drawn(self, local: Path) -> _Depths:
+        """Depths that are drawn from other maps would count these twice."""
+        is_own = np.isfinite(read_local_sigma(local, self.size[::-1])[:: self.stride, :: self.stride])
+        return replace(self, shares=np.where(is_own, self.shares, np.nan), is_fair=self.is_fair & is_own)
+
 
 def _quantile(values: Singles, share: float) -> float:
     """0 without values. It is quicker than NumPy's, which interpolates."""
@@ -259,6 +268,9 @@ def _look(grid: Grid, measured: Singles, depth_map: DepthMap) -> _Sight:
         # The orthophoto will ask for them, and would have to read the map again.
         with suppress(InputError):
             depth_map.store.save(depth_map.name, _continue_depths(depths, photo.image, depth_map.previews))
+    # Earlier versions wrote no local sigmas, and drew nothing.
+    if depth_map.local and depth_map.local.exists():
+        depths = depths.without_drawn(depth_map.local)
     fair, shares = np.flatnonzero(depths.is_fair), depths.shares
     all_sights = np.array([(axis * depths.depth_m).ravel() for axis in _find_rays(photo, depths)])
 

@@ -98,7 +98,7 @@ class CompleteDepths:
         )
 
     def with_drawn(self, inverse: Singles, sigma: Singles) -> CompleteDepths:
-        """With a result of `draw_depths` wherever it has no depth."""
+        """With a result of `draw_maps` wherever it has no depth."""
         is_drawn = self.inverse == 0.0
         return replace(
             self,

@@ -44,7 +44,7 @@ from pipeline.stereo.depth_files import (
     write_local_sigma,
     write_sky,
 )
-from pipeline.stereo.drawing import LentMap, draw_depths, find_rough
+from pipeline.stereo.drawing import LentMap, draw_maps, find_rough
 from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
@@ -195,7 +195,7 @@ class DenseJob:
         self.complete(plan)
         if not self._file(name, "points").exists():
             checked, part = self._load(name, "part")
-            drawn = draw_depths(self.views[name], self._load_lent(plan, "samples"))
+            drawn = draw_maps(self.views[name], self._load_lent(plan, "samples"))
             region = self._load_region(name)
             self._write_map(plan, checked.paste(region), part.paste(region).with_drawn(*drawn))
         shares = list(list_shares(self._file(name, "points"), self.tile_m))
@@ -218,7 +218,8 @@ class DenseJob:
             region = Region.from_blocks(lacking, view, self.levels)
             wider = region.widen()
             ref, *sources = map(self.load_view, (name, *plan.sources))
-            found = search_depths(ref, sources, plan.seeds, self.levels, self.options, wider)
+            part = None if lacking.all() else wider
+            found = search_depths(ref, sources, plan.seeds, self.levels, self.options, part)
             new = RawDepths.from_search(found, self.options)
             np.copyto(wider.cut(raw.inverse), new.inverse, where=wider.cut(region.mask()))
             np.copyto(wider.cut(raw.samples, STRIDE), new.samples, where=wider.cut(region.mask(STRIDE), STRIDE))

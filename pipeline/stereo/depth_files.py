@@ -58,9 +58,10 @@ def write_local_sigma(path: Path, shares: Singles) -> None:
 
 def read_local_sigma(path: Path, shape: tuple[int, ...]) -> Singles:
     """What `write_local_sigma` wrote, for a map of this height and width; NaN where it is drawn."""
-    levels = _read_image(path)
-    shares = np.where(levels == _DRAWN, np.float32(np.nan), np.exp2(np.float32(-0.5) * levels))
-    return np.asarray(shares.repeat(2, axis=0).repeat(2, axis=1)[: shape[0], : shape[1]])
+    shares = np.exp2(-0.5 * np.arange(_DRAWN + 1), dtype=np.float32)
+    shares[_DRAWN] = np.nan
+    levels = cv2.resize(_read_image(path), None, fx=2, fy=2, interpolation=cv2.INTER_NEAREST)
+    return np.asarray(cv2.LUT(levels, shares)[: shape[0], : shape[1]], np.float32)
 
 
 def _read_image(path: Path) -> AnyArray:

@@ -31,7 +31,7 @@ class LentMap(NamedTuple):
         return LentMap(self.view.halve(1), self.inverse[::2, ::2].copy(), self.sigma[::2, ::2].copy())
 
 
-def draw_depths(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, AnyArray]:
+def draw_maps(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, AnyArray]:
     """The inverse depths of a view's samples, or 0, and their sigmas as shares; from those of other views."""
     found = np.zeros((view.pinhole.height // STRIDE, view.pinhole.width // STRIDE, 2), f32)
     for other, theirs, their_sigma in maps:
@@ -47,7 +47,7 @@ def draw_depths(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, A
 
 def find_rough(view: PinholeView, maps: Iterable[LentMap], options: DenseOptions) -> Bools:
     """The samples of a view at which the maps of other views show a wall or a crown, or nothing."""
-    inverse = draw_depths(view, maps)[0]
+    inverse = draw_maps(view, maps)[0]
     return np.asarray((inverse == 0.0) | (_measure_steps(inverse) * view.pinhole.fx > options.rough_step_px))
 
 

@@ -8,7 +8,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import RawDepths, check_depths
-from pipeline.stereo.drawing import LentMap, draw_depths
+from pipeline.stereo.drawing import LentMap, draw_maps
 from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS
@@ -44,5 +44,5 @@ def compile_checks() -> None:
     seeds = ref.view.points(grid_pixels(ref.view.pinhole, 3), np.full(9, _SIDE_PX))
     own, other = (ColourView.from_grey(one, checked.inverse) for one in (ref, src))
     complete_depths(ref, raw, checked, [(src.view, raw)], np.eye(3)[2], photos=NearPhotos(own, [other], seeds))
-    draw_depths(ref.view, [LentMap(src.view, checked.inverse, checked.sigma)])
+    draw_maps(ref.view, [LentMap(src.view, checked.inverse, checked.sigma)])
     sweep_foliage(ref, [src], seeds, 0.0 * raw.samples[0], 0, DENSE_OPTIONS)

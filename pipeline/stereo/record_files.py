@@ -1,4 +1,4 @@
-"""Temporary files with records of arrays. Reading one maps it into memory, as most of a neighbour's map is never used."""
+"""Temporary files with records of arrays. They are mapped into memory, as most of a neighbour's map is not read."""
 
 from __future__ import annotations
 

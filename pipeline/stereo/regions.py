@@ -75,15 +75,16 @@ def choose_blocks(
     ranks: Singles | None, roughness: AnyArray | float, view: PinholeView, levels: int, options: DenseOptions
 ) -> tuple[Bools, Bools]:
     """The blocks to search, and those of them to finish; from the ranks of a `ViewPlan`, and a roughness of 0 to 1."""
-    nodes = np.zeros((2, 2), np.float32) if ranks is None else ranks
-    middles = (
-        (np.arange(0, side >> levels, _BLOCK) + _BLOCK / 2) / (side >> levels) * (len(nodes) - 1)
+    u, v = (
+        (np.arange(0, side >> levels, _BLOCK) + _BLOCK / 2) / (side >> levels)
         for side in (view.pinhole.width, view.pinhole.height)
     )
-    u, v = np.array(np.meshgrid(*middles), np.float32)
-    rank = cv2.remap(nodes, u, v, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) + 0.5
     if ranks is None:
-        return rank > 0.0, rank > 0.0
+        every = np.ones((len(v), len(u)), np.bool_)
+        return every, every
+    nodes = np.array(np.meshgrid(u, v), np.float32) * np.float32(len(ranks) - 1)
+    # Ranks grow with the square of the distance. A half more puts the limits between whole ranks.
+    rank = cv2.remap(np.sqrt(ranks), nodes[0], nodes[1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) ** 2 + 0.5
     finished = rank < options.finished_maps + roughness * options.rough_maps
     finished &= _frame_blocks(np.where(rank < options.finished_maps, rank.size, finished) - options.frame_cost)
     return finished | (rank < options.smooth_maps), finished

@@ -98,7 +98,7 @@ def search_depths(
     tones = np.array([match_tones(ref, src, seeds) for src in sources], np.float32)
     if region:
         ref, plane = ref.crop(region), region.cut(plane).copy()
-    pyramid = [_Level(ref, sources, tones, plane, step, options)]
+    pyramid = [_Level(ref, sources, tones, plane, step, options, is_part=region is not None)]
     for _ in range(max(first, 1)):
         pyramid.append(pyramid[-1].halve())
     found = pyramid[first].refine(
@@ -189,8 +189,12 @@ class _Level:
         plane: AnyArray,
         step: float,
         options: DenseOptions,
+        *,
+        is_part: bool = False,
     ) -> None:
         self._options = options
+        # Much of the rectangle around a region is masked. A whole photo has only a rim, which would save nothing.
+        self._is_part = is_part
         self.plane, self.step, self._ref, self._sources, self._tones = plane, step, ref, sources, tones
         self.warps = pack_sources(ref, sources)
         # The less parallax the scene has, the steeper is a surface that changes by one pixel of it.
@@ -209,6 +213,7 @@ class _Level:
             plane,
             2.0 * self.step,
             self._options,
+            is_part=self._is_part,
         )
 
     def sweep(self, lowest: float, highest: float, *, may_narrow: bool = False) -> AnyArray:
@@ -224,7 +229,8 @@ class _Level:
         support = self.score(self.plane[None], offsets, tried)
         if self._options.plain_variance and not self._sources[1:]:
             self._add_coarse_support(support, offsets)
-        best = kernels.pick_of_many(support, find_ranges(tried, support.shape), self._ref.grey, *costs)
+        ranges = find_ranges(tried, support.shape, skips_masked=self._is_part)
+        best = kernels.pick_of_many(support, ranges, self._ref.grey, *costs)
         return cv2.medianBlur(offsets[0] + float(apart) * best, 3)
 
     def _find_near(self, coarse: AnyArray, offsets: Singles) -> Bools:
@@ -241,7 +247,8 @@ class _Level:
         reliefs[0] = relief
         cv2.erode(relief, window, reliefs[1])
         cv2.dilate(relief, window, reliefs[2])
-        tried = find_tiles((cv2.max(relief - reliefs[1], reliefs[2] - relief) >= self.step) & (self._ref.grey > 0))
+        is_edge = cv2.max(relief - reliefs[1], reliefs[2] - relief) >= self.step
+        tried = find_tiles(is_edge & (self._ref.grey > 0) if self._is_part else is_edge)
         contrast = cv2.morphologyEx(self._ref.grey, cv2.MORPH_GRADIENT, np.ones((2, 2), np.uint8))
         words = contrast.astype(np.int32) << 24 | _STAYING
         support = words.view(np.uint8).reshape(*relief.shape, 4)
@@ -254,7 +261,7 @@ class _Level:
         # A window measures only its mean offset, so it would keep the ripples of the relief.
         inverse, sums = self._smooth(relief, 3) + self.plane, np.empty((3, *relief.shape), np.float32)
         # Neighbouring windows measure nearly the same. A single source needs all of them against the noise.
-        windows = _EVERY_SECOND if self._sources[1:] else _EVERY_PIXEL
+        windows = (_EVERY_SECOND if self._sources[1:] else _EVERY_PIXEL)._replace(skips_masked=self._is_part)
         # The subpixel position needs more pixels than the search, so they may differ twice as much.
         peaks = find_peaks(self._ref.grey, windows, 2 * _LIKENESS, *self.warps, inverse)
         spread = partial(cv2.pyrUp, dstsize=relief.shape[::-1]) if self._sources[1:] else partial(_average, size=3)
@@ -281,7 +288,8 @@ class _Level:
         """The support (height, width, k or more) for some surfaces, or for one at several offsets."""
         grey = self._ref.grey
         out = np.zeros((*grey.shape, -(-len(offsets) // LANES) * LANES), np.uint8) if out is None else out
-        score_tiles(grey, _EVERY_PIXEL, _LIKENESS, *self.warps, self._tones, surfaces, offsets, tried, self._unit, out)
+        windows = _EVERY_PIXEL._replace(skips_masked=self._is_part)
+        score_tiles(grey, windows, _LIKENESS, *self.warps, self._tones, surfaces, offsets, tried, self._unit, out)
         return out
 
     def list_tiles(self, count: int) -> Bools:

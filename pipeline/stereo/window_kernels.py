@@ -58,6 +58,7 @@ class Windows(NamedTuple):
     number: int  # Of the windows in a tile, with some unused ones at the end of each row
     taps: Ints  # (k,) the cells of the first window; its centre comes first
     places: Singles  # (2, cells) the column and row of each cell, from the centre of the first window
+    skips_masked: bool = False  # Whether pixels outside the photo get no work, and the support of chance
 
     @classmethod
     def from_stride(cls, stride: int) -> Windows:
@@ -87,10 +88,11 @@ def mark_tiles(labels: Ints, count: int) -> Bools:
     return marks
 
 
-def find_ranges(tried: Bools, shape: tuple[int, ...]) -> AnyArray:
+def find_ranges(tried: Bools, shape: tuple[int, ...], *, skips_masked: bool = False) -> AnyArray:
     """(height, width, 2) the first label that is tried in the tile of each pixel, and the one after the last."""
-    ends = np.where(tried.any(axis=0), len(tried) - tried[::-1].argmax(axis=0), 0)
-    ranges = np.dstack([tried.argmax(axis=0), ends]).astype(np.int16)
+    ranges = np.dstack([tried.argmax(axis=0), len(tried) - tried[::-1].argmax(axis=0)]).astype(np.int16)
+    if skips_masked:
+        ranges[~tried.any(axis=0)] = 0
     return np.ascontiguousarray(ranges.repeat(_WIDTH, axis=1)[:, : shape[1]].repeat(_HEIGHT, axis=0)[: shape[0]])
 
 
@@ -152,8 +154,8 @@ class _Tile(NamedTuple):
     scale: Singles  # (windows,) one over the sum of its weights
     mean: Singles
     variance: Singles
-    has_grey: Bools  # (cells / LANES,) whether some of these cells lie in the photo; the others need no work
-    has_centre: Bools  # Likewise, of the windows
+    warps: Bools  # (cells / LANES,) whether these cells need work
+    compares: Bools  # Likewise, of the windows
 
 
 @compiled
@@ -175,13 +177,13 @@ def _weigh_windows(grey: Bytes, windows: Windows, top: int, left: int, likeness:
     """Fills a tile. Pixels get the more weight, the more they look like the centre (Yoon and Kweon 2006)."""
     _cut_tile(grey, windows, top, left, tile.grey)
     for i in range(0, _CELLS, LANES):
-        tile.has_grey[i // LANES] = add_up(load(tile.grey, i)) > 0
+        tile.warps[i // LANES] = add_up(load(tile.grey, i)) > 0 or not windows.skips_masked
         store(tile.grey, i, load(tile.grey, i) - f32(MID_GREY))
     taps, rate = windows.taps, f32(likeness**-2.0)
     for i in range(0, windows.number, LANES):
         centre = load(tile.grey, i + taps[0])
-        tile.has_centre[i // LANES] = add_up(centre) > -MID_GREY * LANES
-        if not tile.has_centre[i // LANES]:
+        tile.compares[i // LANES] = add_up(centre) > -MID_GREY * LANES or not windows.skips_masked
+        if not tile.compares[i // LANES]:
             continue
         total = first = second = centre * f32(0)
         for k in range(len(taps)):
@@ -216,12 +218,12 @@ def _warp(
     left: int,
     inverse: Singles,
     offset: Any,
-    has_grey: Bools,
+    warps: Bools,
     out: Singles,
 ) -> None:
     """`out` (cells,) gets src on a surface that is moved by an offset."""
     for i in range(0, _CELLS, LANES):
-        if not has_grey[i // LANES]:
+        if not warps[i // LANES]:
             continue
         x, y, own = load(places[0], i) + f32(left), load(places[1], i) + f32(top), load(inverse, i) + offset
         u, v, scale = map_pixel(mapping, x, y, most(own, f32(0)), f32(len(src) / 2))
@@ -248,7 +250,7 @@ def _add_support(tile: _Tile, warped: Singles, taps: Ints, tone: Singles, suppor
     """Adds how much better than by chance a source fits; `tone` is the gain and offset from its grey to ref's."""
     gain, offset = tone[0], tone[1] + (tone[0] - f32(1)) * f32(MID_GREY)
     for i in range(0, len(support), LANES):
-        if not tile.has_centre[i // LANES]:
+        if not tile.compares[i // LANES]:
             continue
         centre, middle = load(tile.grey, i + taps[0]), load(warped, i + taps[0])
         sums = middle, middle * middle, middle * centre
@@ -301,7 +303,7 @@ def score_tiles(
             for n in range(len(sources)):
                 src, mapping = sources[n], as_mapping(mappings[n])
                 if _may_cover(src, mapping, top, left, lowest + min(offset, f32(0)), highest + offset):
-                    _warp(src, mapping, windows.places, top, left, inverse, offset, tile.has_grey, warped)
+                    _warp(src, mapping, windows.places, top, left, inverse, offset, tile.warps, warped)
                     _add_support(tile, warped, windows.taps, tones[n], support)
             for i in range(windows.number):
                 score[i] = np.int32(least(support[i] * f32(unit) + f32(0.5), f32(255)))
@@ -323,7 +325,7 @@ def find_peaks(
     for top in range(0, height, _HEIGHT):
         for left in range(0, width, _WIDTH):
             _weigh_windows(grey, windows, top, left, likeness, tile)
-            if not tile.has_centre.any():
+            if not tile.compares.any():
                 continue
             _cut_tile(surface, windows, top, left, inverse)
             lowest, highest = _find_range(inverse)
@@ -331,7 +333,7 @@ def find_peaks(
             for n in range(len(sources)):
                 mapping = as_mapping(mappings[n])
                 if _may_cover(sources[n], mapping, top, left, lowest, highest):
-                    _warp_probes(sources[n], mapping, windows.places, top, left, inverse, tile.has_grey, probes)
+                    _warp_probes(sources[n], mapping, windows.places, top, left, inverse, tile.warps, probes)
                     _add_peaks(tile, probes, windows.taps, sums)
             for k in range(3):
                 _paste_tile(sums[k], stride, top, left, out[k])
@@ -346,13 +348,13 @@ def _warp_probes(
     top: int,
     left: int,
     inverse: Singles,
-    has_grey: Bools,
+    warps: Bools,
     out: Singles,
 ) -> None:
     """`out` (4, cells) gets src behind a surface, on it and before it, and the inverse depth between these probes."""
     columns, rows, behind, at, before, steps = places[0], places[1], out[0], out[1], out[2], out[3]
     for i in range(0, _CELLS, LANES):
-        if not has_grey[i // LANES]:
+        if not warps[i // LANES]:
             continue
         x, y, own = load(columns, i) + f32(left), load(rows, i) + f32(top), most(load(inverse, i), f32(0))
         u, v, scale = map_pixel(mapping, x, y, own, f32(len(src) / 2))
@@ -388,7 +390,7 @@ def _add_peaks(tile: _Tile, probes: Singles, taps: Ints, out: Singles) -> None:
         out[2],
     )
     for i in range(0, len(weights), LANES):
-        if not tile.has_centre[i // LANES]:
+        if not tile.compares[i // LANES]:
             continue
         centre = i + taps[0]
         step, zero = most(load(steps, centre), f32(1e-9)), load(tile.scale, i) * f32(0)

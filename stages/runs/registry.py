@@ -169,7 +169,7 @@ _STAGES = (
     ),
     Stage(
         "orthophoto",
-        3,
+        4,
         settings.OrthophotoConfig,
         ("points", PRODUCTS["surface"], *_OF_PHOTOS),
         (PRODUCTS["orthophoto"],),

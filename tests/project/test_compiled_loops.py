@@ -34,6 +34,7 @@ from pipeline.simulation.site import Site
 from pipeline.simulation.surfaces import NoiseTexture
 from pipeline.stereo.completion import complete_depths
 from pipeline.stereo.consistency import RawDepths, check_depths
+from pipeline.stereo.drawing import LentMap, draw_maps
 from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.views import PinholeView
 from tests.support.scenes.refinement_scenes import (
@@ -97,6 +98,7 @@ def search_densely():
     checked = check_depths(views[0], raw, [(views[1], other)], 200.0)
     whole = complete_depths(ref, raw, checked, [(views[1], other)], np.array([0.0, -1.0, 0.0]))
     whole.resample(views[0], np.zeros_like(checked.sigma))
+    draw_maps(views[1], [LentMap(views[0], checked.inverse, checked.sigma)])
 
 
 def use_lenses():

@@ -24,7 +24,7 @@ from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.surface import Surface
 from pipeline.rasters.terrain import add_unseen, build_terrain
 from pipeline.rasters.unseen import DepthMap, fill_crowns
-from pipeline.stereo.depth_files import write_depth_map
+from pipeline.stereo.depth_files import write_depth_map, write_local_sigma
 from tests.support.flights import epitransfer
 from tests.support.scenes.park import CAMERA, DOWN, RAYS, SHED, TREE, Park, write_park_maps
 from tests.support.scenes.suburb import Plant, build_suburb, write_suburb
@@ -51,6 +51,16 @@ def test_a_plain_roof_is_filled_at_its_height(surface: Surface) -> None:
     roof = surface.read(around(SHED, 2.2))
     assert not roof.is_measured.any()
     np.testing.assert_allclose(roof.height_m, 4.0, atol=0.1)
+
+
+def test_drawn_depths_do_not_count_as_maps_that_agree(tmp_path: Path) -> None:
+    points = write_heights(tmp_path / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
+    write_local_sigma(tmp_path / "drawn.png", np.full((CAMERA.height, CAMERA.width), np.inf, np.float32))
+    first, *others = write_park_maps(tmp_path)
+    maps = [first, *(replace(one, local=tmp_path / "drawn.png") for one in others)]
+    roof = Surface.build(points, Work(scratch=tmp_path), maps=maps).read(around(SHED, 2.2))
+    assert roof.height_m.max() < 0.5
+    assert 2.0 * roof.sigma_m.min() > 3.5
 
 
 def test_two_sigma_reach_the_top_of_an_unseen_tree_but_not_far_above(surface: Surface) -> None:

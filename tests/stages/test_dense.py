@@ -56,9 +56,8 @@ def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
 
 @pytest.mark.slow
 def test_few_photos_all_need_their_maps(dense_run, small_run, tmp_path):
-    run = run_dense(copied(small_run, tmp_path / "run"), "--set", "dense.maps=needed")
-    rows = [PointDataset(one / "dense" / "points").rows for one in (run, dense_run)]
-    assert rows[0] == pytest.approx(rows[1], rel=0.1)
+    run = run_dense(copied(small_run, tmp_path / "run"), "--set", "dense.maps=all")
+    assert outputs(run) == outputs(dense_run)
 
 
 @pytest.mark.slow

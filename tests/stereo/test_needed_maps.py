@@ -1,45 +1,160 @@
-"""Which photos get a depth map if only the needed ones do."""
+"""Which parts of which photos are searched, and how the rest of their maps is drawn."""
 
-from itertools import pairwise
+from dataclasses import replace
+from itertools import pairwise, product
 
+import cv2
 import numpy as np
 import pytest
+from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
+from pipeline.stereo.drawing import LentMap, draw_maps, find_rough
+from pipeline.stereo.options import DENSE_OPTIONS
+from pipeline.stereo.record_files import read_record, write_record
+from pipeline.stereo.regions import Region, choose_blocks
+from pipeline.stereo.sweep import GreyView, search_depths
 from pipeline.stereo.view_selection import plan_views
 from pipeline.stereo.views import PinholeView
 
 # From 100 m, a photo covers 128 m by 96 m.
 CAMERA = Camera("pinhole", 320, 240, 250.0, 250.0, 159.5, 119.5)
+DOWN = np.diag([1.0, -1.0, -1.0])
 
 
-def plan_strip(places, enough):
-    views = {
-        str(x): PinholeView.from_camera(CAMERA, CameraPose(np.eye(3), np.array([x, 0.0, 0.0])), np.zeros(3), 1)
-        for x in places
-    }
-    rng = np.random.default_rng(0)
-    seeds = {(str(a), str(b)): rng.uniform((b - 60, -45, 100), (a + 60, 45, 101), (50, 3)) for a, b in pairwise(places)}
-    return {int(plan.frame_id): plan for plan in plan_views(views, seeds, enough)}
+def look(x, y, rotation=DOWN, levels=1):
+    return PinholeView.from_camera(CAMERA, CameraPose(rotation, np.array([x, y, 100.0])), np.zeros(3), levels)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("step_m", "most"), [(8, 0.6), (60, 1.0)])
-def test_each_place_keeps_three_maps_or_all_that_it_had(step_m, most):
-    places = np.arange(40) * step_m
-    plans = plan_strip(places.tolist(), 3)
-    assert len(plans) <= most * len(places)
-    ground = np.arange(-55, places[-1] + 55)[:, None]
-    had, has = (np.sum(np.abs(ground - some) < 64, axis=1) for some in (places, list(plans)))
-    assert np.mean(has >= np.minimum(had, 3)) > 0.95
-    assert has.all()
-    assert all(int(name) in plans for plan in plans.values() for name in plan.neighbours)
+def plan_grid(step_m, count, rotation=DOWN):
+    places = [step_m * np.array([i, j if i % 2 else count - 1 - j]) for i, j in product(range(count), repeat=2)]
+    views = {str(k): look(*at, rotation) for k, at in enumerate(places)}
+    rng, seeds = np.random.default_rng(0), {}
+    for (a, one), (b, _) in pairwise(views.items()):
+        pixels = rng.uniform((0, 140), (320, 240), (50, 2))
+        rays = one.points(pixels, np.ones(50)) - one.pose.centre
+        seeds[a, b] = one.pose.centre - 100.0 * rays / rays[:, 2:]
+    return views, list(plan_views(views, seeds, DENSE_OPTIONS.smooth_maps))
 
 
-@pytest.mark.slow
-def test_photos_without_a_map_are_still_searched_in():
-    places = list(range(0, 320, 8))
-    every, needed = plan_strip(places, np.inf), plan_strip(places, 3)
-    assert list(every) == places
-    assert all(plan.sources == every[x].sources for x, plan in needed.items())
+def count_maps(views, plans, ground, roughness):
+    """How many photos search each of some places on the ground, and how many finish it."""
+    counts = np.zeros((2, len(ground)))
+    for plan in plans:
+        view = views[plan.frame_id]
+        column, row = np.floor(160 + 2.5 * (ground - view.pose.centre[:2]) * (1, -1) - (0, 40)).astype(int).T
+        inside = (column >= 0) & (column < 320) & (row >= 0) & (row < 240)
+        for count, blocks in zip(counts, choose_blocks(plan.ranks, roughness, view, 1, DENSE_OPTIONS), strict=True):
+            count[inside] += blocks[row[inside] // 16, column[inside] // 16]
+    return counts
+
+
+@pytest.mark.parametrize(("step_m", "count"), [(30.0, 8), (15.0, 10)])
+def test_the_maps_of_a_place_do_not_grow_with_the_overlap(step_m, count):
+    views, plans = plan_grid(step_m, count)
+    ground = np.random.default_rng(1).uniform(3 * step_m, (count - 4) * step_m, (500, 2))
+    searched, finished = count_maps(views, plans, ground, 0.0)
+    assert 3.5 < searched.mean() < 5.0
+    assert 1.5 < finished.mean() < 3.0
+    assert np.mean(searched >= 3) > 0.95
+    shown = 128.0 * 96.0 / step_m**2
+    assert count_maps(views, plans, ground, 1.0)[1].mean() == pytest.approx(min(shown, 16.0), rel=0.2)
+
+
+def test_four_photos_are_searched_whole():
+    assert [plan.ranks for plan in plan_grid(5.0, 2)[1]] == [None] * 4
+
+
+def test_photos_with_a_horizon_are_searched_whole():
+    ahead = Rotation.from_euler("x", 70.0, degrees=True).as_matrix() @ DOWN
+    assert all(plan.ranks is None for plan in plan_grid(5.0, 4, ahead)[1])
+
+
+def test_a_lone_rough_block_does_not_widen_the_rectangle_but_a_crown_does():
+    ranks, roughness = np.full((14, 14), 8.0, np.float32), np.zeros((15, 20))
+    ranks[5:9, 5:9] = 0.0
+    roughness[0, 19] = roughness[5:9, :4] = 1.0
+    finished = choose_blocks(ranks, roughness, look(0, 0), 1, DENSE_OPTIONS)[1]
+    assert finished[7, 10]
+    assert finished[5:9, :4].all()
+    assert not finished[0, 19]
+    assert choose_blocks(ranks, roughness, look(0, 0), 1, replace(DENSE_OPTIONS, frame_cost=0.0))[1][0, 19]
+
+
+@pytest.mark.parametrize("at", [np.s_[2:5, 3:7], np.s_[:1, :1], np.s_[-1:, 4:5]], ids=["inner", "corner", "rim"])
+def test_a_region_gets_the_depths_of_the_whole_search(at):
+    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(240, 380)), (0, 0), 1.5)
+    ground = (128.0 + 40.0 * noise / noise.std()).clip(1, 255).astype(np.uint8)
+    # 12 m are 30 px.
+    ref, *sources = (
+        GreyView(look(x, 0, levels=2), ground[:, k : k + 320].copy()) for x, k in ((0, 30), (12, 60), (-12, 0))
+    )
+    seeds = np.random.default_rng(1).uniform((-40, -40, 0), (40, 40, 3), (100, 3))
+    blocks = np.zeros((8, 10), bool)
+    blocks[at] = True
+    region = Region.from_blocks(blocks, ref.view, 2)
+    wider = region.widen()
+    inverse = wider.paste(search_depths(ref, sources, seeds, 2, region=wider)[0])
+    whole = search_depths(ref, sources, seeds, 2)[0]
+    ours, theirs = (np.quantile(np.abs(100.0 * one[region.mask()] - 1.0), 0.95) for one in (inverse, whole))
+    assert ours < 1.1 * theirs < 0.02
+    assert not inverse[~wider.mask()].any()
+
+
+def cast(view):
+    """The inverse depths of the samples, and their places: level ground, below a floating roof 20 m above it."""
+    pixels = 2.0 * np.argwhere(np.ones((view.pinhole.height // 2, view.pinhole.width // 2)))[:, ::-1]
+    rays = np.column_stack([(pixels - (view.pinhole.cx, view.pinhole.cy)) / 250.0, np.ones(len(pixels))])
+    rays = rays @ view.pose.rotation.T
+    roof, ground = -80.0 / rays[:, 2], -100.0 / rays[:, 2]
+    is_roof = np.all(np.abs(view.pose.centre + roof[:, None] * rays)[:, :2] < 10.0, axis=1)
+    depth = np.where(is_roof, roof, ground)
+    shape = view.pinhole.height // 2, view.pinhole.width // 2
+    return (1.0 / depth).reshape(shape).astype(np.float32), (view.pose.centre + depth[:, None] * rays).reshape(
+        *shape, 3
+    )
+
+
+def lend(view, sigma=0.001):
+    inverse = cast(view)[0]
+    return LentMap(view, inverse, np.full_like(inverse, sigma))
+
+
+def test_drawn_depths_fit_the_truth_and_what_no_lender_sees_stays_empty():
+    turn = Rotation.from_rotvec((0.1, 0.05, 0.4)).as_matrix() @ DOWN
+    view, lender = look(0, 0, turn), look(-30, 0).crop(slice(40, 240), slice(80, 320))
+    inverse, sigma = draw_maps(view, [lend(lender)])
+    truth, places = cast(view)
+    x, y = places[..., 0], np.abs(places[..., 1])
+    known, error = inverse > 0.0, np.abs(inverse / truth - 1.0)
+    assert known[(np.abs(x + 25.0) < 10.0) & (y < 25.0)].all()
+    # The roof hides the ground up to x = 20 m from the lender.
+    assert not known[(x > 14.0) & (x < 18.0) & (y < 10.0)].any()
+    assert np.median(error[known]) < 3e-4
+    assert np.mean(error[known] < 2.0 * sigma[known]) > 0.995
+    assert np.median(sigma[known]) < 0.002
+
+
+def test_a_vague_guess_does_not_cover_a_measured_depth():
+    view, good = look(0, 0), lend(look(5, 0))
+    guess = LentMap(good.view, 1.1 * good.inverse, np.full_like(good.sigma, 0.2))
+    assert np.median(draw_maps(view, [guess, good])[0]) == pytest.approx(0.01)
+
+
+def test_edges_and_holes_are_rough_but_ground_and_roofs_are_not():
+    view, lenders = look(0, 0), [lend(look(x, y)) for x, y in product((-15, 15), repeat=2)]
+    for lender in lenders:
+        lender.inverse[np.linalg.norm(cast(lender.view)[1] - (30.0, 0.0, 0.0), axis=2) < 5.0] = 0.0
+    is_rough, places = find_rough(view, lenders, DENSE_OPTIONS), cast(view)[1]
+    to_pond, side = np.linalg.norm(places - (30.0, 0.0, 0.0), axis=2), np.abs(places[..., :2]).max(axis=2)
+    assert is_rough[to_pond < 4.0].all()
+    assert is_rough[(side > 9.6) & (side < 13.0)].mean() > 0.5
+    assert not is_rough[(side < 8.0) | ((side > 16.0) & (to_pond > 7.0))].any()
+
+
+def test_a_record_comes_back_whole_and_its_file_does_not_change(tmp_path):
+    record = np.arange(7, dtype=np.uint8), np.eye(5)[::2], np.zeros((0, 3)), None, "text"
+    write_record(tmp_path / "record", record)
+    read_record(tmp_path / "record")[0][:] = 9
+    np.testing.assert_equal(read_record(tmp_path / "record"), record)

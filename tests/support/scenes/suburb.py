@@ -169,12 +169,19 @@ def list_cameras(*, is_thin: bool = False) -> dict[str, Floats]:
     return {str(number): np.array([*at, FLYING_M]) for number, at in enumerate(places)}
 
 
-def write_suburb(site: Site, folder: Path, *, is_thin: bool = False) -> list[object]:
+def write_suburb(
+    site: Site,
+    folder: Path,
+    *,
+    is_thin: bool = False,
+    centres: dict[str, Floats] | None = None,
+    camera: Camera = CAMERA,
+) -> list[object]:
     """Writes photos, poses and camera; returns the arguments of `run` for them."""
     (folder / "photos").mkdir(parents=True)
     rng, rows = np.random.default_rng(site.seed), ["image,x_m,y_m,z_m,qx,qy,qz,qw"]
-    shader, rays = Shader.from_site(site), camera_rays(CAMERA)
-    for name, centre in list_cameras(is_thin=is_thin).items():
+    shader, rays = Shader.from_site(site), camera_rays(camera)
+    for name, centre in (centres or list_cameras(is_thin=is_thin)).items():
         turn = Rotation.from_rotvec(rng.normal(0.0, 0.03, 3)) * Rotation.from_euler("x", np.pi)
         solids = tuple(
             replace(one, centres=one.centres + rng.normal(0.0, _WIND_M, one.centres.shape))
@@ -182,12 +189,12 @@ def write_suburb(site: Site, folder: Path, *, is_thin: bool = False) -> list[obj
             else one
             for one in site.solids
         )
-        renderer = Renderer(CAMERA, rays, replace(shader, site=replace(site, solids=solids)))
+        renderer = Renderer(camera, rays, replace(shader, site=replace(site, solids=solids)))
         picture = add_sensor_noise(renderer.render(turn.as_matrix(), centre)[0], rng)
         cv2.imwrite(str(folder / "photos" / f"{name}.jpg"), picture[..., ::-1])
         rows.append(",".join(map(str, [f"{name}.jpg", *centre, *turn.as_quat()])))
     (folder / "poses.csv").write_text("\n".join(rows))
-    lens = {key: getattr(CAMERA, key) for key in ("width", "height", "fx", "fy", "cx", "cy")}
+    lens = {key: getattr(camera, key) for key in ("width", "height", "fx", "fy", "cx", "cy")}
     (folder / "camera.yaml").write_text(json.dumps(lens))
     return name_inputs(folder)
 

@@ -172,12 +172,14 @@ def estimate_attitude_offset(pairs: Sequence[MatchedRays]) -> AttitudeOffset | N
         return None
     seen, logged = np.array(both).swapaxes(0, 1)
     # In straight flight, the least rotation is taken.
-    weights, prior = np.ones((len(seen), 1)), LINK_SIGMA_RAD * np.eye(3)
+    weights = np.ones((len(seen), 1))
+    prior = LINK_SIGMA_RAD * np.eye(3)
     for is_convex in SCHEDULE:
         rotation = best_rotation(np.vstack([weights * seen, prior]), np.vstack([logged, prior]))
         misses = np.linalg.norm(seen @ rotation.T - logged, axis=1)
         weights = weigh_robustly(misses / LINK_SIGMA_RAD, is_convex=is_convex)[:, None]
-    sigma_rad, turn = max(float(np.median(misses)), LINK_SIGMA_RAD), vector_from_rotation(rotation)
+    sigma_rad = max(float(np.median(misses)), LINK_SIGMA_RAD)
+    turn = vector_from_rotation(rotation)
     information = (len(seen) * np.eye(3) - seen.T @ seen) / sigma_rad**2
     is_large = np.linalg.norm(turn) > max(_WRONG_RAD, WRONG_SIGMAS * sigma_rad)
     return AttitudeOffset(

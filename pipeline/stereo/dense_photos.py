@@ -111,13 +111,8 @@ class DenseJob:
 
     def subset(self, plans: list[ViewPlan]) -> DenseJob:
         """Only what some photos need."""
-        names = sorted(
-            {
-                name
-                for plan in plans
-                for name in (plan.frame_id, *plan.partners, *plan.sources, *plan.neighbours, *plan.lenders)
-            }
-        )
+        groups = ((plan.frame_id, *plan.partners, *plan.sources, *plan.neighbours, *plan.lenders) for plan in plans)
+        names = sorted(set().union(*groups))
         lenses, views = select(self.lenses, names), select(self.views, names)
         return replace(self, flight=self.flight.subset(names), lenses=lenses, views=views)
 
@@ -171,7 +166,7 @@ class DenseJob:
         ref = self.load_view(name).crop(region)
         if plan.sources[1:] and self.options.foliage and region.cells.any():
             sources = [self.load_view(other) for other in plan.sources]
-            halvings = count_halvings(self.views[name], self.levels)
+            halvings = count_halvings(self.views[name], self.levels, self.options)
             coarse = sweep_foliage(ref, sources, plan.seeds, checked.inverse, halvings, self.options)
         self._save(name, "check", _Check(ref.view, checked, coarse))
 
@@ -195,15 +190,14 @@ class DenseJob:
         self.complete(plan)
         if not self._file(name, "points").exists():
             checked, part = self._load(name, "part")
-            drawn = draw_maps(self.views[name], self._load_lent(plan, "samples"))
+            drawn = draw_maps(self.views[name], self._load_lent(plan, "samples"), self.options)
             region = self._load_region(name)
             self._write_map(plan, checked.paste(region), part.paste(region).with_drawn(*drawn))
         shares = list(list_shares(self._file(name, "points"), self.tile_m))
         spacings_m = np.load(self._file(name, "points"), mmap_mode="r")["spacing_m"][::1000].copy()
         filled, sky = self._load(name, "filled")
-        return PhotoYield(
-            filled, shares, np.asarray(spacings_m), sky, float(self._load(name, "search").searched.mean())
-        )
+        searched = float(self._load(name, "search").searched.mean())
+        return PhotoYield(filled, shares, np.asarray(spacings_m), sky, searched)
 
     def _search(self, plan: ViewPlan, roughness: AnyArray | float) -> None:
         """Searches the blocks that it lacks; `roughness` (rows, columns) is from 0 to 1."""

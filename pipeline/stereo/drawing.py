@@ -12,7 +12,7 @@ from numpy import float32 as f32
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.geometry.compiled import compiled
 from pipeline.stereo.consistency import STRIDE
-from pipeline.stereo.options import DenseOptions
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
 
@@ -31,7 +31,9 @@ class LentMap(NamedTuple):
         return LentMap(self.view.halve(1), self.inverse[::2, ::2].copy(), self.sigma[::2, ::2].copy())
 
 
-def draw_maps(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, AnyArray]:
+def draw_maps(
+    view: PinholeView, maps: Iterable[LentMap], options: DenseOptions = DENSE_OPTIONS
+) -> tuple[AnyArray, AnyArray]:
     """The inverse depths of a view's samples, or 0, and their sigmas as shares; from those of other views."""
     found = np.zeros((view.pinhole.height // STRIDE, view.pinhole.width // STRIDE, 2), f32)
     for other, theirs, their_sigma in maps:
@@ -42,12 +44,12 @@ def draw_maps(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, Any
     inverse = cv2.medianBlur(nearest, 3)
     sigma = cv2.medianBlur(sigma, 3)
     # A sample lands up to a pixel beside its place, and may be on the wrong side of an edge.
-    return inverse, np.hypot(sigma, f32(0.3) * _measure_steps(inverse))
+    return inverse, np.hypot(sigma, f32(options.drawn_step_share) * _measure_steps(inverse))
 
 
 def find_rough(view: PinholeView, maps: Iterable[LentMap], options: DenseOptions) -> Bools:
     """The samples of a view at which the maps of other views show a wall or a crown, or nothing."""
-    inverse = draw_maps(view, maps)[0]
+    inverse = draw_maps(view, maps, options)[0]
     return np.asarray((inverse == 0.0) | (_measure_steps(inverse) * view.pinhole.fx > options.rough_step_px))
 
 
@@ -62,8 +64,10 @@ def _measure_steps(inverse: AnyArray) -> AnyArray:
 def _draw(inverse: Singles, sigma: Singles, mapping: PixelMapping, found: Singles) -> None:
     """`found` (rows, columns, 2) keeps what is surely nearest: its inverse depth two sigmas farther, and its sigma."""
     rows, columns, _ = found.shape
-    flat, count = found.reshape(-1, 2), inverse.shape[1]
-    cells, bounds = np.empty(count, np.uint32), np.empty(count, f32)
+    flat = found.reshape(-1, 2)
+    count = inverse.shape[1]
+    cells = np.empty(count, np.uint32)
+    bounds = np.empty(count, f32)
     for y in range(len(inverse)):
         own, own_sigma = inverse[y], sigma[y]
         # The first loop is vectorised.

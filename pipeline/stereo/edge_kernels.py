@@ -26,8 +26,10 @@ from pipeline.geometry.lanes import (
     to_int,
     where,
 )
+from pipeline.stereo.options import DENSE_OPTIONS, ColourLimits
 from pipeline.stereo.sweep_kernels import as_mapping, map_pixel, sample_grey, take_quantiles
 from pipeline.stereo.views import PixelMapping
+from pipeline.stereo.window_kernels import PLAIN_VARIANCE
 
 EDGE_PX = 3.0
 """A larger step of parallax between two pixels is an edge."""
@@ -40,16 +42,7 @@ _TAPS = _WINDOW.shape[1]
 _DISC = np.array([(row, column) for row in range(-3, 4) for column in range(-3, 4) if row**2 + column**2 <= 10]).T
 _DISC_DOWN, _DISC_ACROSS = np.ascontiguousarray(_DISC, np.int32)
 _DISC_TAPS = _DISC.shape[1]
-# This difference of colour halves the weight of a pixel in a window, and that of one in a median twice.
-_WINDOW_LIKENESS, _MEDIAN_LIKENESS = 7.0, 20.0
-# Half of a score comes from the colours of the central pixels. It ends where they differ by this sum.
-_CENTRE_COLOUR = 30.0
-# Two plain windows fit each other: this is added to their covariance, and twice as much to their variances.
-_PLAIN = 0.15
-# A source whose own map looks through a place takes this from its score.
-_THROUGH_COST = 0.25
-# The cost of a step of a path, and the sum of the differences of colour that is free, as noise.
-_STEP_COST, _NOISE = 0.6, 3.0
+_LIMITS = DENSE_OPTIONS.colours
 
 
 class PackedSources(NamedTuple):
@@ -71,7 +64,7 @@ class _Windows(NamedTuple):
 
 
 @in_place
-def spread_values(costs: Singles, values: Singles, colours: Bytes) -> None:
+def spread_values(costs: Singles, values: Singles, colours: Bytes, limits: ColourLimits = _LIMITS) -> None:
     """Gives each pixel the value of the seed with the cheapest path to it, by a geodesic distance transform.
 
     `costs` (height, width) are those with which the paths start. A path pays for its length and for changes of colour.
@@ -82,10 +75,10 @@ def spread_values(costs: Singles, values: Singles, colours: Bytes) -> None:
             for x in range(1, width - 1) if way > 0 else range(width - 2, 0, -1):
                 for path in range(4):
                     row, column = (y - way, x + path - 2) if path else (y, x - way)
-                    cost = costs[row, column] + f32(_STEP_COST)
+                    cost = costs[row, column] + f32(limits.step_cost)
                     if cost >= costs[y, x]:
                         continue
-                    change = f32(-_NOISE)
+                    change = f32(-limits.noise_levels)
                     for band in range(3):
                         change += abs(f32(colours[y, x, band]) - f32(colours[row, column, band]))
                     cost += most(change, f32(0))
@@ -113,7 +106,9 @@ def _weigh(one: Any, other: Any, likeness: float) -> Lanes:
 
 
 @in_place
-def _fill_windows(words: AnyArray, surface: Singles, rows: Lanes, columns: Lanes, step: Any, out: _Windows) -> Lanes:
+def _fill_windows(
+    words: AnyArray, surface: Singles, rows: Lanes, columns: Lanes, step: Any, likeness: float, out: _Windows
+) -> Lanes:
     """Fills the windows of some pixels, which follow the surface but not its edges. Returns their variances."""
     centre = _find_places(words, rows, columns)
     colour, own = _unpack(gather(words, centre)), gather(surface, centre)
@@ -121,7 +116,7 @@ def _fill_windows(words: AnyArray, surface: Singles, rows: Lanes, columns: Lanes
     for tap in range(_TAPS):
         places = _find_places(words, rows + _DOWN[tap], columns + _ACROSS[tap])
         other, inverse = _unpack(gather(words, places)), gather(surface, places)
-        weight = _weigh(colour, other, _WINDOW_LIKENESS)
+        weight = _weigh(colour, other, likeness)
         store(out.weights, tap * LANES, weight)
         store(out.greys, tap * LANES, other[0])
         store(out.inverses, tap * LANES, where(abs(inverse - own) < f32(EDGE_PX) * step, inverse, own))
@@ -146,12 +141,19 @@ def _correlate(windows: _Windows, variance: Lanes, x: Lanes, y: Lanes, src: AnyA
         weighted = load(windows.weights, tap * LANES) * grey
         mean, square = mean + weighted, square + weighted * grey
         covariance = covariance + weighted * load(windows.greys, tap * LANES)
-    common, noise = most(covariance + f32(_PLAIN), f32(0)), f32(2 * _PLAIN)
+    common, noise = most(covariance + f32(PLAIN_VARIANCE), f32(0)), f32(2 * PLAIN_VARIANCE)
     return common * common / ((variance + noise) * (most(square - mean * mean, f32(0)) + noise))
 
 
 @compiled
-def score_pixels(words: AnyArray, surface: Singles, pixels: AnyArray, sources: PackedSources, step: Any) -> Singles:
+def score_pixels(
+    words: AnyArray,
+    surface: Singles,
+    pixels: AnyArray,
+    sources: PackedSources,
+    step: Any,
+    limits: ColourLimits = _LIMITS,
+) -> Singles:
     """(2, n) the sum of the scores by the sources that see some pixels on a surface, and the number of these sources.
 
     `pixels` (2, n) are rows and columns, with n a multiple of LANES. `step` is one pixel of parallax.
@@ -161,7 +163,7 @@ def score_pixels(words: AnyArray, surface: Singles, pixels: AnyArray, sources: P
     height, width = sources.corners.shape[1:]
     for i in range(0, pixels.shape[1], LANES):
         rows, columns = load(pixels[0], i), load(pixels[1], i)
-        variance = _fill_windows(words, surface, rows, columns, step, windows)
+        variance = _fill_windows(words, surface, rows, columns, step, limits.window_likeness, windows)
         centre, x, y = _find_places(words, rows, columns), to_float(columns), to_float(rows)
         (grey, red, blue), own = _unpack(gather(words, centre)), gather(surface, centre)
         total = count = zero = x * f32(0)
@@ -179,9 +181,9 @@ def score_pixels(words: AnyArray, surface: Singles, pixels: AnyArray, sources: P
             _, their_red, their_blue = _unpack(gather(sources.words[n], sample))
             gain, offset = sources.tones[n, 0], sources.tones[n, 1]
             apart = abs(gain * their_grey + offset - grey) + abs(their_red - red) + abs(their_blue - blue)
-            alike = most(f32(1) - apart * f32(1 / _CENTRE_COLOUR), zero)
+            alike = most(f32(1) - apart * f32(1 / limits.centre_levels), zero)
             fit = _correlate(windows, variance, x, y, sources.corners[n], mapping)
-            score = f32(0.5) * (alike + fit) - where(nearer_px < f32(-EDGE_PX), f32(_THROUGH_COST), zero)
+            score = f32(0.5) * (alike + fit) - where(nearer_px < f32(-EDGE_PX), f32(limits.through_cost), zero)
             total, count = total + where(sees, score, zero), count + where(sees, f32(1), zero)
         store(out[0], i, total)
         store(out[1], i, count)
@@ -189,7 +191,9 @@ def score_pixels(words: AnyArray, surface: Singles, pixels: AnyArray, sources: P
 
 
 @compiled
-def take_medians(words: AnyArray, inverse: Singles, pixels: AnyArray, spacing: int) -> Singles:
+def take_medians(
+    words: AnyArray, inverse: Singles, pixels: AnyArray, spacing: int, limits: ColourLimits = _LIMITS
+) -> Singles:
     """(n,) for pixels as in `score_pixels`, the median of the inverse depths around each that look like it."""
     out = np.empty(pixels.shape[1], f32)
     values, weights = make_aligned(_DISC_TAPS * LANES), make_aligned(_DISC_TAPS * LANES)
@@ -198,7 +202,8 @@ def take_medians(words: AnyArray, inverse: Singles, pixels: AnyArray, spacing: i
         colour, total = _unpack(gather(words, _find_places(words, rows, columns))), to_float(rows) * f32(0)
         for tap in range(_DISC_TAPS):
             places = _find_places(words, rows + spacing * _DISC_DOWN[tap], columns + spacing * _DISC_ACROSS[tap])
-            value, weight = gather(inverse, places), _weigh(colour, _unpack(gather(words, places)), _MEDIAN_LIKENESS)
+            value = gather(inverse, places)
+            weight = _weigh(colour, _unpack(gather(words, places)), limits.median_likeness)
             weight = where(value > 0, weight * weight, f32(0))
             store(values, tap * LANES, value)
             store(weights, tap * LANES, weight)

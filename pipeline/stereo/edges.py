@@ -30,12 +30,8 @@ from pipeline.stereo.sweep_kernels import pick_of_three
 
 # Beyond all inverse depths, and all costs of a path.
 _HUGE = f32(1e9)
-# A path starts with the parallax between its seed and the farthest one in this square of samples, up to a limit.
-_SEED_SQUARE, _MOST_SEED_PX = np.ones((41, 41), np.uint8), 30.0
 # The surface behind an edge is a rival within this square.
 _BEHIND_SQUARE = np.ones((7, 7), np.uint8)
-# One in so many diagonals of pixels is scored, away from edges.
-_DIAGONALS = 6
 # The support of a pixel's own surface, as a byte; and what a score of 1 adds to that of a rival.
 _EVEN, _UNIT = 128, 30.0
 # The side of an edge is in doubt within this square.
@@ -81,14 +77,16 @@ def search_edges(
     colours = _convert_colours(np.asarray(cv2.pyrUp(photos.ref.colour)), photos.ref.photo.grey)
     found, sources = inverse, _pack_sources(photos) if photos.sources else None
     if options.edge_search and sources:
-        surfaces = np.array([inverse, _spread_far(inverse, is_sure, colours, step), _look_behind(inverse, step)])
+        surfaces = np.array(
+            [inverse, _spread_far(inverse, is_sure, colours, step, options), _look_behind(inverse, step)]
+        )
         is_rival = [(cv2.absdiff(surface, inverse) > EDGE_PX * step) & (inverse > 0.0) for surface in surfaces[1:]]
         for surface, mask in zip(surfaces[1:], is_rival, strict=True):
             cv2.copyTo(inverse, (~mask).view(np.uint8), surface)
         supports = _rate_surfaces(sources, _as_words(colours), surfaces, is_rival, is_sure, step, options)
         found = _choose(surfaces, supports, colours, step, options) * (inverse > 0.0)
     if options.snap_radius_px:
-        found = _snap_outlines(found, _as_words(colours), step, options.snap_radius_px)
+        found = _snap_outlines(found, _as_words(colours), step, options)
     doubt = _measure_doubt(found, inverse, step)
     if sources and is_hidden.any():
         found = found * ~_find_unsupported(sources, _as_words(colours), found, is_hidden, step, options)
@@ -100,7 +98,8 @@ def _find_unsupported(
 ) -> Bools:
     """Those of some pixels that score poorly, together with their neighbours among them."""
     places, excess = np.flatnonzero(asked), np.zeros(inverse.shape, f32)
-    total, count = score_pixels(words, inverse, _list_pixels(places, words.shape[1]), sources, f32(step))
+    pixels = _list_pixels(places, words.shape[1])
+    total, count = score_pixels(words, inverse, pixels, sources, f32(step), options.colours)
     excess.ravel()[places] = (total / np.maximum(count, 1.0))[: len(places)] - options.hidden_score
     return asked & (cv2.blur(excess, (3, 3)) < 0.0)
 
@@ -134,13 +133,14 @@ def _find_near_edges(inverse: Singles, step: float, square: Bytes) -> Bools:
     return cv2.dilate((np.maximum(across, down) > EDGE_PX * step).view(np.uint8), square) > 0
 
 
-def _spread_far(inverse: Singles, is_sure: Bools, colours: Bytes, step: float) -> AnyArray:
+def _spread_far(inverse: Singles, is_sure: Bools, colours: Bytes, step: float, options: DenseOptions) -> AnyArray:
     """For each pixel, the inverse depth of a sure one that looks like it. Farther ones reach farther."""
     at = np.s_[::STRIDE, ::STRIDE]
     values = np.ascontiguousarray(inverse[at])
-    before_px = np.minimum((values - _erode_known(values, _SEED_SQUARE)) / f32(step), f32(_MOST_SEED_PX))
+    farthest = _erode_known(values, np.ones((options.seed_samples,) * 2, np.uint8))
+    before_px = np.minimum((values - farthest) / f32(step), f32(options.most_seed_px))
     costs = np.where(is_sure[at] & (values > 0.0), before_px, _HUGE)
-    spread_values(costs, values, np.ascontiguousarray(cv2.GaussianBlur(colours, (3, 3), 0.0)[at]))
+    spread_values(costs, values, np.ascontiguousarray(cv2.GaussianBlur(colours, (3, 3), 0.0)[at]), options.colours)
     return enlarge_samples(values)
 
 
@@ -181,12 +181,14 @@ def _rate_surfaces(
     Away from edges, only some diagonals are scored. They count for the pixels between them too.
     """
     height, width = words.shape
-    is_diagonal = np.resize(np.arange(width) % _DIAGONALS == np.arange(_DIAGONALS)[:, None], (height, width))
+    period = options.scored_diagonals
+    is_diagonal = np.resize(np.arange(width) % period == np.arange(period)[:, None], (height, width))
     places = np.flatnonzero((is_rival[0] & is_diagonal) | is_rival[1])
-    units = np.where(is_rival[1].take(places), _UNIT, _UNIT * _DIAGONALS)
+    units = np.where(is_rival[1].take(places), _UNIT, _UNIT * period)
 
     def score(surface: Singles, some: AnyArray, unseen: AnyArray | float) -> AnyArray:
-        total, count = score_pixels(words, surface, _list_pixels(some, width), sources, f32(step))[:, : len(some)]
+        pixels = _list_pixels(some, width)
+        total, count = score_pixels(words, surface, pixels, sources, f32(step), options.colours)[:, : len(some)]
         return np.asarray((total + unseen) / (count + 1.0))
 
     own = score(surfaces[0], places, options.unseen_score)
@@ -208,9 +210,10 @@ def _choose(surfaces: Singles, supports: Bytes, colours: Bytes, step: float, opt
     return cv2.medianBlur(pick_of_three(words, surfaces, tuple(map(f32, costs))), 3)
 
 
-def _snap_outlines(inverse: Singles, words: AnyArray, step: float, radius_px: int) -> Singles:
+def _snap_outlines(inverse: Singles, words: AnyArray, step: float, options: DenseOptions) -> Singles:
     """Gives the pixels at edges the weighted median of those around them that look alike."""
     places = np.flatnonzero(_find_near_edges(inverse, step, _DOUBT_SQUARE) & (inverse > 0.0))
     pixels, found = _list_pixels(places, inverse.shape[1]), inverse.copy()
-    found.ravel()[places] = take_medians(words, inverse, pixels, max(round(radius_px / 3), 1))[: len(places)]
+    spacing = max(round(options.snap_radius_px / 3), 1)
+    found.ravel()[places] = take_medians(words, inverse, pixels, spacing, options.colours)[: len(places)]
     return found

@@ -6,6 +6,8 @@ Leaves move, and twigs lie at many depths, so no small window looks the same in 
 2. Correlate their pattern with the sources, with its sign. A wrong depth then gets 0, as does one outside a source.
 3. The depths that correlate nearly as well as the best give the sigma. In a crown, that is its roughness.
 4. Check these maps against each other as the fine ones are, and add what stays to the fine samples.
+
+Lengths are in pixels of the coarse size, or in its samples of 2 by 2.
 """
 
 from __future__ import annotations
@@ -21,27 +23,19 @@ from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints, Singles
 from pipeline.geometry.compiled import in_place
 from pipeline.geometry.lanes import LANES, add_up, gather, load, store, to_int, where
 from pipeline.stereo.consistency import STRIDE, CheckedDepths, RawDepths, check_depths
-from pipeline.stereo.options import DenseOptions
+from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.sweep import GreyView, measure_parallax_step
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
 
-# A view is halved until its longer side is below this. All other lengths are in its pixels, or in samples of 2 by 2.
-_LONGEST_PX = 480
-# Sigmas of the blurs between which light and shade of boughs lie, px.
-_BOUGHS_PX = 0.7, 4.0
-# Added to grey values, so that the ratios of dark ones stay tame. The least contrast of a pattern, as such a ratio.
-_DARK, _LEAST_CONTRAST = 20.0, 0.03
 # Narrower places are hidden behind an edge.
 _LEAST_AREA = np.ones((3, 3), np.uint8)
-# The box filters of the window, and those of the surroundings whose depths a window prefers; each is applied twice.
-_WINDOW, _SURROUNDINGS = (5, 5), (9, 9)
 
 
-def count_halvings(view: PinholeView, levels: int) -> int:
+def count_halvings(view: PinholeView, levels: int, options: DenseOptions = DENSE_OPTIONS) -> int:
     """How often a view that can be halved `levels` times is halved for the sweep."""
     longer_px = max(view.pinhole.width, view.pinhole.height)
-    return min(max(int(np.ceil(np.log2(longer_px / _LONGEST_PX))), 0), levels - 1)
+    return min(max(int(np.ceil(np.log2(longer_px / options.foliage_longest_px))), 0), levels - 1)
 
 
 def sweep_foliage(
@@ -56,8 +50,8 @@ def sweep_foliage(
     found[0] = cv2.resize(known, size, interpolation=cv2.INTER_NEAREST_EXACT) * ~is_open
     found[1] = step = measure_parallax_step(ref.view, [one.view for one in sources], seeds)
     # Without the measured things, whose outlines would lend them their depth.
-    pattern, contrast = _find_pattern(ref.grey * _enlarge(is_open))
-    is_open &= contrast[::STRIDE, ::STRIDE] > _LEAST_CONTRAST
+    pattern, contrast = _find_pattern(ref.grey * _enlarge(is_open), options)
+    is_open &= contrast[::STRIDE, ::STRIDE] > options.foliage_contrast
     if (is_open := cv2.morphologyEx(is_open.view(np.uint8), cv2.MORPH_OPEN, _LEAST_AREA) > 0).any():
         farthest, nearest = np.quantile(1.0 / ref.view.project(seeds)[1], (0.01, 0.99)) * (
             options.foliage_farther,
@@ -65,7 +59,8 @@ def sweep_foliage(
         )
         count = min(LANES * int(np.ceil((nearest - farthest) / step / LANES)), options.foliage_planes)
         planes, apart = np.linspace(farthest, nearest, count, dtype=f32, retstep=True)
-        plane, sigma, support = _pick_planes(_correlate(ref.view, pattern, sources, is_open, planes), is_open, options)
+        products = _correlate(ref.view, pattern, sources, is_open, planes, options)
+        plane, sigma, support = _pick_planes(products, is_open, options)
         found[:, is_open] = (farthest + apart * plane) * (support > 0.0), apart * sigma, support
     return RawDepths.from_search(np.array([_enlarge(layer) for layer in found]), _for_foliage(options))
 
@@ -120,26 +115,33 @@ def _enlarge(samples: AnyArray) -> AnyArray:
     return samples.repeat(STRIDE, axis=0).repeat(STRIDE, axis=1)
 
 
-def _find_pattern(grey: AnyArray) -> tuple[Singles, Singles]:
+def _find_pattern(grey: AnyArray, options: DenseOptions) -> tuple[Singles, Singles]:
     """Light and shade with a mean of 0 and a variance of up to 1; and their contrast. Both are 0 where the grey is."""
-    shade, weight = np.log(grey + f32(_DARK)), (grey > 0).astype(f32)
-    fine, wide = (cv2.GaussianBlur(weight, (0, 0), sigma_px) + f32(1e-6) for sigma_px in _BOUGHS_PX)
+    fine_px, wide_px = options.foliage_boughs_px
+    shade, weight = np.log(grey + f32(options.foliage_dark_levels)), (grey > 0).astype(f32)
+    fine, wide = (cv2.GaussianBlur(weight, (0, 0), sigma_px) + f32(1e-6) for sigma_px in (fine_px, wide_px))
 
     def blur(values: AnyArray, sigma_px: float) -> AnyArray:
         return cv2.GaussianBlur(values * weight, (0, 0), sigma_px)
 
-    pattern = weight * (blur(shade, _BOUGHS_PX[0]) / fine - blur(shade, _BOUGHS_PX[1]) / wide)
-    variance = blur(pattern**2, _BOUGHS_PX[1]) / wide
-    return pattern / np.sqrt(variance + f32(_LEAST_CONTRAST**2)), weight * np.sqrt(variance)
+    pattern = weight * (blur(shade, fine_px) / fine - blur(shade, wide_px) / wide)
+    variance = blur(pattern**2, wide_px) / wide
+    return pattern / np.sqrt(variance + f32(options.foliage_contrast**2)), weight * np.sqrt(variance)
 
 
 def _correlate(
-    view: PinholeView, pattern: Singles, sources: Sequence[GreyView], is_open: Bools, planes: Singles
+    view: PinholeView,
+    pattern: Singles,
+    sources: Sequence[GreyView],
+    is_open: Bools,
+    planes: Singles,
+    options: DenseOptions,
 ) -> Singles:
     """(open samples, planes) the mean product of the patterns in each sample, summed over the sources."""
     samples, products = np.ascontiguousarray(np.argwhere(is_open)), np.zeros((is_open.sum(), len(planes)), f32)
     for src in sources:
-        _add_products(pattern, samples, view.mapping_to(src.view), _find_pattern(src.grey)[0], planes, products)
+        theirs = _find_pattern(src.grey, options)[0]
+        _add_products(pattern, samples, view.mapping_to(src.view), theirs, planes, products)
     return products
 
 
@@ -170,10 +172,11 @@ def _pick_planes(products: Singles, is_open: Bools, options: DenseOptions) -> Si
     is_open = is_open[top : top + rows, left : left + columns]
     volume: AnyArray = np.zeros((rows, columns, products.shape[1]), f32)
     volume[is_open] = products
-    volume = cv2.blur(cv2.blur(volume, _WINDOW), _WINDOW)
+    window, surroundings = (options.foliage_window,) * 2, (options.foliage_around,) * 2
+    volume = cv2.blur(cv2.blur(volume, window), window)
     correlations = volume[is_open]
     squares = np.square(np.maximum(volume, 0.0, out=volume), out=volume)
-    around = cv2.blur(cv2.blur(cv2.blur(squares, _SURROUNDINGS), _SURROUNDINGS)[is_open], (5, 1))
+    around = cv2.blur(cv2.blur(cv2.blur(squares, surroundings), surroundings)[is_open], (5, 1))
     scores = correlations + f32(options.foliage_surroundings) * np.sqrt(np.maximum(around, 0.0))
     best, rows_at, numbers = scores.argmax(axis=1), np.arange(len(scores)), np.arange(scores.shape[1], dtype=f32)
     weights = np.maximum(scores - f32(options.foliage_rival_share) * scores[rows_at, best, None], 0.0)

@@ -4,8 +4,20 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf, radians
+from typing import NamedTuple
 
 from pipeline.engine.rules import rule
+
+
+class ColourLimits(NamedTuple):
+    """Those of the loops at edges. Compiled code takes a tuple, but no dataclass."""
+
+    window_likeness: float = 7.0  # This difference of colour halves the weight of a pixel in a window
+    median_likeness: float = 20.0  # This one halves its weight in a median twice
+    centre_levels: float = 30.0  # Half of a score comes from the central pixels, and ends at this sum of differences
+    through_cost: float = 0.25  # A source whose own map looks through a place takes this from its score
+    step_cost: float = 0.6  # Of each step of a path
+    noise_levels: float = 3.0  # The sum of the differences of colour that a step gets for free
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,10 +105,17 @@ class DenseOptions:
     foliage_patch: int = rule(48, off=0)
 
     # Limits within the plan.
+    most_sources: int = 6  # Views in which one is searched
+    most_cover: float = 3.3  # Together they cover it up to about so many times; the time of the search grows with this
+    best_parallax_rad: float = radians(6.5)  # More is more accurate, but trees and walls then look different
+    same_place_rad: float = radians(0.5)  # A photo with less, as after a turn on the spot, would support any depth
+    unproven_worth: float = 0.75  # A view without sparse matches in common may have other light, or a worse pose
+    most_neighbours: int = 14  # Maps that check one
     same_side_rad: float = radians(60.0)  # Views count against each other only within this angle
     rough_step_px: float = 16.0  # A wall or a crown changes the depth among 3 by 3 samples by more pixel sizes
     rough_share: float = 0.1  # A block with this share of rough or unconfirmed samples gets all `rough_maps`
     most_lenders: int = 40  # Maps from which the rest of a map is drawn
+    drawn_step_share: float = 0.3  # The sigma of a drawn depth includes this share of the range around it
 
     # Limits within the rules of the sky.
     sky_smooth_levels: int = 8  # A smooth sample differs from its neighbours by less, in each colour
@@ -107,9 +126,15 @@ class DenseOptions:
     solid_share: float = 0.2  # With this share of measured depths, a region or a floating thing is solid
     sky_exposure: float = 0.4  # Two colours are alike if their logarithms differ by less in their mean
     sky_hue: float = 0.12  # Each must also differ from that mean by less than this
+    sky_dark_levels: float = 10.0  # Added to colours, so that the ratios of dark ones stay tame
+    sky_stride: int = 4  # The comparison takes every so many rows and columns of samples
     sky_blocked_weight: float = 0.1  # A measured thing in its place counts against a region with this weight
 
     # Limits within the search at edges.
+    colours: ColourLimits = ColourLimits()  # noqa: RUF009 - immutable
+    seed_samples: int = 41  # A path starts with the parallax between its seed and the farthest one in such a square
+    most_seed_px: float = 30.0  # The limit of that
+    scored_diagonals: int = 6  # One in so many diagonals of pixels is scored, away from edges
     unseen_score: float = 0.45  # A score counts as if one more source gave this one
     unseen_share: float = 0.7  # For a rival, that is at most this share of the pixel's own score
     sure_gain: float = 0.03  # Added to the score of a sure depth
@@ -119,6 +144,12 @@ class DenseOptions:
     edge_contrast: float = 6.0  # This contrast halves it
 
     # Limits within the sweep of foliage.
+    foliage_longest_px: int = 480  # A view is halved until its longer side is below this
+    foliage_boughs_px: tuple[float, float] = 0.7, 4.0  # Light and shade of boughs lie between blurs of these sigmas
+    foliage_dark_levels: float = 20.0  # Added to grey values, so that the ratios of dark ones stay tame
+    foliage_contrast: float = 0.03  # The least of a pattern, as such a ratio
+    foliage_window: int = 5  # The side of its box filter, which is applied twice
+    foliage_around: int = 9  # Likewise, of the surroundings whose depths a window prefers
     foliage_known_share: float = 0.25  # A coarse sample is sought if fewer of its fine ones have a depth
     foliage_sources: int = 4  # Farther sources see a crown from another side, and only add noise
     foliage_farther: float = 0.9  # The sweep begins at this multiple of the inverse depths of the sparse points

@@ -25,10 +25,9 @@ class Region:
     @classmethod
     def from_blocks(cls, blocks: Bools, view: PinholeView, levels: int) -> Region:
         """From a mask with the shape of `average_blocks`."""
-        cells = blocks.repeat(_BLOCK, axis=0).repeat(_BLOCK, axis=1)
-        return cls(
-            np.ascontiguousarray(cells[: view.pinhole.height >> levels, : view.pinhole.width >> levels]), 2**levels
-        )
+        rows, columns = view.pinhole.height >> levels, view.pinhole.width >> levels
+        cells = blocks.repeat(_BLOCK, axis=0).repeat(_BLOCK, axis=1)[:rows, :columns]
+        return cls(cells.copy(), 2**levels)
 
     def widen(self) -> Region:
         """With one more cell all around, for the windows at its border."""
@@ -37,9 +36,8 @@ class Region:
     def mask(self, stride: int = 1) -> Bools:
         """Its pixels in the whole view, or those of every so many rows and columns."""
         factor = self.cell_px // stride
-        return cv2.resize(self.cells.view(np.uint8), None, fx=factor, fy=factor, interpolation=cv2.INTER_NEAREST).view(
-            np.bool_
-        )
+        pixels = cv2.resize(self.cells.view(np.uint8), None, fx=factor, fy=factor, interpolation=cv2.INTER_NEAREST)
+        return pixels.view(np.bool_)
 
     def crop(self, view: PinholeView) -> PinholeView:
         """The view of its rectangle."""
@@ -86,7 +84,9 @@ def choose_blocks(
     # Ranks grow with the square of the distance. A half more puts the limits between whole ranks.
     rank = cv2.remap(np.sqrt(ranks), nodes[0], nodes[1], cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE) ** 2 + 0.5
     finished = rank < options.finished_maps + roughness * options.rough_maps
-    finished &= _frame_blocks(np.where(rank < options.finished_maps, rank.size, finished) - options.frame_cost)
+    # The cost of the later steps follows the rectangle. It must hold the blocks that no other view finishes.
+    worth = np.where(rank < options.finished_maps, rank.size, finished)
+    finished &= _frame_blocks(worth - options.frame_cost)
     return finished | (rank < options.smooth_maps), finished
 
 
@@ -94,8 +94,10 @@ def _frame_blocks(gains: Floats) -> Bools:
     """The rectangle with the largest sum of gains (rows, columns); empty if no sum is positive."""
     above = np.pad(gains.cumsum(axis=0).cumsum(axis=1), ((1, 0), (1, 0)))
     # By top, bottom and right side: the sum from the left rim on.
-    strips = np.triu(np.ones((len(above),) * 2))[..., None] * (above[None] - above[:, None])
-    top, bottom, right = np.unravel_index(np.argmax(strips - np.minimum.accumulate(strips, axis=2)), strips.shape)
+    strips = above[None] - above[:, None]
+    strips[np.tril_indices(len(above))] = 0.0
+    best_sums = strips - np.minimum.accumulate(strips, axis=2)
+    top, bottom, right = np.unravel_index(best_sums.argmax(), best_sums.shape)
     left = np.argmin(strips[top, bottom, : right + 1])
     frame = np.zeros(gains.shape, np.bool_)
     frame[top:bottom, left:right] = True

@@ -24,10 +24,6 @@ from pipeline.stereo.views import PinholeView, grid_pixels
 
 # Nearer to its outline, a region shares the depths of what stands before it. In samples.
 _INNER_SQUARE = np.ones((7, 7), np.uint8)
-# Added to colours, so that the ratios of dark ones stay tame.
-_DARK = 10.0
-# The comparison takes every so many rows and columns of samples.
-_FEW = 4
 _SQUARE = np.ones((3, 3), np.uint8)
 
 
@@ -92,7 +88,8 @@ def _measure_changes(colour: AnyArray) -> AnyArray:
 def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: int, options: DenseOptions) -> Floats:
     """(count,) the share of each region that the sources show smooth and alike at infinity; 1 if none shows it."""
     view, same, seen = photos.ref.photo.view, np.zeros(count), np.zeros(count)
-    rows, columns = (_FEW * index for index in np.nonzero(regions[::_FEW, ::_FEW]))
+    few = options.sky_stride
+    rows, columns = (few * index for index in np.nonzero(regions[::few, ::few]))
     rays = view.points(STRIDE * np.column_stack([columns, rows]), np.ones(len(rows))) - view.pose.centre
     for src in photos.sources if len(rays) else ():
         pixels = src.photo.view.project(src.photo.view.pose.centre + rays)[0]
@@ -113,7 +110,7 @@ def _rate_infinity(photos: NearPhotos, colour: AnyArray, regions: Ints, count: i
 
 
 def _are_alike(ours: Bytes, theirs: Bytes, options: DenseOptions) -> Bools:
-    ratios = np.log((theirs + f32(_DARK)) / (ours + f32(_DARK)))
+    ratios = np.log((theirs + f32(options.sky_dark_levels)) / (ours + f32(options.sky_dark_levels)))
     exposure = ratios.mean(axis=1)
     return np.asarray(
         (np.abs(exposure) < options.sky_exposure) & (np.abs(ratios.T - exposure).max(axis=0) < options.sky_hue)

@@ -17,16 +17,10 @@ from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
 from pipeline.stereo.views import PinholeView, grid_pixels
 
-_CANDIDATES, _NODES = 200, 14
-_MOST_SOURCES, _MOST_NEIGHBOURS = 6, 14
-# The sources together cover the view up to about this number of times; the time of the search grows with it.
-_MOST_COVER = 3.3
-# More parallax is more accurate, but trees and walls then look different in both views.
-_BEST_PARALLAX_RAD = np.radians(6.5)
-# A photo from the same place, as after a turn on the spot, would support any depth.
-_SAME_PLACE_RAD = np.radians(0.5)
-# A view without sparse matches in common may have other light, or a pose that fits less well.
-_UNPROVEN = 0.75
+# Views that are compared with each one.
+_CANDIDATES = 200
+# Places along each side of a view.
+_NODES = 14
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +68,11 @@ def plan_views(
     finished = {name: _estimate_chance(one, options.finished_maps, deepest) for name, one in ranks.items()}
     for name in names:
         overlaps, is_partial = measure(name), ranks[name].any()
-        sources = _choose_sources(overlaps, shared[name])
+        sources = _choose_sources(overlaps, shared[name], options)
         # The nearest cameras decide which view gives a point.
-        checks = overlaps.look_up(searched) / (1.0 + overlaps.parallax_rad / _BEST_PARALLAX_RAD)
-        neighbours = overlaps.name(_cover(checks[:, finished[name] > 0.0], sources, _MOST_NEIGHBOURS))
-        # Nearly every place must come from a view that surely finishes it.
+        checks = overlaps.look_up(searched) / (1.0 + overlaps.parallax_rad / options.best_parallax_rad)
+        neighbours = overlaps.name(_cover(checks[:, finished[name] > 0.0], sources, options.most_neighbours))
+        # The power leaves little worth to a view that finishes a place only if it is rough.
         lends = overlaps.look_up(finished) ** 4 * (finished[name] < 1.0)
         lenders = _cover(lends, [], options.most_lenders) if is_partial else []
         nearer = _nearer_points(views[name], ahead[name], np.concatenate([seen[one] for one in neighbours]))
@@ -156,15 +150,15 @@ def _nearer_points(view: PinholeView, own: Floats, others: Floats) -> Floats:
     return found[:: max(30 * len(found) // len(own), 3)]
 
 
-def _choose_sources(overlaps: _Overlaps, partners: Collection[str]) -> list[int]:
+def _choose_sources(overlaps: _Overlaps, partners: Collection[str], options: DenseOptions) -> list[int]:
     """Views such that each part of this one has some with good parallax."""
-    names, visible, parallax = overlaps.names, overlaps.visible, overlaps.parallax_rad / _BEST_PARALLAX_RAD
+    names, visible, parallax = overlaps.names, overlaps.visible, overlaps.parallax_rad / options.best_parallax_rad
     worth = visible * np.minimum(overlaps.zoom, 1.0 / overlaps.zoom) ** 2 * 2.0 * parallax / (1.0 + parallax**2)
-    worth *= np.array([[1.0 if name in partners else _UNPROVEN] for name in names])
-    worth[parallax.max(axis=1) * _BEST_PARALLAX_RAD < _SAME_PLACE_RAD] = 0.0
-    sources = _cover(worth, [], _MOST_SOURCES) or [names.index(min(partners))]
+    worth *= np.array([[1.0 if name in partners else options.unproven_worth] for name in names])
+    worth[parallax.max(axis=1) * options.best_parallax_rad < options.same_place_rad] = 0.0
+    sources = _cover(worth, [], options.most_sources) or [names.index(min(partners))]
     before = np.cumsum([0.0, *visible[sources].mean(axis=1)])[:-1]
-    return [k for k, cover in zip(sources, before, strict=True) if cover < _MOST_COVER]
+    return [k for k, cover in zip(sources, before, strict=True) if cover < options.most_cover]
 
 
 def _cover(worth: Floats, given: list[int], count: int) -> list[int]:

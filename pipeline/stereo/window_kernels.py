@@ -35,7 +35,7 @@ _SAMPLES = 8.0
 # Sigma of the best matches, px.
 _BEST_PX = 0.05
 # Two plain windows fit each other: this is added to their covariance, and twice as much to their variances.
-_PLAIN = 0.15
+PLAIN_VARIANCE = 0.15
 # This share of the support comes from the central pixels alone.
 _CENTRE_SHARE = 0.25
 # It ends where they differ by this number of grey levels.
@@ -258,7 +258,7 @@ def _add_support(tile: _Tile, warped: Singles, taps: Ints, tone: Singles, suppor
             weight, cell = load(tile.weights, i * len(taps) + k * LANES), i + taps[k]
             sums = _add_tap(sums, weight, load(tile.grey, cell), load(warped, cell))
         covariance, variance = _take_moments(tile, i, sums)
-        common, noise = most(covariance + f32(_PLAIN), f32(0)), f32(2 * _PLAIN)
+        common, noise = most(covariance + f32(PLAIN_VARIANCE), f32(0)), f32(2 * PLAIN_VARIANCE)
         fit = common * common / ((load(tile.variance, i) + noise) * (variance + noise))
         apart = (gain * middle + offset - centre) * f32(1 / _CENTRE_GREY)
         alike = most(f32(1) - abs(apart), f32(0))

@@ -8,6 +8,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.stereo import consistency
 from pipeline.stereo import sweep_kernels as kernels
+from pipeline.stereo.edge_kernels import spread_values
 from pipeline.stereo.views import PinholeView
 
 NOISE = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(48, 72)), (0, 0), 1.0)
@@ -62,3 +63,12 @@ def test_confirmed_samples_become_the_depths_of_the_photo():
     assert np.isnan(depth_m[:, :30]).all()
     assert depth_m[:, 34:60] == pytest.approx(20.0)
     assert sigma_m[:, 34:60] == pytest.approx(0.1, rel=0.01)
+
+
+@pytest.mark.slow
+def test_the_loops_at_edges_need_no_limits():
+    costs, values = np.full((4, 6), 1e9, np.float32), np.zeros((4, 6), np.float32)
+    costs[1, 1], values[1, 1] = 0.0, 7.0
+    spread_values(costs, values, np.zeros((4, 6, 3), np.uint8))
+    assert values[1, 4] == 7.0
+    assert costs[1, 4] == pytest.approx(3 * 0.6)

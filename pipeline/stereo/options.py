@@ -29,7 +29,7 @@ class DenseOptions:
     # Only this number of them are checked and completed. The others just confirm these, which saves time.
     finished_maps: float = rule(2.0, off=4.0)
     # Where these show a wall or a crown, or confirm nothing, up to this number more are searched and finished.
-    rough_maps: float = rule(14.0, off=0.0)
+    rough_maps: float = rule(16.0, off=0.0)
     # Rough blocks are left out if they fill less than this share of what they add to a rectangle. That saves time.
     frame_cost: float = rule(0.1, off=0.0)
     # A view is searched whole if this share of it is needed anyway. The rest costs little, and shows the poles.

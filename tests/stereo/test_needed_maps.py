@@ -59,7 +59,7 @@ def test_the_maps_of_a_place_do_not_grow_with_the_overlap(step_m, count):
     assert 1.5 < finished.mean() < 3.0
     assert np.mean(searched >= 3) > 0.95
     shown = 128.0 * 96.0 / step_m**2
-    assert count_maps(views, plans, ground, 1.0)[1].mean() == pytest.approx(min(shown, 16.0), rel=0.2)
+    assert count_maps(views, plans, ground, 1.0)[1].mean() == pytest.approx(min(shown, 18.0), rel=0.2)
 
 
 def test_four_photos_are_searched_whole():

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 
 from pipeline._released.orientation import MatchedRays, measure_pair
 from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.engine.stage import Context
 from pipeline.flight import Flight
 from pipeline.geometry.arrays import Floats, Ints
@@ -26,7 +27,6 @@ from pipeline.images.image_files import ImageFile, image_files
 from pipeline.orientation.graph_averaging import SCHEDULE, weigh_robustly
 from pipeline.orientation.links import LinkedPhoto, fit_link
 from pipeline.orientation.log_checks import _WRONG_RAD, LogVerdict, suggest_mount
-from pipeline.orientation.log_fit import WRONG_SIGMAS
 from pipeline.orientation.rotation_averaging import LINK_SIGMA_RAD
 from pipeline.orientation.scene_distance import combine_pairs
 from pipeline.orientation.view_graph import ViewGraph

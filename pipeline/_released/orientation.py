@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 import cv2
 import numpy as np
 
+from pipeline.engine.findings import WRONG_SIGMAS
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.epipolar import EpipolarResiduals, intersect_rays
 from pipeline.geometry.matches import MatchRays
@@ -17,7 +18,6 @@ from pipeline.geometry.rotations import rotation_from_vector, vector_from_rotati
 from pipeline.orientation import reconstruction
 from pipeline.orientation.global_positioning import FreeNetwork, position_cameras
 from pipeline.orientation.links import Link, unit_vectors
-from pipeline.orientation.log_fit import WRONG_SIGMAS
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.placement import fit_placement, place_poses
 from pipeline.orientation.rotation_averaging import average_relative_rotations

@@ -46,9 +46,8 @@ class CheckedDepths:
 
     def paste(self, region: Region) -> CheckedDepths:
         """The samples of a whole view, from those of the rectangle of a region."""
-        layers = (region.paste(one, STRIDE) for one in (self.inverse, self.sigma, self.n_maps, self.is_best))
-        spacing = None if self.spacing is None else region.paste(self.spacing, STRIDE)
-        return CheckedDepths(*layers, spacing=spacing)
+        layers = self.inverse, self.sigma, self.n_maps, self.is_best, self.spacing
+        return CheckedDepths(*(region.paste(one, STRIDE) for one in layers if one is not None))
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.images.image_files import ImageFile, image_files
 from pipeline.orientation.fixed_content import find_fixed_content
 from pipeline.stereo.dense_photos import DenseJob
-from pipeline.stereo.sweep import GreyView, search_depths
+from pipeline.stereo.sweep import search_depths
 from pipeline.stereo.view_selection import ViewPlan
 from pipeline.stereo.views import PinholeView
 from tests.support.flights import SMALL, epitransfer, outputs
@@ -112,7 +112,7 @@ def test_a_leg_and_a_text_get_no_dense_depths(with_leg: Path, tmp_path: Path) ->
     job = DenseJob(flight, {}, views, 2, 500.0, None, 100, tmp_path, tmp_path)  # type: ignore[arg-type]
     for name in names:
         job.prepare(ViewPlan(name, np.empty((0, 3)), (), (), ()))
-    before, ref, after = (GreyView(views[name], job._load(name, "grey")) for name in names)
+    before, ref, after = map(job.load_view, names)
     seeds = ref.view.points(np.random.default_rng(0).uniform(0, SMALL.height, (50, 2)), np.full(50, 80.0))
     has_depth = search_depths(ref, [before, after], seeds, 2)[0] > 0.0
     assert has_depth.mean() > 0.7

@@ -57,7 +57,10 @@ def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
 @pytest.mark.slow
 def test_few_photos_all_need_their_maps(dense_run, small_run, tmp_path):
     run = run_dense(copied(small_run, tmp_path / "run"), "--set", "dense.maps=all")
-    assert outputs(run) == outputs(dense_run)
+    # The files of the points also name the settings.
+    ours, theirs = ({k: v for k, v in outputs(one).items() if "dense/points" not in k} for one in (run, dense_run))
+    assert ours == theirs
+    assert pq.read_table(run / "dense" / "points").equals(pq.read_table(dense_run / "dense" / "points"))
 
 
 @pytest.mark.slow

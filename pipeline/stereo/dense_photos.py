@@ -203,11 +203,12 @@ class DenseJob:
         """Searches the blocks that it lacks; `roughness` (rows, columns) is from 0 to 1."""
         name, view = plan.frame_id, self.views[plan.frame_id]
         searched, finished = choose_blocks(plan.ranks, roughness, view, self.levels, self.options)
-        raw, lacking = RawDepths.unknown(view), searched
         if self._file(name, "search").exists():
             # A copy, since the file is replaced.
             before = deepcopy(self._load(name, "search"))
             raw, lacking = before.raw, searched & ~before.searched
+        else:
+            raw, lacking = RawDepths.unknown(view), searched
         if lacking.any():
             region = Region.from_blocks(lacking, view, self.levels)
             wider = region.widen()
@@ -279,8 +280,8 @@ class DenseJob:
             points = self._make_points(name, checked, cell[checked.is_best[kept]], anchors, errors)
             own = self._load(name, "photo")
             tones = ((self.views[other], self._load(other, "photo").tones) for other in plan.neighbours)
-            searched = inverse * self._load_region(name).mask(STRIDE)
-            colour = balance_colours(view, own.colour, searched, own.tones, tones)
+            finished = inverse * self._load_region(name).mask(STRIDE)
+            colour = balance_colours(view, own.colour, finished, own.tones, tones)
             points["red"], points["green"], points["blue"] = colour[checked.is_best].T
         filled = np.count_nonzero(bands[0] > 0.0) / bands[0].size
         self._save_points(name, points, filled, 0.0 if sky is None else float(sky.mean()))

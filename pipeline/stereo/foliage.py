@@ -118,7 +118,8 @@ def _enlarge(samples: AnyArray) -> AnyArray:
 def _find_pattern(grey: AnyArray, options: DenseOptions) -> tuple[Singles, Singles]:
     """Light and shade with a mean of 0 and a variance of up to 1; and their contrast. Both are 0 where the grey is."""
     fine_px, wide_px = options.foliage_boughs_px
-    shade, weight = np.log(grey + f32(options.foliage_dark_levels)), (grey > 0).astype(f32)
+    shade = np.log(grey + f32(options.foliage_dark_levels))
+    weight = (grey > 0).astype(f32)
     fine, wide = (cv2.GaussianBlur(weight, (0, 0), sigma_px) + f32(1e-6) for sigma_px in (fine_px, wide_px))
 
     def blur(values: AnyArray, sigma_px: float) -> AnyArray:

@@ -20,7 +20,7 @@ from pipeline.geometry.arrays import AnyArray, Bools, Bytes, Floats, Ints, Singl
 from pipeline.stereo.consistency import STRIDE
 from pipeline.stereo.edges import NearPhotos
 from pipeline.stereo.options import DenseOptions
-from pipeline.stereo.views import PinholeView, grid_pixels
+from pipeline.stereo.views import PinholeView
 
 # Nearer to its outline, a region shares the depths of what stands before it. In samples.
 _INNER_SQUARE = np.ones((7, 7), np.uint8)
@@ -38,8 +38,7 @@ class SkySamples:
 def find_sky(photos: NearPhotos, inverse: Singles, is_measured: Bools, up: Floats, options: DenseOptions) -> SkySamples:
     """`inverse` (rows, columns) has the measured and guessed inverse depths of the samples; `up` is a unit vector."""
     view, grey = photos.ref.photo.view, photos.ref.photo.grey[::STRIDE, ::STRIDE]
-    corners = view.pinhole.rays(grid_pixels(view.pinhole, 2)) @ view.pose.rotation.T
-    if not options.sky or np.all(corners @ up <= 0.0):
+    if not options.sky or not view.shows_horizon(up):
         return SkySamples(*np.zeros((2, *grey.shape), np.bool_))
     colour, sines = cv2.GaussianBlur(photos.ref.colour, (3, 3), 0.0), _measure_elevations(view, up)
     is_inside = cv2.erode(grey, _SQUARE, iterations=2, borderValue=(0,)) > 0

@@ -137,8 +137,7 @@ def _rank(view: PinholeView, overlaps: _Overlaps, enough: float, options: DenseO
     is_finer = overlaps.visible & (overlaps.zoom > 1.0) & (overlaps.parallax_rad < options.same_side_rad)
     ranks = is_finer.sum(axis=0, dtype=np.float32)
     # No other map can tell a view where its sky is.
-    corners = view.pinhole.rays(grid_pixels(view.pinhole, 2)) @ view.pose.rotation.T
-    is_whole = np.any(corners[:, 2] > 0.0) or np.mean(ranks < enough) >= options.whole_share
+    is_whole = view.shows_horizon(np.array([0.0, 0.0, 1.0])) or np.mean(ranks < enough) >= options.whole_share
     return np.zeros_like(ranks) if is_whole else ranks
 
 

@@ -73,6 +73,11 @@ class PinholeView:
         )
         return replace(self, pinhole=pinhole)
 
+    def shows_horizon(self, up: Floats) -> bool:
+        """Whether a corner looks above the horizon; `up` (3,) is the vertical."""
+        corners = self.pinhole.rays(grid_pixels(self.pinhole, 2)) @ self.pose.rotation.T
+        return bool(np.any(corners @ up > 0.0))
+
     def points(self, pixels: AnyArray, depth_m: AnyArray) -> Floats:
         """(n, 3) ENU of pixels (n, 2) of the view with their depths (n,)."""
         x, y = pixels[:, 0] - self.pinhole.cx, pixels[:, 1] - self.pinhole.cy

@@ -87,23 +87,18 @@ class CompleteDepths:
         inverse, sigma = np.zeros((2, view.pinhole.height, view.pinhole.width), f32)
         return cls(inverse, sigma, np.inf)
 
-    def paste(self, region: Region) -> CompleteDepths:
-        """The map of a whole view, from that of the rectangle of a region."""
+    def paste(self, region: Region, inverse: Singles, sigma: Singles) -> CompleteDepths:
+        """The map of a whole view: that of the rectangle of a region, and a result of `draw_maps` around the region."""
+        own = region.paste(self.inverse)
+        # What the search left empty stays so, except at the region's border: the medians cut its corners.
+        is_inner = cv2.erode(region.mask().view(np.uint8), _WINDOW) > 0
+        is_drawn = (own == 0.0) & ~is_inner
         return CompleteDepths(
-            region.paste(self.inverse),
-            region.paste(self.sigma),
+            np.where(is_drawn, enlarge_samples(inverse), own),
+            np.where(is_drawn, enlarge_samples(sigma), region.paste(self.sigma)),
             self.largest_sigma,
             is_sky=None if self.is_sky is None else region.paste(self.is_sky),
             is_confirmed=None if self.is_confirmed is None else region.paste(self.is_confirmed, STRIDE),
-        )
-
-    def with_drawn(self, inverse: Singles, sigma: Singles) -> CompleteDepths:
-        """With a result of `draw_maps` wherever it has no depth."""
-        is_drawn = self.inverse == 0.0
-        return replace(
-            self,
-            inverse=np.where(is_drawn, enlarge_samples(inverse), self.inverse),
-            sigma=np.where(is_drawn, enlarge_samples(sigma), self.sigma),
             is_drawn=is_drawn,
         )
 

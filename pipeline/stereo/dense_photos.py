@@ -44,7 +44,7 @@ from pipeline.stereo.depth_files import (
     write_local_sigma,
     write_sky,
 )
-from pipeline.stereo.drawing import LentMap, draw_maps, find_rough
+from pipeline.stereo.drawing import LentMap, draw_maps, find_rough, sketch_map
 from pipeline.stereo.edges import ColourView, NearPhotos
 from pipeline.stereo.foliage import add_foliage, count_halvings, sweep_foliage
 from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
@@ -144,11 +144,16 @@ class DenseJob:
             self._search(plan, 0.0)
 
     def check_early(self, plan: ViewPlan) -> None:
-        """Step 3: stores some of the depths that these maps confirm."""
-        name = plan.frame_id
-        if not self._file(name, "early").exists():
-            checked, view = self._check(plan), self._load_region(name).crop(self.views[name])
-            self._save(name, "early", LentMap(view, checked.inverse, checked.sigma).halve())
+        """Step 3: stores a sketch of what these maps show."""
+        name, view = plan.frame_id, self.views[plan.frame_id]
+        if self._file(name, "early").exists():
+            return
+        raw, searched, finished = self._load(name, "search")
+        region = Region.from_blocks(searched, view, self.levels)
+        unchecked = region.cut(raw.inverse)[::STRIDE, ::STRIDE]
+        checked = self._check(plan, region).inverse
+        is_finished = region.cut(finished.mask(STRIDE), STRIDE)
+        self._save(name, "early", sketch_map(region.crop(view), unchecked, checked, is_finished, self.options))
 
     def search_more(self, plan: ViewPlan) -> None:
         """Step 4: adds the unchecked depths of the places that are rough in the maps of step 3."""
@@ -162,7 +167,8 @@ class DenseJob:
         name = plan.frame_id
         if self._file(name, "check").exists():
             return
-        region, checked, coarse = self._load_region(name), self._check(plan), None
+        region = self._load_region(name)
+        checked, coarse = self._check(plan, region), None
         ref = self.load_view(name).crop(region)
         if plan.sources[1:] and self.options.foliage and region.cells.any():
             sources = [self.load_view(other) for other in plan.sources]
@@ -190,9 +196,9 @@ class DenseJob:
         self.complete(plan)
         if not self._file(name, "points").exists():
             checked, part = self._load(name, "part")
-            drawn = draw_maps(self.views[name], self._load_lent(plan, "samples"), self.options)
+            drawn = draw_maps(self.views[name], self._load_lent(plan, "samples"))
             region = self._load_region(name)
-            self._write_map(plan, checked.paste(region), part.paste(region).with_drawn(*drawn))
+            self._write_map(plan, checked.paste(region), part.paste(region, *drawn))
         shares = list(list_shares(self._file(name, "points"), self.tile_m))
         spacings_m = np.load(self._file(name, "points"), mmap_mode="r")["spacing_m"][::1000].copy()
         filled, sky = self._load(name, "filled")
@@ -222,9 +228,9 @@ class DenseJob:
         raw.finish_only(region)
         self._save(name, "search", _Search(raw, searched, region))
 
-    def _check(self, plan: ViewPlan) -> CheckedDepths:
-        """The samples of the rectangle that is finished."""
-        name, region = plan.frame_id, self._load_region(plan.frame_id)
+    def _check(self, plan: ViewPlan, region: Region) -> CheckedDepths:
+        """The samples of the rectangle of a region."""
+        name = plan.frame_id
         view, raw = region.crop(self.views[name]), self._load(name, "search").raw.cut(region)
         return check_depths(view, raw, self._load_raws(plan.neighbours), self.max_range_m, self.options)
 

@@ -12,7 +12,7 @@ from numpy import float32 as f32
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.geometry.compiled import compiled
 from pipeline.stereo.consistency import STRIDE
-from pipeline.stereo.options import DENSE_OPTIONS, DenseOptions
+from pipeline.stereo.options import DenseOptions
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
 
@@ -26,38 +26,65 @@ class LentMap(NamedTuple):
     inverse: Singles  # 1/m; 0 where unknown
     sigma: Singles  # As a share of the depth
 
-    def halve(self) -> LentMap:
-        """With every second row and column."""
-        return LentMap(self.view.halve(1), self.inverse[::2, ::2].copy(), self.sigma[::2, ::2].copy())
+
+def sketch_map(view: PinholeView, raw: Singles, checked: Singles, is_finished: Bools, options: DenseOptions) -> LentMap:
+    """A map of half the size for `find_rough`, from the raw and the checked inverse depths of the samples."""
+    half = view.halve(1)
+    around = cv2.dilate(checked, _SQUARE, iterations=2)
+    # In the nearest photos, a pole is as small as a chance match, so the check drops it. More maps will tell.
+    stands_out = (around > 0.0) & (raw > around * (1.0 + options.rough_step_px / half.pinhole.fx))
+    # A place that no view finishes must stay a gap.
+    inverse = np.where(stands_out, raw, checked * is_finished)
+    nearest = cv2.dilate(inverse, np.ones((2, 2), np.uint8), anchor=(0, 0))[::2, ::2].astype(f32)
+    return LentMap(half, nearest, np.zeros_like(nearest))
 
 
-def draw_maps(
-    view: PinholeView, maps: Iterable[LentMap], options: DenseOptions = DENSE_OPTIONS
-) -> tuple[AnyArray, AnyArray]:
+def draw_maps(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, AnyArray]:
     """The inverse depths of a view's samples, or 0, and their sigmas as shares; from those of other views."""
+    inverse, sigma, nearest = _warp_maps(view, maps)
+    # A sample lands up to a pixel beside its place. At an edge, two sigmas must reach the other side.
+    return inverse, np.hypot(sigma, _measure_steps(inverse, nearest) / f32(2))
+
+
+def find_rough(view: PinholeView, maps: Iterable[LentMap], options: DenseOptions) -> Bools:
+    """The samples of a view at which the maps of other views show a wall, a pole or a crown, or nothing."""
+    inverse, _, nearest = _warp_maps(view, maps)
+    least_step = options.rough_step_px / view.pinhole.fx
+    is_step = _measure_steps(inverse, nearest) > least_step
+    return np.asarray((inverse == 0.0) | is_step | _find_poles(view, inverse, nearest, least_step))
+
+
+def _warp_maps(view: PinholeView, maps: Iterable[LentMap]) -> tuple[AnyArray, AnyArray, AnyArray]:
+    """Filtered inverse depths and their sigmas; and the inverse depths with the thin things that the filter removes."""
     found = np.zeros((view.pinhole.height // STRIDE, view.pinhole.width // STRIDE, 2), f32)
     for other, theirs, their_sigma in maps:
         _draw(theirs, their_sigma, other.mapping_to(view), found)
     bound, sigma = cv2.split(found)
-    nearest = bound * (1.0 + 2.0 * sigma)
     # Samples do not fall into every cell, so the background shows through.
-    inverse = cv2.medianBlur(nearest, 3)
-    sigma = cv2.medianBlur(sigma, 3)
-    # A sample lands up to a pixel beside its place, and may be on the wrong side of an edge.
-    return inverse, np.hypot(sigma, f32(options.drawn_step_share) * _measure_steps(inverse))
+    inverse = cv2.medianBlur(bound * (1.0 + 2.0 * sigma), 3)
+    return inverse, cv2.medianBlur(sigma, 3), np.maximum(inverse, bound)
 
 
-def find_rough(view: PinholeView, maps: Iterable[LentMap], options: DenseOptions) -> Bools:
-    """The samples of a view at which the maps of other views show a wall or a crown, or nothing."""
-    inverse = draw_maps(view, maps, options)[0]
-    return np.asarray((inverse == 0.0) | (_measure_steps(inverse) * view.pinhole.fx > options.rough_step_px))
-
-
-def _measure_steps(inverse: AnyArray) -> AnyArray:
-    """The range of the known depths around each sample, as a share of the nearest one."""
-    nearest = cv2.dilate(inverse, _SQUARE)
+def _measure_steps(inverse: AnyArray, nearest: AnyArray) -> AnyArray:
+    """The range of the known depths around each sample, as a share of the smallest one."""
+    nearest = cv2.dilate(nearest, _SQUARE)
     farthest = cv2.erode(np.where(inverse > 0.0, inverse, nearest), _SQUARE)
-    return (nearest - farthest) / np.maximum(nearest, f32(1e-9))
+    return (nearest - farthest) / np.maximum(farthest, f32(1e-9))
+
+
+def _find_poles(view: PinholeView, inverse: AnyArray, nearest: AnyArray, least_step: float) -> Bools:
+    """The samples from each lone, high one down to the ground. The nearest photos show only the top of a pole."""
+    around = cv2.dilate(cv2.erode(inverse, _SQUARE), _SQUARE, iterations=3)
+    is_top = (nearest > (1.0 + least_step) * around) & (around > 0.0)
+    pixels = STRIDE * np.argwhere(is_top)[:, ::-1]
+    feet = view.points(pixels, 1.0 / nearest[is_top])
+    feet[:, 2] = view.points(pixels, 1.0 / around[is_top])[:, 2]
+    lines = np.stack([pixels, view.project(feet)[0]], axis=1) / STRIDE
+    # A foot may lie behind the camera, or far outside.
+    lines = lines[np.all(np.abs(lines) < sum(inverse.shape), axis=(1, 2))]
+    marks = np.zeros(inverse.shape, np.uint8)
+    cv2.polylines(marks, list(np.rint(lines).astype(np.int32)), False, 1, thickness=2)
+    return marks > 0
 
 
 @compiled

@@ -115,7 +115,6 @@ class DenseOptions:
     rough_step_px: float = 16.0  # A wall or a crown changes the depth among 3 by 3 samples by more pixel sizes
     rough_share: float = 0.1  # A block with this share of rough or unconfirmed samples gets all `rough_maps`
     most_lenders: int = 40  # Maps from which the rest of a map is drawn
-    drawn_step_share: float = 0.3  # The sigma of a drawn depth includes this share of the range around it
 
     # Limits within the rules of the sky.
     sky_smooth_levels: int = 8  # A smooth sample differs from its neighbours by less, in each colour

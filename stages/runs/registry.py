@@ -124,7 +124,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        14,
+        15,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),

@@ -1,12 +1,15 @@
 """The stage dense on a rendered suburb whose places are in up to 25 photos."""
 
 import re
+from dataclasses import replace
 from itertools import product
 
 import numpy as np
 import pytest
+from scipy.spatial import cKDTree
 
 from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.simulation.solids import Pole
 from pipeline.stereo import dense_photos
 from pipeline.stereo.depth_files import depth_map_path, local_sigma_path, read_depth_map, read_local_sigma
 from tests.support.flights import copied, epitransfer, outputs
@@ -48,6 +51,16 @@ def test_part_of_the_search_gives_the_same_points(runs):
         off.append(np.abs(site.cast(starts, np.tile([0.0, 0.0, -1.0], (len(points), 1))).distance - 30.0))
     assert np.median(off[0]) < 1.2 * np.median(off[1])
     assert np.mean(off[0] > 1.0) < 1.1 * np.mean(off[1] > 1.0)
+
+
+def test_poles_on_a_lawn_get_points(tmp_path):
+    suburb = build_suburb(0)
+    feet = [suburb.terrain.point(at) for at in product((-7.0, 6.0), repeat=2)]
+    poles = tuple(Pole(x, y, 0.45, z - 1.0, z + 12.0, suburb.solids[0].side) for x, y, z in feet)
+    inputs = write_suburb(replace(suburb, solids=poles), tmp_path, centres=CENTRES, camera=CAMERA.resize(320, 240))
+    succeed("run", *inputs, "--out", tmp_path / "run", "--dense", "--to", "dense")
+    axes = [(x, y, z + up) for x, y, z in feet for up in range(2, 12)]
+    assert np.mean(cKDTree(read_points(tmp_path / "run")).query(axes)[0] < 0.8) > 0.6
 
 
 def test_drawn_depths_are_marked_and_fit_the_searched_ones(runs):

@@ -10,7 +10,8 @@ from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
-from pipeline.stereo.drawing import LentMap, draw_maps, find_rough
+from pipeline.stereo.completion import CompleteDepths
+from pipeline.stereo.drawing import LentMap, draw_maps, find_rough, sketch_map
 from pipeline.stereo.options import DENSE_OPTIONS
 from pipeline.stereo.record_files import read_record, write_record
 from pipeline.stereo.regions import Region, choose_blocks
@@ -151,6 +152,34 @@ def test_edges_and_holes_are_rough_but_ground_and_roofs_are_not():
     assert is_rough[to_pond < 4.0].all()
     assert is_rough[(side > 9.6) & (side < 13.0)].mean() > 0.5
     assert not is_rough[(side < 8.0) | ((side > 16.0) & (to_pond > 7.0))].any()
+
+
+def test_the_top_of_a_pole_is_within_two_sigmas_and_rough_down_to_its_foot():
+    view, lender = look(-80, 0), lend(look(-40, 0))
+    checked = lender.inverse.copy()
+    checked[61, 81] = 0.0
+    lender.inverse[61, 81] = 1.0 / 80.0
+    # The pole is 20 m high, and stands 40.8 m east and 0.8 m south of the view.
+    row, foot, top = 61, 131, 143
+    inverse, sigma = draw_maps(view, [lender])
+    assert 20.0 < 2.0 * sigma[row, top] / inverse[row, top] < 26.0
+    sketch = sketch_map(lender.view, lender.inverse, checked, np.arange(120)[:, None] > 20, DENSE_OPTIONS)
+    is_rough = find_rough(view.halve(1), [sketch], DENSE_OPTIONS)
+    assert is_rough[row // 2, foot // 2 : top // 2 + 1].all()
+    assert not is_rough[13:, 30:60].any()
+    assert is_rough[:9].all(), "no view finishes these rows"
+
+
+def test_a_gap_of_the_search_is_not_drawn_over():
+    blocks = np.zeros((15, 20), bool)
+    blocks[1:3, 1:3] = True
+    own = np.full((32, 32), 0.01, np.float32)
+    own[0, 0] = own[10, 10] = 0.0
+    drawn = np.full((120, 160), 0.02, np.float32)
+    whole = CompleteDepths(own, own, np.inf).paste(Region.from_blocks(blocks, look(0, 0), 1), drawn, drawn)
+    # Outside, at the corner, inside, and in the gap.
+    assert whole.inverse.diagonal()[[15, 16, 17, 26]] == pytest.approx([0.02, 0.02, 0.01, 0.0])
+    assert whole.is_drawn.diagonal()[[15, 16, 17, 26]].tolist() == [True, True, False, False]
 
 
 def test_a_record_comes_back_whole_and_its_file_does_not_change(tmp_path):

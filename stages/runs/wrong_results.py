@@ -32,7 +32,7 @@ RELEASES = {
     "a798512": Release("0.2.0 (a798512)", {"ingest": 18, "refine": 21, "fuse": 20, "score": 15}),
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
-    "next": Release("the version after 0.3.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
+    "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
 }
 
 
@@ -89,35 +89,35 @@ WRONG_RESULTS = (
     WrongResult(
         "volumes from a DXF with blocks, or with `_hole` in small letters",
         "Shapes in a block lost their layers, and a hole could count as an outline",
-        "next", EXPORT,
+        "0.4.0", EXPORT,
     ),
     WrongResult(
         "from an autopilot's log or a bag",
         "**A plain receiver, or a blend of two, could pass for RTK:** heights were 2 m off with a sigma of 0.3 m. "
         "Positions could be 70 ms early",
-        "next", "ingest", RunTraits.has_log,
+        "0.4.0", "ingest", RunTraits.has_log,
     ),
     WrongResult(
         "of a wall, from a few photos with logged attitudes",
         "Right attitudes could be replaced, so that the wall lay on the ground",
-        "next", "ingest", RunTraits.has_replaced_attitudes,
+        "0.4.0", "ingest", RunTraits.has_replaced_attitudes,
     ),
     WrongResult(
         "with PPK",
         "**With a lever arm, the solution was dropped.** Without one, the antenna counted as the camera. A plain log "
         "replaced better geotags",
-        "next", "ingest", RunTraits.has_log,
+        "0.4.0", "ingest", RunTraits.has_log,
     ),
     WrongResult(
         "scores of a scene that reaches beyond 100 m",
         "**Only points within 100 m of the camera were scored: 1 % of a map from 110 m, with the verdict `good`**",
-        "next", "score", RunTraits.is_beyond_scored_range, is_sure=True,
+        "0.4.0", "score", RunTraits.is_beyond_scored_range, is_sure=True,
     ),
     WrongResult(
         "scores against tiles that are noisy, misplaced, or of several surveys",
         "A shift of over 12 m, or other ground, gave a false tilt and shift. Surveys were mixed, and the scored share "
         "depended on the noise of the tiles and the errors of the map",
-        "next", "score", RunTraits.is_scored_by_lidar,
+        "0.4.0", "score", RunTraits.is_scored_by_lidar,
     ),
     WrongResult(
         "from an autopilot with RTK",

@@ -150,10 +150,9 @@ class DenseJob:
             return
         raw, searched, finished = self._load(name, "search")
         region = Region.from_blocks(searched, view, self.levels)
-        unchecked = region.cut(raw.inverse)[::STRIDE, ::STRIDE]
         checked = self._check(plan, region).inverse
         is_finished = region.cut(finished.mask(STRIDE), STRIDE)
-        self._save(name, "early", sketch_map(region.crop(view), unchecked, checked, is_finished, self.options))
+        self._save(name, "early", sketch_map(region.crop(view), raw.cut(region), checked, is_finished, self.options))
 
     def search_more(self, plan: ViewPlan) -> None:
         """Step 4: adds the unchecked depths of the places that are rough in the maps of step 3."""

@@ -11,7 +11,7 @@ from numpy import float32 as f32
 
 from pipeline.geometry.arrays import AnyArray, Bools, Singles
 from pipeline.geometry.compiled import compiled
-from pipeline.stereo.consistency import STRIDE
+from pipeline.stereo.consistency import STRIDE, RawDepths
 from pipeline.stereo.options import DenseOptions
 from pipeline.stereo.sweep_kernels import map_pixel
 from pipeline.stereo.views import PinholeView, PixelMapping
@@ -27,14 +27,17 @@ class LentMap(NamedTuple):
     sigma: Singles  # As a share of the depth
 
 
-def sketch_map(view: PinholeView, raw: Singles, checked: Singles, is_finished: Bools, options: DenseOptions) -> LentMap:
-    """A map of half the size for `find_rough`, from the raw and the checked inverse depths of the samples."""
+def sketch_map(
+    view: PinholeView, raw: RawDepths, checked: Singles, is_finished: Bools, options: DenseOptions
+) -> LentMap:
+    """A map of half the size for `find_rough`, with the checked inverse depths of the finished samples."""
     half = view.halve(1)
+    strong = raw.inverse[::STRIDE, ::STRIDE] * (raw.samples[1] > options.pole_support)
     around = cv2.dilate(checked, _SQUARE, iterations=2)
     # In the nearest photos, a pole is as small as a chance match, so the check drops it. More maps will tell.
-    stands_out = (around > 0.0) & (raw > around * (1.0 + options.rough_step_px / half.pinhole.fx))
+    stands_out = (around > 0.0) & (strong > around * (1.0 + options.rough_step_px / half.pinhole.fx))
     # A place that no view finishes must stay a gap.
-    inverse = np.where(stands_out, raw, checked * is_finished)
+    inverse = np.where(stands_out, strong, checked * is_finished)
     nearest = cv2.dilate(inverse, np.ones((2, 2), np.uint8), anchor=(0, 0))[::2, ::2].astype(f32)
     return LentMap(half, nearest, np.zeros_like(nearest))
 

@@ -114,6 +114,7 @@ class DenseOptions:
     same_side_rad: float = radians(60.0)  # Views count against each other only within this angle
     rough_step_px: float = 16.0  # A wall or a crown changes the depth among 3 by 3 samples by more pixel sizes
     rough_share: float = 0.1  # A block with this share of rough or unconfirmed samples gets all `rough_maps`
+    pole_support: float = 1.5  # A lone, high match with less is chance; real fields have many of those
     most_lenders: int = 40  # Maps from which the rest of a map is drawn
 
     # Limits within the rules of the sky.

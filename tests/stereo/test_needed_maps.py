@@ -11,6 +11,7 @@ from scipy.spatial.transform import Rotation
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import CameraPose
 from pipeline.stereo.completion import CompleteDepths
+from pipeline.stereo.consistency import RawDepths
 from pipeline.stereo.drawing import LentMap, draw_maps, find_rough, sketch_map
 from pipeline.stereo.options import DENSE_OPTIONS
 from pipeline.stereo.record_files import read_record, write_record
@@ -154,7 +155,8 @@ def test_edges_and_holes_are_rough_but_ground_and_roofs_are_not():
     assert not is_rough[(side < 8.0) | ((side > 16.0) & (to_pond > 7.0))].any()
 
 
-def test_the_top_of_a_pole_is_within_two_sigmas_and_rough_down_to_its_foot():
+@pytest.mark.parametrize(("support", "is_pole"), [(2.0, True), (1.0, False)])
+def test_the_top_of_a_pole_is_within_two_sigmas_and_rough_down_to_its_foot(support, is_pole):
     view, lender = look(-80, 0), lend(look(-40, 0))
     checked = lender.inverse.copy()
     checked[61, 81] = 0.0
@@ -163,9 +165,10 @@ def test_the_top_of_a_pole_is_within_two_sigmas_and_rough_down_to_its_foot():
     row, foot, top = 61, 131, 143
     inverse, sigma = draw_maps(view, [lender])
     assert 20.0 < 2.0 * sigma[row, top] / inverse[row, top] < 26.0
-    sketch = sketch_map(lender.view, lender.inverse, checked, np.arange(120)[:, None] > 20, DENSE_OPTIONS)
+    raw = RawDepths(lender.inverse.repeat(2, 0).repeat(2, 1), np.full((2, 120, 160), support))
+    sketch = sketch_map(lender.view, raw, checked, np.arange(120)[:, None] > 20, DENSE_OPTIONS)
     is_rough = find_rough(view.halve(1), [sketch], DENSE_OPTIONS)
-    assert is_rough[row // 2, foot // 2 : top // 2 + 1].all()
+    assert np.all(is_rough[row // 2, foot // 2 : top // 2 + 1] == is_pole)
     assert not is_rough[13:, 30:60].any()
     assert is_rough[:9].all(), "no view finishes these rows"
 

@@ -41,9 +41,11 @@ _STAGE_START_S = 0.3
 _SERIAL_SHARE = 0.15
 _PROBE_S = 0.027  # What the probe of `measure_slowness` takes on that core
 # Megabytes per photo, and more per megapixel, while the run folder is largest.
-_SPARSE_MB, _DENSE_MB = (1.7, 0.15), (4.5, 0.6)
+_SPARSE_MB = 1.7, 0.15
 # The same for a dense run with all products and their files, and what these take for any number of photos.
 _CHAIN_MB, _CHAIN_START_MB = (12.9, 0.66), 150.0
+# What `dense` holds per megapixel of a depth map while it works, and the megapixels of the map of a large photo.
+_DENSE_MB, _MAP_MEGAPIXELS = 22.0, 1.35
 # The estimate of the remaining time trusts the table as much as 3 seconds of the run.
 _PRIOR_S = 3.0
 
@@ -71,11 +73,12 @@ class Workload:
 
     def megabytes(self, *, dense: bool) -> float:
         """The largest size of the run folder."""
-        return self._scale(_SPARSE_MB) + (self._scale(_DENSE_MB) if dense else 0.0)
+        maps_mb = self.photos * _DENSE_MB * min(self.megapixels, _MAP_MEGAPIXELS)
+        return self._scale(_SPARSE_MB) + (maps_mb if dense else 0.0)
 
     def chain_megabytes(self) -> float:
         """The largest size of a run folder with dense points, all products and their files."""
-        return _CHAIN_START_MB + self._scale(_CHAIN_MB)
+        return _CHAIN_START_MB + max(self._scale(_CHAIN_MB), self.megabytes(dense=True))
 
     def _scale(self, megabytes: tuple[float, float]) -> float:
         per_photo, per_megapixel = megabytes

@@ -85,3 +85,9 @@ def test_the_line_goes_on_between_steps(monkeypatch, tmp_path):
             pass
     line = json.loads(stream.getvalue().splitlines()[-1])
     assert (line["stage"], line["items"], line["total"], line["run_remaining_s"]) == ("refine", "adjustment", 2, 7.0)
+
+
+@pytest.mark.parametrize(("photos", "megapixels", "measured_mb"), [(172, 0.48, 1925), (167, 9.7, 5372)])
+def test_the_estimated_disk_holds_a_real_dense_run(photos, megapixels, measured_mb):
+    load = Workload(photos, megapixels)
+    assert measured_mb < load.megabytes(dense=True) <= load.chain_megabytes() < 1.5 * measured_mb

@@ -190,7 +190,7 @@ bench-autopilots: $(READY)
 # Takes about an hour and a half.
 bench-chain: $(READY)
 	$(call claim,runs/chain)
-	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),chia brighton seneca)'
+	$(MAKE) data FLIGHTS='$(or $(FLIGHTS),chia sheffield seneca)'
 	$(BIN)/python -m benchmarks.speed.chain $(FLIGHTS) --out "$${OUT:-runs/chain}" $(OPTIONS)
 
 # Takes the runs with a log from bench-flights, and makes those that are missing.

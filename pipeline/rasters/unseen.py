@@ -173,8 +173,9 @@ def fill_crowns(
         inset_m = np.maximum(cell_m * gap_distance(is_own) - 0.5 * _BOUGH_M, 0.0)
         radius_m = inset_m.max()
         tree_m = np.median(ray_m[at][is_empty]) - ground_m
+        highest_m = 0.5 * (eye_m - ground_m)
         # No rays pass low above a wood, or at the rim of the flight.
-        is_closed = _LOWEST_TREE_M < tree_m < min(2.0 * _MOST_SLENDERNESS * radius_m, 0.5 * (eye_m - ground_m))
+        is_closed = _LOWEST_TREE_M < tree_m < min(2.0 * _MOST_SLENDERNESS * radius_m, highest_m)
         is_top = is_own & (measured_m[at] - ground_m > max(_LOWEST_TREE_M, _TOP_SHARE * tree_m * is_closed))
         corner = np.array([part.start for part in at])
         if is_top.sum() > bough**2:
@@ -197,6 +198,9 @@ def fill_crowns(
         sigma_m = np.where(inset_m < _BOUGH_M, 0.5 * (dome_m - ground_m), _CROWN_SIGMA * (dome_m.max() - ground_m))
         is_own &= (inset_m > 0.0) & (gap_distance(~is_empty) < bough)
         is_own &= dome_m > np.maximum(floor_m[at], ground_m)
+        # The points of such a dome are a tower, or chance matches at the horizon.
+        if np.any(dome_m[is_own] > ground_m + highest_m):
+            continue
         places = np.clip(np.argwhere(is_own) + corner, 0, np.subtract(floor_m.shape, 1))
         crowns[:, *places.T] = dome_m[is_own], np.hypot(sigma_m, carried_m)[is_own]
     return crowns

@@ -136,7 +136,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        4,
+        5,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),

@@ -99,6 +99,17 @@ def test_a_crown_is_as_high_as_its_points_or_its_rays(ray_m: float, point_m: flo
     np.testing.assert_array_equal(leaning_m, np.roll(crown_m, (-cells, cells), (0, 1)))
 
 
+@pytest.mark.parametrize(("points_m", "is_tree"), [(25.0, True), (110.0, False)])
+def test_chance_points_near_the_horizon_raise_no_crown_from_the_sea(points_m, is_tree):
+    flat_m = np.zeros((60, 60), np.float32)
+    measured_m, failures = flat_m.copy(), np.zeros((3, 60, 60), np.float32)
+    measured_m[10:50, 10:50] = np.nan
+    measured_m[30, 28:33] = points_m
+    failures[0, 10:50, 10:50] = 5.0
+    crown_m = fill_crowns(2.0, 118.0, flat_m, measured_m, flat_m + 30.0, failures)[0]
+    assert np.isfinite(crown_m).any() == is_tree
+
+
 def test_volumes_allow_for_the_tree(surface: Surface) -> None:
     discs = [shapely.Point(CORNER + at).buffer(4.0) for at in (TREE, (0.0, 6.0))]
     areas = [Area("", (shapely.get_coordinates(one),)) for one in discs]

@@ -32,7 +32,7 @@ from pipeline.points.tiling import hilbert_index
 from pipeline.rasters.clipping import cells_inside
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import average_cells, gap_distance
-from pipeline.rasters.surface import Surface, SurfaceCells
+from pipeline.rasters.surface import Surface
 from pipeline.readers.lidar.height_rasters import sample_raster
 from pipeline.readers.text.outlines import SkippedOutline
 
@@ -141,7 +141,7 @@ class _DenseCells:
                 cells, inside = surface.read(window), cells_inside(window, area.polygon)
                 totals[:] += inside.sum(), np.count_nonzero(cells.sigma_gap_m[inside]), cells.count[inside].sum()
                 x, y = np.meshgrid(*window.centres())
-                gap_m = _limit_shadows(cells, window.cell * units[0])
+                gap_m = read_gap_sigmas(surface, window)
                 layers = x, y, cells.height_m / units[2], cells.sigma_local_m, gap_m
                 values = np.array([one[cells.is_measured | (cells.is_known & inside)] for one in layers])
                 cell, on_grid = grid.cell_numbers(values[:2].T)
@@ -167,12 +167,16 @@ class _DenseCells:
         return float(max(of_matches, np.sqrt(np.sum(patches**2) / max(len(patches) - 3, 1))))
 
 
-def _limit_shadows(cells: SurfaceCells, cell_m: float) -> Singles:
-    """The sigmas of the gaps. One beside a wall is its shadow, and holds no more than a pile of its width."""
-    square = np.ones((2 * round(_SHADOW_M / cell_m) + 1,) * 2, np.uint8)
+def read_gap_sigmas(surface: Surface, window: Grid) -> Singles:
+    """The sigmas of gaps in a volume. One beside a wall is its shadow, and holds no more than a pile of its width."""
+    cell_m = window.cell * metres_per_unit(surface.points.crs)[0]
+    reach = round(_SHADOW_M / cell_m)
+    wider = window.padded(reach)
+    cells = surface.read(wider)
+    square = np.ones((2 * reach + 1,) * 2, np.uint8)
     is_shadow = cv2.dilate(cells.height_m, square) > cells.height_m + _SHADOWING_M
     pile_m = np.float32(_STEEPEST_PILE * cell_m) * gap_distance(cells.sigma_gap_m > 0.0)
-    return np.where(is_shadow, np.minimum(cells.sigma_gap_m, pile_m), cells.sigma_gap_m)
+    return np.where(is_shadow, np.minimum(cells.sigma_gap_m, pile_m), cells.sigma_gap_m)[wider.slices(window)]
 
 
 @dataclass(frozen=True)

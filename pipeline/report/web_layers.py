@@ -22,6 +22,7 @@ from pipeline.engine.facts import require
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
+from pipeline.measuring.volume import read_gap_sigmas
 from pipeline.points.geoparquet import coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.radiometry.indices import INDEX_COLOURS, spread_index_colours
@@ -316,8 +317,10 @@ def _pack_window(
 ) -> list[tuple[Grid, bytes, AnyArray]]:
     """Each tile of a window with its compressed cells, and some of its heights and sigmas (2, n)."""
     packed = []
+    gap_m = read_gap_sigmas(surface, window)
     for tile in window.tiles(_TILE_CELLS):
-        cells, inside = surface.read(tile), cells_inside(tile, area)
+        cells = replace(surface.read(tile), sigma_gap_m=gap_m[window.slices(tile)])
+        inside = cells_inside(tile, area)
         known = cells.is_known & inside
         measured = cells.is_measured & inside
         if (known | measured).any():

@@ -105,7 +105,12 @@ def _find_foot(crs: CRS) -> float | None:
 def describe_errors(points: PointDataset, scale: ScaleErrors, tables: Iterable[pa.Table]) -> Entry:
     """What the sigma of a volume needs; `tables` have the `PLACE_SIGMAS` of the points, or of a sample."""
     usual = [[np.median(table.column(name).to_numpy()) for name in PLACE_SIGMAS] for table in tables]
-    return asdict(scale) | {"correlation_m": points.correlation_m, "place_m": np.nanmedian(usual, axis=0).tolist()}
+    return asdict(scale) | {
+        "correlation_m": points.correlation_m,
+        # In the unit of the CRS, without its scale factor: that would shift the page's cells against the command's.
+        "correlation": float(points.correlation_m / metres_per_unit(points.crs)[0]),
+        "place_m": np.nanmedian(usual, axis=0).tolist(),
+    }
 
 
 def list_surveyed(run: RunData, area: shapely.Geometry | None = None) -> list[Entry]:

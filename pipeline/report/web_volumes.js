@@ -117,7 +117,7 @@ const measureVolume = (() => {
   // The surface as one mean point [x, y, z, own sigma, sigma of gaps] per larger cell.
   async function averageCells(site, rings, box) {
     const boxArea = (box[2] - box[0]) * (box[3] - box[1]), sums = new Map();
-    const edge = clip((0.5 * site.errors.correlation_m) / site.metres_per_unit[0], Math.sqrt(boxArea / 20000), Math.sqrt(boxArea / 2000));
+    const edge = clip(0.5 * site.errors.correlation, Math.sqrt(boxArea / 20000), Math.sqrt(boxArea / 2000));
     const left = Math.floor(box[0] / edge), top = Math.ceil(box[3] / edge);
     const number = ([x, y]) => Math.floor(top - y / edge) * 65536 + Math.floor(x / edge - left);
     let seen = 0;

@@ -87,6 +87,11 @@ WRONG_HEIGHTS = WrongResult(
 
 WRONG_RESULTS = (
     WrongResult(
+        "volumes in a web map of dense points",
+        "Beside walls and trees, the sigma of a net volume could be half or twice that of `epitransfer volume`",
+        "0.4.0", EXPORT,
+    ),
+    WrongResult(
         "volumes from a DXF with blocks, or with `_hole` in small letters",
         "Shapes in a block lost their layers, and a hole could count as an outline",
         "0.4.0", EXPORT,

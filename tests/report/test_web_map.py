@@ -19,13 +19,19 @@ import trimesh
 from PIL import Image
 from pyproj import Geod, Transformer
 
+from pipeline.engine.work import Work
 from pipeline.exports import files
-from pipeline.report.web_pages import read_site
+from pipeline.measuring.areas import Area
+from pipeline.rasters.surface import Surface
+from pipeline.report.web_layers import WebLayers
+from pipeline.report.web_pages import PLACE_SIGMAS, describe_errors, read_site
 from stages.commands import export_webmap
 from tests.support.browser import chromium, errors, opened, requests
 from tests.support.files.thermal_files import flir_counts, flir_jpeg
 from tests.support.flights import copied, epitransfer, make_unusable, tree
 from tests.support.scenes.desk_site import FOOT_M, MARKUP
+from tests.support.scenes.terrain_scenes import CORNER, write_heights
+from tests.support.scenes.volume_scenes import EXACT, measure_all
 from tests.support.servers.weight_server import running
 from tests.support.web_cloud import SIGMAS, CloudPage, find_rows, read_cloud
 from tests.support.web_page import DESKTOP, PHONE, WebPage, in_browser, layer_values, read_script, write_outline
@@ -510,3 +516,32 @@ def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m, place
                 np.testing.assert_allclose(found["sigmas"], sigmas, rtol=0.25, atol=1e-3)
                 assert bool(found["warnings"]) == bool(wanted["warning"])
         assert "too few points" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]
+
+
+@in_browser
+def test_the_shadow_of_a_wall_counts_as_in_the_command(sparse, tmp_path):
+    """The wall stands beyond the ground around the outline, and its shadow reaches into the outline."""
+    xy = (np.indices((200, 200)).reshape(2, -1).T + 0.5) * 0.2
+    xy = xy[(np.abs(xy[:, 0] - 28.0) > 2.0) | (np.abs(xy[:, 1] - 20.0) > 8.0)]
+    heights = 10.0 * (xy[:, 0] > 30.0) + np.random.default_rng(0).normal(0.0, 0.03, len(xy))
+    points = write_heights(tmp_path / "points", xy, heights, correlation_m=0.47)
+    polygon = shapely.Polygon(pentagon(np.add(CORNER, (23.0, 20.0)), 4.5))
+    (wanted,) = measure_all(points, [Area("yard", (np.array(polygon.exterior.coords),))], EXACT)
+
+    folder = shutil.copytree(sparse / "site", tmp_path / "site")
+    work = Work()
+    surface = Surface.build(points, work)
+    layers = WebLayers.like(surface.grid, folder / "files", None, "yard_")
+    yard = {
+        "heights": layers.write_surface(surface, {}, with_sigmas=False)[1],
+        "errors": describe_errors(points, EXACT, points.within(None, PLACE_SIGMAS)),
+        "metres_per_unit": points.ground_scale().tolist(),
+        "points": None,
+    }
+    with opened(chromium()) as tab:
+        page = WebPage(tab, (folder / "index.html").as_uri())
+        tab.value(f"Boolean(Object.assign(site, {json.dumps(yard)}))")
+        found = page.measure(polygon, "plane")
+    assert found["values"][0] == pytest.approx(wanted.volume_m3, abs=1e-3)
+    # The page rounds the sigmas of the cells to a millimetre.
+    assert found["sigmas"][0] == pytest.approx(wanted.sigma_m3, rel=0.03)

@@ -46,7 +46,6 @@ _MOST_MISSING = 0.05
 # A larger share in wide gaps gets a warning.
 _MOST_FILLED = 0.25
 _TILES_IN_MEMORY = 16
-_MOST_MARGIN_CELLS = 200
 # Dense points are averaged in cells: the fewest and the most in an area and its ring.
 _DENSE_CELLS = (2_000, 20_000)
 # On a regular grid, rounding would choose among equally near neighbours. So the means move by this share of a cell.
@@ -65,6 +64,8 @@ _STEEPEST_PILE = 1.2
 _LOWEST_WALL_M = 0.3
 # A gap is the shadow of anything within the first distance that is higher by the second.
 _SHADOW_M, _SHADOWING_M = 4.0, 2.0
+# With cells of millimetres, that distance would take minutes and gigabytes.
+_MOST_SHADOW_CELLS = 200
 # A triangle 4 times as long as the usual one spans a place that no photo saw.
 _GAP_EDGES = 4.0
 
@@ -171,9 +172,8 @@ class _DenseCells:
 def read_gap_sigmas(surface: Surface, window: Grid) -> Singles:
     """The sigmas of gaps in a volume. One beside a wall is its shadow, and holds no more than a pile of its width."""
     cell_m = window.cell * metres_per_unit(surface.points.crs)[0]
-    reach = round(_SHADOW_M / cell_m)
-    # With cells of millimetres, the whole reach would not fit into memory.
-    wider = window.padded(min(reach, _MOST_MARGIN_CELLS))
+    reach = min(round(_SHADOW_M / cell_m), _MOST_SHADOW_CELLS)
+    wider = window.padded(reach)
     cells = surface.read(wider)
     square = np.ones((2 * reach + 1,) * 2, np.uint8)
     is_shadow = cv2.dilate(cells.height_m, square) > cells.height_m + _SHADOWING_M

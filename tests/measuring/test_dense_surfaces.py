@@ -8,13 +8,14 @@ import rasterio
 import shapely
 from scipy.ndimage import gaussian_filter
 
+from pipeline.engine.work import Work
 from pipeline.measuring.areas import Area
 from pipeline.measuring.changes import compare_surfaces
-from pipeline.measuring.volume import ScaleErrors
+from pipeline.measuring.volume import ScaleErrors, read_gap_sigmas
 from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.grid import Grid
 from pipeline.rasters.gridding import PointCells
-from pipeline.rasters.surface import write_surface
+from pipeline.rasters.surface import Surface, write_surface
 from tests.support.scenes.terrain_scenes import CORNER, NOISE_M, ground, houses, write_heights
 from tests.support.scenes.volume_scenes import measure_all
 
@@ -68,3 +69,15 @@ def test_a_shift_of_several_cells_does_not_move_houses(tmp_path: Path) -> None:
     largest, *others = changes.areas
     assert abs(largest.volume_m3 - 50.0) < 2.0 * largest.sigma_m3 < 8.0
     assert sum(abs(one.volume_m3) for one in others) < 5.0
+
+
+def test_gaps_in_cells_of_millimetres_do_not_depend_on_the_window(tmp_path):
+    """The command and the web map read other windows. The wall is farther from the gap than their margins reach."""
+    cells = np.indices((400, 60)).reshape(2, -1).T + 0.5
+    cells = cells[np.abs(cells - 30.0).max(axis=1) > 15.0]
+    heights = 3.0 * (cells[:, 0] > 350.0) + 1.0 * (cells[:, 0] > 45.0)
+    surface = Surface.build(write_heights(tmp_path / "points", 0.005 * cells, heights, correlation_m=0.01), Work())
+    window = Grid.covering(np.r_[CORNER, np.add(CORNER, 0.3)], surface.grid.cell).overlap(surface.grid)
+    gap_m = read_gap_sigmas(surface, window)
+    assert gap_m.any()
+    np.testing.assert_array_equal(gap_m, read_gap_sigmas(surface, surface.grid)[surface.grid.slices(window)])

@@ -45,6 +45,8 @@ _SITE = 'geoid = -33.0\ncrs = "EPSG:32617+5703"\n'
 _STAGES = '[pair]\n[match]\nmatcher = "sift"\n[refine]\nmode = "flight"\n[depth]\n'
 # Photos of the second flight have this in front of their names.
 SECOND = "second_"
+# A case that has a second flight of its own writes it into this folder.
+_OTHER_SITE = "other_site"
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,8 +219,9 @@ def _two_drones(flights: Flights, folder: Path) -> str:
 
 def _two_sites(flights: Flights, folder: Path) -> str:
     change_photos(flights.first / "photos", folder)
-    second = flights.second / "photos"
-    return tagged(change_photos(second, folder, prefix=SECOND, packet=elsewhere, without_place=True))
+    other = folder.with_name(_OTHER_SITE)
+    write_example(other, FEWEST_FRAMES, SEED + 1, 1, OTHER_CAMERA)
+    return tagged(change_photos(other / "photos", folder, prefix=SECOND, packet=elsewhere, without_place=True))
 
 
 def _twice(flights: Flights, folder: Path) -> str:
@@ -280,7 +283,8 @@ def run_case(case: Case, flights: Flights, folder: Path) -> Result:
     (folder / "said.txt").write_text(said, encoding="utf-8")
     if done.returncode:
         return Result(done.returncode, said)
-    truths = {"": FlightTruth(flights.first / "truth"), SECOND: FlightTruth(flights.second / "truth")}
+    second = folder / _OTHER_SITE if (folder / _OTHER_SITE).exists() else flights.second
+    truths = {"": FlightTruth(flights.first / "truth"), SECOND: FlightTruth(second / "truth")}
     return replace(depth_errors(folder / "run", truths, case.original_px), said=said)
 
 

@@ -184,7 +184,8 @@ def test_photos_are_refused_for_other_products(small_run, tmp_path):
 
 @pytest.mark.slow
 @in_browser
-@pytest.mark.parametrize(("size", "is_served"), [(DESKTOP, False), (PHONE, True)], ids=["desktop", "served phone"])
+@pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.parametrize("is_served", [False, True], ids=["disk", "server"])
 def test_every_tool(desk, size, is_served):
     root = (desk / "site").as_uri()
     with ExitStack() as stack:

@@ -260,7 +260,8 @@ def test_a_thermal_flight_shows_its_temperatures(small_flight, tmp_path):
 
 @pytest.mark.slow
 @in_browser
-@pytest.mark.parametrize(("size", "is_served"), [(DESKTOP, False), (PHONE, True)], ids=["desktop", "served phone"])
+@pytest.mark.parametrize("size", [DESKTOP, PHONE], ids=["desktop", "phone"])
+@pytest.mark.parametrize("is_served", [False, True], ids=["disk", "server"])
 def test_every_tool(sparse, tmp_path, size, is_served):
     centre, root = middle(sparse), (sparse / "site").as_uri()
     with ExitStack() as stack:

@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 from tests.support.flights import PROGRAM, epitransfer, tree
-from tests.support.fuzzing import mutations_wanted
 
 
 @pytest.fixture
@@ -66,9 +65,7 @@ STEPS = (
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("make") is None, reason="no make")
-@pytest.mark.fuzz
 def test_make_does_what_is_needed_and_no_more(project, tmp_path):
-    """The last step is compared with a fresh run; `make fuzz` compares each."""
     (program := tmp_path / "epitransfer").write_text(f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n')
     program.chmod(0o755)
     variables = os.environ | {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}", "MAKEFLAGS": ""}
@@ -88,8 +85,6 @@ def test_make_does_what_is_needed_and_no_more(project, tmp_path):
         step(project)
         assert make() == first
         assert epitransfer("status", "run", "--workflow", "flight.toml", "--check", cwd=project).returncode == 0
-        if number < len(STEPS) - 1 and not mutations_wanted(0):
-            continue
         fresh = tmp_path / str(number)
         epitransfer("run", project / "flight.toml", "--out", fresh, "--to", "fuse", "--jobs", 1)
         assert tree(project / "run/points") == tree(fresh / "points") != {}

@@ -190,7 +190,7 @@ def test_random_steps_give_the_products_of_a_fresh_run(small_flight: Path, build
         epitransfer(*words, *list_options(keys, outlines)).check_returncode()
         return FreshRun(site)
 
-    for seed in range(max(fuzzing.mutations_wanted(200) // 100, 1)):
+    for seed in range(max(fuzzing.mutations_wanted(400) // 100, 1)):
         one = Sequence(tmp_path / str(seed), fresh, outlines, seed)
         steps = (
             one.change_setting,

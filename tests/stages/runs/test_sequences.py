@@ -141,7 +141,7 @@ def test_random_sequences(small_flight: Path, build_once: BuildOnce, tmp_path: P
 
         return build_once("clean-" + re.sub(r"\W", "", str(state)), build) / "run"
 
-    for seed in range(fuzzing.mutations_wanted(200) // 100):
+    for seed in range(fuzzing.mutations_wanted(400) // 100):
         one = Sequence(small_flight, tmp_path / str(seed), clean, seed)
         steps = (one.change_inputs, one.run_stage, one.export, one.run_all, one.lose_file)
         try:

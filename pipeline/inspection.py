@@ -465,7 +465,7 @@ def _describe_table(location: str) -> dict[str, Any]:
     try:
         file = pq.ParquetFile(path, arrow_extensions_enabled=False)
         rows, schema = file.metadata.num_rows, file.schema_arrow
-    except (pa.ArrowException, OSError) as error:
+    except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
         raise InputError(
             "E-INSPECT-03", "the table cannot be read", where=str(path), found=str(error),
             hint="copy the file again; if it belongs to a run, write it again: epitransfer run --out RUN",

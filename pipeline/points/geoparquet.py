@@ -264,7 +264,7 @@ class PointDataset:
                         table = upgrade_table(remove_extension_type(file.read_row_group(group)), POINTS.name)
                         table = _with_flight_id(table, self.label)
                         yield table if names is None else table.select(names)
-        except (pa.ArrowException, OSError) as error:
+        except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
             raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error
 
 
@@ -335,7 +335,7 @@ def _metadata(path: Path) -> tuple[pq.FileMetaData, dict[str, Any]]:
             metadata, schema = file.metadata, file.schema_arrow
         upgrade_table(schema.empty_table(), POINTS.name)
         geo: dict[str, Any] = json.loads(metadata.metadata[b"geo"])["columns"][GEOMETRY]
-    except (pa.ArrowException, OSError) as error:
+    except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
         raise _damaged_error("E-POINTS-02", "cannot read a points file", path, error) from error
     except (KeyError, ValueError, SchemaError) as error:
         raise InputError(

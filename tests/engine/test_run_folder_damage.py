@@ -7,13 +7,15 @@ import shutil
 import time
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from pipeline.engine.run_folder import output_name
 from pipeline.engine.tables import parquet_files, read_table
 from schemas import TABLES
 from stages.commands.app import run as command_line
-from tests.support.flights import copied
+from tests.support.flights import copied, epitransfer
 from tests.support.fuzzing import SLOWEST_S, anything, little_memory, mutations, mutations_wanted, survives
 
 COMMANDS = (
@@ -77,3 +79,10 @@ def test_fuzz_a_run_folder(small_run: Path, tmp_path: Path, capsys: pytest.Captu
         shutil.rmtree(run)
     print("run folder", outcomes)  # noqa: T201 - as in fuzzing
     assert outcomes["refused"]
+
+
+def test_inspect_names_a_table_whose_column_name_is_no_text(tmp_path: Path) -> None:
+    pq.write_table(pa.table({"height": [1.0]}), path := tmp_path / "table.parquet")
+    path.write_bytes(path.read_bytes().replace(b"height", b"\xffeight"))
+    done = epitransfer("inspect", path)
+    assert (done.returncode, "E-INSPECT-03" in done.stderr) == (3, True)

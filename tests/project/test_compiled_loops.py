@@ -14,6 +14,7 @@ from numba.core.dispatcher import Dispatcher
 
 from pipeline.evaluation.lidar_depth import HeightField
 from pipeline.fusion import flight_fusion
+from pipeline.geometry._nearest_places import find_nearest_places
 from pipeline.geometry.cameras import Camera, ray_derivatives
 from pipeline.geometry.poses import CameraPose, MeasuredPose, PoseSigmas
 from pipeline.matching.flow_matcher import sample_bilinear
@@ -81,6 +82,7 @@ def refine_and_fuse():
         log_of(logged(truth, Errors.none(4)), pairs), matches_by_pair(truth, pairs, np.random.default_rng(0), 30)
     )
     flight_fusion.compile_kernels()
+    find_nearest_places(*np.random.default_rng(0).normal(size=(2, 50, 2)))
 
 
 def search_densely():

@@ -10,7 +10,8 @@ from scipy.fft import irfft2, rfft2
 from scipy.ndimage import gaussian_filter, label
 from scipy.spatial import cKDTree
 
-from pipeline.geometry.arrays import AnyArray, Bools, Floats
+from pipeline.geometry._nearest_places import UNDECIDED, find_nearest_places
+from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure, huber
 from pipeline.refinement.control.limits import MISTAKE_SIGMAS, MOST_SCALE_ERROR, OUTLIER_SIGMAS
@@ -139,17 +140,34 @@ def _try_shifts(
     points = points[::stride]
     terms = np.column_stack(quadratic_terms(*points.T[:2]))
     # Point by point, the queries stay in the processor's cache.
-    above_m = points[:, 2] - heights[tree.query(points[:, None, :2] + np.dstack([moves.real, moves.imag]))[1]].T
+    moved = points[:, None, :2] + np.dstack([moves.real, moves.imag])
+    nearest = _find_nearest(tree, moved.reshape(-1, 2)).reshape(moves.shape)
+    above_m = points[:, 2] - heights[nearest].T
     # As `fit_most`, but for all shifts at once.
     products = np.reshape(terms[:, :, None] * terms[:, None], (len(terms), -1))
     weight: Floats = np.ones(above_m.shape)
     for _ in range(_SHIFT_ROUNDS):
         inverse = np.linalg.pinv(np.reshape(weight @ products, (-1, 6, 6)), hermitian=True)
         off_m = above_m - np.einsum("sij,sj->si", inverse, (weight * above_m) @ terms) @ terms.T
-        usual_m = np.median(np.abs(off_m), axis=1, keepdims=True)
-        weight = huber(np.abs(off_m) / np.maximum(usual_m, 1e-9)) ** 2
+        size_m = np.abs(off_m)
+        usual_m = _find_row_medians(size_m)
+        weight = huber(size_m / np.maximum(usual_m, 1e-9)) ** 2
     scale_m = OUTLIER_SIGMAS * max(float(usual_m.min()), sigma_m)
     return np.log1p((off_m / scale_m) ** 2)
+
+
+def _find_nearest(tree: cKDTree, queries: Floats) -> Ints:
+    """(n,) the rows that `tree.query` gives for places (n, 2). Sorting into a grid pays only for many of them."""
+    rows = find_nearest_places(tree.data, queries) if len(queries) > tree.n else np.full(len(queries), UNDECIDED)
+    is_undecided = rows == UNDECIDED
+    rows[is_undecided] = tree.query(queries[is_undecided])[1]
+    return rows
+
+
+def _find_row_medians(values: Floats) -> Floats:
+    """(s, 1) as `np.median` of each row of finite values (s, p). NumPy sorts faster than it finds a median."""
+    count = values.shape[1]
+    return np.sort(values, axis=1)[:, [(count - 1) // 2, count // 2]].mean(axis=1, keepdims=True)
 
 
 def fit_bend(

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
-from scipy.optimize import minimize
 from scipy.spatial.transform import Rotation
 
 from pipeline.evaluation.depth_samples import evenly_spaced_rows
@@ -95,6 +94,8 @@ def measure_accuracy(
         percent, px = percent_and_px
         variance = _TINY**2 + np.einsum("ni,i->n", terms, np.array([1.0, percent / 100.0, px]) ** 2)
         return float(np.mean(0.5 * np.log(variance) + np.log1p((residual / _CAUCHY_SCALE) ** 2 / variance)))
+
+    from scipy.optimize import minimize  # noqa: PLC0415 - slow, and only depth images need it
 
     percent, px = np.abs(minimize(cost, np.full(2, 0.5), method="Nelder-Mead").x).round(3).tolist()
     return ReferenceAccuracy(percent / 100.0, px, len(found))

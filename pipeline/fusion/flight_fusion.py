@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from pipeline.depth.estimation import DepthLimits, estimate_depths
+from pipeline.depth._first_use import CAMERA, LENS, REF, REF_PX, SRC, SRC_PX, estimate_one_depth
 from pipeline.engine.tables import distinct_texts, read_table, write_table
 from pipeline.engine.work import Work
 from pipeline.flight import frames_of_pairs
@@ -21,12 +21,8 @@ from pipeline.fusion.observations import FusionInputs, make_observations, pair_n
 from pipeline.fusion.tile_fusion import FusionCounts, FusionLimits, fuse_tile_with_tracks
 from pipeline.geodesy.crs import coordinate_epoch
 from pipeline.geometry.arrays import Ints
-from pipeline.geometry.cameras import LENS_PARAMETERS, Camera
-from pipeline.geometry.lens_kernels import fill_turned
-from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
-from pipeline.geometry.poses import CameraPose, PairPoses, PoseCovariances, relative_pose_with_covariance
+from pipeline.geometry.poses import PairPoses, PoseCovariances
 from pipeline.geometry.tracks import distinct_pixels
-from pipeline.geometry.transfer import VirtualView
 from pipeline.points.geoparquet import in_crs_units, write_dataset
 from pipeline.points.stac import TileFile
 
@@ -90,16 +86,9 @@ def _fuse_tile(
 
 def compile_kernels() -> None:
     """Compiles the loops between matches and points, or loads them, by following one match."""
-    camera, (ref_px, src_px) = Camera("pinhole", 2, 2, 1.0, 1.0, 0.0, 0.0), np.array([[[1.0, 0.0]], [[0.0, 0.0]]])
-    lens = SeenLens(camera, np.zeros((len(LENS_PARAMETERS), 6)), np.zeros(3))
-    ref, src = (CameraPose(np.eye(3), np.array([east, 0.0, 0.0])) for east in (0.0, 1.0))
-    effects = lens_effects(lens, lens, ref_px, src_px, ref.rotation)
-    rays = MatchRays(camera.rays(ref_px), camera.rays(src_px), np.ones((1, 3)), effects)
-    fill_turned(rays.ref, np.zeros(1), rays.ref, rays.ref, ref_px.copy(), ref_px.copy())
-    pose = relative_pose_with_covariance(ref, src, np.eye(6))
-    found = estimate_depths("dlt", VirtualView.ADAPTIVE, 1.0, rays, pose, DepthLimits(1.0, 1.0)).depths
-    placed = PairPoses.from_camera_poses(ref, src)
-    points = world_points(ref_px, src_px, found.depth_m, found.normal, np.ones(1), (lens, lens), placed)
-    distinct_pixels(camera.project(points.p_in_enu_m))
+    found = estimate_one_depth()
+    placed = PairPoses.from_camera_poses(REF, SRC)
+    points = world_points(REF_PX, SRC_PX, found.depth_m, found.normal, np.ones(1), (LENS, LENS), placed)
+    distinct_pixels(CAMERA.project(points.p_in_enu_m))
     errors = PoseCovariances.from_blocks(["a"], [("a", "a", np.eye(6))])
     group_covariances(error_factors(points.jacobian.astype(np.float32)), np.zeros((1, 3), np.int64), errors)

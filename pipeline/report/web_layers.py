@@ -22,7 +22,6 @@ from pipeline.engine.facts import require
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import metres_per_unit, unit_symbols
 from pipeline.geometry.arrays import AnyArray, Bools, Bytes
-from pipeline.measuring.volume import read_gap_sigmas
 from pipeline.points.geoparquet import coordinates
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.radiometry.indices import INDEX_COLOURS, spread_index_colours
@@ -317,6 +316,8 @@ def _pack_window(
 ) -> list[tuple[Grid, bytes, AnyArray]]:
     """Each tile of a window with its compressed cells, and some of its heights and sigmas (2, n)."""
     packed = []
+    from pipeline.measuring.volume import read_gap_sigmas  # noqa: PLC0415 - slow, and the report does without
+
     gap_m = read_gap_sigmas(surface, window)
     for tile in window.tiles(_TILE_CELLS):
         cells = replace(surface.read(tile), sigma_gap_m=gap_m[window.slices(tile)])

@@ -88,6 +88,8 @@ class _LazyCommand(typer.core.TyperCommand):
     def make_context(self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any) -> Any:
         module, name, _ = COMMANDS[str(self.name)]
         found = getattr(import_quickly(module), name)
+        if "pyarrow" in sys.modules:
+            import_quickly("stages.commands._no_pandas").skip_pandas()
         if not isinstance(found, typer.Typer):
             single = typer.Typer(add_completion=False, rich_markup_mode=None, context_settings=_HELP)
             single.command(self.name, help=self.help)(found)

@@ -220,11 +220,14 @@ class RunPlan:
         if first in STAGES and first not in (*PRODUCTS, "report"):
             later = {*self._stages, *(name for name, _ in self._products)} - self.records.keys()
             import_quickly(_MAP_WORKERS).load_kernels(later, self.forecast.workload.jobs)
-            modules = [*modules, _MAP_WORKERS]
-        if not isinstance(self.executor, SerialExecutor):
-            for module in modules:
-                import_quickly(module)
-        self.executor.prepare(modules[-1])
+            modules = [_MAP_WORKERS, *(f"stages.{name}" for name in STAGES if name in later), *modules]
+        if isinstance(self.executor, SerialExecutor):
+            return
+        # The workers start with the first module that is prepared.
+        for module in modules:
+            import_quickly(module)
+        for module in dict.fromkeys(modules):
+            self.executor.prepare(module)
 
     def _list_map_tasks(self) -> list[Task]:
         """The stages that the map and its verdict depend on."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from pipeline.engine.config import Configuration, resolve_configuration
+from pipeline.engine.executors import import_quickly
 from pipeline.engine.export_settings import ExportConfig, Product, ProductOptions, TemperatureConfig
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Stage
@@ -50,7 +50,7 @@ _SETTINGS_OF_VALUES = {
 
 def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
     # A stage's module is imported when the stage runs: `status` does not need the libraries behind it.
-    return getattr(importlib.import_module(f"stages.{stage}"), function)(*arguments, **named)
+    return getattr(import_quickly(f"stages.{stage}"), function)(*arguments, **named)
 
 
 _STAGES = (

@@ -47,6 +47,7 @@ def test_the_command_works_and_python_names_the_file_in_the_way(installed: Path,
 
 
 def test_a_run_imports_no_slow_library_that_it_does_not_need() -> None:
-    code = "import sys, stages.commands.run, stages.commands.workers; print(*sys.modules)"
+    stages = "stages.ingest, stages.pair, stages.match, stages.refine, stages.depth, stages.fuse, stages.score"
+    code = f"import sys, stages.commands.run, stages.commands.workers, {stages}; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert not {"pandas", "scipy.stats", "scipy.optimize", "fsspec", "torch", "plotly"} & {*imported}

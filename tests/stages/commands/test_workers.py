@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.support.flights import STAGES, change_manifest, copied
+
 pytestmark = pytest.mark.slow
 
 _CODE = """
@@ -38,3 +40,16 @@ for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, edge
     print(len(loop.signatures))
 """
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == ["1"] * 4
+
+
+@pytest.mark.parametrize(
+    ("stage", "jobs", "unused"),
+    [("pair", 2, {"cv2", "shapely"}), ("depth", 1, {"cv2", "shapely", "scipy.ndimage"}), ("report", 1, {"laspy"})],
+)
+def test_a_stage_imports_no_other_stage_of_the_map(small_run, tmp_path, stage, jobs, unused):
+    run = copied(small_run, tmp_path / "run")
+    change_manifest(run, lambda manifest: manifest["stages"][stage].update(version=0))
+    code = "import sys; from stages.commands.app import run; assert not run(sys.argv[1:]); print(*sys.modules)"
+    imported = {*subprocess.check_output([sys.executable, "-c", code, stage, run, f"--jobs={jobs}"], text=True).split()}
+    assert imported & {f"stages.{name}" for name in STAGES} == {f"stages.{stage}"}
+    assert not imported & {"pandas", "scipy.optimize", *unused}

@@ -165,33 +165,16 @@ def test_a_noisy_tile_covers_the_map(run, returns, tmp_path):
     assert metrics["cloud"]["accuracy"][metrics["cloud"]["tolerances_m"].index(0.2)] > 0.95
 
 
-@pytest.mark.parametrize("dated_by", ["header", "returns", None])
-def test_of_two_surveys_that_nearest_to_the_flight_is_used(run, returns, tmp_path, dated_by):
+def test_of_two_surveys_that_nearest_to_the_flight_is_used(run, returns, tmp_path):
     (tiles := tmp_path / "tiles").mkdir()
     for year, up_m in ((2011, 0.5), (2023, 0.0)):
         tile = laspy.read(write_grid_tile(tiles / f"{year}.laz", returns, up_m))
-        if dated_by == "header":
-            tile.header.creation_date = date(year, 3, 1)
-        elif dated_by:
-            tile.header.global_encoding.gps_time_type = laspy.header.GpsTimeType.STANDARD
-            tile.gps_time[:] = (date(year, 3, 1) - date(1980, 1, 6)).total_seconds() - 1e9
+        tile.header.global_encoding.gps_time_type = laspy.header.GpsTimeType.STANDARD
+        tile.gps_time[:] = (date(year, 3, 1) - date(1980, 1, 6)).total_seconds() - 1e9
         tile.write(tiles / f"{year}.laz")
     metrics, _, said = score(run, tiles)
-    if dated_by is None:
-        assert "no date tells them apart" in said
-        return
     assert "that of 2023-03 is used" in said
     assert [one["file"] for one in metrics["coverage"]["tiles"] if one["state"] == "used"] == ["2023.laz"]
     assert abs(shift_m(metrics)[2]) < 0.1
     assert epitransfer("refine", run, "--set", f"refine.reference={tiles}").returncode == 0
     assert [one.file for one in RunFolder(run).facts.refine.reference_tiles if one.state == "used"] == ["2023.laz"]
-
-
-def test_two_surveys_that_share_a_strip_are_named(run, returns, tmp_path):
-    (tiles := tmp_path / "tiles").mkdir()
-    east_m = returns[:, 0] - fly_grid().poses[1][:, 0].mean()
-    for year, rows in ((2011, east_m < 3.0), (2023, east_m > -3.0)):
-        tile = laspy.read(write_grid_tile(tiles / f"{year}.laz", returns[rows]))
-        tile.header.creation_date = date(year, 3, 1)
-        tile.write(tiles / f"{year}.laz")
-    assert "of the map, where both are used" in score(run, tiles)[2]

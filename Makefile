@@ -61,7 +61,8 @@ help:
 
 # Installs dependencies again only when these files change. The other sources are used in place.
 # The core is enough to process photos, and the quick tests need no large package; everything else needs all.
-$(CORE): pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
+INSTALLED := pyproject.toml constraints.txt $(wildcard stages/epitransfer/*.py)
+$(CORE): $(INSTALLED)
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
 	touch $@
@@ -71,13 +72,12 @@ $(WEBMAP): $(CORE)
 	touch $@
 
 # The tests import a small part of these packages, and Python compiles that part then.
-$(QUICK): $(CORE)
-	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[test]'
-	touch $@
-
-$(READY): $(CORE)
-	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[dev]'
-	touch $@
+$(QUICK): EXTRA := test
+$(READY): EXTRA := dev
+$(QUICK) $(READY): $(INSTALLED)
+	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	$(BIN)/python -m pip install --quiet --no-compile --constraint constraints.txt --editable '.[$(EXTRA)]'
+	touch $(CORE) $@
 
 example/workflow.toml: | $(CORE)
 	$(BIN)/epitransfer example example
@@ -114,7 +114,7 @@ endif
 # COVERAGE=1 leaves out what `make test COVERAGE=1` has run.
 test-slow: $(READY)
 	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m '$(SLOW)$(if $(COVERAGE),, or large)' --durations 20
+	$(BIN)/python $(PYTEST) -m '$(SLOW)$(if $(COVERAGE),, or large)'
 
 cases: $(READY)
 	$(COMPILE)
@@ -229,7 +229,6 @@ bench-rules: $(READY)
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[docs]'
 	$(BIN)/sphinx-build -q -W -b html docs docs/site
 	@echo "open docs/site/index.html"
 

@@ -20,8 +20,9 @@ from pipeline.engine import executors, machine
 executors.limit_threads()
 # Commands without --jobs stay in this process, for the same reason.
 machine.usable_cores = lambda: 1
-multiprocessing.set_forkserver_preload(["stages.commands.workers"])
+multiprocessing.set_forkserver_preload(["tests.support.preloaded"])
 pytest.register_assert_rewrite("tests.support")
+pytest_plugins = ["tests.support.cpu_times"]
 
 from filelock import FileLock
 from hypothesis import settings
@@ -31,6 +32,8 @@ from tests.support import fuzzing
 from tests.support.flights import BuildOnce, add_products, run_flight, write_small_flight
 from tests.support.real_data import shared_folder
 from tests.support.scenes.survey_photos import survey_poses, write_survey
+from tests.support.servers.fork_server import forked_commands
+from tests.support.shared_stages import watched_stages
 
 # The tests start the program many times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -137,9 +140,13 @@ def shared() -> Path:
 
 @pytest.fixture(scope="session")
 def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
-    """Gives a folder by its name. The first of the parallel test processes builds it, and the others wait."""
+    """Gives a folder by its name. The first of the parallel test processes builds it, and the others wait.
+
+    `.ci/run` names a new folder in EPITRANSFER_BUILT, so that its second tier takes what the first has built.
+    """
     base = tmp_path_factory.getbasetemp()
-    root = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "built"
+    own = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "built"
+    root = Path(os.environ.get("EPITRANSFER_BUILT", own))
     root.mkdir(exist_ok=True)
 
     def built(name: str, build: Callable[[Path], object]) -> Path:
@@ -152,6 +159,19 @@ def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
         return folder
 
     return built
+
+
+@pytest.fixture(autouse=True)
+def _stages(request: pytest.FixtureRequest, build_once: BuildOnce) -> Iterator[None]:
+    with watched_stages(build_once if request.node.get_closest_marker("shares_stages") else None):
+        yield
+
+
+@pytest.fixture(scope="session")
+def commands() -> Iterator[Path]:
+    """A folder with the command `epitransfer`, for Makefiles and scripts."""
+    with forked_commands() as server:
+        yield server.folder
 
 
 @pytest.fixture(scope="session")

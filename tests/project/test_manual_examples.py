@@ -11,10 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.flights import PROGRAM, BuildOnce, copied, epitransfer
+from tests.support.flights import BuildOnce, copied, epitransfer
 from tests.support.manual import DOCS, PROJECT, list_task_pages, read_examples, write_user_folder
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("make") is None, reason="no make")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.shares_stages,
+    pytest.mark.skipif(shutil.which("make") is None, reason="no make"),
+]
 
 # python.md runs as one script in test_manual.py.
 PAGES = [page for page in (PROJECT / "README.md", *list_task_pages()) if page.name != "python.md"]
@@ -24,7 +28,7 @@ FINISHED_RUNS = ("mine", "RUN", "may", "june", "runs/may", "runs/june")
 
 
 @pytest.fixture
-def folder(small_flight: Path, build_once: BuildOnce, tmp_path: Path) -> tuple[Path, Path]:
+def folder(small_flight: Path, build_once: BuildOnce, commands: Path, tmp_path: Path) -> tuple[Path, Path]:
     """A user's folder without runs, whose Makefile finds everything installed; and a finished run."""
     built = build_once("manual", lambda folder: write_user_folder(small_flight, folder))
     own = shutil.copytree(built, tmp_path / "user", ignore=shutil.ignore_patterns("mine"))
@@ -32,8 +36,7 @@ def folder(small_flight: Path, build_once: BuildOnce, tmp_path: Path) -> tuple[P
     shutil.copytree(PROJECT / "workflows", own / "workflows")
     program = own / ".venv" / "bin" / "epitransfer"
     program.parent.mkdir(parents=True)
-    program.write_text(f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n')
-    program.chmod(0o755)
+    program.symlink_to(commands / "epitransfer")
     for name in ("pyproject.toml", "constraints.txt", ".venv/.core", ".venv/.webmap"):
         (own / name).touch()
     stages = (PROJECT / "workflows" / "deliverables.toml").read_text("utf-8").partition("\n[export]")[0]

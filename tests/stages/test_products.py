@@ -22,7 +22,7 @@ from pipeline.images import reading
 from pipeline.meshes import model
 from pipeline.rasters import surface, terrain
 from stages.runs import plan
-from tests.support.flights import PROGRAM, copied, epitransfer, outputs, tree
+from tests.support.flights import copied, epitransfer, outputs, tree
 from tests.support.web_page import write_outline
 
 PRODUCTS = ("surface", "terrain", "classes", "orthophoto", "mesh")
@@ -116,9 +116,10 @@ def test_a_run_that_cannot_keep_a_product_gives_the_same_file(bare_run, small_ru
 
 
 @pytest.mark.slow
-def test_exports_at_the_same_time_wait_for_one_stage(bare_run, tmp_path):
-    commands = ([*PROGRAM, "export", bare_run, "--to", tmp_path / f"{k}.kmz", "--jobs", "1"] for k in range(3))
-    processes = [subprocess.Popen(command, stderr=subprocess.PIPE, text=True) for command in commands]
+def test_exports_at_the_same_time_wait_for_one_stage(bare_run, commands, tmp_path):
+    program = commands / "epitransfer"
+    exports = ([program, "export", bare_run, "--to", tmp_path / f"{k}.kmz", "--jobs", "1"] for k in range(3))
+    processes = [subprocess.Popen(command, stderr=subprocess.PIPE, text=True) for command in exports]
     said = [process.communicate(timeout=180.0)[1] for process in processes]
     assert [process.returncode for process in processes] == [0, 0, 0], said
     assert sum(bool(re.search(r"(?m)^orthophoto ", text)) for text in said) == 1

@@ -3,12 +3,19 @@
 # ruff: noqa: T201 - a script
 import argparse
 import os
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
+from tempfile import NamedTemporaryFile
 
+from tests.support.cpu_times import describe_largest
 from tests.support.real_data import shared_folder
+from tests.support.servers.fork_server import forked_commands
 
 _WAITING = Path(__file__).parents[1] / "data" / "waiting_cases.txt"
 
@@ -23,17 +30,33 @@ def list_checks(folder):
     return checks
 
 
-def _run(command):
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+def _run(idle, command):
+    """The result and the CPU time of a check, which has one of the idle servers to itself."""
+    server = idle.get()
+    path = os.pathsep.join([str(server.folder), str(Path(sys.executable).parent), os.environ["PATH"]])
     variables = os.environ | {"PATH": path, "MAKEFLAGS": "", "SHARED": str(shared_folder().resolve())}
-    return subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    try:
+        before_s = server.measure_forks_s()
+        with NamedTemporaryFile("r") as times:
+            timed = ["bash", "-c", '"$@"; code=$?; LC_ALL=C; times >"$0"; exit $code', times.name, *command]
+            done = subprocess.run(timed, env=variables, capture_output=True, text=True, check=False)
+            parts = re.findall(r"(\d+)m([\d.]+)s", times.read())
+        own_s = sum(60 * int(minutes) + float(seconds) for minutes, seconds in parts)
+        return done, own_s + server.measure_forks_s() - before_s
+    finally:
+        idle.put(server)
 
 
 def run_checks(checks, waiting, jobs):
-    """Prints a line for each check. Returns those that fail without waiting."""
+    """Prints a line for each check, and those that took longest. Returns those that fail without waiting."""
     unexpected = []
-    with ThreadPoolExecutor(jobs) as pool:
-        for name, done in zip(checks, pool.map(_run, checks.values()), strict=True):
+    times = []
+    idle = SimpleQueue()
+    with ExitStack() as servers, ThreadPoolExecutor(jobs) as pool:
+        for _ in range(jobs):
+            idle.put(servers.enter_context(forked_commands()))
+        for name, (done, used_s) in zip(checks, pool.map(partial(_run, idle), checks.values()), strict=True):
+            times.append((name, used_s))
             lines = (done.stdout or done.stderr).strip().splitlines() or [""]
             if done.returncode and name in waiting:
                 print(f"waits  {name}: {lines[-1]}", flush=True)
@@ -44,6 +67,7 @@ def run_checks(checks, waiting, jobs):
                 print(f"PASSES {name}: remove it from {_WAITING.name}", flush=True)
             else:
                 print(f"ok     {name}: {lines[-1]}", flush=True)
+    print(*describe_largest("cases", times), sep="\n")
     return unexpected
 
 

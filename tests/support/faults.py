@@ -27,14 +27,6 @@ from tests.support.flights import copied, outputs
 ERRORS = (errno.ENOSPC, errno.EIO, errno.EACCES)
 # What the program says of these errors.
 EXIT_CODES = {0, 3, 6}
-_SLOW_IMPORTS = (
-    "pyarrow.dataset",
-    "stages.commands.workers",
-    "stages.commands.run",
-    "pipeline.report.page",
-    "scipy.spatial",
-    "pyogrio",
-)
 NOTES = "notes of the user"
 
 
@@ -93,9 +85,8 @@ def problems(
 def main() -> None:
     """Runs the flight once, and then every stage from the state before it with one fault at a time."""
     flight, work, step = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
-    # Otherwise each fork imports them again, and loads the compiled loops.
-    for module in (*_SLOW_IMPORTS, *map("stages.{}".format, STAGES)):
-        importlib.import_module(module)
+    # Otherwise each fork imports the stages again, and loads the compiled loops.
+    importlib.import_module("tests.support.preloaded")
     saved, told = work / "saved", {}
     for stage in STAGES:
         run, after = work / "run", work / "after"

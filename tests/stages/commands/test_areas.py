@@ -195,14 +195,14 @@ def test_a_workflow_follows_its_outlines(small_run: Path, plot: shapely.Polygon,
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("make"), reason="no make")
-def test_a_season(small_flight: Path, tmp_path: Path) -> None:
+def test_a_season(small_flight: Path, commands: Path, tmp_path: Path) -> None:
     """A bad card does not keep the other flights from their deliverables."""
     shutil.copy(Path(__file__).parents[3] / "workflows" / "season.mk", tmp_path / "Makefile")
     shutil.copytree(small_flight / "photos", tmp_path / "cards" / "May 12, pit")
     (tmp_path / "cards" / "April").mkdir()
     stages = "".join(f"[{name}]\n" for name in ("ingest", "pair", "match", "refine", "depth", "fuse", "export"))
     (tmp_path / "season.toml").write_text(stages + 'files = [{to = "points.parquet"}]\n')
-    command = ["make", "OPTIONS=--jobs 1", f"PATH={Path(sys.executable).parent}:/usr/bin:/bin"]
+    command = ["make", "OPTIONS=--jobs 1", f"PATH={commands}:{Path(sys.executable).parent}:/usr/bin:/bin"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=300)
     assert done.returncode == 2
     bad, good = csv.DictReader((tmp_path / "flights.csv").read_text().splitlines())

@@ -1,7 +1,6 @@
 """`init`, and its Makefile after any change."""
 
 import os
-import shlex
 import shutil
 import subprocess
 import tomllib
@@ -9,7 +8,7 @@ import tomllib
 import numpy as np
 import pytest
 
-from tests.support.flights import PROGRAM, epitransfer, tree
+from tests.support.flights import epitransfer, tree
 
 
 @pytest.fixture
@@ -65,18 +64,16 @@ STEPS = (
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("make") is None, reason="no make")
-def test_make_does_what_is_needed_and_no_more(project, tmp_path):
-    (program := tmp_path / "epitransfer").write_text(f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n')
-    program.chmod(0o755)
-    variables = os.environ | {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}", "MAKEFLAGS": ""}
+def test_make_does_what_is_needed_and_no_more(project, commands, tmp_path):
+    variables = os.environ | {"PATH": f"{commands}{os.pathsep}{os.environ['PATH']}", "MAKEFLAGS": ""}
 
     def make():
         done = subprocess.run(
             ["make", "-j2", "OPTIONS=--jobs=1"], cwd=project, env=variables, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, done.stderr
-        commands = [line.split()[1] for line in done.stdout.splitlines() if line.startswith("epitransfer ")]
-        return next((one for one in commands if one != "configure"), None)
+        called = [line.split()[1] for line in done.stdout.splitlines() if line.startswith("epitransfer ")]
+        return next((one for one in called if one != "configure"), None)
 
     epitransfer("init", project)
     edit(project / "flight.toml", "[report]", '[export]\nfolder = "out"\nfiles = [{ to = "lens.yaml" }]')

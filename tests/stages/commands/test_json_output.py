@@ -58,6 +58,7 @@ def test_inspect_answers_for_real_files(shared, kind):
 
 
 @pytest.mark.slow
+@pytest.mark.shares_stages
 def test_every_other_command_answers(small_flight, small_run, tmp_path):
     run = copied(small_run, tmp_path / "run")
     middle = shapely.Point(pd.read_parquet(run / "points", columns=["x", "y"]).median())

@@ -21,6 +21,7 @@ EXPORTS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", EXPORTS)
+@pytest.mark.shares_stages
 def test_a_file_at_each_name_of_an_export_stays_or_was_named(small_run, tmp_path, name):
     run = copied(small_run, tmp_path / "run")
 

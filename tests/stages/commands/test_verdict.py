@@ -70,6 +70,7 @@ def _status(run: Path) -> tuple[str, list[str]]:
         ("a.dxf", "contours"),
     ],
 )
+@pytest.mark.shares_stages
 def test_every_export_says_and_stores_it(unusable: Path, tmp_path: Path, name: str, product: str) -> None:
     done = epitransfer("export", unusable, "--to", tmp_path / name, "--product", product, "--jobs", 1)
     assert done.stdout.endswith("; verdict: unusable\n"), done.stderr

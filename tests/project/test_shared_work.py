@@ -1,0 +1,40 @@
+"""What saves the tests time gives them the results of the program itself."""
+
+import os
+import subprocess
+from unittest import mock
+
+import pytest
+
+import stages.depth
+from pipeline.engine.run_folder import RunFolder
+from pipeline.engine.runner import PERFORMANCE_FIELDS
+from tests.support.flights import copied, epitransfer, outputs
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.shares_stages
+def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
+    found = []
+    with mock.patch.object(stages.depth, "run", wraps=stages.depth.run) as computed:
+        for number, range_m in enumerate((61.5, 61.5, 51.5)):
+            run = copied(small_run, tmp_path / str(number))
+            epitransfer("depth", run, f"--set=depth.max_range_m={range_m}").check_returncode()
+            record = RunFolder(run).stage_record("depth")
+            found.append((outputs(run), {key: record[key] for key in record.keys() - PERFORMANCE_FIELDS}))
+    assert computed.call_count == 2
+    assert found[0] == found[1] != found[2]
+
+
+@pytest.mark.parametrize("words", [("schema", "frames"), ("status", "nowhere")])
+def test_a_forked_command_answers_as_a_new_process_which_another_variable_starts(commands, tmp_path, words):
+    def call(**variables):
+        command = [commands / "epitransfer", *words]
+        return subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, check=False)
+
+    forked = call()
+    new = call(PYTHONPROFILEIMPORTTIME="1")
+    assert b"stages.commands.app" in new.stderr
+    said = [line for line in new.stderr.splitlines() if not line.startswith(b"import time:")]
+    assert (forked.returncode, forked.stdout, forked.stderr.splitlines()) == (new.returncode, new.stdout, said)

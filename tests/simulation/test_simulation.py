@@ -55,10 +55,8 @@ def shader(site: Site) -> Shader:
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder = tmp_path_factory.mktemp("example") / "flight"
-    example.write_example(folder, FRAMES, SEED, 1, SMALL)
-    return folder
+def made(build_once) -> Path:
+    return build_once("simulated example", lambda folder: example.write_example(folder, FRAMES, SEED, 1, SMALL))
 
 
 def digests(folder: Path) -> dict[str, str]:

@@ -12,6 +12,7 @@ import pyarrow.compute as pc
 
 from pipeline.engine.tables import row_runs
 from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry._datum import FlightDatum
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
@@ -381,7 +382,15 @@ def pose_covariances_from_table(table: pa.Table) -> PoseCovariances:
     ends = (pc.index_in(table.column(name), frames).to_numpy() for name in ("frame_id", "other_frame_id"))
     pairs = np.stack([*ends], axis=1).astype(np.int64)
     blocks = np.asarray(table.column("cov").combine_chunks().flatten()).reshape(-1, 6, 6)
-    return PoseCovariances.from_arrays(frames.to_pylist(), (pairs, blocks))
+    return replace(PoseCovariances.from_arrays(frames.to_pylist(), (pairs, blocks)), datum=_datum_from_table(table))
+
+
+def _datum_from_table(table: pa.Table) -> FlightDatum | None:
+    names = "datum_centre_m", "datum_cov", "with_datum"
+    if names[0] not in table.column_names:
+        return None
+    centre, covariance, with_frames = (pc.list_flatten(table.column(name)).to_numpy() for name in names)
+    return FlightDatum(centre, covariance.reshape(7, 7), with_frames.reshape(-1, 6, 7)) if len(centre) else None
 
 
 def selected_pairs(table: pa.Table) -> list[FramePair]:

@@ -1,11 +1,13 @@
 """The table of the flights in a dataset of `epitransfer collect`."""
 
-from schemas._columns import TableSchema, count, float64, text, time_ns
+import pyarrow as pa
+
+from schemas._columns import Column, TableSchema, count, float64, text, time_ns
 from schemas.points import BBOX
 
 FLIGHTS = TableSchema(
     "flights",
-    1,
+    2,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -33,5 +35,7 @@ FLIGHTS = TableSchema(
         text("file", "Of its points, below the folder of the dataset."),
         count("bytes", "Size of that file."),
         text("key", "Changes with the points, their verdict and their errors."),
+        float64("shape_error_m", "m", "Of a typical height, without the datum of the sparse map.", nullable=True),
+        Column("shape_source", pa.string(), "As `within_source`; null for flights of earlier versions.", nullable=True),
     ),
 )

@@ -9,7 +9,7 @@ BBOX = pa.struct([(name, pa.float64()) for name in ("xmin", "ymin", "zmin", "xma
 
 POINTS = TableSchema(
     "points",
-    3,
+    4,
     "Fused points in the output CRS (x east, y north, z up). Coordinates have its units, sigmas are in metres.",
     (
         Column(GEOMETRY, pa.binary(), "Point Z as WKB.", "m", "dataset CRS"),
@@ -36,12 +36,19 @@ POINTS = TableSchema(
         text("tile", "Tile that contains the point."),
         Column("bbox", BBOX, "Bounding box of the geometry, for spatial filters.", "m", "dataset CRS"),
         Column("flight_id", pa.string(), "The flight; see ingest.flight_id.", nullable=True),
+        float32(
+            "sigma_shape_m",
+            "m",
+            "One sigma of the height, without the shift, rotation and scale of the whole map. Includes sigma_local_m.",
+            frame="dataset CRS",
+            nullable=True,
+        ),
     ),
 )
 
 CLASSIFIED_POINTS = TableSchema(
     "classified_points",
-    1,
+    2,
     POINTS.meaning,
     (
         *POINTS.columns,

@@ -1,10 +1,12 @@
 """One row per two frames that may see the same points, with the covariance of their pose errors."""
 
+import pyarrow as pa
+
 from schemas._columns import COVARIANCE_6X6, Column, TableSchema, text
 
 POSE_COVARIANCES = TableSchema(
     "pose_covariances",
-    2,
+    3,
     "Covariances of the pose errors, for each frame with itself and with its neighbours in the graph of pairs. With "
     "refine.mode = pair they describe the logged poses, and `relative_poses` has the refined pairs.",
     (
@@ -20,6 +22,18 @@ POSE_COVARIANCES = TableSchema(
             "Row-major 6x6: rotation vector (rad) and centre (m); rows for frame_id, columns for other_frame_id.",
             "rad2, rad m, m2",
             "ENU",
+        ),
+        *(
+            Column(name, pa.list_(pa.float64()), meaning, unit, "ENU", nullable=True)
+            for name, unit, meaning in (
+                ("with_datum", "m, rad, 1", "Row-major 6x7 covariance with the map's datum, where both ids are equal."),
+                (
+                    "datum_cov",
+                    "m, rad, 1",
+                    "Row-major 7x7: shift, rotation vector and scale of the map. In the last row.",
+                ),
+                ("datum_centre_m", "m", "The centre of that rotation and scale. In the last row."),
+            )
         ),
     ),
 )

@@ -22,6 +22,7 @@ from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS, finished_file
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
 from pipeline.flight import Flight, numpy_columns, split_by_pair
+from pipeline.fusion._error_parts import label_datum
 from pipeline.geodesy.conversion_record import check_same_conversion
 from pipeline.geodesy.crs import FrameTransform, MetricTransform, coordinate_epoch
 from pipeline.geodesy.map_datum import map_geoid
@@ -81,7 +82,8 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
         raise _nothing_found(context)
     times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
     folder = context.output_path("dense") / DENSE_POINTS
-    write = partial(_write_tile, folder, job.scratch, job.transform, times, context.label_points())
+    label = label_datum(context.label_points(), job.flight.pose_covariances.datum, job.transform)
+    write = partial(_write_tile, folder, job.scratch, job.transform, times, label)
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)
     return _summarize(context, job, plans, yields, rows)

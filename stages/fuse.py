@@ -13,6 +13,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import distinct_texts, parquet_files
 from pipeline.flight import pair_poses_from_table
+from pipeline.fusion._error_parts import label_datum, summarize_errors
 from pipeline.fusion.flight_fusion import FusionFolders, fuse_depths
 from pipeline.fusion.map_accuracy import summarize_accuracy
 from pipeline.fusion.observations import FusionInputs
@@ -22,6 +23,7 @@ from pipeline.geodesy.crs import CrsTransform, FrameTransform, MetricTransform, 
 from pipeline.geodesy.enu import LOCAL_WORLD
 from pipeline.geodesy.map_datum import map_geoid
 from pipeline.georeferencing.control_points import with_expected_datum
+from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import run_transform
 from pipeline.points.stac import build_stac_item
 from pipeline.points.tiling import USUAL_TILE_M, choose_tile_size
@@ -45,7 +47,7 @@ def run(config: FuseConfig, context: Context) -> str:
         context.setting("depth.methods")[0],
         context.cache,
         {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
-        context.label_points(),
+        label_datum(context.label_points(), flight.pose_covariances.datum, MetricTransform(transform)),
     )
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))
@@ -60,14 +62,17 @@ def run(config: FuseConfig, context: Context) -> str:
             expected=f"points observed by at least {pluralize(config.min_observations, 'pair')}",
             hint="if fuse.min_observations is above 1: --set fuse.min_observations=1",
         )
-    accuracy = summarize_accuracy(spread, flight.pose_covariances, context.output_path("points"))
+    if flight.pose_covariances.datum:
+        accuracy = summarize_errors(PointDataset(folders.points))
+    else:
+        accuracy = MapAccuracy.of(summarize_accuracy(spread, flight.pose_covariances, folders.points))
     facts = FuseFacts(
         map_datum=mapped.map_datum,
         crs=transform.crs.name,
         heights=transform.height_note,
         conversion=Conversion.of(record_conversion(transform)) if isinstance(transform, CrsTransform) else None,
         tile_m=limits.tile_m,
-        accuracy=MapAccuracy.of(accuracy),
+        accuracy=accuracy,
         **asdict(counts),
     )
     context.record_facts(facts)

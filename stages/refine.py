@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -10,16 +11,15 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions, naming_causes
+from pipeline.engine.causes import describe_contradictions
 from pipeline.engine.errors import InputError
 from pipeline.engine.facts import (
     Cause,
     CheckpointErrors,
-    Contradiction,
-    ControlFit,
     IngestFacts,
     LengthFit,
     ModelPlacement,
+    ObservationKind,
     PlacedBy,
     RefineFacts,
     require,
@@ -32,7 +32,6 @@ from pipeline.flight import Flight, select
 from pipeline.geodesy.enu import LOCAL_WORLD, is_engineering
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import TAKEOFF
-from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
     image_paths,
@@ -44,8 +43,7 @@ from pipeline.georeferencing.control_points import (
 )
 from pipeline.readers.text.control_points import load_control_points
 from pipeline.readers.text.known_lengths import surveyed_list
-from pipeline.refinement.control.agreement import SAME_DATUMS, Datums, find_contradictions
-from pipeline.refinement.control.datum_shift import measure_control_gap, measure_shift, shift_priors
+from pipeline.refinement.control.agreement import SAME_DATUMS, Datums
 from pipeline.refinement.control.length_scale import (
     LengthScale,
     MapLengths,
@@ -58,19 +56,19 @@ from pipeline.refinement.control.length_scale import (
 from pipeline.refinement.control.mark_intersection import REFINED_MISS_RAD
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
+from pipeline.refinement.flight._control_path import NO_DATUM, WeightedControl, describe_control, weigh_control
+from pipeline.refinement.flight._datum_fit import PLACES, with_logged_datum
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
-from pipeline.refinement.flight.control_noise import adjust_to_control, describe_noise, loosen_priors, with_noise
+from pipeline.refinement.flight.control_noise import with_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.refined_flight import RefinedFlight, covisible_pairs
 from pipeline.refinement.flight.surface_ties import MOST_POINTS
 from pipeline.refinement.flight.survey_checks import (
-    check_gcps,
     checkpoint_errors,
     warn_of_checkpoints,
     warn_of_few_points,
     with_refined_poses,
 )
-from pipeline.refinement.flight.takeoff_shifts import find_flight_shifts
 from pipeline.refinement.flight_tracks import FlightTracks
 from pipeline.refinement.match_shards import MatchShard, PairRefiner, match_shards
 from pipeline.refinement.pair.refined_pair import FLIGHT, PAIR, RefinedFrame, RefinedPair
@@ -87,6 +85,8 @@ from stages.runs.length_inputs import load_marked_lengths, read_length_lists
 from stages.runs.loading import add_orientation, find_control_points, load_flight
 from stages.runs.settings import RefineConfig
 
+_REPLACED = re.compile(r", \w+ from matches between photos")
+
 
 @dataclass(frozen=True, slots=True)
 class _Survey:
@@ -98,8 +98,7 @@ class _Survey:
     surface: ReferenceSurface | None
     lengths: MarkedLengths | None
     scale_sigma: float  # of all priors, as a share
-    noise_m: Floats | None = None  # (2,) if it has replaced the sigmas of the points
-    contradictions: Sequence[Contradiction] | None = None  # of the control points, if they could be compared
+    weighted: WeightedControl | None = None  # it has the blunders too, which `control` then lacks
     length_scale: LengthScale | None = None
 
 
@@ -114,30 +113,32 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     tracks = joined.write(context.output_path("features"), context.map_each, for_adjustment=config.mode == FLIGHT)
     lost, of_ties = _load_ties(context, log, joined) if config.mode == FLIGHT else ([], [])
     # Where both kinds of tracks have a pair, the later residuals judge it.
-    tracks = [*of_ties, *tracks]
+    tracks = [*(replace(shard, is_wide=True) for shard in of_ties), *tracks]
     to_tie = joined.sample(MOST_POINTS, context.map_each) if config.reference else ()
     adjust = partial(refine_flight, tracks=tracks, near=near, run=context.map_each, options=options, tie_tracks=to_tie)
+    adjust = partial(adjust, sources=_name_sources(context.read("frames")))
     survey, flight = _load_survey(context, config, log, partial(adjust, log)), None
     datums = _find_datums(context) if survey.control or survey.surface else SAME_DATUMS
     if config.mode == FLIGHT:
-        if survey.control:
-            survey = replace(survey, contradictions=_compare_control(adjust, survey, ingested.placement, datums))
-        # With control points, the reference is compared with a map in their datum.
-        adjust = partial(adjust, datums=SAME_DATUMS if survey.control else datums)
-        survey, flight = _adjust_to_survey(adjust, survey, ingested.placement)
+        survey, flight = _adjust_to_survey(adjust, survey, ingested.placement, datums, options)
         flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
+    if flight is None:
+        final = replace(final, errors=with_logged_datum(log, joined.sample(PLACES, context.map_each), final.errors))
     statistics, frames = _write_pairs(context, config.mode, log, final, shards)
     context.write("pose_covariances", covariances_table(final.errors))
     context.write("poses", poses_table(frames, final.cameras))
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
-    facts = measure_refinement(statistics, flight) | _compare_flights(log, final, ingested, options)
+    facts = measure_refinement(statistics, flight)
     facts |= RefineFacts(joints=[[one.ref, one.src] for one in lost if (one.ref, one.src) not in final.set_aside])
     parameters = flight.systematic_errors if flight else ()
     warnings = [*warn_of_refinement(facts, parameters), *map(describe_flight_shift, facts.flight_shifts)]
-    if flight is not None and survey.control:
-        of_control, found_wrong = _control_facts(context, survey, flight, datums, str(config.control_points))
+    if flight is not None and survey.weighted:
+        where = str(config.control_points)
+        of_control, found_wrong = describe_control(survey.weighted, flight, ingested.placement, datums, where)
+        if not survey.checkpoints:
+            found_wrong += warn_of_few_points(require(of_control.control_points).points)
         facts, warnings = facts | of_control, [*found_wrong, *warnings]
     if facts.reference and (found := facts.reference.contradictions):
         warnings.append(f"the reference contradicts the log and the photos: {describe_contradictions(found)}")
@@ -147,10 +148,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     summary = summarize_refinement(pluralize(len(log.pairs), "pair"), config.mode, facts, parameters)
     if flight is not None and survey.lengths:
         measured = _measure_lengths(survey.lengths, flight)
-        if (size := survey.length_scale) and size.is_by_lengths:
-            compared = measured.compare(size.sigma) | LengthFit(scale_sigma=round(size.sigma, 6))
-        else:
-            compared = measured.compare(measure_scale_sigma(with_refined_poses(log, flight)))
+        compared = _compare_lengths(measured, survey.length_scale, with_refined_poses(log, flight))
         facts, summary = facts | RefineFacts(distances=compared), f"{summary}; {describe_lengths(compared)}"
         warnings += [*measured.warnings, *warn_of_lengths(compared)]
     for warning in warnings:
@@ -167,12 +165,10 @@ def _load_ties(context: Context, log: Flight, joined: FlightTracks) -> tuple[lis
     return lost, build_tie_tracks(ties, list(log.logged_poses), context.scratch, through=lost)
 
 
-def _compare_flights(
-    log: Flight, final: RefinedFlight, ingested: IngestFacts, options: AdjustmentOptions
-) -> RefineFacts:
-    centres_m = {name: one.placed.centre for name, one in final.frames.items() if one.refined}
-    shifts = [] if ingested.placement else list(find_flight_shifts(log.priors, centres_m, options.takeoff_pause_s))
-    return RefineFacts(flight_shifts=shifts) if shifts else RefineFacts()
+def _name_sources(frames: pa.Table) -> dict[str, str]:
+    """By frame, the sources of its logged pose, without what the photos have replaced."""
+    rows = frames.select(["frame_id", "pose_source"]).to_pylist()
+    return {row["frame_id"]: _REPLACED.sub("", row["pose_source"]) for row in rows}
 
 
 def _load_survey(
@@ -186,20 +182,31 @@ def _load_survey(
 
 
 def _adjust_to_survey(
-    adjust: Callable[..., RefinedFlight], survey: _Survey, placement: ModelPlacement | None
+    adjust: Callable[..., RefinedFlight],
+    survey: _Survey,
+    placement: ModelPlacement | None,
+    datums: Datums,
+    options: AdjustmentOptions,
 ) -> tuple[_Survey, RefinedFlight]:
     """The survey with the priors and sigmas that the adjustment has used, and its result."""
-    if placement and placement.by is PlacedBy.CONTROL_POINTS:
-        held = partial(adjust, reference=survey.surface)
-        log, flight, noise_m = adjust_to_control(held, survey.log, survey.control, placement)
-        if noise_m is not None:
-            control, checkpoints = with_noise(survey.control, noise_m), with_noise(survey.checkpoints, noise_m)
-            survey = replace(survey, control=control, checkpoints=checkpoints, noise_m=noise_m)
-    else:
-        held = partial(adjust, tilt_sigma_rad=_tilt_sigma_rad(placement), reference=survey.surface)
-        _, log = shift_priors(survey.log, survey.control, survey.log.start_poses(), survey.log.start_cameras())
-        flight = held(log, control=survey.control, scale_sigma=survey.scale_sigma)
-    return _adjust_to_lengths(partial(held, control=survey.control), replace(survey, log=log), flight, placement)
+    adjust = partial(adjust, tilt_sigma_rad=_tilt_sigma_rad(placement), scale_sigma=survey.scale_sigma)
+    if survey.control:
+        weighted = weigh_control(adjust, survey.log, survey.control, placement, datums, options)
+        survey = replace(survey, log=weighted.log, control=weighted.used, weighted=weighted)
+        if weighted.noise_m is not None:
+            survey = replace(survey, checkpoints=with_noise(survey.checkpoints, weighted.noise_m))
+            adjust = partial(adjust, shift_sigma_m=weighted.shared_m)
+        # The reference is compared with a map in the datum of the points.
+        datums = SAME_DATUMS
+    held = partial(adjust, reference=survey.surface, datums=datums, control=survey.control)
+    survey, flight = _adjust_to_lengths(held, survey, held(survey.log), placement)
+    if placement:
+        # Its priors are the poses of the model, and no observations.
+        groups = (
+            one for one in flight.groups if one.kind not in {ObservationKind.POSITIONS, ObservationKind.ATTITUDES}
+        )
+        flight = replace(flight, groups=tuple(groups), flight_shifts=())
+    return survey, flight
 
 
 def _adjust_to_lengths(
@@ -226,7 +233,7 @@ def _find_datums(context: Context) -> Datums:
     """What the log claims to have in common with the control points, or else with the reference."""
     ingested, recorded = context.facts_of(IngestFacts), RefineFacts.of(context.recorded_facts)
     if ingested.placement and ingested.placement.by is PlacedBy.CONTROL_POINTS:
-        return Datums(frozenset({Cause.PLACE, Cause.DATUM, Cause.TURN, Cause.TILT, Cause.SCALE}))
+        return NO_DATUM
     if recorded.site_grid:
         return Datums(frozenset({Cause.PLACE, Cause.DATUM, Cause.TURN}))
     is_same = MapDatum.from_facts(ingested).frame_heights == require(recorded.map_datum).frame_heights
@@ -234,48 +241,9 @@ def _find_datums(context: Context) -> Datums:
     return Datums(frozenset() if is_same else frozenset({Cause.DATUM}), height_m)
 
 
-def _compare_control(
-    adjust: Callable[..., RefinedFlight], survey: _Survey, placement: ModelPlacement | None, datums: Datums
-) -> list[Contradiction] | None:
-    """What the control points contradict in the map without them; None if the marks of none meet there."""
-    log, tilt_rad = survey.log, _tilt_sigma_rad(placement)
-    if placement and placement.by is PlacedBy.CONTROL_POINTS:
-        log = loosen_priors(log, float(np.max(placement.noise_m)))
-    free = adjust(log, scale_sigma=survey.scale_sigma, tilt_sigma_rad=tilt_rad, compared=survey.control)
-    return find_contradictions(free.compared, datums) if free.compared and free.converged else None
-
-
 def _tilt_sigma_rad(placement: ModelPlacement | None) -> float:
     """That of a model which noisy positions have levelled; one control point only shifts it."""
     return float(np.radians(placement.tilt_sigma_deg)) if placement and placement.by is PlacedBy.POSITIONS else 0.0
-
-
-def _control_facts(
-    context: Context, survey: _Survey, flight: RefinedFlight, datums: Datums, where: str
-) -> tuple[RefineFacts, list[str]]:
-    """How the control points fit the map and the log, and warnings."""
-    found, placement = survey.contradictions, context.facts_of(IngestFacts).placement
-    with naming_causes("in the list", lambda: found or ()):
-        residuals, warnings = check_gcps(survey.control, survey.log, flight, where)
-    fit, held = ControlFit.of(residuals), {name: frame.placed for name, frame in flight.frames.items()}
-    if placement and placement.by is PlacedBy.CONTROL_POINTS:
-        # Ingest has compared them with the positions.
-        shift_m, found = placement.shift_m, [*placement.contradictions, *(found or ())]
-    else:
-        moved = measure_shift(survey.log, held, where)
-        shift_m = moved.theirs_m[0].round(3).tolist()
-        found = find_contradictions(moved, datums) if found is None else found
-    if found:
-        warnings.append(f"the control points contradict the log and the photos: {describe_contradictions(found)}")
-    if not survey.checkpoints:
-        warnings += warn_of_few_points(fit.points)
-    if survey.noise_m is not None:
-        fit |= ControlFit(noise_m=np.round(survey.noise_m, 3).tolist())
-        warnings.append(describe_noise(survey.noise_m))
-    gap_share = measure_control_gap(held, [point for point in survey.control if point.name not in fit.rejected])
-    contradicts = any(one.cause not in OF_SINGLE_POINTS for one in found)
-    fit |= ControlFit(gap_share=round(gap_share, 3), contradicts_log=contradicts, contradictions=found)
-    return RefineFacts(control_points=fit, control_shift_m=shift_m), warnings
 
 
 def _find_survey(config: RefineConfig) -> str | None:
@@ -304,6 +272,12 @@ def _load_lengths(context: Context, config: RefineConfig, log: Flight) -> Marked
 def _measure_lengths(lengths: MarkedLengths, flight: RefinedFlight) -> MapLengths:
     poses = {name: frame.placed for name, frame in flight.frames.items()}
     return lengths.measure(poses, flight.cameras, REFINED_MISS_RAD)
+
+
+def _compare_lengths(measured: MapLengths, size: LengthScale | None, refined: Flight) -> LengthFit:
+    if size and size.is_by_lengths:
+        return measured.compare(size.sigma) | LengthFit(scale_sigma=round(size.sigma, 6))
+    return measured.compare(measure_scale_sigma(refined))
 
 
 def _load_control(

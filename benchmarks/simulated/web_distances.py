@@ -2,7 +2,7 @@
 
     python -m benchmarks.simulated.web_distances OUT
 
-OUT has the flights of `autopilot_sigmas`. The page's two constants were set on those whose number is a multiple of 4,
+OUT has the flights of `autopilot_sigmas`. The page's constant was set on those whose number is a multiple of 4,
 which have their own sites; they are left out.
 """
 

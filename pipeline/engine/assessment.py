@@ -67,6 +67,7 @@ class Assessment:
     checkpoints: int = 0
     has_unit: bool = True  # whether the lengths are metres
     remarks: tuple[QualityIssue, ...] = ()  # the findings that leave the verdict as it is
+    shape: ErrorFigure | None = None  # of a height, without the shift, turn, tilt and scale of the whole map
 
     def to_json(self) -> dict[str, Any]:
         """The JSON object."""
@@ -74,7 +75,7 @@ class Assessment:
 
     def to_columns(self) -> dict[str, float | str | None]:
         """The main figures and their sources, for a table or for the metadata of a file."""
-        figures = {"horizontal": self.horizontal, "vertical": self.vertical, "within": self.within}
+        figures = {"horizontal": self.horizontal, "vertical": self.vertical, "within": self.within, "shape": self.shape}
         unit = "_m" if self.has_unit else ""
         return {
             **{f"{name}_error{unit}": one.value if one else None for name, one in figures.items()},
@@ -123,7 +124,7 @@ def has_place(facts: RunFacts) -> bool:
 
 
 def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
-    values = {"within": expected.within_m, "worst": expected.worst_m}
+    values = {"within": expected.within_m, "shape": expected.shape_m, "worst": expected.worst_m}
     if has_place(facts):
         values["horizontal"] = expected.horizontal_m
         if facts.refine.is_tied or facts.ingest.height_datum != "unknown":

@@ -338,7 +338,7 @@ class ControlFit(Facts):
     by_point: dict[str, PointResiduals] = Field(default_factory=dict)
     contradicts_log: bool = False  # whether they move the flight by more than its sigmas allow
     contradictions: Sequence[Contradiction] = ()  # with the map that log and photos give without them
-    noise_m: Sequence[float] = ()  # horizontal and vertical, if it replaces their sigmas; see `adjust_to_control`
+    noise_m: Sequence[float] = ()  # horizontal and vertical, if it replaces their sigmas; see `weigh_control`
 
 
 class LengthResidual(Facts):
@@ -425,6 +425,35 @@ class FlightShift(Facts):
     has_rtk: bool
 
 
+class ObservationKind(StrEnum):
+    """What an adjustment observes."""
+
+    MATCHES = "matches"
+    WIDE_PAIRS = "wide pairs"
+    POSITIONS = "positions"
+    ATTITUDES = "attitudes"
+    MARKS = "marks"
+    SURVEY = "surveyed coordinates"
+    LENGTHS = "lengths"
+    REFERENCE = "reference"
+
+
+class ObservationGroup(Facts):
+    """Observations that share a variance component; see `describe_group`. None: the redundancy is too small."""
+
+    kind: ObservationKind
+    part: str  # such as "height"
+    source: str
+    unit: str  # of the sigmas
+    count: int  # of single coordinates, without outliers
+    redundancy: float
+    stated_sigma: float  # a priori
+    used_sigma: float  # for the weights
+    estimated_sigma: float | None  # a posteriori
+    test_value: float | None
+    passed: bool | None  # False if they are noisier than stated
+
+
 class RefineFacts(StageFacts):
     """How well the poses fit the matches and the surveyed points."""
 
@@ -443,6 +472,7 @@ class RefineFacts(StageFacts):
     pairs_not_refined: dict[str, int] = Field(default_factory=dict)  # by reason
     # If the flight was refined as a whole.
     shared_errors: dict[str, SharedError] = Field(default_factory=dict)  # by label
+    observation_groups: Sequence[ObservationGroup] = ()
     log_noise: dict[str, float] | None = None
     self_check: CheckedSigmas = Field(default_factory=CheckedSigmas)
     parts: int = 1
@@ -514,15 +544,25 @@ class PointFacts(StageFacts):
     conversion: Conversion | None = None
 
 
+class LoosePiece(Facts):
+    """The ground of the photos that the rest of a map hardly holds."""
+
+    photos: list[str]
+    share: float  # of the points
+    sigma_m: float  # their median `sigma_shape_m`
+
+
 class MapAccuracy(Facts):
-    """The predicted errors of a map; see `summarize_accuracy`."""
+    """The predicted errors of a map; see `summarize_errors`."""
 
     local_m: float | None = None
+    shape_m: float | None = None
     within_m: float
     worst_m: float | None = None  # two sigmas, unlike the others
     shared_m: float
     horizontal_m: float | None = None
     worst_share: float
+    loose: LoosePiece | None = None
 
 
 class FuseFacts(PointFacts):

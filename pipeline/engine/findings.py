@@ -16,6 +16,7 @@ from pipeline.engine.facts import (
     Estimate,
     FlightShift,
     ModelPlacement,
+    ObservationKind,
     PlacedBy,
     RunFacts,
     SurveyError,
@@ -363,15 +364,25 @@ def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
     control = facts.refine.control_points or ControlFit()
     points = [error.model_copy(update={"name": name}) for name, error in control.left_out.items()]
     off = _find_misfits(facts, points, unusable=unusable)
-    found = [_list_points(off, control.rejected)] if off or (control.rejected and not unusable) else []
-    named = {*control.rejected, *(name for _, name in off)}
+    named = {name for _, name in off}
     single = [one for one in control.contradictions if one.cause in OF_SINGLE_POINTS and one.name not in named]
-    if single and not unusable:
-        found.append(describe_contradictions(single))
-    if control.noise_m and not unusable:
-        level, up = map(format_length, control.noise_m)
+    far = [name for name in control.rejected if all(one.name != name for one in single)]
+    found = [_list_points(off, far)] if off or (far and not unusable) else []
+    if not unusable:
+        found += [
+            describe_contradictions([one]) + ", and is left out" * (one.name in control.rejected) for one in single
+        ]
+    if (noise_m := _find_survey_noise(facts)) and not unusable:
+        level, up = map(format_length, noise_m)
         found.append(f"most are far worse than stated, so they count as {level} off horizontally and {up} in height")
     return "; ".join(found) or None
+
+
+def _find_survey_noise(facts: RunFacts) -> Sequence[float]:
+    """Horizontal and vertical, if the surveyed coordinates fail their test. Earlier versions have no groups."""
+    groups = (one for one in facts.refine.observation_groups if one.kind is ObservationKind.SURVEY)
+    failed = [one.used_sigma for one in groups if one.passed is False]
+    return failed or (facts.refine.control_points or ControlFit()).noise_m
 
 
 def _few_control_points(facts: RunFacts) -> str | None:
@@ -605,6 +616,11 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         "not on the sigmas.",
         _small_sigmas,
     ),
+    Remark.LOOSE: Finding(
+        remedy="Add photos that overlap it, or leave out the points with a large sigma_shape_m.",
+        caution=remarks.find_loose_piece,
+    ),
+    Remark.NOISE: Finding(note=remarks.find_noisy_groups),
     Remark.UNCHECKED: Finding(caution=remarks.find_no_check),
     Remark.CHECKPOINTS: Finding(caution=remarks.find_few_checkpoints),
     Remark.DATUM: Finding(remedy="If you know their datum, set ingest.height_datum.", caution=remarks.find_no_datum),

@@ -29,6 +29,7 @@ class FlightLabel:
     flight_id: str
     settings: Mapping[str, Any]  # by "stage.key", without paths
     inputs: Sequence[Mapping[str, str]]  # each with `name` and `sha256`
+    datum: Mapping[str, Any] | None = None  # a `DatumCovariance` in the CRS of the points; earlier versions have none
 
     def to_text(self) -> str:
         """As JSON."""

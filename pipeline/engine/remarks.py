@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from pipeline.engine.facts import OWN_SWEEPS, RunFacts
-from pipeline.engine.progress import pluralize
+from pipeline.engine.facts import OWN_SWEEPS, ObservationKind, RunFacts
+from pipeline.engine.progress import format_length, list_first, pluralize
 
 ASPRS_MIN_CHECKPOINTS = 30
+_MOST_NAMES = 5
+# The adjustment gives these the weights that they show. A rough survey is a reason of the verdict.
+_REWEIGHTED = (ObservationKind.POSITIONS, ObservationKind.ATTITUDES, ObservationKind.MARKS)
 
 
 class Remark(StrEnum):
@@ -18,6 +21,25 @@ class Remark(StrEnum):
     PAIRS = "pairs as logged"
     DATUM = "datum"
     HEIGHT = "height above ground"
+    LOOSE = "loose piece"
+    NOISE = "noisier than stated"
+
+
+def find_loose_piece(facts: RunFacts) -> str | None:
+    """The photos whose ground may have moved against the rest of the map."""
+    if not (facts.fuse.accuracy and (loose := facts.fuse.accuracy.loose)):
+        return None
+    return (
+        f"A piece of the map is loose: the ground of {list_first(loose.photos, _MOST_NAMES)} may be "
+        f"{format_length(loose.sigma_m)} off against the rest (one sigma; {100.0 * loose.share:.1f} % of the points)."
+    )
+
+
+def find_noisy_groups(facts: RunFacts) -> str | None:
+    """The kinds of observations that fail their test."""
+    failed = {one.kind for one in facts.refine.observation_groups if one.passed is False}
+    kinds = ", ".join(kind for kind in _REWEIGHTED if kind in failed)
+    return f"Noisier than stated, and weighted by the noise that they show: {kinds}." if kinds else None
 
 
 def find_no_check(facts: RunFacts) -> str | None:

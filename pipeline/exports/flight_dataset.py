@@ -2,6 +2,9 @@
 
 A flight is one file, so a reader sees all of it or nothing. That file also holds its row of the table. So the table and
 the collection can always be made again, whenever a command was stopped.
+
+The files of an earlier version get today's columns one by one, and its table last. So a command that was stopped
+meanwhile leaves each flight whole, and the next one goes on.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from schemas.flights import FLIGHTS
 from schemas.points import BBOX, GEOMETRY, POINTS
 
 _TABLE, _COLLECTION = "flights.parquet", "collection.json"
-_ROW_KEY = b"epitransfer:flight"
+_ROW_KEY, _VERSION = b"epitransfer:flight", b"epitransfer:version"
 # Arrow reads the name of a partition as a dictionary, and refuses a column of that name with another type.
 _PARTITION_KEY = pa.dictionary(pa.int32(), pa.string())
 _PARTITIONED = replace(
@@ -54,6 +57,7 @@ class FlightDataset:
 
     def __init__(self, folder: OutputFolder, scratch: Path) -> None:
         self._folder, self._scratch = folder, scratch
+        self._earlier: set[str] = set()  # the files that lack some of today's columns
         self._read_json(_COLLECTION)
         self._listed = self._read_table()
         self.rows = self._find_flights(self._listed.values())  # by flight_id
@@ -73,6 +77,7 @@ class FlightDataset:
         label, file = require(points.label), self._scratch / "points.parquet"
         row = _describe_flight(points, verdict, errors) | {"key": key}
         self._read_json(_name_item(label.flight_id))
+        self._upgrade_files()
         if not any(map(_SURELY_TEXT.fullmatch, [label.flight_id, *self.rows])):
             with PointsWriter(file, self.crs, points.bounds, _PARTITIONED, tags={_ROW_KEY: "{}"}):
                 pass
@@ -92,6 +97,7 @@ class FlightDataset:
         self.rows = self._find_flights(self.rows.values())
         if self.crs is None:
             return
+        self._upgrade_files()
         items = self._folder.list_sizes("items")
         for flight_id, row in self.rows.items():
             if row != self._listed.get(flight_id) or _name_item(flight_id) not in items:
@@ -101,6 +107,19 @@ class FlightDataset:
             self._folder.put(self._scratch / _TABLE, _TABLE)
         files = [_as_tile(row) for row in self.rows.values()]
         self._write_json(_COLLECTION, build_stac_collection(files, self.crs, [*map(_name_item, self.rows)]))
+
+    def _upgrade_files(self) -> None:
+        for name in sorted(self._earlier):
+            file = self._scratch / "upgraded.parquet"
+            with open_file(self._folder.locate(name)) as stream:
+                try:
+                    _add_columns(pq.ParquetFile(stream, arrow_extensions_enabled=False), file)
+                except pa.ArrowInvalid as error:
+                    raise self._foreign_error(name) from error
+            size = file.stat().st_size
+            self._folder.put(file, name)
+            self.rows |= {key: row | {"bytes": size} for key, row in self.rows.items() if row["file"] == name}
+        self._earlier.clear()
 
     def _find_flights(self, known: Iterable[_Row]) -> dict[str, _Row]:
         """The rows of the files that are there. Only unknown files are opened."""
@@ -112,12 +131,14 @@ class FlightDataset:
                 if row.get("file", _TEXT_PARTITION) != name:
                     raise self._foreign_error(name)
                 if row:
-                    rows[row["flight_id"]] = row | {"bytes": size}
+                    rows[row["flight_id"]] = dict.fromkeys(FLIGHTS.arrow_schema().names) | row | {"bytes": size}
         return dict(sorted(rows.items()))
 
     def _read_footer(self, name: str) -> tuple[_Row, CRS]:
         with open_file(self._folder.locate(name)) as stream, suppress(ValueError, KeyError, TypeError):
             tags = pq.read_metadata(stream).metadata
+            if int(tags[_VERSION]) < POINTS.version:
+                self._earlier.add(name)
             crs = CRS.from_json_dict(json.loads(tags[b"geo"])["columns"][GEOMETRY]["crs"])
             return json.loads(tags[_ROW_KEY]), join_height_axis(crs)
         raise self._foreign_error(name)
@@ -127,6 +148,9 @@ class FlightDataset:
             return {}
         with suppress(ValueError):
             table = pq.ParquetFile(pa.BufferReader(data)).read(use_threads=False)
+            if _is_earlier_table(table.schema):
+                # So each file is opened, and shows its own version.
+                return {}
             FLIGHTS.check(table)
             plain = [one.with_type(pa.int64()) if pa.types.is_timestamp(one.type) else one for one in table.schema]
             return {row["flight_id"]: row for row in table.cast(pa.schema(plain)).to_pylist()}
@@ -156,6 +180,24 @@ class FlightDataset:
             "E-COLLECT-01", "a file in the dataset is damaged, or collect did not write it",
             where=self._folder.locate(name), hint="move it away, or choose another folder",
         )  # fmt: skip
+
+
+def _is_earlier_table(schema: pa.Schema) -> bool:
+    version = int((schema.metadata or {}).get(_VERSION, FLIGHTS.version))
+    return version < FLIGHTS.version and schema.names == FLIGHTS.arrow_schema().names[: len(schema)]
+
+
+def _add_columns(stored: pq.ParquetFile, file: Path) -> None:
+    """Copies the points of an earlier version, with their metadata; the new columns are empty."""
+    schema = stored.schema_arrow
+    new = [field for field in POINTS.arrow_schema() if field.name not in schema.names]
+    schema = pa.schema([*schema, *new], {**schema.metadata, _VERSION: str(POINTS.version)})
+    texts = ["frame_id", "tile", "flight_id"]
+    with pq.ParquetWriter(file, schema, compression="zstd", compression_level=1, use_dictionary=texts) as writer:
+        for group in range(stored.num_row_groups):
+            table = stored.read_row_group(group, use_threads=False)
+            empty = (pa.nulls(len(table), field.type) for field in new)
+            writer.write_table(pa.Table.from_arrays([*table.columns, *empty], schema=schema))
 
 
 def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: Assessment) -> _Row:

@@ -57,6 +57,7 @@ _EXTRA_DIMENSIONS = (
     ("", _HEIGHT, "f4", "above terrain, unit of z"),
     ("n_pairs", "n_pairs", "u2", "pairs that saw the point"),
     ("n_frames", "n_frames", "u2", "frames with a part in it"),
+    ("sigma_shape_m", "sigma_shape", "f4", "sigma of z without the datum"),
 )
 _COLOURS = ("red", "green", "blue")
 _COLUMNS = (*(column for column, *_ in _EXTRA_DIMENSIONS if column), *_COLOURS, "time")

@@ -37,9 +37,11 @@ class DepthObservations:
     off_surface: Floats = field(default_factory=lambda: np.zeros(0))
     patch_sigma: Floats = field(default_factory=lambda: np.zeros(0))
     track: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (n,) as in `features`; -1 if not given
+    # (n,) the part of the height's variance that the datum of the map causes; NaN if not given
+    of_datum_m2: Floats = field(default_factory=lambda: np.zeros(0))
 
     def __post_init__(self) -> None:
-        for name, value in (("off_surface", 0.0), ("patch_sigma", 0.0), ("track", -1)):
+        for name, value in (("off_surface", 0.0), ("patch_sigma", 0.0), ("track", -1), ("of_datum_m2", np.nan)):
             if not len(getattr(self, name)):
                 object.__setattr__(self, name, np.full(len(self), value))
 

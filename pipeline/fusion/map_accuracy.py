@@ -1,4 +1,4 @@
-"""How accurate a map is: of single points, all over the map, and of the map as a whole."""
+"""How accurate a map is whose poses an earlier version has refined. It has no datum, so a few pairs stand for it."""
 
 from __future__ import annotations
 

@@ -110,12 +110,14 @@ def _of_frame(
     for pair, some in zip(pairs, points, strict=True):
         n = len(some.sight)
         rows, end = slice(end, end + n), end + n
+        frames = errors.index[pair.ref], errors.index[pair.src]
+        jacobian = some.jacobian.astype(np.float32)
         yield DepthObservations(
             xyz[rows],
-            some.jacobian.astype(np.float32),
+            jacobian,
             some.independent,
             np.full(n, pair_number(errors, pair)),
-            np.tile([errors.index[pair.ref], errors.index[pair.src]], (n, 1)),
+            np.tile(frames, (n, 1)),
             ref_px[rows],
             src_px[rows],
             sigma_m[rows],
@@ -127,6 +129,7 @@ def _of_frame(
             surface.distance[rows],
             surface.patch_sigma[rows],
             track[rows],
+            errors.datum.height_variances(some.p_in_enu_m, jacobian[:, 2], *frames) if errors.datum else np.zeros(0),
         )
 
 

@@ -39,9 +39,10 @@ from pipeline.points.geoparquet import coordinates, covariances, tile_table
 from pipeline.points.tiling import hilbert_order, parse_tile_name, tile_corners
 from schemas.observations import OBSERVATIONS
 
-# No lens is exactly as its model, and no surface as flat as a patch: neighbouring points differ by this share of the
-# ground that a pixel covers. Measured on the example flight.
-_UNEVEN_PX = 0.1
+# Even the height of a level ray is off by this share of the ground that a pixel covers. The scatter of the neighbours
+# shows all larger errors of a patch.
+_UNEVEN_PX = 0.02
+_TINY_M2 = 1e-30
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,7 @@ class FusedPoints:
     best: Ints  # (m,) row of the observation with the smallest sigma
     # (m,) the part of the squared `sigma_local_m` that only the neighbours show
     patch_m2: Floats | float = 0.0
+    sigma_shape_m: Floats | float = np.nan  # (m,) of the height, without the datum of the map
 
 
 def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, errors: PoseCovariances) -> FusedPoints:
@@ -71,14 +73,22 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
     of_patch = observed.sight[best] * (observed.patch_sigma[best] * observed.depth_m[best])[:, None]
     of_pairs_m2 = pair_disagreement(observed, track) ** 2 * alone[:, 2, 2]
     patch_m2 = np.maximum(alone[:, 2, 2] + of_patch[:, 2] ** 2 - of_pairs_m2, 0.0)
+    uneven_m2 = (_UNEVEN_PX * observed.footprint_m[best]) ** 2
+    local_m2 = of_pairs_m2 + patch_m2 + uneven_m2
+    # What the disagreement adds to the local error lies along the rays, as the noise of the matches does.
+    growth = np.maximum((of_pairs_m2 - of_patch[:, 2] ** 2) / np.maximum(alone[:, 2, 2], _TINY_M2) - 1.0, 0.0)
+    covariance += growth[:, None, None] * alone + of_patch[:, :, None] * of_patch[:, None]
+    covariance[:, 2, 2] += uneven_m2
+    shape_m2 = covariance[:, 2, 2] - np.bincount(track, weight * observed.of_datum_m2)
     return FusedPoints(
         sum_by_group(observed.xyz * weight[:, None], track),
-        covariance + of_patch[:, :, None] * of_patch[:, None],
-        np.sqrt(of_pairs_m2 + patch_m2 + (_UNEVEN_PX * observed.footprint_m[best]) ** 2),
+        covariance,
+        np.sqrt(local_m2),
         _distinct(track, observed.pair),
         _distinct(np.repeat(track, 2), observed.frames.reshape(-1)),
         best,
         patch_m2,
+        np.sqrt(np.clip(shape_m2, local_m2, covariance[:, 2, 2])),
     )
 
 
@@ -440,6 +450,7 @@ def _table(
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
     # The neighbours count once, in `doubtful`.
     of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)[rows]
+    shape_m = np.asarray(merged.sigma_shape_m, np.float32)[rows]
     cov = covariance.astype(np.float32)
     names, frame = list(scene.flight.pose_covariances.index), observed.frames[best, 0]
     return tile_table(
@@ -450,6 +461,7 @@ def _table(
             "cov_xz": cov[:, 0, 2],
             "cov_yz": cov[:, 1, 2],
             "sigma_local_m": merged.sigma_local_m[rows].astype(np.float32),
+            "sigma_shape_m": pa.array(shape_m, mask=np.isnan(shape_m)),
             "quality": grade_quality(of_pairs_m, observed.footprint_m[best], merged.n_pairs[rows], doubtful),
             "n_pairs": merged.n_pairs[rows],
             "n_frames": merged.n_frames[rows],

@@ -8,6 +8,7 @@ from functools import lru_cache
 
 import numpy as np
 
+from pipeline.geometry._datum import FlightDatum
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.rotations import gimbal_error_axes, rotation_from_vector, skew
 
@@ -201,6 +202,7 @@ class PoseCovariances:
     index: Mapping[str, int]  # Index of each frame by name
     pair_keys: Ints  # (m,) sorted keys of the stored pairs: i * number of frames + j, with i <= j
     blocks: Floats  # (m, 6, 6): rotation and shift of frame i by those of frame j
+    datum: FlightDatum | None = None  # Runs of earlier versions have none
 
     @classmethod
     def from_blocks(cls, frames: Sequence[str], known: Iterable[tuple[str, str, Floats]]) -> PoseCovariances:
@@ -253,7 +255,7 @@ class PoseCovariances:
         wanted[[self.index[name] for name in (*frames, LENS) if name in self.index]] = True
         one, other = np.divmod(self.pair_keys, max(len(self.index), 1))
         kept = wanted[one] & wanted[other]
-        return PoseCovariances(self.index, self.pair_keys[kept], self.blocks[kept])
+        return PoseCovariances(self.index, self.pair_keys[kept], self.blocks[kept], self.datum)
 
     def covariance_blocks(self, one: Ints, other: Ints) -> tuple[Floats, Bools]:
         """Covariances (..., 6, 6) between frames with these indices, and (...) whether each is stored."""

@@ -218,6 +218,7 @@ def _join_takeoffs(records: Sequence[PhotoRecord], *, may_shift: bool) -> tuple[
                 "Heights are above the first take-off point. If both are one place: --set ingest.height_datum=takeoff"
             )
         else:
-            text += "This may be drift, so both count as one level. If they differ: --set ingest.height_datum=unknown"
+            text += "This may be drift, so the photos decide. If the flights do not overlap, both count as one level; "
+            text += "if they differ then: --set ingest.height_datum=unknown"
         warnings.append(text)
     return values, tuple(warnings)

@@ -13,7 +13,16 @@ from pathlib import Path
 
 import numpy as np
 from pyproj import CRS
-from scipy.ndimage import binary_erosion, convolve, find_objects, label, laplace, uniform_filter
+from scipy.ndimage import (
+    binary_erosion,
+    convolve,
+    find_objects,
+    label,
+    laplace,
+    maximum_filter,
+    minimum_filter,
+    uniform_filter,
+)
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.verdict import Judgement
@@ -75,6 +84,8 @@ class SurfaceChanges:
     removed_m: Floats | float = 0.0  # (rows, columns) the part of the difference that counts as no change
     misfit: float = 1.0  # scatter of most of the ground, in the sigmas of both maps; `sigma_m` includes it
     has_same_forms: bool = True  # whether the registration determined the offset to within a cell
+    knows_shapes: bool = True  # whether both maps have `sigma_shape_m`
+    range_m: Floats | float = 0.0  # (rows, columns) of the heights in 3 x 3 cells; the smaller one of both maps
 
     @property
     def cell_m2(self) -> float:
@@ -109,6 +120,8 @@ class SurfaceChanges:
         rough_m = np.minimum(_roughness(self.expected_m), _roughness(self.expected_m + self.change_m))
         size_m = np.abs(self.change_m)
         is_clear = binary_erosion(np.isfinite(size_m), np.ones((3, 3), bool)) & (size_m > _ROUGH_SIGMAS * rough_m)
+        # In both flights, something stands there that is higher than the change, and steeper than any slope.
+        is_clear &= self.range_m < np.maximum(size_m, 3.0 * math.sqrt(self.cell_m2))
         votes = np.where(is_clear, 1, -1) * (size_m > SIGNIFICANT * self.sigma_m)
         out = np.zeros(size_m.shape, np.bool_)
         for cells in self._cells_of_areas:
@@ -180,7 +193,7 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     least = max(0.7 * max(before.correlation_m, after.correlation_m) / x_m, np.sqrt(np.prod(high - low) / _MOST_CELLS))
     grid = Grid.covering((*low, *high), round_up(least) if least > cell else cell)
     offset, offset_sigma = _register(before, after, grid)
-    first_m, difference, sigma, shared_m2 = _difference(before, after, grid, offset)
+    first_m, difference, sigma = _difference(before, after, grid, offset)
     known = np.isfinite(difference)
     if known.sum() < _FEWEST_CELLS:
         middles = (np.add(one.box[:2], one.box[2:]) / 2.0 for one in (before, after))
@@ -199,26 +212,24 @@ def compare_surfaces(before: PointDataset, after: PointDataset) -> SurfaceChange
     misfit = float(np.median(np.abs(change[known]) / sigma[known])) * SIGMA_PER_MAD
     east, north = (offset + moved).tolist()
     shift = east * x_m, north * y_m, float(np.median(between[known]))
-    loose_m = _find_loose_parts(first_m, difference, shared_m2, grid)
+    loose_m2, range_m = np.stack([_read_doubts(before, grid), _read_doubts(after, _moved(grid, offset))], axis=1)
+    loose_m = np.sqrt(loose_m2.sum(axis=0))
     change, sigma = _fill_lone_cells(change, np.hypot(sigma * max(misfit, 1.0), loose_m))
     return SurfaceChanges(
         grid.west, grid.north, grid.cell, first_m + between, change, sigma, shift, x_m * y_m, (*offset,),
-        between, misfit, bool(np.all(offset_sigma < grid.cell)),
+        between, misfit, bool(np.all(offset_sigma < grid.cell)), bool(before.datum and after.datum),
+        range_m.min(axis=0),
     )  # fmt: skip
 
 
 def _difference(before: PointDataset, after: PointDataset, grid: Grid, offset: Floats) -> Floats:
-    """(4, rows, columns) the first surface, and the second one at an offset (2,) minus it, m.
-
-    Then follow the local sigma of this difference, and the variance that it has from poses and lenses.
-    """
-    layers = np.full((4, *grid.shape), np.nan)
+    """(3, rows, columns) the first surface, the second one at an offset (2,) minus it, and their local sigma, m."""
+    layers = np.full((3, *grid.shape), np.nan)
     for tile in covered_tiles(before, grid):
         first = PointCells.from_points(before, tile)
         second = PointCells.from_points(after, _moved(tile, offset))
         sigma = np.hypot(first.sigma_local_m, second.sigma_local_m)
-        shared = first.sigma_common_m**2 + second.sigma_common_m**2
-        layers[:, *grid.slices(tile)] = first.height_m, second.height_m - first.height_m, sigma, shared
+        layers[:, *grid.slices(tile)] = first.height_m, second.height_m - first.height_m, sigma
     return layers
 
 
@@ -272,15 +283,28 @@ def _fit_between(first_m: Floats, difference: Floats, sigma: Floats, grid: Grid)
     return between, factors[:2]
 
 
-def _find_loose_parts(first_m: Floats, difference: Floats, shared_m2: Floats, grid: Grid) -> Floats:
-    """The sigma of parts that may move against the rest of their map, such as a few photos at its rim; else 0.
+def _read_doubts(points: PointDataset, grid: Grid) -> Floats:
+    """(2, rows, columns) by how much the shape of a map is less certain than in its median cell, m^2.
 
-    A shift, tilt or scale of a whole map gives a variance that is smooth in place and height.
+    The usual error of the shape is removed as a bend, or shows in the scatter of the unchanged ground.
+    Then follows the range of the heights in and beside each cell, m, with the points of the worst quality.
     """
-    used, (x, y) = _thin(np.isfinite(difference)), grid.centres()
-    more_m2 = shared_m2 - fit_bend(x, y[:, None], shared_m2, used, (first_m - np.nanmean(first_m), difference))[0]
-    usual_m2 = float(np.median(np.abs(more_m2[used]))) * SIGMA_PER_MAD
-    return np.sqrt(np.maximum(more_m2 - MISTAKE_SIGMAS * usual_m2, 0.0))
+    size = grid.rows * grid.columns
+    low, high = np.full(size, np.inf), np.full(size, -np.inf)
+    weights, sums = np.zeros((2, size))
+    names = "sigma_shape_m", "sigma_local_m"
+    for table in points.within(grid.box, names):
+        cell, inside = grid.cell_numbers(coordinates(table))
+        z, quality, shape_m, local_m = (table.column(name).to_numpy()[inside] for name in ("z", "quality", *names))
+        np.minimum.at(low, cell, z)
+        np.maximum.at(high, cell, z)
+        weight = (quality < WORST_QUALITY) / local_m.astype(np.float64) ** 2
+        np.add.at(weights, cell, weight)
+        np.add.at(sums, cell, weight * np.nan_to_num(shape_m**2 - local_m**2))
+    variance_m2 = sums / np.where(weights > 0.0, weights, np.nan)
+    span = maximum_filter(high.reshape(grid.shape), 3) - minimum_filter(low.reshape(grid.shape), 3)
+    excess_m2 = (variance_m2 - np.nanmedian(variance_m2)).reshape(grid.shape)
+    return np.fmax([excess_m2, span * metres_per_unit(points.crs)[2]], 0.0)
 
 
 def _thin(used: Bools) -> Bools:

@@ -102,6 +102,11 @@ def describe_limits(changes: SurfaceChanges, *, is_dense: bool) -> list[str]:
         )
     if not changes.has_same_forms:
         notes.append("Too little relief is the same in both maps, so their horizontal shift is uncertain.")
+    if not changes.knows_shapes:
+        notes.append(
+            "A map is from an earlier version, so a loose piece of it may pass for a change. "
+            "To rule that out: epitransfer run --out RUN"
+        )
     if not is_dense:
         notes.append("The points are sparse. To see more, compare again after this on both runs: epitransfer dense RUN")
     return notes

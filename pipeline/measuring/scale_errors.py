@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pyarrow as pa
 
-from pipeline.engine.facts import RunFacts
+from pipeline.engine.facts import RunFacts, require
 from pipeline.flight import relative_poses_from_table
+from pipeline.geometry._datum import SCALE, TILT
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import RelativePose
 from pipeline.points.geoparquet import PointDataset
@@ -19,7 +20,7 @@ from pipeline.points.geoparquet import PointDataset
 class ScaleErrors:
     """What all points share and no mean removes, as shares of the lengths."""
 
-    map: float  # one sigma of all lengths, from the distances between the cameras
+    map: float  # one sigma of all lengths
     heights: float  # one sigma of height differences, from the focal length
     tilt: float = 0.0  # one sigma of the slope of the map
 
@@ -39,11 +40,15 @@ class ScaleErrors:
     def from_run(
         cls, relative_poses: pa.Table, refined_cameras: pa.Table, facts: RunFacts, points: PointDataset
     ) -> ScaleErrors:
-        """From the tables and the facts of a run."""
+        """From the datum and the shape of a map; for earlier versions, from its pairs."""
         lenses = (np.reshape(one, (10, 10)) for one in refined_cameras.column("lens_covariance").to_pylist())
         scale = cls.from_flight(relative_poses_from_table(relative_poses).values(), lenses)
-        if (accuracy := facts.fuse.accuracy) and accuracy.within_m:
-            # As if all errors within the map came from its tilt: a quarter of its diagonal is the usual lever.
-            diagonal_m = np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])
-            scale = replace(scale, tilt=float(4.0 * accuracy.within_m / diagonal_m))
-        return scale
+        if not ((accuracy := facts.fuse.accuracy) and accuracy.within_m):
+            return scale
+        # An error of the heights tilts the ground over about a quarter of the map's diagonal.
+        lever_m = float(np.linalg.norm(np.subtract(points.box[2:], points.box[:2]) * points.ground_scale()[:2])) / 4.0
+        if (datum := points.datum) is None or accuracy.shape_m is None:
+            return replace(scale, tilt=accuracy.within_m / lever_m)
+        of_shape = (accuracy.shape_m**2 - require(accuracy.local_m) ** 2) / lever_m**2
+        variances = np.diag(datum.covariance) + of_shape
+        return replace(scale, map=float(np.sqrt(variances[SCALE])), tilt=float(np.sqrt(variances[TILT].mean())))

@@ -19,14 +19,14 @@ from scipy.spatial import Delaunay, KDTree, QhullError
 
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.export_settings import GroundBase, VolumeBase
-from pipeline.engine.progress import count_item
+from pipeline.engine.progress import count_item, format_length
 from pipeline.engine.work import Work
 from pipeline.geodesy.units import GroundScale, metres_per_unit
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
 from pipeline.measuring.areas import Area
 from pipeline.measuring.bases import UNEVEN_M, BaseSurface, Ground, doubt_rim, jackknife_variance, rim_places
 from pipeline.measuring.scale_errors import ScaleErrors
-from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.geoparquet import PointDataset
 from pipeline.points.selection import WORST_QUALITY
 from pipeline.points.tiling import hilbert_index
 from pipeline.rasters.clipping import cells_inside
@@ -46,6 +46,8 @@ _MOST_MISSING = 0.05
 # A larger share in wide gaps gets a warning.
 _MOST_FILLED = 0.25
 _TILES_IN_MEMORY = 16
+_SHAPE = ("sigma_shape_m", "sigma_local_m")
+_DENSE_STEP = 50
 # Dense points are averaged in cells: the fewest and the most in an area and its ring.
 _DENSE_CELLS = (2_000, 20_000)
 # On a regular grid, rounding would choose among equally near neighbours. So the means move by this share of a cell.
@@ -68,6 +70,8 @@ _SHADOW_M, _SHADOWING_M = 4.0, 2.0
 _MOST_SHADOW_CELLS = 200
 # A triangle 4 times as long as the usual one spans a place that no photo saw.
 _GAP_EDGES = 4.0
+# An area lies at a loose piece if this share of its points has a sigma of the shape so many times that of others.
+_PIECE_SHARE, _LOOSE = 0.2, 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,16 +110,19 @@ class _PointIndex:
         self._tile = lru_cache(_TILES_IN_MEMORY)(self._read)
 
     def within(self, low: Floats, high: Floats) -> Floats:
-        """(n, 3) points in their stored order."""
-        parts = [np.empty((0, 3))]
+        """(n, 5) points with their _SHAPE, in their stored order; of dense ones, only a sample."""
+        parts = [np.empty((0, 5))]
         for xyz, tree in map(self._tile, self._points.files_within((*low, *high))):
             near = xyz[tree.query_ball_point((low + high) / 2.0, np.max(high - low) / 2.0, np.inf, return_sorted=True)]
             parts.append(near[np.all((near[:, :2] >= low) & (near[:, :2] <= high), axis=1)])
         return np.concatenate(parts)
 
     def _read(self, path: Path) -> tuple[Floats, KDTree]:
-        tables = self._points.file_tables(path, ())
-        xyz = np.concatenate([coordinates(one)[one.column("quality").to_numpy() < WORST_QUALITY] for one in tables])
+        step, parts = _DENSE_STEP if self._points.is_dense else 1, []
+        for table in self._points.file_tables(path, _SHAPE):
+            rows = np.flatnonzero(table.column("quality").to_numpy() < WORST_QUALITY)[::step]
+            parts.append(np.column_stack([table.column(name).to_numpy()[rows] for name in (*"xyz", *_SHAPE)]))
+        xyz = np.concatenate(parts)
         return xyz, KDTree(xyz[:, :2])
 
 
@@ -193,6 +200,7 @@ class _Site:
     corner: Floats  # (2,) in the CRS
     metres: Floats  # (3,) per unit of the CRS
     dense: _DenseCells | None
+    shape_m: Floats  # (k, 2) the _SHAPE of the points in its box; NaN for earlier versions
 
     @cached_property
     def without_walls(self) -> Floats:
@@ -245,7 +253,8 @@ def measure_each(
         area, (low, high) = areas[number], np.reshape(areas[number].polygon.bounds, (2, 2))
         width = max(_RING_SHARE * float(np.sqrt(np.prod(high - low))), narrowest)
         dense = _DenseCells.around(surface, area, width) if surface else None
-        xyz = dense.xyz if dense else index.within(low - width, high + width)
+        near = index.within(low - width, high + width)
+        xyz = dense.xyz if dense else near[:, :3]
         inside = area.contains(xyz[:, :2])
         ring = _ground_around(area, xyz[:, :2], inside, width, others)
         volume: Volume | str | None = None
@@ -254,7 +263,9 @@ def measure_each(
             metres, used = ground.at(xyz[inside].mean(axis=0)), inside | ring | (not needs_ground)
             local = Area(area.name, tuple((corners - low) * metres[:2] for corners in area.rings))
             cells, cell_m2 = _cells(local, int(inside.sum()))
-            site = _Site(local, (xyz[used] - (*low, 0.0)) * metres, inside[used], cells, cell_m2, low, metres, dense)
+            site = _Site(
+                local, (xyz[used] - (*low, 0.0)) * metres, inside[used], cells, cell_m2, low, metres, dense, near[:, 3:]
+            )
             volume = _measure(points, site, base, scale)
         if isinstance(volume, Volume):
             found[number] = replace(volume, outline_wkt=area.polygon.wkt)
@@ -317,10 +328,13 @@ def _measure(points: PointDataset, site: _Site, base: VolumeBase, scale: ScaleEr
             (ground.off_m[ground.is_main], ground.sector[ground.is_main]) if ground else (np.empty(0), np.empty(0, int))
         )
         shared_m = site.dense.shared_error(area_m2, *patches)
-    found, variance = _integrate(site, heights, below, shared_m)
+    step_m = _measure_step(site) if ground else 0.0
+    found, variance = _integrate(site, heights, below, float(np.hypot(shared_m, step_m)))
     sigma = np.sqrt(variance + found**2 * ((3.0 * scale.map) ** 2 + scale.heights**2))
     (net, cut, fill), (sigma_net, sigma_cut, sigma_fill) = found.tolist(), sigma.tolist()
     doubts = [doubt]
+    if step_m:
+        doubts.append(f"it lies at a loose piece of the map; the sigma allows for a step of {format_length(step_m)}")
     if site.dense and (share := site.dense.gap_share) > _MOST_FILLED:
         doubts.append(f"{share:.0%} of it is filled, not measured; the sigma allows for what may stand there")
     return Volume(
@@ -328,6 +342,15 @@ def _measure(points: PointDataset, site: _Site, base: VolumeBase, scale: ScaleEr
         cut, sigma_cut, fill, sigma_fill, base.name if isinstance(base, Path) else str(base),
         ". ".join(filter(None, doubts)),
     )  # fmt: skip
+
+
+def _measure_step(site: _Site) -> float:
+    """The sigma of a step that the rim of a loose piece may leave between an area and its ground; else 0."""
+    if not len(shape_m := site.shape_m[np.isfinite(site.shape_m[:, 0])]):
+        return 0.0
+    firm_m = np.quantile(shape_m[:, 0], _PIECE_SHARE)
+    loose_m = np.quantile(np.sqrt(shape_m[:, 0] ** 2 - shape_m[:, 1] ** 2), 1.0 - _PIECE_SHARE)
+    return float(loose_m) if loose_m > _LOOSE * firm_m else 0.0
 
 
 def _ground_base(ground: Ground, site: _Site, base: GroundBase, scale: ScaleErrors) -> BaseSurface:

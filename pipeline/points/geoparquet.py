@@ -21,6 +21,7 @@ from pipeline.engine.tables import parquet_files
 from pipeline.engine.verdict import Judgement, verdict_tags
 from pipeline.geodesy.crs_texts import join_height_axis, split_height_axis
 from pipeline.geodesy.units import GroundScale, metres_per_unit, unit_symbols
+from pipeline.geometry._datum import DatumCovariance
 from pipeline.geometry.arrays import AnyArray, Floats, covariances_from_columns
 from pipeline.points.stac import TileFile
 from schemas import POINTS, SchemaError, TableSchema
@@ -198,6 +199,11 @@ class PointDataset:
     def is_dense(self) -> bool:
         """Whether these are the points of depth maps."""
         return self.correlation_m > 0.0
+
+    @property
+    def datum(self) -> DatumCovariance | None:
+        """The predicted error of the whole map; None for earlier versions, whose `sigma_shape_m` is empty too."""
+        return DatumCovariance.from_json(self.label.datum) if self.label and self.label.datum else None
 
     @property
     def box(self) -> tuple[float, ...]:

@@ -109,6 +109,9 @@ class ReprojectedPoints(PointView):
         self._turn = MetricTransform(target).jacobian(middle) @ np.linalg.inv(MetricTransform(source).jacobian(middle))
         super().__init__(points, target.crs)
         self.epoch = coordinate_epoch(target)
+        if self.label and (datum := points.datum):
+            centre = target.crs_from_enu(source.enu_from_crs(datum.centre))
+            self.label = replace(self.label, datum=datum.convert(centre, self._turn).to_json())
 
     def file_tables(
         self, path: Path, columns: Sequence[str] | None = None, box: Sequence[float] | None = None

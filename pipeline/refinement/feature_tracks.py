@@ -146,6 +146,7 @@ class TrackShard:
 
     frames: Sequence[Ints]  # `FeatureTracks.frames` of each
     tracks: Sequence[FeatureTracks] | Path
+    is_wide: bool = False  # Whether they come from the pairs of the orientation that `match` lacks
 
     @classmethod
     def of(cls, tracks: Sequence[FeatureTracks], file: Path | None = None) -> TrackShard:

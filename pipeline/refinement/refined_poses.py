@@ -9,6 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.flight import TURN, camera_pose_row, cameras_from_table, numpy_column, relative_pose_row
+from pipeline.geometry.arrays import Bools, Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.poses import PoseCovariances, relative_jacobian, relative_pose_with_covariance
 from pipeline.geometry.rotations import gimbal_error_axes
@@ -72,13 +73,23 @@ def covariances_table(errors: PoseCovariances) -> pa.Table:
     """The table `pose_covariances`."""
     names = np.array(list(errors.index), object)
     one, other = np.divmod(errors.pair_keys, max(len(names), 1))
-    return POSE_COVARIANCES.from_columns(
-        {
-            "frame_id": names[one],
-            "other_frame_id": names[other],
-            "cov": pa.FixedSizeListArray.from_arrays(errors.blocks.ravel(), 36),
-        }
-    )
+    columns = {
+        "frame_id": names[one],
+        "other_frame_id": names[other],
+        "cov": pa.FixedSizeListArray.from_arrays(errors.blocks.ravel(), 36),
+    }
+    if datum := errors.datum:
+        is_last = one == len(names) - 1
+        columns["with_datum"] = _fill_rows(one == other, datum.with_frames)
+        columns["datum_cov"] = _fill_rows(is_last, datum.covariance[None])
+        columns["datum_centre_m"] = _fill_rows(is_last, datum.centre[None])
+    return POSE_COVARIANCES.from_columns(columns)
+
+
+def _fill_rows(is_filled: Bools, values: Floats) -> pa.ListArray:
+    """A column with values (m, ...) as lists in m of its rows; null in the others."""
+    ends = np.append(0, np.cumsum(is_filled) * values[0].size).astype(np.int32)
+    return pa.ListArray.from_arrays(ends, values.ravel(), mask=pa.array(~is_filled))
 
 
 def cameras_table(

@@ -66,10 +66,13 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     if attitudes or positions:
         overruled = OverruledPoses(attitudes_deg=dict.fromkeys(attitudes), positions_m=dict.fromkeys(positions))
         facts |= RefineFacts(overruled_poses=overruled)
+    if flight.flight_shifts:
+        facts |= RefineFacts(flight_shifts=list(flight.flight_shifts))
     return facts | RefineFacts(
         shared_errors=_label_parameters(flight.systematic_errors),
+        observation_groups=list(flight.groups),
         log_noise=dict(flight.noise_factors),
-        self_check=CheckedSigmas.of(asdict(flight.check) | {"factor": flight.check.factor}),
+        self_check=CheckedSigmas.of(asdict(flight.check) | {"factor": 1.0}),
         parts=flight.n_components,
         settled=flight.converged,
         frames_refined=sum(frame.refined for frame in flight.frames.values()),

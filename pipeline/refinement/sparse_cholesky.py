@@ -393,6 +393,16 @@ class Covariances:
         found = self.factors.solve(right) * self.unknowns.scale[:, None]
         return {one: block.T for one, block in self.unknowns.split(found).items()}
 
+    def multiply(self, *parts: tuple[Ints, Floats]) -> list[Floats]:
+        """The product with k columns. Each part has keys (m,) and their rows (m, s, k), and gets the same rows."""
+        scale = self.unknowns.scale[:, None]
+        places = [self.unknowns.components(self.unknowns.rows[keys]) for keys, _ in parts]
+        right = np.zeros((len(scale), parts[0][1].shape[2]))
+        for place, (_, rows) in zip(places, parts, strict=True):
+            right[place] = rows
+        found = scale * self.factors.solve(scale * right)
+        return [found[place] for place in places]
+
     def of_sums(self, sums: Sequence[Mapping[int, Floats]]) -> Floats:
         """Covariance (m, m) of m weighted sums of unknowns, each given as its weights by key."""
         right = np.zeros((len(self.unknowns.scale), len(sums)))

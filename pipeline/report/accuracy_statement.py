@@ -17,6 +17,7 @@ from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.registration_words import describe_shape
+from pipeline.engine.remarks import find_loose_piece
 from pipeline.engine.verdict import is_unusable, judge_run
 
 # An error of the whole map above this many times the usual one is worth a remark.
@@ -129,6 +130,11 @@ def _describe_figures(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]
     heights = "Apart from the size and the tilt of the map, heights" if is_loose else "Heights"
     within = f"{found.within} within the map ({found.describe_source(found.within)})"
     yield _Sentence(_Topic.MAP, f"{heights} are typically accurate to {within}.")
+    if found.shape:
+        text = f"Without the tilt and scale of the map, its shape is accurate to {found.shape}"
+        yield _Sentence(_Topic.MAP, f"{text} ({found.describe_source(found.shape)}).", is_detail=True)
+    if loose := find_loose_piece(facts):
+        yield _Sentence(_Topic.MAP, loose)
     if found.worst:
         text = f"In the worst 5 % of the map, they may be off by {found.worst} or more (predicted)."
         yield _Sentence(_Topic.MAP, text, is_detail=True)

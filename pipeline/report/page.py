@@ -210,6 +210,25 @@ def control_tables(facts: RunFacts) -> Iterator[ReportTable]:
         yield ReportTable("Tie to the reference", ("Result", "Value"), found)
 
 
+def group_tables(facts: RunFacts) -> Iterator[ReportTable]:
+    """The variance components of the adjustment."""
+    rows = []
+    for one in facts.refine.observation_groups:
+        name = ", ".join(filter(None, (one.kind.capitalize(), one.part))) + (f" ({one.source})" if one.source else "")
+        sigmas = one.stated_sigma, one.estimated_sigma, one.used_sigma
+        texts = (MISSING if sigma is None else f"{format_number(sigma)} {one.unit}" for sigma in sigmas)
+        test = {True: "passed", False: "noisier than stated", None: "too little redundancy"}[one.passed]
+        rows.append((name, f"{one.count:,}", f"{one.redundancy:,.1f}", *texts, test))
+    head = ("Group", "Count", "Redundancy", "Stated sigma", "Estimated sigma", "Sigma of the weights", "Test")
+    note = (
+        "Counts are single coordinates, without outliers. Positions and attitudes have their noise from photo to "
+        "photo. Matches and points on a reference weigh less than their noise suggests, because neighbours share "
+        "errors. The test has a significance level of 0.1 %."
+    )
+    if rows:
+        yield ReportTable("Observations of the adjustment", head, tuple(rows), note, texts=frozenset({6}))
+
+
 def cloud_table(cloud: Mapping[str, Any] | None) -> ReportTable | None:
     """Accuracy, completeness and F1 score of the points at each tolerance."""
     if not cloud:
@@ -420,6 +439,7 @@ def _accuracy_section(run: RunData) -> Section:
         *(accuracy_tables(metrics, random) if metrics else ()),
         checkpoint_table(metrics.get("checkpoints") or delivered_checkpoints(run)),
         *control_tables(run.recorded),
+        *group_tables(run.recorded),
         control_table(metrics.get("control_points")),
         cloud_table(metrics.get("cloud")),
         m3c2_table(metrics.get("m3c2_ep")),

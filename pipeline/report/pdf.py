@@ -27,7 +27,7 @@ from pipeline.readers.text.outlines import SkippedOutline
 from pipeline.report.figures import MISSING, format_number
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer, SurfaceLayer, build_map_layers
-from pipeline.report.page import ReportTable, checkpoint_table, control_tables, lens_tables
+from pipeline.report.page import ReportTable, checkpoint_table, control_tables, group_tables, lens_tables
 from pipeline.report.print_maps import clip_layer, draw_points, enlarge_layer, write_print_map
 from pipeline.report.run_data import RunData, checkpoint_places, control_point_places, delivered_checkpoints
 from pipeline.report.summary import Numbers, Overview, build_overview, path_lines, report_numbers
@@ -178,6 +178,7 @@ def _survey_tables(run: RunData) -> Iterator[ReportTable]:
     if table := checkpoint_table(checked):
         yield table
     yield from control_tables(facts)
+    yield from group_tables(facts)
 
 
 def _flight_table(numbers: Numbers, residual_px: float | None) -> ReportTable:

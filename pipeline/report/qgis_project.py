@@ -27,7 +27,7 @@ from pipeline.report.run_data import RunData, left_out_photos, thin_rows
 PROJECT = "map.qgs"
 _DATA = "map"
 _MOST_POINTS = 50_000
-_COLUMNS = ("x", "y", "z", "sigma_z_m", "sigma_local_m", "quality", "n_pairs", "frame_id")
+_COLUMNS = ("x", "y", "z", "sigma_z_m", "sigma_shape_m", "sigma_local_m", "quality", "n_pairs", "frame_id")
 # Smaller gaps between points belong to the covered area.
 _GAP_CELLS = 5
 _MOST_CELLS = 400

@@ -60,6 +60,7 @@ async function openCloud(element, map, page) {
     ];
     if (site.has_sigmas) {
       rows.push(["Sigma x, y, z", [point.sigma_x, point.sigma_y, point.sigma_z].map(toMetres).map(length).join(", ")]);
+      if (point.sigma_shape) rows.push(["Vertical sigma of the shape", length(toMetres(point.sigma_shape))]);
       rows.push(["Its own vertical sigma", length(toMetres(point.sigma_local))]);
     }
     rows.push(["Quality", `${point.quality} (1 is best, 4 uncertain)`]);

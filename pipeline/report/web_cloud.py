@@ -45,7 +45,7 @@ _HEIGHT_SHARES = (0.002, 0.998)
 # The colours of the distances span this share of them.
 _DISTANCE_SHARE = 0.9
 _COLOURS = ("red", "green", "blue")
-_SIGMAS = ("sigma_x", "sigma_y", "sigma_z", "sigma_local")
+_SIGMAS = ("sigma_x", "sigma_y", "sigma_z", "sigma_local", "sigma_shape")
 _RAY = ("ray_x", "ray_y", "ray_z")
 
 
@@ -92,7 +92,8 @@ class _Recorder:
 
     def _add_errors(self, records: AnyArray, table: pa.Table, xyz: Floats) -> None:
         for name in _SIGMAS:
-            records[name] = _count_steps(table.column(f"{name}_m").to_numpy())
+            # Earlier versions have no sigma of the shape; the page takes 0 for that.
+            records[name] = _count_steps(np.nan_to_num(table.column(f"{name}_m").to_numpy()))
         frame = pc.index_in(table.column("frame_id"), self.frame_ids).to_numpy()
         sights_m = xyz * self.units_m[:, None] - self.centres_m.T.take(frame, axis=1)
         range_m = np.sqrt(np.einsum("in,in->n", sights_m, sights_m))

@@ -31,6 +31,7 @@ class SharedErrors:
     covariance: Floats  # (m, 3, 3) m^2, ENU
     depth_share: Floats  # (m,) sigma of the depth, as a share of it
     parallax_rad: Floats  # (m,)
+    shape_m2: Floats | float = np.nan  # (m,) variance of the height, without the datum of the map
 
 
 def group_cells(view: PinholeView, pixels: AnyArray, depth_m: AnyArray) -> tuple[Ints, Ints]:
@@ -52,17 +53,19 @@ def estimate_shared_errors(
     rays /= np.linalg.norm(rays, axis=2, keepdims=True)
     seen = [views[name].pinhole.contains(views[name].project(p_in_enu_m)[0]) for name in partners]
     best = np.argmax(2.0 * np.array(seen) - np.sum(rays[1:] * rays[0], axis=2), axis=0)
-    covariance, share, angle = np.empty((len(best), 3, 3)), np.empty(len(best)), np.empty(len(best))
+    covariance = np.empty((len(best), 3, 3))
+    share, angle, shape_m2 = np.empty((3, len(best)))
     for k in np.unique(best):
         rows = best == k
         names = plan.frame_id, partners[k]
-        covariance[rows], share[rows], angle[rows] = _transfer(flight, lenses, names, views[names[1]], p_in_enu_m[rows])
-    return SharedErrors(covariance, share, angle)
+        found = _transfer(flight, lenses, names, views[names[1]], p_in_enu_m[rows])
+        covariance[rows], share[rows], angle[rows], shape_m2[rows] = found
+    return SharedErrors(covariance, share, angle, shape_m2)
 
 
 def _transfer(
     flight: Flight, lenses: Mapping[str, SeenLens], names: tuple[str, str], src_view: PinholeView, p_in_enu_m: Floats
-) -> tuple[Floats, Floats, Floats]:
+) -> tuple[Floats, Floats, Floats, Floats]:
     ref, src = (flight.refined_poses[name] for name in names)
     errors, relative = _joint_covariance(flight.pose_covariances, names), relative_jacobian(ref, src)
     pose = relative_pose_with_covariance(ref, src, relative @ errors[:12, :12] @ relative.T)
@@ -73,14 +76,21 @@ def _transfer(
     both = lenses[names[0]], lenses[names[1]]
     ref_px, src_px = (_nearest_pixels(lens, points) for lens, points in zip(both, in_cameras, strict=True))
     placed, exact = PairPoses.from_camera_poses(ref, src), np.zeros(len(p_in_enu_m))
-    jacobian = world_points(ref_px, src_px, found.depth_m, found.normal, exact, both, placed).jacobian
+    points = world_points(ref_px, src_px, found.depth_m, found.normal, exact, both, placed)
+    jacobian = points.jacobian
+    covariance = jacobian @ errors @ jacobian.swapaxes(1, 2)
+    shape_m2 = np.full(len(exact), np.nan)
+    if datum := flight.pose_covariances.datum:
+        frames = (flight.pose_covariances.index[name] for name in names)
+        of_datum_m2 = datum.height_variances(points.p_in_enu_m, jacobian[:, 2], *frames)
+        shape_m2 = np.maximum(covariance[:, 2, 2] - of_datum_m2, 0.0)
     # A depth does not change if the point moves with its camera.
     axis = ref.rotation[:, 2]
     of_depth = axis @ jacobian
     of_depth[:, :3] += axis @ skew(p_in_enu_m - ref.centre)
     of_depth[:, 3:6] -= axis
     sigma_m = np.sqrt(np.maximum(np.sum(of_depth @ errors * of_depth, axis=1), 0.0))
-    return jacobian @ errors @ jacobian.swapaxes(1, 2), sigma_m / found.depth_m, parallax(ref_xy, src_xy, pose)
+    return covariance, sigma_m / found.depth_m, parallax(ref_xy, src_xy, pose), shape_m2
 
 
 def _nearest_pixels(lens: SeenLens, in_cam: Floats) -> Floats:

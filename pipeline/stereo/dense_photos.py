@@ -317,6 +317,10 @@ class DenseJob:
             points[column] = np.sqrt(value + across_m2) if i == j else value
         local_m = np.sqrt(along[2] ** 2 + across_m2)
         points["sigma_local_m"], points["depth_m"] = round_bits(local_m, SIGMA_BITS), round_bits(depth_m, DEPTH_BITS)
+        shape_m = round_bits(np.sqrt(np.take(errors.shape_m2, cell) + local_m**2), SIGMA_BITS)
+        # Rounding must not change the order of the three sigmas.
+        points["sigma_z_m"] = np.maximum(points["sigma_z_m"], points["sigma_local_m"])
+        points["sigma_shape_m"] = np.minimum(shape_m, points["sigma_z_m"])
         spacing_m = STRIDE * pixel_m * (1 if checked.spacing is None else checked.spacing[best])
         points["quality"] = grade_quality(local_m, 2.0 * spacing_m, n_maps.astype(np.int64) - 1, sigma > _DOUBTFUL)
         points["spacing_m"], points["n_frames"] = spacing_m, n_maps

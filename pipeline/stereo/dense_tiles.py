@@ -27,6 +27,7 @@ DENSE_POINT = np.dtype(
         ("frame", "u4"),
         ("spacing_m", "f4"),  # Between the points of its photo
         *((name, "f4") for name in SINGLES),
+        ("sigma_shape_m", "f4"),  # NaN without a datum
         *((name, "u1") for name in (*_BYTES, "n_frames")),
     ],
     align=True,
@@ -89,6 +90,7 @@ def write_tile(
             columns = {
                 **geometry_columns(points["xyz"] / units),
                 **{name: points[name] for name in (*SINGLES, *_BYTES)},
+                "sigma_shape_m": pa.array(points["sigma_shape_m"], mask=np.isnan(points["sigma_shape_m"])),
                 "n_frames": n_frames,
                 "n_pairs": n_frames - 1,
                 "frame_id": names.take(points["frame"]),

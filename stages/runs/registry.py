@@ -89,7 +89,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        29,
+        30,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),
@@ -110,7 +110,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        25,
+        26,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -124,7 +124,7 @@ _STAGES = (
     ),
     Stage(
         "dense",
-        15,
+        16,
         settings.DenseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "depths", "points", "images"),
         ("dense",),
@@ -217,7 +217,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        25,
+        26,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -16,6 +16,7 @@ from pipeline.geodesy.enu import SEMI_MAJOR_M
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL, TAKEOFF
 
 _EARLIER_RANGE_M = 100.0
+_BATTERY_CHANGE = np.timedelta64(120, "s")
 _CORNER_RANGE = 1.3  # per depth, of a usual lens
 # The length of the mean of all headings: 1 for a single heading, and 0 for strips that are flown there and back.
 _ONE_HEADING = 0.5
@@ -45,6 +46,15 @@ class RunTraits:
     def has_barometer_heights(self) -> bool:
         """The heights are above take-off."""
         return self._ingested.get("height_datum") == TAKEOFF
+
+    def has_several_takeoffs(self) -> bool:
+        """The photos have a pause in which a battery can be changed, or `refine` has found a step."""
+        if self._folder is None or self.records["refine"].get("facts", {}).get("flight_shifts"):
+            return True
+        with suppress(InputError):
+            times = read_table(self._folder.output_path("frames"), "frames")["time"].drop_null().to_numpy()
+            return bool(np.any(np.diff(np.sort(times)) > _BATTERY_CHANGE))
+        return True
 
     def states_egm96(self) -> bool:
         """The user has said that the heights are in EGM96."""

@@ -33,6 +33,7 @@ RELEASES = {
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
+    "0.5.0": Release("0.5.0", {"ingest": 27, "refine": 30, "fuse": 26, "score": 19}),
 }
 
 
@@ -86,6 +87,16 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "with a log, and control points that are rougher than stated",
+        "**They could be `good` with several times the stated error**",
+        "0.5.0", "refine", lambda run: run.has_positions() and not run.lacks_control_points(),
+    ),
+    WrongResult(
+        "with a step between two take-offs",
+        "The map lay between both, and could be tilted. Heights now count from the first take-off point",
+        "0.5.0", "refine", RunTraits.has_several_takeoffs,
+    ),
     WrongResult(
         "volumes in a web map of dense points",
         "Beside walls and trees, the sigma of a net volume could be half or twice that of `epitransfer volume`",

@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import geopandas
@@ -48,14 +49,14 @@ _XY = np.random.default_rng(5).uniform(-50.0, 50.0, (2, 10_000, 2))
 _STATED = StatedErrors(2.0, 1.5, 0.1)
 
 
-def yard(folder: Path, flight: int, change=lambda xyz: xyz, whole_m=0.5) -> PointDataset:
+def yard(folder: Path, flight: int, change=lambda xyz: xyz, shape_m=0.04) -> PointDataset:
     """Sparse points of gentle ground with three houses."""
     xy, count = _XY[flight], len(_XY[flight])
     z = 0.3 * hills(xy + MIDDLE) + np.random.default_rng(flight).normal(0.0, 0.03, count)
     for place, size in (((-20, 25), (7, 4)), ((22, 10), (4, 9)), ((-5, -22), (5, 5))):
         z += 4.0 * np.all(np.abs(xy - place) < size, axis=1)
     x, y, z = change(np.column_stack([xy, z])).T
-    sigmas = {"sigma_local_m": np.full(count, 0.03, np.float32), "sigma_z_m": np.full(count, whole_m, np.float32)}
+    sigmas = {"sigma_local_m": np.full(count, 0.03, np.float32), "sigma_shape_m": np.full(count, shape_m, np.float32)}
     columns = {"x": x + MIDDLE[0], "y": y + MIDDLE[1], "z": z, "quality": np.ones(count, np.uint8)}
     write_points(folder / str(flight) / "points", synthetic_columns(count) | sigmas | columns)
     return PointDataset(folder / str(flight) / "points")
@@ -96,7 +97,7 @@ def test_ground_that_does_not_fit_is_named(tmp_path: Path, change, verdict: str,
 @pytest.mark.parametrize("is_loose", [False, True])
 def test_a_loose_part_of_a_map_is_no_change(tmp_path: Path, *, is_loose: bool) -> None:
     corner = np.all(_XY[1] > 30.0, axis=1)
-    second = yard(tmp_path, 1, raised(lambda *_: corner, 2.0), np.where(corner & is_loose, 3.0, 0.5))
+    second = yard(tmp_path, 1, raised(lambda *_: corner, 2.0), np.where(corner & is_loose, 3.0, 0.04))
     found = compare_surfaces(yard(tmp_path, 0), second)
     assert sum(area.volume_m3 for area in found.areas) == pytest.approx(0.0 if is_loose else 800.0, abs=80.0)
 
@@ -109,6 +110,13 @@ def test_wide_slopes_show_a_shift_of_several_cells(tmp_path: Path) -> None:
     found = compare_surfaces(flight(0, (0.0, 0.0, 0.0)), flight(1, (5.0, -4.0, 0.0)))
     np.testing.assert_allclose(found.shift_m, (5.0, -4.0, 0.0), atol=0.15)
     assert not any(area.confirmed for area in found.areas)
+
+
+def test_a_palm_that_both_flights_show_is_no_confirmed_change() -> None:
+    flat_m, change_m = np.zeros((2, 30, 30))
+    change_m[10, 10:12] = 6.0
+    bare = SurfaceChanges(0.0, 0.0, 2.0, flat_m, change_m, flat_m + 0.1, (0.0, 0.0, 0.0))
+    assert [found.areas[0].confirmed for found in (bare, replace(bare, range_m=9.0))] == [True, False]
 
 
 def test_a_change_at_a_gap_is_unconfirmed() -> None:

@@ -36,6 +36,13 @@ def test_a_pile_and_a_pit(tmp_path: Path) -> None:
     assert scaled[0].sigma_m3 == pytest.approx(0.03 * true[0], rel=0.1)
 
 
+def test_a_volume_at_a_loose_piece_allows_for_its_step(tmp_path: Path) -> None:
+    outlines = placed_areas(areas(tmp_path / "piles.geojson", ring(-15.0, 9.5), ring(15.0, 9.5)), COMPOUND)
+    firm, loose = measure_all(site(tmp_path, 0, loose_m=0.7), outlines, ScaleErrors(0.0, 0.0))
+    assert (firm.warning, "loose piece" in loose.warning) == ("", True)
+    assert [one.sigma_m3 / one.area_m2 for one in (firm, loose)] == pytest.approx([0.0, 0.7], abs=0.05)
+
+
 def measured_again(folder: Path, scale: ScaleErrors) -> list[Volume]:
     return measure_all(PointDataset(folder / "points"), placed_areas(folder / "piles.geojson", COMPOUND), scale)
 

@@ -163,6 +163,20 @@ def point_gain(
     return -np.einsum("mku,mki->ui", jacobian, weighted) @ covariance, np.asarray(covariance)
 
 
+def mark_derivatives(
+    point: GroundControlPoint, rays: PixelRays, by_lens: Floats, position: Floats, scale: float
+) -> tuple[Floats, Floats, Floats]:
+    """Residuals (m, 2) of the marks, and their weighted derivatives (2 m, 6 m + u) as the point follows the poses.
+
+    Also returns the shares (m, 2) of their errors that the point takes up if the poses are exact.
+    """
+    residual, by_pose, by_point, weight = rays.linearise(position, scale)
+    gain, own = point_gain(point, rays, by_lens, position, scale)
+    rows = np.concatenate([_block_diagonal(by_pose), -rays.pixel_by_xy @ by_lens], axis=2) + by_point @ gain.T
+    taken = weight[:, None] * np.sum(by_point @ own * by_point, axis=2)
+    return residual, (rows * np.sqrt(weight)[:, None, None]).reshape(residual.size, -1), taken
+
+
 @dataclass(frozen=True, slots=True)
 class GcpResiduals:
     """Distances between a projected control point and its pixels."""
@@ -187,11 +201,12 @@ class GcpError:
 class SurveyedFlight:
     """Control points in the photos of a flight with refined poses. Arrays have one row per pixel."""
 
-    def __init__(self, points: Sequence[GroundControlPoint], flight: Flight) -> None:
+    def __init__(self, points: Sequence[GroundControlPoint], flight: Flight, blunders: Sequence[str] = ()) -> None:
         self.points, self.flight = points, flight
         self.frames = [frame for point in points for frame in point.frames]
         self.pixels = np.concatenate([point.pixels for point in points])
         self.point = np.repeat(np.arange(len(points)), [len(point.frames) for point in points])
+        self.is_blunder = np.array([point.name in blunders for point in points])[self.point]
         self.surveyed_m = np.array([point.surveyed_m for point in points])[self.point]
         self.sigma_m = np.array([point.sigma_m for point in points])
         self._sigmas_m = np.array([point.sigmas_m for point in points])
@@ -217,7 +232,8 @@ class SurveyedFlight:
     def find_mistakes(self, shift_m: Floats) -> Bools:
         """(m,) which pixels do not fit, because they, their photo or the coordinates of their point are wrong."""
         off = self.errors_px(shift_m) / self.expected_px(shift_m)
-        return ~np.isfinite(off) | (off > MISTAKE_SIGMAS * max(1.0, float(np.median(off)) / _MEDIAN_LENGTH))
+        usual = max(1.0, float(np.median(off[~self.is_blunder])) / _MEDIAN_LENGTH)
+        return self.is_blunder | ~np.isfinite(off) | (off > MISTAKE_SIGMAS * usual)
 
     def fit_shift(self) -> tuple[Floats, Floats, list[GcpError]]:
         """The shift (3,) that brings the survey to the poses, ENU m, and its covariance (3, 3), without mistakes.
@@ -342,9 +358,9 @@ def check_control_points(
         return max(_USUAL_PX, OUTLIER_SIGMAS * float(np.median(one.expected_px(shift_m, with_poses=with_poses))))
 
     allowed = limit_px(seen, with_poses=not is_held)
-    usual = float(np.median(after))
+    usual = float(np.median(after[~seen.is_blunder]))
     fitting = sum(not one.wrong.all() for one in found)
-    if usual > allowed or 3 * np.sum(wrong) > len(wrong) or fitting < fewest:
+    if usual > allowed or 3 * np.sum(wrong & ~seen.is_blunder) > len(wrong) or fitting < fewest:
         worst = sorted(range(len(found)), key=lambda i: -float(np.median(found[i].after_px)))[:FEWEST_POINTS]
         raise InputError(
             "E-CONTROL-14", "the control points do not fit the photos", where=where,

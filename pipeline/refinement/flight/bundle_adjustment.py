@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -21,6 +21,9 @@ from pipeline.refinement.control.agreement import SAME_DATUMS, Datums
 from pipeline.refinement.control.length_observations import ObservedLength
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import TrackShard
+from pipeline.refinement.flight._datum_fit import with_datum
+from pipeline.refinement.flight._observation_groups import describe_ties, list_groups, weigh_marks
+from pipeline.refinement.flight._takeoff_steps import TakeoffSteps
 from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
 from pipeline.refinement.flight.cross_validation import compare_control, compare_points, leave_out_control
 from pipeline.refinement.flight.error_model import (
@@ -30,6 +33,7 @@ from pipeline.refinement.flight.error_model import (
     find_open_focal_lengths,
     hold_open_tilt,
     scale_mode,
+    shift_modes,
     tilt_modes,
     with_possible_drift,
 )
@@ -40,6 +44,7 @@ from pipeline.refinement.flight.reference_control import ReferenceControl
 from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
 from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.refinement.flight.surface_ties import PairPoints
+from pipeline.refinement.flight.systematic_errors import STEP
 from pipeline.refinement.flight.untied_map import UntiedMap
 from pipeline.refinement.pair.refined_pair import RefinedFrame
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
@@ -74,49 +79,54 @@ def refine_flight(
     compared: Sequence[GroundControlPoint] = (),
     tie_tracks: Sequence[TrackShard] = (),
     lengths: Sequence[ObservedLength] = (),
+    sources: Mapping[str, str] | None = None,
+    shift_sigma_m: Floats | None = None,
 ) -> RefinedFlight:
     """Refines all frames and their lenses together.
 
     `near` (m, 2) lists the frames whose covariance is needed. `scale_sigma` is that of the scale of all logged
     positions, as a share, and `tilt_sigma_rad` that of their vertical. `datums` are those of the reference and the
     map without it. The points in `compared` hold nothing. The reference holds `tie_tracks`, or else `tracks`.
+    `sources` name where the pose of each frame comes from. `shift_sigma_m` (3,) is an error that all control shares.
     """
     tracks = [shard for shard in tracks if shard.frames]
     if not tracks and not control and not reference:
         return logged_flight(log, near)
     names = list(log.priors)
     loose = BundleProblem.from_flight(log, tracks, control, run, options, lengths)
+    if steps := TakeoffSteps.of(loose, log):
+        loose = steps.add_unknowns(loose)
     problem, held_rad = (loose, np.zeros((0, 3))) if control else hold_open_tilt(loose, log)
+    turns_rad = np.vstack([tilt_sigma_rad * np.eye(3)[:2], held_rad])
     fit: ReferenceFit | None = None
-
-    def find_errors(solved: BundleProblem, state: AdjustmentState, of_matches: LinearSystem) -> FlightErrors:
-        covariances = with_possible_drift(solved).covariances(state, of_matches)
-        modes = find_error_modes(solved, state, of_matches, covariances)
-        modes += scale_mode(solved, state, scale_sigma) + tilt_modes(
-            solved, state, np.vstack([tilt_sigma_rad * np.eye(3)[:2], held_rad])
-        )
-        return FlightErrors(solved, covariances, modes, 1.0)
-
     try:
-        noise, state, of_matches = _solve_problem(problem)
+        noise, state, of_matches = _solve_problem(problem, steps)
         if reference:
             seen_twice = PairPoints.from_tracks(tie_tracks or tracks, state.placed.centre, noise.set_aside)
             surface = ReferenceControl(reference, seen_twice)
-            untied = UntiedMap.of(surface, find_errors(noise, state, of_matches), state, datums)
+            untied = UntiedMap.of(
+                surface, _find_errors(noise, state, of_matches, scale_sigma, turns_rad), state, datums
+            )
             del of_matches
             # From here on, the reference holds the tilt.
             own_sigma = np.where(problem.own_sigma == loose.own_sigma, noise.own_sigma, loose.own_sigma)
-            problem, noise, held_rad = loose, replace(noise, own_sigma=own_sigma), held_rad[:0]
+            problem, noise, turns_rad = loose, replace(noise, own_sigma=own_sigma), turns_rad[:2]
             with naming_causes("in the reference", untied.explain_misfit):
                 noise, state, fit = surface.tie(with_possible_drift(noise), state)
                 noise, state, _ = _solve_rounds(noise, state)
                 # The stated errors assume that the reference overrules a drift of the log, so it must be able to.
                 noise = surface.with_planes(with_possible_drift(noise), state)
                 of_matches = noise.solve(state, ROBUST_SCALE, least_gain=_LAST_GAIN * noise.n_frames)
-                problem, fit = replace(problem, shared=noise.shared), fit | surface.measure_fit(noise, state)
-                fit |= untied.compare(noise, state)
-        left_out = leave_out_control(noise, state, noise.covariances(state, of_matches)) if control else []
-        model = find_errors(noise, state, of_matches)
+                problem = replace(problem, shared=noise.shared)
+                measured, *of_ties = surface.measure_residuals(noise, state)
+                fit = fit | measured | untied.compare(noise, state)
+        formal = noise.covariances(state, of_matches)
+        left_out = leave_out_control(noise, state, formal) if control else []
+        groups = list_groups(noise, state, formal, [sources[name] if sources else "" for name in names])
+        if reference:
+            groups.append(describe_ties(noise, state, formal, *of_ties))
+        del formal
+        model = _find_errors(noise, state, of_matches, scale_sigma, turns_rad)
     except np.linalg.LinAlgError as error:
         raise EmptyResultError(
             "E-REFINE-01",
@@ -126,24 +136,12 @@ def refine_flight(
         ) from error
     wrong = {(names[ref], names[src]) for ref, src in noise.set_aside}
     lenses = noise.lenses
-    check = SelfCheck(control=compare_control(left_out) if options.control_check else None)
-    model = replace(model, factor=check.factor)
+    if shift_sigma_m is not None:
+        model = replace(model, modes=model.modes + shift_modes(noise, shift_sigma_m))
     lens_covariance = model.of_lenses()
     main, weights = lenses.main_errors(lens_covariance)
-    errors = model.of_poses(log, near, weights)
-    seen = [*(frames for shard in tracks for frames in shard.frames), *problem.control_frames]
-    touched = {int(frame) for some in seen for frame in some}
-    far = replace(problem, own_sigma=noise.own_sigma, jitter_s=noise.jitter_s).deviation_sigmas(state)
-    frames = {
-        name: RefinedFrame(
-            CameraPose(state.placed.rotation[i], state.placed.centre[i]),
-            errors.between(name, name),
-            i in touched,
-            _describe_deviation(far[i]),
-            *_find_overruled(far[i], log.first_poses.get(name)),
-        )
-        for i, name in enumerate(names)
-    }
+    errors = with_datum(model, state, model.of_poses(log, near, weights), main, weights)
+    frames = _list_frames(replace(problem, own_sigma=noise.own_sigma, jitter_s=noise.jitter_s), state, log, errors)
     now = lenses.adjusted_cameras(state.lens)
     turns = (lenses.turns(state.lens) + state.turned).tolist()
     cameras = {name: replace(now[lenses.of_frame[i]], turn_rad=tuple(turns[i])) for i, name in enumerate(names)}
@@ -163,25 +161,57 @@ def refine_flight(
         velocities=dict(zip(names, lenses.velocity_m_s, strict=True)),
         wrong_pairs=frozenset(pair.pair_id for pair in log.pairs.values() if (pair.ref, pair.src) in wrong),
         set_aside=frozenset(wrong),
-        check=check,
+        check=SelfCheck(control=compare_control(left_out)),
         left_out=tuple(left_out),
         reference=fit,
         compared=compare_points(model, state, {name: one.placed for name, one in frames.items()}, cameras, compared),
+        groups=tuple(groups),
+        flight_shifts=tuple(steps.list_shifts(noise, state, model.covariances, log)) if steps else (),
     )
 
 
-def _solve_problem(problem: BundleProblem) -> tuple[BundleProblem, AdjustmentState, LinearSystem]:
+def _find_errors(
+    solved: BundleProblem, state: AdjustmentState, of_matches: LinearSystem, scale_sigma: float, turns_rad: Floats
+) -> FlightErrors:
+    """With the errors of scale and vertical that no photo shows; see `scale_mode` and `tilt_modes`."""
+    covariances = with_possible_drift(solved).covariances(state, of_matches)
+    modes = find_error_modes(solved, state, of_matches, covariances)
+    modes += scale_mode(solved, state, scale_sigma) + tilt_modes(solved, state, turns_rad)
+    return FlightErrors(solved, covariances, modes, 1.0)
+
+
+def _list_frames(
+    problem: BundleProblem, state: AdjustmentState, log: Flight, errors: PoseCovariances
+) -> dict[str, RefinedFrame]:
+    seen = [*(frames for shard in problem.tracks for frames in shard.frames), *problem.control_frames]
+    touched = {int(frame) for some in seen for frame in some}
+    far = problem.deviation_sigmas(state)
+    return {
+        name: RefinedFrame(
+            CameraPose(state.placed.rotation[i], state.placed.centre[i]),
+            errors.between(name, name),
+            i in touched,
+            _describe_deviation(far[i]),
+            *_find_overruled(far[i], log.first_poses.get(name)),
+        )
+        for i, name in enumerate(log.priors)
+    }
+
+
+def _solve_problem(
+    problem: BundleProblem, steps: TakeoffSteps | None = None
+) -> tuple[BundleProblem, AdjustmentState, LinearSystem]:
     """The problem with the noise that it shows, its minimum, and the cost of the matches there."""
     terms = np.where(problem.lenses.focal_sigmas > 0.0, problem.options.residual_distortion, 0.0)
     problem, state = problem.with_residual_terms(problem.start(), terms)
     usual = replace(problem, inflation=max(choose_inflation(problem), problem.options.least_inflation))
     held = find_open_focal_lengths(usual, state, usual.linearise_matches(state, _WIDEST))
     # From logged poses, the matches need their whole weight to pull a wrong position back.
-    return _solve_rounds(replace(usual if problem.first else problem, held=held), state, _WIDEST)
+    return _solve_rounds(replace(usual if problem.first else problem, held=held), state, _WIDEST, steps)
 
 
 def _solve_rounds(
-    problem: BundleProblem, state: AdjustmentState, scale: float = ROBUST_SCALE
+    problem: BundleProblem, state: AdjustmentState, scale: float = ROBUST_SCALE, steps: TakeoffSteps | None = None
 ) -> tuple[BundleProblem, AdjustmentState, LinearSystem]:
     """As `_solve_problem`, from a state whose matches are within `scale` sigmas.
 
@@ -196,6 +226,11 @@ def _solve_rounds(
         problem = replace(problem, inflation=choose_inflation(problem))
         problem = replace(problem, held=find_open_focal_lengths(problem, state, of_matches))
         problem, change = _weigh_priors(problem, state, of_matches)
+        problem = weigh_marks(problem, state)
+        change = max(change, abs(np.log(problem.mark_factor / before.mark_factor)))
+        if steps:
+            problem = steps.keep_significant(problem, state, of_matches)
+            steps, change = None, np.inf
         problem = replace(problem, set_aside=problem.wrong_pairs(state))
         if problem.set_aside != before.set_aside:
             of_matches = None
@@ -259,7 +294,7 @@ def _estimates(
     variances = np.diag(covariances.block(problem.key_of_constant)), np.diag(lens_covariance)[: len(lenses.unknown)]
     free = [True] * len(shared.names) + (~held[: len(lenses.unknown)]).tolist()
     rows = zip(names, values.tolist(), np.sqrt(np.concatenate(variances)).tolist(), priors.tolist(), free, strict=True)
-    return tuple(EstimatedParameter(*row) for row in rows)
+    return tuple(EstimatedParameter(*row) for row in rows if row[0] != STEP)
 
 
 def _find_overruled(far: Floats, first: FirstPose | None) -> tuple[bool, bool]:

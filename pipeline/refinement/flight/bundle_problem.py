@@ -23,7 +23,7 @@ from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.surface_ties import SurfaceTies
-from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS, SystematicErrors, model_systematic_errors
+from pipeline.refinement.flight.systematic_errors import CLOCK, DRIFTS, STEP, SystematicErrors, model_systematic_errors
 from pipeline.refinement.flight.timing_jitter import measure_steps, split_stated_jitter, whiten_jitter
 from pipeline.refinement.flight.track_elimination import TrackEliminator, TrackState
 from pipeline.refinement.nested_dissection import elimination_order
@@ -116,6 +116,9 @@ class BundleProblem:
     lengths: Sequence[LengthEquation] = ()
     jitter_s: Floats | float = 0.0  # (n,) sigma of each frame's own error in time; `own_sigma` is without it
     least_sigma: Floats | float = 0.0  # (n, 6) below which no estimate of `own_sigma` falls
+    stated_sigma: Floats | float = 0.0  # (n, 6) `own_sigma` before any estimate
+    mark_factor: float = 1.0  # Sigma of the marks of control points over the usual one
+    step_factors: Floats | float = 1.0  # Sigmas of the steps between take-offs over those in `shared`
 
     @classmethod
     def from_flight(
@@ -158,6 +161,7 @@ class BundleProblem:
             lengths=[LengthEquation(one, (find_frames(one.ends[0]), find_frames(one.ends[1]))) for one in lengths],
             jitter_s=jitter_s,
             least_sigma=options.least_noise_share * np.minimum(own_sigma, _STEADIEST),
+            stated_sigma=own_sigma,
         )
         problem = replace(problem, order=problem._elimination_order())
         return problem.with_first_poses(log) if log.first_poses else problem
@@ -464,7 +468,8 @@ class BundleProblem:
 
     def control_rays(self, state: AdjustmentState) -> Iterator[tuple[GroundControlPoint, PixelRays, Floats]]:
         """Each control point, the rays of its marks, and their derivatives by the lens parameters."""
-        return self._marked_rays(state, self.control, self.control_frames)
+        for point, rays, by_lens in self._marked_rays(state, self.control, self.control_frames):
+            yield point, replace(rays, pixel_by_xy=rays.pixel_by_xy / self.mark_factor), by_lens
 
     def _marked_rays(
         self, state: AdjustmentState, points: Sequence[GroundControlPoint], of_points: Sequence[Ints]
@@ -517,7 +522,9 @@ class BundleProblem:
 
     def constant_sigmas(self) -> Floats:
         """(c,) sigmas of the constant errors."""
-        return self.shared.sigma * [self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names]
+        factors = np.array([self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names])
+        factors[[name == STEP for name in self.shared.names]] = self.step_factors
+        return self.shared.sigma * factors
 
     def drift_sigmas(self) -> Floats:
         """(d,) sigmas of the DRIFTS."""
@@ -540,6 +547,10 @@ class BundleProblem:
         yield self.constant_prior(state)
         yield from self.drift_priors(state)
         yield from self.walk_priors(state)
+        yield from self.length_priors(state)
+
+    def length_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
+        """As `_priors`, of each known length."""
         for length in self.lengths:
             row, residual = length.linearise(self._marked_rays(state, length.observed.ends, length.end_frames))
             yield np.append(length.frames, self.key_of_lens)[None], row[None, None], np.array([[residual]])

@@ -143,6 +143,12 @@ def scale_mode(problem: BundleProblem, state: AdjustmentState, sigma: float) -> 
     return ErrorModes(poses, np.zeros((len(problem.lenses.unknown), 1)))
 
 
+def shift_modes(problem: BundleProblem, sigma_m: Floats) -> ErrorModes:
+    """The errors (3,) of the place of the whole map, which its control shares."""
+    poses = np.tile(np.eye(6, 3, -3) * sigma_m, (problem.n_frames, 1, 1))
+    return ErrorModes(poses, np.zeros((len(problem.lenses.unknown), 3)))
+
+
 def hold_open_tilt(problem: BundleProblem, log: Flight) -> tuple[BundleProblem, Floats]:
     """Holds the tilt of the first poses where the positions leave it open, as across one strip without attitudes.
 
@@ -181,7 +187,7 @@ class FlightErrors:
     problem: BundleProblem
     covariances: Covariances
     modes: ErrorModes
-    factor: float  # By which control points show the formal sigmas to be too small
+    factor: float  # Of the formal sigmas; 1, except in released programs
 
     def of_lenses(self) -> Floats:
         """(u, u) covariance of the unknown lens parameters."""
@@ -195,6 +201,17 @@ class FlightErrors:
             sums += [dict(zip(keys, np.split(row, ends), strict=True)) for row in gain.T]
             by_modes.append(gain.T @ np.vstack([*self.modes.poses[some], self.modes.lens]))
         return self.factor**2 * self.covariances.of_sums(sums) + np.vstack(by_modes) @ np.vstack(by_modes).T
+
+    def multiply(self, weights: Floats, sums: Floats) -> Floats:
+        """The covariance of the n frames and the main lens errors, times columns (n + 1, 6, k); see `of_poses`."""
+        of_poses, of_lens = sums[:-1], weights @ sums[-1]
+        poses, (lens,) = self.covariances.multiply(
+            (np.arange(len(of_poses)), of_poses), (np.array([self.problem.key_of_lens]), of_lens[None])
+        )
+        of_modes = np.einsum("nir,nik->rk", self.modes.poses, of_poses) + self.modes.lens.T @ of_lens
+        poses = self.factor**2 * poses + self.modes.poses @ of_modes
+        lens = self.factor**2 * lens + self.modes.lens @ of_modes
+        return np.concatenate([poses, [weights.T @ lens]])
 
     def of_poses(self, log: Flight, near: Ints, weights: Floats) -> PoseCovariances:
         """Covariances of the frames, between those in `near` (m, 2), and with the main lens errors.

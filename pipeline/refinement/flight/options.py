@@ -83,7 +83,7 @@ class AdjustmentOptions:
     other_height_drift_m: float = rule(3.0, off=0.0)
     # The difference to a map that blames the photos counts as one sigma: its matches have a tenth of their weight.
     other_match_weight: bool = rule(True, off=False)
-    # Each control point is left out in turn. If they are further off than their sigmas allow, all sigmas grow.
+    # Control points are tested in the map without them. Blunders are left out, and rough points get their own noise.
     control_check: bool = rule(True, off=False)
 
 

@@ -110,6 +110,10 @@ class ReferenceControl:
 
     def measure_fit(self, problem: BundleProblem, state: AdjustmentState) -> ReferenceFit:
         """How well the final map fits; raises an error if most of it does not."""
+        return self.measure_residuals(problem, state)[0]
+
+    def measure_residuals(self, problem: BundleProblem, state: AdjustmentState) -> tuple[ReferenceFit, float, float]:
+        """As `measure_fit`; then the median sigma of a point that fits, m, and their mean square in sigmas."""
         seen, points, covariance = self._locate(problem, state)
         points = points - state.constant[-3:]
         found = self.surface.compare(points, covariance, most_factor=_MOST_FACTOR)
@@ -123,7 +127,7 @@ class ReferenceControl:
         checks_m = found.above_m[fits & ~found.on_wall & is_unused]
         rows = np.flatnonzero((found.unchanged | found.under_edge) & is_unused)
         unused = self._build_ties(problem, state, seen, points, found, rows) if len(rows) >= FEWEST_POINTS else None
-        return ReferenceFit(
+        fit = ReferenceFit(
             points=len(tied),
             changed_share=round(1.0 - fits.sum() / found.even.sum(), 3),
             gap_share=round(measure_gap(state.placed.centre, state.placed.centre[held]), 3),
@@ -132,6 +136,8 @@ class ReferenceControl:
             check_rmse_m=round(float(np.sqrt(np.mean(checks_m**2))), 4) if len(checks_m) else None,
             check=_check_similarity(unused, problem, state) if unused else None,
         )
+        square = np.mean((found.above_m[fits] / found.sigma_m[fits]) ** 2)
+        return fit, float(np.median(found.sigma_m[fits])), float(square)
 
     def _locate(self, problem: BundleProblem, state: AdjustmentState) -> tuple[PairPoints, Floats, Floats]:
         """The points that lie before their cameras, their positions (n, 3) and covariances."""

@@ -9,7 +9,7 @@ from itertools import combinations
 import numpy as np
 from scipy.sparse import coo_array, csr_array, eye_array
 
-from pipeline.engine.facts import ReferenceFit
+from pipeline.engine.facts import FlightShift, ObservationGroup, ReferenceFit
 from pipeline.flight import Flight, frames_of_pairs, select
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import Camera
@@ -67,6 +67,8 @@ class RefinedFlight:
     reference: ReferenceFit | None = None  # How it fits the surface that it is tied to
     compared: Comparison | None = None  # With surveyed points that it did not use
     set_aside: frozenset[tuple[str, str]] = frozenset()  # Both frames, both ways, of all matches that do not fit
+    groups: tuple[ObservationGroup, ...] = ()
+    flight_shifts: tuple[FlightShift, ...] = ()
 
     def subset(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""

@@ -1,4 +1,4 @@
-"""The result of a flight's check of its own sigmas, and by how much they grow."""
+"""The result of a flight's check of its own sigmas. Only earlier versions let them grow by its `factor`."""
 
 from __future__ import annotations
 

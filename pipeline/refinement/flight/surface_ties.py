@@ -135,16 +135,21 @@ class SurfaceTies:
         off = np.sum(self.upward * (found.points - self.on_plane_m - constant[-3:]), axis=1)
         return np.nan_to_num(off + self.by_errors @ constant[-3 - self.by_errors.shape[1] : -3])
 
-    def linearise(
-        self, found: Triangulation, constant: Floats, *, turning: bool
-    ) -> dict[tuple[int, int], ReducedCameraSystem]:
-        """The cost by ref and src. Its unknowns: their poses, their turns if unknown, constant errors, the lenses."""
+    def differentiate(self, found: Triangulation, constant: Floats, *, turning: bool) -> Floats:
+        """(m, s) derivatives of the residuals: by both poses, their turns if unknown, constant errors, the lenses."""
         by_constant = np.zeros((len(self.upward), len(constant)))
         by_constant[:, -3 - self.by_errors.shape[1] : -3], by_constant[:, -3:] = self.by_errors, -self.upward
         parts = found.by_poses, *[found.by_turns] * turning, found.by_lens
         *by_frames, by_lens = (np.einsum("mi,mik->mk", self.upward, part) for part in parts)
         rows = np.hstack([*by_frames, by_constant, by_lens])
         rows[np.isnan(found.points[:, 0])] = 0.0
+        return rows
+
+    def linearise(
+        self, found: Triangulation, constant: Floats, *, turning: bool
+    ) -> dict[tuple[int, int], ReducedCameraSystem]:
+        """The cost by ref and src, in the unknowns of `differentiate`."""
+        rows = self.differentiate(found, constant, turning=turning)
         residuals, frames = self.residuals(found, constant), self.seen.frames
         return {
             tuple(frames[some[0]]): ReducedCameraSystem(rows[some].T @ rows[some], rows[some].T @ residuals[some])

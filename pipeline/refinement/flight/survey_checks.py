@@ -36,10 +36,10 @@ _LAYOUT_WARNINGS = {
 
 
 def check_gcps(
-    points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight, where: str
+    points: Sequence[GroundControlPoint], log: Flight, refined: RefinedFlight, where: str, blunders: Sequence[str] = ()
 ) -> tuple[dict[str, Any], list[str]]:
     """Statistics and warnings about the control points of a refined flight; raises an error if they do not fit."""
-    logged, seen = log.priors, SurveyedFlight(points, with_refined_poses(log, refined))
+    logged, seen = log.priors, SurveyedFlight(points, with_refined_poses(log, refined), blunders)
     errors = PoseCovariances.from_measured_poses(logged, np.zeros((0, 2), np.int64))
     unheld = SurveyedFlight(points, replace(log, refined_poses=logged, pose_covariances=errors))
     before_px = reprojection_errors_px(unheld.flight, seen.frames, seen.surveyed_m, seen.pixels)

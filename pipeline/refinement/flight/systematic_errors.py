@@ -27,6 +27,7 @@ CLOCK = "clock_s"
 LEVER = ("lever_forward_m", "lever_right_m", "lever_down_m")
 POSITION = ("position_east_m", "position_north_m", "position_up_m")
 BAROMETER = "barometer_scale"
+STEP = "takeoff_step_m"
 _CLOCK_SIGMA_S = 0.3
 # The log states one sigma for all that its frames share. No single cause gets more than this share: half the variance.
 _ONE_CAUSE = 0.5**0.5

@@ -7,7 +7,9 @@ import pytest
 
 from pipeline.geometry.lens_residual import residual_terms
 from pipeline.georeferencing.control_points import GroundControlPoint
+from pipeline.refinement.control.agreement import SAME_DATUMS
 from pipeline.refinement.feature_tracks import TrackShard, tracks_by_ref
+from pipeline.refinement.flight._control_path import weigh_control
 from pipeline.refinement.flight.bundle_adjustment import refine_flight
 from pipeline.refinement.flight.refined_flight import covisible_pairs
 from pipeline.refinement.flight.survey_checks import warn_of_checkpoints
@@ -91,10 +93,17 @@ def test_a_control_point_left_out_shows_its_own_error(drawn):
 
 @pytest.mark.slow
 def test_a_survey_that_is_worse_than_stated_makes_the_sigmas_grow(drawn):
-    good, bad = (refined(drawn, control=control_points(drawn, error_m)) for error_m in (0.02, 0.1))
-    assert good.check.factor == 1.0
+    def adjust(log, **options):
+        return refined(replace(drawn, log=log), **options)
+
+    surveys = (control_points(drawn, error_m) for error_m in (0.02, 0.1))
+    weighted = [weigh_control(adjust, drawn.log, points, None, SAME_DATUMS) for points in surveys]
+    assert weighted[0].noise_m is None
+    good, bad = (adjust(one.log, control=one.used) for one in weighted)
     assert bad.check.control.size == pytest.approx(0.1, rel=0.5)
-    assert np.all(np.diag(bad.frames["f04"].covariance) > 4.0 * np.diag(good.frames["f04"].covariance))
+    growth = np.diag(bad.errors.datum.covariance) / np.diag(good.errors.datum.covariance)
+    # Heights and tilt owe much of their error to the marks.
+    assert np.all(growth > (10.0, 10.0, 2.0, 2.0, 2.0, 10.0, 10.0))
     names = list(bad.errors.index)
     blocks, known = bad.errors.covariance_blocks(*np.indices((len(names),) * 2))
     assert known.all()

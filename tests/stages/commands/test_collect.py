@@ -4,6 +4,8 @@ import hashlib
 import json
 import shutil
 from importlib.metadata import version
+from itertools import count
+from pathlib import Path
 
 import duckdb
 import geopandas
@@ -15,6 +17,7 @@ import pytest
 import rasterio
 from pystac.validation import JsonSchemaSTACValidator
 
+from pipeline.engine.output_folder import OutputFolder
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 from tests.support.renamed_runs import copy_as_flight
 
@@ -146,3 +149,29 @@ def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
     assert "stretches lengths by" in collect(tmp_path, runs[0], "--crs", far).stderr
     done = epitransfer("collect", runs[1], "--to", tmp_path)
     assert (done.returncode, "stretches lengths by" in done.stderr) == (4, True)
+
+
+@pytest.mark.parametrize("files_before_kill", [0, 1, 2, 3])
+def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(small_run, tmp_path, monkeypatch, files_before_kill):
+    shutil.unpack_archive(Path(__file__).parents[2] / "data" / "dataset_0_4.tar.gz", tmp_path, filter="data")
+    (earlier,) = (dataset := tmp_path / "7f5ad56-dataset").glob("points/*/*")
+    before, put, calls = pq.ParquetFile(earlier).read(), OutputFolder.put, count()
+
+    def put_or_die(*arguments):
+        if next(calls) == files_before_kill:
+            raise KeyboardInterrupt
+        put(*arguments)
+
+    monkeypatch.setattr(OutputFolder, "put", put_or_die)
+    assert epitransfer("collect", small_run, "--to", dataset).returncode == 130
+    assert pq.ParquetFile(earlier).read().select(before.column_names).equals(before)
+    collect(dataset, small_run)
+    after, new = (pq.ParquetFile(one).read() for one in sorted(dataset.glob("points/*/*"), key=earlier.__ne__))
+    assert after.schema.equals(new.schema)
+    assert after.drop_columns("sigma_shape_m").equals(before)
+    assert after.schema.metadata == before.schema.metadata | {b"epitransfer:version": b"4"}
+    counts = duckdb.read_parquet(f"{dataset}/points/*/*").aggregate("count(*), count(sigma_shape_m)").fetchone()
+    assert counts == (len(before) + len(new), len(new))
+    flights = pd.read_parquet(dataset / "flights.parquet")
+    assert flights.bytes.tolist() == [(dataset / name).stat().st_size for name in flights.file]
+    assert flights.shape_error_m.count() == 1

@@ -54,6 +54,7 @@ def synthetic_columns(count: int = COUNT, seed: int = 3) -> dict[str, object]:
         "y": xy[:, 1],
         "z": rng.normal(110.0, 5.0, count).round(3),
         **floats,
+        "sigma_shape_m": np.hypot(floats["sigma_local_m"], np.float32(0.01)),
         **colours,
         "quality": rng.integers(1, 5, count).astype(np.uint8),
         "n_pairs": rng.integers(1, 9, count),

@@ -41,7 +41,7 @@ def ring(east_m: float, radius_m: float) -> list[list[float]]:
     return np.column_stack(to_lonlat.transform(*circle.T)).tolist()
 
 
-def site(folder: Path, seed: int, heights: tuple[float, float] = (4.0, -2.0)) -> PointDataset:
+def site(folder: Path, seed: int, heights: tuple[float, float] = (4.0, -2.0), loose_m: float = 0.0) -> PointDataset:
     """Two cones with a radius of 8 m, 30 m apart, on a slope of 5 %."""
     rng = np.random.default_rng(seed)
     xy = MIDDLE + rng.uniform((-30.0, -25.0), (30.0, 25.0), (COUNT, 2))
@@ -50,6 +50,7 @@ def site(folder: Path, seed: int, heights: tuple[float, float] = (4.0, -2.0)) ->
         z += height * np.clip(1.0 - np.linalg.norm(xy - MIDDLE - (east, 0.0), axis=1) / 8.0, 0.0, None)
     columns = synthetic_columns(COUNT, seed) | {"x": xy[:, 0], "y": xy[:, 1], "z": z}
     columns["quality"] = np.ones(COUNT, np.uint8)
+    columns["sigma_shape_m"][xy[:, 0] > MIDDLE[0] + 15.0] += loose_m
     write_points(folder / "points", columns)
     return PointDataset(folder / "points")
 

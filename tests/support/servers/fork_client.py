@@ -9,7 +9,18 @@ import sys
 REFUSED = b"refused"
 # Shells, Make and pytest set them, and no library reads them when it is imported.
 _HARMLESS = ("PATH", "PWD", "OLDPWD", "SHLVL", "_", "SHARED", "MAKE", "MFLAGS", "PYTEST_", "LINES", "COLUMNS")
-_OF_OUR_MAKEFILES = ("JOBS", "OPTIONS", "WORKFLOW", "OUT", "CLONES", "SEASON", "SITES", "FLIGHT")
+_OF_OUR_MAKEFILES = (
+    "JOBS",
+    "OPTIONS",
+    "WORKFLOW",
+    "OUT",
+    "CLONES",
+    "SEASON",
+    "SITES",
+    "FLIGHT",
+    "DATASET",
+    "FIRST_WORKFLOW",
+)
 
 
 def describe_process():

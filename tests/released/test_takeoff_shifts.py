@@ -2,10 +2,10 @@
 
 import numpy as np
 import pytest
+from pipeline.refinement.flight.takeoff_shifts import find_flight_shifts
 from scipy.spatial.transform import Rotation
 
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
-from pipeline.refinement.flight.takeoff_shifts import find_flight_shifts
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,79 @@
+"""The typical errors of a map, from what its points say: their datum, their shape and their local errors."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.facts import LoosePiece, MapAccuracy, require
+from pipeline.engine.flight_label import FlightLabel
+from pipeline.flight import numpy_column
+from pipeline.geodesy.crs import MetricTransform
+from pipeline.geodesy.units import metres_per_unit
+from pipeline.geometry._datum import UP, DatumCovariance, height_jacobian
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.groups import rows_by_group
+from pipeline.points.geoparquet import PointDataset, coordinates
+from pipeline.points.selection import WORST_QUALITY
+
+_COLUMNS = ("sigma_x_m", "sigma_y_m", "sigma_local_m", "sigma_shape_m", "depth_m", "frame_id")
+_MOST_POINTS = 200_000
+# A tilt moves all points at once. If it is one sigma, this share of them must be within the stated error.
+_ONE_SIGMA = 0.683
+# The share of the points that count as the worst.
+_WORST_SHARE = 0.05
+# The ground of a photo is loose if the poses give its shape this many times the sigma of the median point.
+_LOOSE = 5.0
+# Fewer points are no piece of a map.
+_FEWEST_LOOSE = 30
+
+
+def label_datum(label: FlightLabel, datum: DatumCovariance | None, transform: MetricTransform) -> FlightLabel:
+    """The label with a datum from ENU, in the CRS of the points."""
+    if datum is None:
+        return label
+    in_crs = datum.convert(transform.native.crs_from_enu(datum.centre), transform.jacobian(datum.centre))
+    return replace(label, datum=in_crs.to_json())
+
+
+def summarize_errors(points: PointDataset) -> MapAccuracy:
+    """The predicted errors of points that have a datum."""
+    step = 1 + points.rows // _MOST_POINTS
+    parts, n_worst = [], 0
+    for table in points.within(None, _COLUMNS):
+        n_worst += np.count_nonzero(numpy_column(table, "quality") == WORST_QUALITY)
+        parts.append(table.take(np.arange(0, len(table), step)))
+    sample = pa.concat_tables(parts)
+    east_m, north_m, local_m, shape_m = (numpy_column(sample, name).astype(np.float64) for name in _COLUMNS[:4])
+    datum = require(points.datum)
+    by_datum = height_jacobian((coordinates(sample) - datum.centre) * metres_per_unit(points.crs))
+    by_datum[:, UP] = 0.0
+    within_m = np.sqrt(shape_m**2 + np.sum(by_datum @ datum.covariance * by_datum, axis=1))
+    return MapAccuracy(
+        local_m=float(np.median(local_m)),
+        shape_m=float(np.median(shape_m)),
+        within_m=float(np.quantile(within_m, _ONE_SIGMA)),
+        worst_m=2.0 * float(np.quantile(within_m, 1.0 - _WORST_SHARE)),
+        shared_m=float(np.sqrt(datum.covariance[UP, UP])),
+        horizontal_m=float(np.median(np.hypot(east_m, north_m))),
+        worst_share=n_worst / points.rows,
+        loose=_find_loose_piece(sample, shape_m, local_m, step),
+    )
+
+
+def _find_loose_piece(sample: pa.Table, shape_m: Floats, local_m: Floats, step: int) -> LoosePiece | None:
+    """Every `step`-th point is in the sample. Far or noisy ground is uncertain too, but not loose."""
+    depth_m = numpy_column(sample, "depth_m")
+    usual_m = np.maximum(np.median(shape_m) * np.maximum(depth_m / np.median(depth_m), 1.0), local_m)
+    photo = sample.column("frame_id").combine_chunks().dictionary_encode()
+    loose = {
+        photo.dictionary[number].as_py(): rows
+        for number, rows in rows_by_group(photo.indices.to_numpy()).items()
+        if len(rows) * step >= _FEWEST_LOOSE and np.median(shape_m[rows] / usual_m[rows]) > _LOOSE
+    }
+    if not loose:
+        return None
+    rows = np.concatenate([*loose.values()])
+    return LoosePiece(photos=sorted(loose), share=len(rows) / len(sample), sigma_m=float(np.median(shape_m[rows])))

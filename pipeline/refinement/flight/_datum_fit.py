@@ -1,0 +1,130 @@
+"""Finds the datum of a flight, from places all over its ground.
+
+Each of its seven parameters is a weighted sum of the errors of poses and lenses. So one solve with the normal equations
+gives its covariance with all of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+import numpy as np
+
+from pipeline.flight import Flight
+from pipeline.geometry._datum import FlightDatum, similarity_jacobian
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.poses import LENS, CameraPose, PoseCovariances, common_covariance, frame_covariance
+from pipeline.refinement.feature_tracks import TrackShard
+from pipeline.refinement.flight.bundle_problem import AdjustmentState
+from pipeline.refinement.flight.error_model import FlightErrors
+from pipeline.refinement.flight.lens_calibration import LensCalibration
+from pipeline.refinement.flight.surface_ties import PairPoints, Triangulation
+
+# The errors of poses are smooth, so more places would give the same datum.
+PLACES = 2000
+# A place with more than this many times the median sigma of the shape loses weight: a loose piece must not move the
+# datum of all others.
+_LOOSE = 2.0
+_ROUNDS = 4
+# Logged covariances are computed one by one, so only this many pairs stand for a map that is not adjusted.
+_LOGGED_PAIRS = 24
+
+
+@dataclass(frozen=True, slots=True)
+class _Places:
+    """m places on the ground, with their errors."""
+
+    points: Floats  # (m, 3) ENU
+    sources: Ints  # (m, 3) indices of ref, src and LENS
+    jacobian: Floats  # (m, 3, 18) by their errors
+    variance_m2: Floats  # (m,) from these errors, summed over the axes
+    noise_m2: Floats  # (m,) the same from the pixels
+
+    @classmethod
+    def of(
+        cls, frames: Ints, found: Triangulation, lenses: LensCalibration, main: Floats, errors: PoseCovariances
+    ) -> _Places:
+        """From points with their frames (m, 2); `main` is that of `LensCalibration.main_errors`."""
+        # Points know the errors of the usual lens parameters only.
+        is_usual = lenses.unknown < lenses.n_usual
+        by_main = found.by_lens[:, :, is_usual] @ main[lenses.unknown[is_usual]]
+        jacobian = np.dstack([found.by_poses, by_main])
+        sources = np.column_stack([frames, np.full(len(frames), errors.index[LENS])])
+        blocks, known = errors.covariance_blocks(sources[:, :, None], sources[:, None])
+        joint = blocks.swapaxes(2, 3).reshape(-1, 18, 18)
+        variance_m2 = np.sum(jacobian @ joint * jacobian, axis=(1, 2))
+        noise_m2 = np.trace(found.covariance, axis1=1, axis2=2)
+        used = known.all(axis=(1, 2)) & np.isfinite(found.points[:, 0] + variance_m2 + noise_m2)
+        return cls(found.points[used], sources[used], jacobian[used], variance_m2[used], noise_m2[used])
+
+    def fit_datum(self, multiply: Callable[[Floats], Floats]) -> FlightDatum | None:
+        """`multiply` gives the product of the covariance of all frames and LENS with weights (n + 1, 6, 7)."""
+        if not len(self.points):
+            return None
+        shape_m2 = self.noise_m2
+        for _ in range(_ROUNDS):
+            datum = self._fit(1.0 / np.maximum(shape_m2, _LOOSE**2 * np.median(shape_m2)), multiply)
+            shape_m2 = self.noise_m2 + self._remove(datum)
+        return datum
+
+    def _fit(self, weights: Floats, multiply: Callable[[Floats], Floats]) -> FlightDatum:
+        centre = np.average(self.points, axis=0, weights=weights)
+        design = similarity_jacobian(self.points - centre)
+        weighted = design * weights[:, None, None]
+        normal = weighted.reshape(-1, 7).T @ design.reshape(-1, 7)
+        by_source = self.jacobian.swapaxes(1, 2) @ weighted @ np.linalg.pinv(normal, hermitian=True)
+        sums = np.zeros((self.sources.max() + 1, 6, 7))
+        np.add.at(sums, self.sources, by_source.reshape(-1, 3, 6, 7))
+        with_frames = multiply(sums)
+        covariance = sums.reshape(-1, 7).T @ with_frames.reshape(-1, 7)
+        return FlightDatum(centre, (covariance + covariance.T) / 2.0, with_frames)
+
+    def _remove(self, datum: FlightDatum) -> Floats:
+        """(m,) `variance_m2` without a datum."""
+        design = similarity_jacobian(self.points - datum.centre)
+        with_datum = self.jacobian @ datum.with_frames[self.sources].reshape(-1, 18, 7)
+        of_datum = np.sum((2.0 * with_datum - design @ datum.covariance) * design, axis=(1, 2))
+        return np.maximum(self.variance_m2 - of_datum, 0.0)
+
+
+def _sample_places(tracks: Sequence[TrackShard], centres: Floats, wrong: frozenset[tuple[int, int]]) -> PairPoints:
+    """About PLACES tracks from all over a flight."""
+    seen = PairPoints.from_tracks(tracks, centres, wrong)
+    return seen.take(np.random.default_rng(0).permutation(len(seen.frames))[:PLACES])
+
+
+def with_datum(
+    model: FlightErrors, state: AdjustmentState, errors: PoseCovariances, main: Floats, weights: Floats
+) -> PoseCovariances:
+    """The errors of adjusted poses, with their datum; `main` and `weights` are those of `main_errors`."""
+    problem = model.problem
+    seen = _sample_places(problem.tracks, state.placed.centre, problem.set_aside)
+    if not len(seen.frames):
+        return errors
+    found = seen.triangulate(problem.lenses, state.placed, state.lens, state.turned)
+    places = _Places.of(seen.frames, found, problem.lenses, main, errors)
+    return replace(errors, datum=places.fit_datum(partial(model.multiply, weights)))
+
+
+def with_logged_datum(log: Flight, tracks: Sequence[TrackShard], errors: PoseCovariances) -> PoseCovariances:
+    """The errors of the logged poses, with the datum of the map that they give."""
+    poses = list(log.priors.values())
+    placed = CameraPose(np.array([pose.rotation for pose in poses]), np.array([pose.centre for pose in poses]))
+    seen = _sample_places(tracks, placed.centre, frozenset())
+    if not len(seen.frames):
+        return errors
+    pair = seen.frames @ (len(poses), 1)
+    seen = seen.take(np.flatnonzero(np.isin(pair, pair[:_LOGGED_PAIRS])))
+    frames = np.unique(seen.frames)
+    blocks = np.array([[common_covariance(pose, poses[other]) for other in frames] for pose in poses])
+    blocks[frames, np.arange(len(frames))] = [frame_covariance(poses[frame]) for frame in frames]
+
+    def multiply(sums: Floats) -> Floats:
+        return np.concatenate([np.einsum("nfij,fjk->nik", blocks, sums[frames]), sums[-1:]])
+
+    lenses = LensCalibration.from_flight(log)
+    main, _ = lenses.main_errors(np.diag(lenses.sigma[lenses.unknown] ** 2))
+    found = seen.triangulate(lenses, placed, np.zeros(len(lenses.sigma)), np.zeros((len(poses), 3)))
+    return replace(errors, datum=_Places.of(seen.frames, found, lenses, main, errors).fit_datum(multiply))

@@ -1,0 +1,41 @@
+"""The three parts of the errors in the points of a run, and what the run says of them."""
+
+import numpy as np
+import pytest
+
+from pipeline.engine.facts import FuseFacts, RunFacts
+from pipeline.engine.flight_label import FlightLabel
+from pipeline.engine.remarks import find_loose_piece
+from pipeline.fusion._error_parts import summarize_errors
+from pipeline.points.geoparquet import PointDataset
+from tests.support.files.point_files import synthetic_columns, write_points
+from tests.support.truth.error_parts import list_moves, measure_parts
+from tests.support.truth.true_points import list_true_points
+
+
+def test_the_parts_add_up_and_fit_the_true_errors(small_flight, small_run):
+    points, true = list_true_points(small_flight, small_run)
+    datum, xyz = PointDataset(small_run / "points").datum, points[["x", "y", "z"]].to_numpy()
+    assert points.sigma_shape_m.between(points.sigma_local_m, points.sigma_z_m).all()
+    moves = list_moves(xyz - datum.centre)[:, 2]
+    whole_m2 = np.sum(moves @ datum.covariance * moves, axis=1) + points.sigma_shape_m**2
+    assert np.median(whole_m2 / points.sigma_z_m**2) == pytest.approx(1.0, abs=0.05)
+    parts = measure_parts(points, xyz - true, datum)
+    assert 0.6 < np.mean(np.abs(parts["local"]) < 1.0) < 0.8
+    # One flight is only a few samples of its shape, and one of its datum.
+    assert 0.55 < np.mean(np.abs(parts["shape"]) < 1.0) < 0.9
+    assert np.abs(parts["datum"]).max() < 3.5
+
+
+@pytest.mark.parametrize(("local_m", "is_loose"), [(0.03, True), (0.6, False)])
+def test_loose_ground_is_named_but_noisy_ground_is_not(tmp_path, local_m, is_loose):
+    columns = synthetic_columns(4000)
+    of_photo = columns["frame_id"] == "DJI_0007"
+    columns["sigma_shape_m"][of_photo], columns["sigma_local_m"][of_photo] = 0.7, local_m
+    write_points(tmp_path / "points", columns)
+    points = PointDataset(tmp_path / "points")
+    points.label = FlightLabel("", "", {}, (), {"centre": points.middle, "covariance": np.diag([4.0] * 3 + [0.0] * 4)})
+    found = summarize_errors(points)
+    assert (found.shared_m, found.shape_m) == pytest.approx((2.0, np.median(columns["sigma_shape_m"])))
+    told = find_loose_piece(RunFacts(fuse=FuseFacts(accuracy=found))) or ""
+    assert ("the ground of DJI_0007 may be 70 cm off" in told) == is_loose

@@ -22,7 +22,7 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
+.PHONY: help example run season data test test-slow cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
@@ -39,6 +39,7 @@ help:
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
 	@echo "make bench-jobs              run the everyday jobs as their users type them: share scored, errors, verdict, time"
+	@echo "make bench-tiles             score rendered flights over real LiDAR tiles: each figure beside its truth"
 	@echo "make bench-poses             refine a simulated flight of thousands of photos: time, memory and errors"
 	@echo "make bench-logs              compare all log formats"
 	@echo "make bench-careless          test 13 careless inputs: each needs the right depths or an error"
@@ -148,6 +149,12 @@ lint: $(READY)
 bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.speed.kernels
 	$(BIN)/python -m benchmarks.simulated.match_errors example
+
+# Needs tools/flight_over_tile.py of the shared folder. OPTIONS='--sites town --tie' runs some, tied to their tiles.
+bench-tiles: $(READY)
+	$(call claim,runs/tiles)
+	$(MAKE) data FLIGHTS=sites
+	$(BIN)/python -m benchmarks.flights.tiles_table "$${OUT:-runs/tiles}" --jobs $(JOBS) $(OPTIONS)
 
 # Takes about ten CPU minutes, and half an hour the first time. OPTIONS='--only dji room' runs some.
 bench-jobs: $(READY)

@@ -48,7 +48,8 @@ POINTS = TableSchema(
 
 CLASSIFIED_POINTS = TableSchema(
     "classified_points",
-    2,
+    # Not 2: an export also opens as `points`, whose version 2 had no local sigmas.
+    3,
     POINTS.meaning,
     (
         *POINTS.columns,

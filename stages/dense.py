@@ -82,7 +82,7 @@ def _compute(context: Context, job: DenseJob, plans: list[ViewPlan]) -> str:
         raise _nothing_found(context)
     times = {name: job.flight.time_ns.get(name) for name in job.flight.pose_covariances.index}
     folder = context.output_path("dense") / DENSE_POINTS
-    label = label_datum(context.label_points(), job.flight.pose_covariances.datum, job.transform)
+    label = label_datum(context.label_points(), job.flight.pose_covariances.datum, _transform_of_points(context))
     write = partial(_write_tile, folder, job.scratch, job.transform, times, label)
     rows = sum(context.map(write, sorted(by_tile.values(), key=len, reverse=True), shard=1, label="tiles"))
     shutil.rmtree(job.scratch)

@@ -12,6 +12,7 @@ from pipeline.engine.errors import EmptyResultError, run_checks
 from pipeline.engine.facts import (
     BaselineModel,
     CheckpointErrors,
+    DepthFacts,
     HeightErrors,
     IngestFacts,
     RefineFacts,
@@ -38,6 +39,7 @@ from pipeline.evaluation.reference import (
 )
 from pipeline.evaluation.reference_error import ReferenceAccuracy, measure_accuracy
 from pipeline.evaluation.scoring import (
+    WRONG_M,
     Scores,
     ScoringJob,
     height_accuracy,
@@ -69,7 +71,7 @@ from stages.runs.score_inputs import (
     read_tiles,
     resolve_range,
 )
-from stages.runs.score_registration import join_heights, register_run
+from stages.runs.score_registration import RegisteredMap, join_heights, register_run
 from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
@@ -104,7 +106,7 @@ def run(config: ScoreConfig, context: Context) -> str:
     registered = register_run(
         context, reference, tiles, views, config.lidar_sigma_m, _find_held_out_block(context, tiles)
     )
-    heights = ScoreFacts(registration=registered.errors)
+    heights = ScoreFacts(registration=registered.errors, shared_depth_sigma=context.facts_of(DepthFacts).scale_sigma)
     if isinstance(reference, LidarReference) and tiles:
         heights |= join_heights(context, registered, reference, tiles, views, shift)
         reference = reference.raised(heights.height_removed_m)
@@ -115,6 +117,7 @@ def run(config: ScoreConfig, context: Context) -> str:
         at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
         shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, heights.height_removed_m))
     job = replace(_scoring_job(config, context, reference, tiles, shift), height_sigma_m=height_sigma_m)
+    job = replace(job, registered=registered.find_own_shift(heights.height_removed_m))
     shard = _size_shards(config, tiles, len(views))
     found = score_run(context, job, views, folder, shard)
     n_matches, n_visible, n_scored = (
@@ -126,11 +129,13 @@ def run(config: ScoreConfig, context: Context) -> str:
     _warn_if_behind(context, reference, share_behind(found[0].frames))
     metrics = {
         **run_metrics(job, found[0]),
+        "registered": _list_registered(job, found),
         "truth": {
             "kind": "tiles" if config.lidar else "sweeps" if tiles else "depth images",
             "correspondence": config.correspondence,
             "max_range_m": reference.max_range_m,
             "height_removed_m": heights.height_removed_m,
+            "shared_depth_sigma": heights.shared_depth_sigma,
             "n_matches": n_matches,
             "n_with_reference": n_scored,
             "error": reference_metrics(job.accuracy, found[0].frames),
@@ -150,25 +155,57 @@ def run(config: ScoreConfig, context: Context) -> str:
         matches=n_matches,
         matches_with_reference=n_scored,
         frames_that_see_no_truth=blind,
-        # The last scores are those of the points as delivered, without the shift by control points.
-        heights=HeightErrors.of(height_accuracy(found[-1].frames)),
-        within_2_sigma=metrics["calibration"]["within_2_sigma"],
+        heights=_measure_heights(found[bool(shift)], found[-1], registered),
+        within_2_sigma=(metrics["registered"] or metrics)["calibration"]["within_2_sigma"],
         reference_sigma_m=[LEVEL_PER_VERTICAL * lidar_sigma_m, lidar_sigma_m],
         scored_share=metrics["coverage"]["scored_share"] if job.cloud else None,
         no_reference_share=metrics["coverage"]["no_reference_share"],
     )
     if (checked := metrics.get("without_control", metrics)["checkpoints"]) and checked["n"]:
-        errors = CheckpointErrors(n=checked["n"], rmse_h_m=checked["rmse_h_m"], rmse_v_m=checked["rmse_v_m"])
-        facts |= ScoreFacts(checkpoints=errors)
+        facts |= ScoreFacts(
+            checkpoints=CheckpointErrors.of({key: checked[key] for key in CheckpointErrors.model_fields})
+        )
     context.record_facts(facts | heights)
     context.record_item_counts(len(views), 0)
-    summary = summarize_scores(metrics)
+    summary = summarize_scores(metrics) + _describe_alignment(metrics, heights)
     if has_dense_points(context.folder.root) and context.input_path("dense").exists():
         metrics["dense"] = _score_dense(context, job, shard)
         summary += f"; depth maps: {summarize_scores(metrics['dense'])}"
     (folder / "metrics.json").write_text(to_json(metrics), encoding="utf-8")
-    summary += summarize_classes(metrics.get("dense", metrics)["by_class"])
+    finest = metrics.get("dense", metrics)
+    summary += summarize_classes((finest["registered"] or finest)["by_class"])
     return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(job)}"
+
+
+def _list_registered(job: ScoringJob, found: Sequence[Scores]) -> dict[str, Any] | None:
+    """The entry `registered` of metrics.json."""
+    if job.registered is None:
+        return None
+    metrics = run_metrics(job, found[-1])
+    return {key: metrics[key] for key in ("methods", "calibration", "map", "by_class")}
+
+
+def _measure_heights(delivered: Scores, moved: Scores, registered: RegisteredMap) -> HeightErrors:
+    """The shift is that of the delivered map. The other figures leave it out, on all three axes."""
+    if not (shifted := height_accuracy(delivered.frames)):
+        return HeightErrors()
+    errors = shifted | height_accuracy(moved.frames) | {"shift_m": shifted["shift_m"]}
+    if registered.fit and len(above_m := registered.fit.over_planes_m):
+        # The ray of a depth may pass a crown or an edge that only one of both shows. The place of a point does not.
+        wrong_share = float(np.mean(np.abs(above_m - np.median(above_m)) > WRONG_M))
+        errors |= {"sigma_m": require(registered.errors.without_shift_m), "wrong_share": wrong_share}
+    return HeightErrors.of(errors)
+
+
+def _describe_alignment(metrics: Mapping[str, Any], heights: ScoreFacts) -> str:
+    """What follows AbsRel in the line of the stage."""
+    text = " after the heights were aligned" if heights.height_removed_m else ""
+    if registered := metrics["registered"]:
+        error = registered["methods"][metrics["calibration"]["method"]]["all"]["abs_rel"]
+        text += "" if error is None else f", {error:.4f} after the registration"
+    if text and heights.shared_depth_sigma:
+        text += f"; that leaves out the error which all depths share (predicted: {heights.shared_depth_sigma:.4f})"
+    return text
 
 
 def _load_reference(
@@ -247,8 +284,9 @@ def _score_dense(context: Context, job: ScoringJob, shard: int) -> dict[str, Any
     job = replace(job, samples=MapSampleSource(maps), baselines=BaselineOptions.resolve((), None, "cpu"), cloud=cloud)
     mapped = {path.relative_to(maps).as_posix().removesuffix(".tif") for path in maps.rglob("*.tif")}
     found = score_run(context, job, load_frame_views(context, mapped), context.scratch, shard)
-    metrics, *unshifted = (run_metrics(job, scores) for scores in found)
-    for one in (metrics, *unshifted):
+    metrics, *unshifted = (run_metrics(job, scores) for scores in found[: 1 + bool(job.shift)])
+    metrics["registered"] = _list_registered(job, found)
+    for one in filter(None, (metrics, metrics["registered"], *unshifted)):
         del one["methods"]["dense"]["by_parallax"]
     return metrics | ({"without_control": unshifted[0]} if unshifted else {})
 

@@ -357,6 +357,16 @@ TILES = (
         [f"example_data/ahn3/ahn3_cropped_{number}.laz" for number in (1, 2)],
     ),
 )
+# The tiles that tiles_table flies over.
+_SITES = (
+    TILES[0],
+    TILES[2],
+    (
+        "PDAL/PDAL",
+        "ccf0ab7046072f68cab78734e90d0d3149f3af10",
+        ["test/data/laz/autzen_trim.laz", "test/data/las/4_6_crop.las"],
+    ),
+)
 
 
 # Pairs with measured depths, by Middlebury College and ETH Zurich, for research: the folders with the files of each.
@@ -377,7 +387,7 @@ def flight_name(text: str) -> str:
 
 
 def _flight_or_collection(text: str) -> str:
-    return text if text in ("pairs", "tiles") else flight_name(text)
+    return text if text in ("pairs", "tiles", "sites") else flight_name(text)
 
 
 def _git(clone: Path, *arguments: str) -> bytes:
@@ -480,14 +490,14 @@ def lay_out_pairs(out: Path, clones: Path | None = None, server: str = _SERVER) 
 
 
 def lay_out_tiles(out: Path, clones: Path | None = None, server: str = _SERVER) -> bool:
-    """Writes the TILES into one folder, all or none; returns False if they are already there."""
+    """Writes the TILES, or those of `sites`, into one folder, all or none; returns False if they are already there."""
     if out.exists():
         return False
     out.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=out.parent, prefix=".") as scratch:
         new = Path(scratch, "tiles")
         new.mkdir()
-        for repository, commit, files in TILES:
+        for repository, commit, files in _SITES if out.name == "sites" else TILES:
             clone = _clone(repository, commit, clones, server, scratch)
             for file in files:
                 (new / PurePosixPath(file).name).write_bytes(_git(clone, "show", f"{commit}:{file}"))
@@ -499,7 +509,7 @@ def main() -> int:
     """Lays out the chosen flights; one that fails does not stop the others."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "flights", nargs="*", type=_flight_or_collection, help="default: all flights; also `pairs` and `tiles`"
+        "flights", nargs="*", type=_flight_or_collection, help="default: all flights; also `pairs`, `tiles`, `sites`"
     )
     parser.add_argument("--cache", type=Path, default=CACHE, help="default: flights/, where the workflows look")
     parser.add_argument("--clones", type=Path, help="folder with clones named OWNER/NAME or NAME; replaces downloads")
@@ -512,7 +522,7 @@ def main() -> int:
             if name == "pairs":
                 if lay_out_pairs(options.cache / name, options.clones):
                     print(f"{name}: {len(PAIRS)} pairs in {options.cache / name}", flush=True)
-            elif name == "tiles":
+            elif name in ("tiles", "sites"):
                 if lay_out_tiles(options.cache / name, options.clones):
                     print(f"{name}: laser scans in {options.cache / name}", flush=True)
             elif lay_out(FLIGHTS[name], options.cache / name, options.clones):

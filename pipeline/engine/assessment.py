@@ -3,28 +3,34 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any
 
 from pipeline.engine.facts import (
-    NO_FIT,
     OWN_SWEEPS,
     CheckpointErrors,
+    Estimate,
     MapAccuracy,
     PlacedBy,
     RunFacts,
     ScoreFacts,
     require,
 )
-from pipeline.engine.findings import FINDINGS, describe_small_score, find_loose_placement
+from pipeline.engine.findings import (
+    DOUBTFUL_SIGMAS,
+    FINDINGS,
+    can_judge_shape,
+    describe_small_score,
+    find_loose_placement,
+)
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
 
 
 class Evidence(StrEnum):
-    """Where a figure comes from, the best first."""
+    """Where a figure comes from."""
 
     CHECKPOINTS = "checkpoints"
     REFERENCE = "reference"
@@ -100,10 +106,12 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
     found = Assessment(has_unit=facts.ingest.has_unit, remarks=tuple(_list_remarks(facts)))
     if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
         return found
-    figures: dict[str, Any] = _predict(facts, facts.fuse.accuracy) | _measure_by_reference(facts)
-    if checked := facts.score.checkpoints or facts.refine.checkpoints:
-        figures.pop("height_shift", None)
-        figures |= _measure_by_checkpoints(checked) | {"checkpoints": checked.n}
+    predicted = _predict(facts, facts.fuse.accuracy)
+    figures: dict[str, Any] = predicted | _measure_by_reference(facts, predicted)
+    if checked := max(
+        filter(None, (facts.score.checkpoints, facts.refine.checkpoints)), key=lambda one: one.n, default=None
+    ):
+        figures |= _measure_by_checkpoints(checked, figures, facts.score.reference_sigma_m) | {"checkpoints": checked.n}
     if "worst" in figures and figures["worst"].value < figures["within"].value:
         # A larger typical error has refuted this prediction.
         del figures["worst"]
@@ -115,6 +123,16 @@ def _list_remarks(facts: RunFacts) -> Iterator[QualityIssue]:
         for rank, condition in (("caution", finding.caution), ("note", finding.note)):
             if condition and (found := condition(facts)):
                 yield QualityIssue(kind.value, rank, f"{found} {finding.remedy}".rstrip())
+
+
+def would_gain_by_tie(facts: RunFacts) -> bool:
+    """Whether the tiles of the score would place the map much better, or give its heights a zero."""
+    found = facts.score.registration
+    if facts.refine.is_tied or not found or found.without_datum_m is None or describe_small_score(facts):
+        return False
+    shifts = zip((found.horizontal_m, found.up_m), facts.score.reference_sigma_m, strict=True)
+    is_off = any(one and abs(one.value) > DOUBTFUL_SIGMAS * math.hypot(one.sigma, sigma_m) for one, sigma_m in shifts)
+    return is_off or facts.ingest.height_datum in {"takeoff", "unknown"}
 
 
 def has_place(facts: RunFacts) -> bool:
@@ -134,20 +152,26 @@ def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
 
 
 def _measure_scatter(facts: RunFacts) -> float | None:
-    return facts.score.heights.sigma_m if facts.score.heights and not describe_small_score(facts) else None
+    heights = facts.score.heights
+    return heights.sigma_m if heights and can_judge_shape(facts) and not describe_small_score(facts) else None
 
 
-def _measure_by_reference(facts: RunFacts) -> _Figures:
+def _measure_by_reference(facts: RunFacts, predicted: _Figures) -> _Figures:
     score, registered = facts.score, facts.score.registration
-    if (scatter := _measure_scatter(facts)) is None:
-        return {}
-    figures = {"within": ErrorFigure(scatter, Evidence.REFERENCE)}
-    # Sweeps of the same flight share the shift of its poses.
-    if score.lidar == OWN_SWEEPS or (registered and registered.problem == NO_FIT):
+    figures: _Figures = {}
+    if describe_small_score(facts) or not score.heights:
         return figures
-    if registered and (level := registered.horizontal_m):
+    # Sweeps of the same flight share the shift of its poses.
+    is_independent = score.lidar != OWN_SWEEPS
+    level = registered.horizontal_m if registered and is_independent else None
+    if level and not _only_confirms(level, predicted.get("horizontal")):
         figures["horizontal"] = ErrorFigure(level.value, Evidence.REFERENCE, level.sigma)
-    if score.height_zero:
+    if (scatter := _measure_scatter(facts)) is None:
+        return figures
+    figures["within"] = ErrorFigure(scatter, Evidence.REFERENCE)
+    if registered and registered.without_datum_m is not None:
+        figures["shape"] = ErrorFigure(registered.without_datum_m, Evidence.REFERENCE)
+    if not is_independent or score.height_zero:
         return figures
     shift = ErrorFigure(require(score.heights).shift_m + score.height_removed_m, Evidence.REFERENCE)
     if registered and (up := registered.up_m):
@@ -155,6 +179,21 @@ def _measure_by_reference(facts: RunFacts) -> _Figures:
     return figures | {"height_shift": shift, "vertical": replace(shift, value=math.hypot(shift.value, scatter))}
 
 
-def _measure_by_checkpoints(checked: CheckpointErrors) -> _Figures:
-    values = {"horizontal": checked.rmse_h_m, "vertical": checked.rmse_v_m}
-    return {name: ErrorFigure(value, Evidence.CHECKPOINTS) for name, value in values.items()}
+def _only_confirms(measured: Estimate, predicted: ErrorFigure | None) -> bool:
+    """Whether a measurement is too rough to show an error as small as the predicted one, and shows none."""
+    return predicted is not None and max(predicted.value, measured.value / 2.0) < measured.sigma
+
+
+def _measure_by_checkpoints(checked: CheckpointErrors, others: _Figures, reference_m: Sequence[float]) -> _Figures:
+    """Their RMSE, unless the reference gives a figure more precisely; `reference_m` are the sigmas of its place."""
+    figures = {}
+    rows = ("horizontal", checked.rmse_h_m, 2, reference_m[0]), ("vertical", checked.rmse_v_m, 1, reference_m[1])
+    for name, rmse_m, axes, of_reference_m in rows:
+        share = 1.0 / math.sqrt(2.0 * axes * checked.n)
+        other = others.get(name)
+        # A few checkpoints may be right by chance, so the larger figure gives their sigma.
+        is_rival = other is not None and other.source is Evidence.REFERENCE
+        if other and is_rival and math.hypot(other.sigma or 0.0, of_reference_m) < share * max(rmse_m, other.value):
+            continue
+        figures[name] = ErrorFigure(rmse_m, Evidence.CHECKPOINTS, share * rmse_m)
+    return figures

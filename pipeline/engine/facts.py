@@ -684,6 +684,7 @@ class RemainingErrors(Facts):
 
     heights: ErrorSpread  # of ground and roofs
     walls: ErrorSpread
+    rough: ErrorSpread | None = None  # the heights of plants and at edges
 
 
 class MapRegistration(Facts):
@@ -702,7 +703,16 @@ class MapRegistration(Facts):
     by_scale_m: Estimate | None = None
     middle_m: Sequence[float] | None = None  # ENU
     remaining: RemainingErrors | None = None
+    # Robust sigmas of the heights without the shift, and without the whole similarity; None without ground or roofs.
+    without_shift_m: float | None = None
+    without_datum_m: float | None = None
+    noise_m: float | None = None  # of the reference, which both include
     problem: str | None = None  # why the map is not registered
+
+    @property
+    def is_by_crowns(self) -> bool:
+        """Whether no ground or roofs were compared. Crowns show a place, but no shape."""
+        return self.remaining is not None and not self.remaining.heights.n
 
 
 class BaselineModel(Facts):
@@ -737,6 +747,7 @@ class ScoreFacts(StageFacts):
     no_reference_share: float | None = None  # likewise
     height_removed_m: float = 0.0  # by which the tiles were raised; only `registration` includes it
     height_zero: Estimate | None = None  # of the map in the tiles, m, if no datum connects their heights
+    shared_depth_sigma: float | None = None  # predicted, of the share by which all depths are off
     height_gap_cause: str | None = None  # why they were raised, if one does
     unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 

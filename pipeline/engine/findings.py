@@ -210,7 +210,7 @@ def _weak_layout(facts: RunFacts) -> Doubt | None:
     The residuals show neither, and the sigmas hold only as far as the models of lens and log do.
     """
     mapped, beside = facts.depth.mapped, facts.depth.beside_share
-    if _is_held_by_control(facts) or _is_known_rig(facts):
+    if _is_held_by_control(facts) or _is_known_rig(facts) or _is_shape_measured(facts):
         return None
     if beside is None:
         return Doubt.EARLIER_VERSION
@@ -230,6 +230,18 @@ def _is_held_by_control(facts: RunFacts) -> bool:
     if control is None or control.points < _FEWEST_CONTROL_POINTS or control.in_row:
         return False
     return control.gap_share is None or control.gap_share <= _LARGEST_CONTROL_GAP
+
+
+def _is_shape_measured(facts: RunFacts) -> bool:
+    """Whether a reference has shown tilt and doming, which then have their own tests."""
+    found = facts.score.registration
+    return bool(found and found.tilt_deg and found.without_datum_m is not None and not describe_small_score(facts))
+
+
+def can_judge_shape(facts: RunFacts) -> bool:
+    """Whether the differences to the reference are errors of the map's shape: no unknown shift, and not only crowns."""
+    found = facts.score.registration
+    return found is None or not (found.problem == NO_FIT or found.is_by_crowns)
 
 
 def _is_known_rig(facts: RunFacts) -> bool:
@@ -256,7 +268,8 @@ def _uncertain_focal_length(facts: RunFacts) -> str | None:
 
 
 def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
-    expected, measured, distance_m = facts.fuse.accuracy, facts.score.heights, _distance_m(facts)
+    expected, distance_m = facts.fuse.accuracy, _distance_m(facts)
+    measured = facts.score.heights if can_judge_shape(facts) else None
     if not measured and _noisy_positions(facts):
         # Nearly all of the predicted error is then the tilt of a good shape, which that reason names.
         return None
@@ -269,6 +282,14 @@ def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
 
 
 def _small_sigmas(facts: RunFacts) -> str | None:
+    if not can_judge_shape(facts):
+        return None
+    found, expected = facts.score.registration, facts.fuse.accuracy
+    if found and found.without_datum_m and expected and expected.shape_m:
+        sigma_m = math.hypot(expected.shape_m, found.noise_m or 0.0)
+        if found.without_datum_m > DOUBTFUL_SIGMAS * sigma_m:
+            measured, predicted = map(format_length, (found.without_datum_m, expected.shape_m))
+            return f"the shape is {measured} off (predicted: {predicted})"
     if (share := facts.score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
         return None
     return f"only {100.0 * share:.0f} % of the errors against the reference are within two sigmas (expected: 95 %)"
@@ -438,7 +459,8 @@ def _reference(facts: RunFacts) -> str | None:
 
 def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
     refine, expected = facts.refine, facts.fuse.accuracy
-    points = refine.checkpoints.points if refine.checkpoints else ()
+    lists = (some.points for some in (facts.score.checkpoints, refine.checkpoints) if some)
+    points = [*{point.name: point for some in lists for point in some}.values()]
     # Without control points, heights as logged or above take-off have no zero that could be wrong.
     has_zero = refine.is_tied or facts.ingest.height_datum not in {"unknown", "takeoff"}
     shift_m = median(point.error_m[2] for point in points) if points else 0.0

@@ -39,6 +39,20 @@ def describe_parameters(found: MapRegistration) -> dict[str, str]:
     return texts
 
 
+def describe_level_shift(found: MapRegistration) -> Iterator[str]:
+    """Sentences on the shift east and north, or on the lack of it."""
+    shifts = {name: getattr(found, name) for name in SHIFTS[:2]}
+    texts = [
+        f"{abs(one.value):.2f} ± {max(one.sigma, 0.01):.2f} m too far {_SIDES[name][one.value < 0.0]}"
+        for name, one in shifts.items()
+        if one
+    ]
+    if texts:
+        yield f"The map lies {' and '.join(texts)}."
+    if missing := [_SIDES[name][0] for name, one in shifts.items() if not one]:
+        yield f"The reference does not determine the shift {' and '.join(missing)}."
+
+
 def describe_shape(found: MapRegistration) -> Iterator[str]:
     """A sentence on turn, tilt and scale, if one is determined."""
     if texts := [text for name, text in describe_parameters(found).items() if name not in SHIFTS]:
@@ -58,3 +72,5 @@ def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> 
         yield f"Not determined, because too few slopes and walls fit: {', '.join(missing)}."
     if found.remaining and (left_m := found.remaining.heights.sigma_m) is not None:
         yield f"After the registration, ground and roofs scatter by {format_length(left_m)}."
+    if found.remaining and found.remaining.rough and (rough_m := found.remaining.rough.sigma_m) is not None:
+        yield f"Plants and edges differ by {format_length(rough_m)}; a laser and a camera do not see them alike."

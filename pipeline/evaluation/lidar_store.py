@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -19,6 +19,7 @@ from pipeline.geodesy.crs import CrsTransform, FrameTransform, PolynomialTransfo
 from pipeline.geodesy.enu import SEMI_MAJOR_M, EnuFrame, IdentityTransform
 from pipeline.geodesy.vertical_datums import LOCAL, GeoidSetting
 from pipeline.geometry.arrays import AnyArray, Bools, Floats
+from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.decoding import (
     ReturnCounts,
     TilePiece,
@@ -93,6 +94,7 @@ class LidarSurvey:
     height_datum: str = LOCAL  # height datum of the frame
     keeps_heights: bool = False  # whether the heights of the tiles count as those of the frame, whatever their datum
     set_aside: tuple[tuple[Path, str], ...] = ()  # further tiles at the map, each with the reason not to use it
+    has_map_heights: bool = False  # whether the map is tied to these tiles, and so shares their zero without a datum
 
     @property
     def from_above(self) -> bool:
@@ -243,6 +245,7 @@ def store_returns(
     folder: Path,
     focal_px: float,
     nearest_m: float = 0.0,
+    kept: KeptReturns | None = None,
 ) -> ReturnStore:
     """Decodes every tile near some places (n, 3), ENU m, once, and stores the returns within a distance of them.
 
@@ -260,7 +263,7 @@ def store_returns(
             spacing_m = min(spacing_m, above_m * _SPACING_PX / focal_px)
             fits[wkt] = _fit(transform, masks[wkt], tiles) if local.frame is not None else None
     pieces = (p for tile in local.tiles if tile.point_count for p in split_tile(tile, masks[tile.crs_wkt].overlaps))
-    items = list(enumerate(pieces))
+    items = list(enumerate(replace(piece, kept=kept) for piece in pieces))
     # The sweeps are already thinned, and indoor surfaces are small.
     job = _StoreJob(local, masks, fits, float(spacing_m) if local.from_above else 0.0, folder)
     seen, entries = ReturnCounts(), [np.zeros(0, _INDEX)]
@@ -274,6 +277,8 @@ def store_returns(
             if _file(folder, item[0]).exists():
                 run_decoder_in_subprocess(partial(_write_returns, job), [item], item[1].tile.path)
         raise
+    if kept and not kept.is_filled:
+        kept.clear()
     index = np.concatenate(entries)
     np.save(folder / "index.npy", index)
     if not len(index) and seen.by_class.sum():

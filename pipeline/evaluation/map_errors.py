@@ -9,6 +9,7 @@ import numpy as np
 
 from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
 from pipeline.evaluation.metrics import describe_errors
+from pipeline.geometry._datum import height_jacobian
 from pipeline.geometry.arrays import Floats
 from pipeline.refinement.control.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
 from pipeline.refinement.control.surface_errors import similarity_terms
@@ -47,6 +48,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
     if is_known[tilts].all():
         tilt = Estimate(value=_DEG_PER_RAD * math.hypot(*value[tilts]), sigma=_DEG_PER_RAD * math.hypot(*sigma[tilts]))
         high_side_deg = math.degrees(math.atan2(-value[ABOUT_NORTH], value[ABOUT_EAST])) % 360.0
+    by_datum_m = height_jacobian(found.around_m[: len(found.shape_m)]) @ (found.similarity * is_known)
     return MapRegistration(
         east_m=estimate(EAST),
         north_m=estimate(NORTH),
@@ -61,8 +63,15 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
         by_scale_m=move([SCALE], level),
         middle_m=found.middle_m.tolist(),
         remaining=RemainingErrors.of(
-            {"heights": describe_errors(found.heights_left_m), "walls": describe_errors(found.walls_left_m)}
+            {
+                "heights": describe_errors(found.heights_left_m),
+                "walls": describe_errors(found.walls_left_m),
+                "rough": describe_errors(found.rough_left_m),
+            }
         ),
+        without_shift_m=describe_errors(found.shape_m + by_datum_m)["sigma_m"],
+        without_datum_m=describe_errors(found.shape_m)["sigma_m"],
+        noise_m=found.noise_m or None,
         problem=None,
     )
 

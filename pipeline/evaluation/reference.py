@@ -45,6 +45,7 @@ from pipeline.geometry.cameras import Camera
 from pipeline.geometry.planes import fit_normals, measure_noise
 from pipeline.geometry.poses import CameraPose
 from pipeline.readers.files import find_remote_tiles, find_tiles
+from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.depth_images import read_depth_image
 from pipeline.readers.lidar.tile_sets import read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile
@@ -443,9 +444,8 @@ def build_lidar_reference(
     if near.from_above:
         near = connect_heights(work, choose_survey(work, near, places, flown))
     focal_px = max(view.camera.focal_px for view in views)
-    store = store_returns(
-        work, near, places, reach_m, work.scratch / "returns", focal_px, area.nearest_m if area else 0.0
-    )
+    folder, nearest_m = work.scratch / "returns", area.nearest_m if area else 0.0
+    store = store_returns(work, near, places, reach_m, folder, focal_px, nearest_m, KeptReturns(work.cache))
     per_photo = not near.from_above and {view.frame_id for view in views} <= set(store.tile_names)
     return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo, area), near
 

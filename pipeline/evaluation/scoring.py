@@ -207,6 +207,21 @@ def _binned_metrics(edges: tuple[float, ...], sums: Floats) -> list[dict[str, An
 
 
 @dataclass(frozen=True, slots=True)
+class MapShift:
+    """The map minus the reference, by the registration."""
+
+    shift_m: Floats  # (3,) ENU
+    covariance: Floats  # (3, 3)
+    is_placed: bool  # whether it is determined in the plan; otherwise the poses keep their horizontal errors
+
+    def undo(self, view: FrameView) -> FrameView:
+        """The frame without this shift."""
+        kept = 3 if self.is_placed else 5
+        covariance = block_diag(view.covariance[:kept, :kept], self.covariance[kept - 3 :, kept - 3 :])
+        return replace(view, pose=replace(view.pose, centre=view.pose.centre - self.shift_m), covariance=covariance)
+
+
+@dataclass(frozen=True, slots=True)
 class ScoringJob:
     """Settings for all frames; sent to other processes."""
 
@@ -220,6 +235,7 @@ class ScoringJob:
     accuracy: ReferenceAccuracy = field(default_factory=ReferenceAccuracy)
     held_out_block_m: float | None = None  # if a reference has tied the map: only its unused blocks are scored
     height_sigma_m: float | None = None  # of the height of the reference, if it was moved to that of the map
+    registered: MapShift | None = None
 
     @property
     def methods(self) -> tuple[str, ...]:
@@ -239,7 +255,10 @@ class Scores:
 
 
 def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
-    """Scores some frames; with a shift, first with it, then without it. Both exclude control points."""
+    """Scores some frames; with a shift, first with it, then without it. Both exclude control points.
+
+    The scores of the `registered` map come last.
+    """
     if job.height_sigma_m is not None:
         views = [
             replace(view, covariance=block_diag(view.covariance[:5, :5], [job.height_sigma_m**2])) for view in views
@@ -249,35 +268,51 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
     # The networks are slow, and their result does not depend on the shift.
     maps = _depth_maps(job, views)
 
-    def score(
-        near: NearbyReturns | DepthImages, views: Sequence[FrameView], shift_covariance: Floats | None = None
+    def score_depths(
+        views: Sequence[FrameView], seen: Sequence[FrameReference], mine: Sequence[DepthSamples]
     ) -> Scores:
-        seen = [near.seen_by(view) for view in views]
         frames, tables = [], []
-        for view, reference, depth_maps in zip(views, seen, maps, strict=True):
-            mine = samples.for_frame(view, reference)
-            scored = _scored_pixels(job, view, reference, mine, depth_maps)
-            n_visible = len(reference.depth_m)
-            frames.append(FrameScore.of(view.frame_id, scored, job.max_range_m, len(mine.pixels), n_visible))
-            tables.append(_table(scored))
-        out = Scores(frames, [], [], pa.concat_tables(tables))
-        if job.cloud and points and isinstance(near, NearbyReturns):
-            returns = [one for one in seen if isinstance(one, FrameReturns)]
-            cloud, m3c2 = job.cloud.score(points, near, returns, shift_covariance, job.held_out_block_m)
-            out.cloud.append(cloud)
-            out.m3c2.extend([m3c2] if m3c2 else [])
-            by_class = sample_class_errors(
-                points.select(job.cloud.find_own(points, returns, job.held_out_block_m)), near
+        for view, reference, own, depth_maps in zip(views, seen, mine, maps, strict=True):
+            scored = _scored_pixels(job, view, reference, own, depth_maps)
+            frames.append(
+                FrameScore.of(view.frame_id, scored, job.max_range_m, len(own.pixels), len(reference.depth_m))
             )
-            out.by_class.extend([by_class] if by_class else [])
-        return out
+            tables.append(_table(scored))
+        return Scores(frames, [], [], pa.concat_tables(tables))
 
+    def score(
+        near: NearbyReturns | DepthImages,
+        views: Sequence[FrameView],
+        shift_covariance: Floats | None = None,
+        registered: MapShift | None = None,
+    ) -> list[Scores]:
+        seen = [near.seen_by(view) for view in views]
+        mine = [samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
+        out = score_depths(views, seen, mine)
+        if not (job.cloud and points and isinstance(near, NearbyReturns)):
+            return [out]
+        returns = [one for one in seen if isinstance(one, FrameReturns)]
+        cloud, m3c2 = job.cloud.score(points, near, returns, shift_covariance, job.held_out_block_m)
+        out.cloud.append(cloud)
+        out.m3c2.extend([m3c2] if m3c2 else [])
+        own = points.select(job.cloud.find_own(points, returns, job.held_out_block_m))
+        out.by_class.extend(filter(None, [sample_class_errors(own, near)]))
+        if registered is None:
+            return [out]
+        # The map moves, so that the returns keep their indexes.
+        moved = [replace(one, frame=registered.undo(one.frame)) for one in returns]
+        without = score_depths([one.frame for one in moved], moved, mine)
+        own = replace(own, p_in_enu_m=own.p_in_enu_m - registered.shift_m)
+        without.by_class.extend(filter(None, [sample_class_errors(own, near)]))
+        return [out, replace(without, pixels=None)]
+
+    delivered = score(near, views, registered=job.registered)
     # Depth images move with their camera, so control points cannot shift them.
     if job.shift is None or isinstance(near, DepthImages):
-        return [score(near, views)]
+        return delivered
     # The shift removes the position error that all frames share, which is by far the larger part.
     shifted = [replace(view, covariance=block_diag(view.covariance[:3, :3], job.shift.covariance)) for view in views]
-    return [score(near.shifted(job.shift.translation_m), shifted, job.shift.covariance), score(near, views)]
+    return [*score(near.shifted(job.shift.translation_m), shifted, job.shift.covariance), *delivered]
 
 
 def _depth_maps(job: ScoringJob, views: Sequence[FrameView]) -> list[dict[str, Singles]]:
@@ -355,8 +390,9 @@ def score_run(context: Work, job: ScoringJob, views: Sequence[FrameView], folder
     """Scores the frames of a run, up to `shard` at once, and writes `pixels.parquet`.
 
     With a shift, the first scores and the pixels are those with it, the second scores those without it.
+    Those of the `registered` map come last.
     """
-    found = [Scores([], [], []) for _ in range(1 if job.shift is None else 2)]
+    found = [Scores([], [], []) for _ in range(1 + bool(job.shift) + bool(job.registered))]
     matcher_device = job.samples.matcher.device if isinstance(job.samples, DenseSampleSource) else "cpu"
     # Several processes would only wait for the one GPU.
     here = {job.baselines.device, matcher_device} != {"cpu"}

@@ -43,7 +43,7 @@ def summarize_errors(points: PointDataset) -> MapAccuracy:
     step = 1 + points.rows // _MOST_POINTS
     parts, n_worst = [], 0
     for table in points.within(None, _COLUMNS):
-        n_worst += np.count_nonzero(numpy_column(table, "quality") == WORST_QUALITY)
+        n_worst += int(np.sum(numpy_column(table, "quality") == WORST_QUALITY))
         parts.append(table.take(np.arange(0, len(table), step)))
     sample = pa.concat_tables(parts)
     east_m, north_m, local_m, shape_m = (numpy_column(sample, name).astype(np.float64) for name in _COLUMNS[:4])

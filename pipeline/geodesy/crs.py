@@ -8,6 +8,7 @@ from typing import Self
 
 import numpy as np
 from pyproj import CRS
+from pyproj.crs import ProjectedCRS
 from pyproj.exceptions import ProjError
 
 from pipeline.engine.errors import MissingInformationError, UsageError
@@ -285,7 +286,7 @@ def output_transform(
 
 
 def horizontal_map_crs(crs: CRS, frame: EnuFrame) -> CRS:
-    """The horizontal part of a CRS if it is a survey grid of the site in metres, otherwise the UTM zone."""
+    """The horizontal part of a CRS if it is a survey grid of the site in metres, otherwise UTM on its datum."""
     horizontal = horizontal_part(crs)
     # A PROJ string has no name. One with its own datum shift must keep that.
     if horizontal.name == "unknown" and not horizontal.is_bound and (code := horizontal.to_epsg()):
@@ -295,11 +296,22 @@ def horizontal_map_crs(crs: CRS, frame: EnuFrame) -> CRS:
         check_map_axes(horizontal)
         _check_area_of_use(horizontal, frame)
     except UsageError:
-        return utm_or_ups_crs(frame)
+        return _utm_on_datum(horizontal, frame)
     if metres_per_unit(horizontal)[0] != 1.0:
-        return utm_or_ups_crs(frame)
+        return _utm_on_datum(horizontal, frame)
     level = CrsTransform(horizontal, frame, LOCAL, crs_datum=LOCAL).jacobian(np.zeros(3))[:2, :2]
-    return horizontal if abs(np.linalg.det(level) - 1.0) < _MOST_AREA_ERROR else utm_or_ups_crs(frame)
+    return horizontal if abs(np.linalg.det(level) - 1.0) < _MOST_AREA_ERROR else _utm_on_datum(horizontal, frame)
+
+
+def _utm_on_datum(crs: CRS, frame: EnuFrame) -> CRS:
+    """The UTM zone of a site. A modern datum counts as that of the GNSS, so the coordinates are on it, and name it."""
+    zone, base = utm_or_ups_crs(frame), crs.geodetic_crs
+    if base is None or not base.is_geographic or base.name == "unknown" or base.name.startswith("WGS 84"):
+        return zone
+    if find_operation(frame, crs).assumed_datum != base.name:
+        return zone
+    on_datum = ProjectedCRS(zone.coordinate_operation, zone.name.replace("WGS 84", base.name), geodetic_crs=base)
+    return CRS.from_epsg(code) if (code := on_datum.to_epsg()) else CRS(on_datum.to_wkt())
 
 
 def local_output_transform(crs: str) -> IdentityTransform:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 
 import numpy as np
@@ -112,6 +112,7 @@ def label_heights(datum: str, unit: str = "metre", metres_per_unit: float = 1.0)
     return CRS.from_wkt(_VERTICAL_WKT.format(*names, metres_per_unit))
 
 
+@lru_cache(32)
 def height_datum_from_crs(vertical: CRS) -> str:
     """The height datum of a vertical CRS in any unit: one of `DATUMS`, or else a code ("EPSG:7837") or name."""
     if has_own_ellipsoid(vertical):

@@ -145,8 +145,8 @@ def _describe(camera_id: str, patterns: Sequence[FixedPattern]) -> str:
     if obstacles is not None:
         height, width = (np.argwhere(obstacles).mean(axis=0) + 0.5) / obstacles.shape
         parts.append(
-            f"something that stays in place, such as a leg or a text, in {100.0 * np.mean(obstacles):.1f} % of the "
-            f"image (around {100.0 * width:.0f} % from the left and {100.0 * height:.0f} % from the top); "
+            f"something that stays in place, such as a leg, a text or a far sky, in {100.0 * np.mean(obstacles):.1f} % "
+            f"of the image (around {100.0 * width:.0f} % from the left and {100.0 * height:.0f} % from the top); "
             "it is left out like a mask"
         )
     return f"the photos of {camera_id} show {', and '.join(parts)}"

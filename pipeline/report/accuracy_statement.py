@@ -16,7 +16,7 @@ from pipeline.engine.findings import describe_small_score, find_loose_placement
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.progress import format_length, pluralize
-from pipeline.engine.registration_words import describe_shape
+from pipeline.engine.registration_words import describe_level_shift, describe_shape
 from pipeline.engine.remarks import find_loose_piece
 from pipeline.engine.verdict import is_unusable, judge_run
 
@@ -152,7 +152,9 @@ def _describe_point(found: Assessment) -> str:
 
 
 def _describe_place(facts: RunFacts, found: Assessment) -> Iterator[str]:
-    if found.checkpoints:
+    if (registered := facts.score.registration) and not registered.problem and not describe_small_score(facts):
+        yield from describe_level_shift(registered)
+    if found.vertical and found.vertical.source is Evidence.CHECKPOINTS:
         return
     if shift := found.height_shift:
         side = "high" if shift.value > 0.0 else "low"
@@ -168,11 +170,21 @@ def _describe_place(facts: RunFacts, found: Assessment) -> Iterator[str]:
 
 
 def _describe_checks(facts: RunFacts, found: Assessment) -> Iterator[str]:
-    score = facts.score
     if found.checkpoints:
-        yield f"The error of a point is the RMSE at {pluralize(found.checkpoints, 'checkpoint')}."
+        points = pluralize(found.checkpoints, "checkpoint")
+        figures = {"horizontal": found.horizontal, "vertical": found.vertical}
+        if axes := [name for name, one in figures.items() if one and one.source is Evidence.REFERENCE]:
+            error = f"{' and '.join(axes)} error"
+            yield f"The reference gives the {error} more precisely than {points}; the verdict tests both."
+        else:
+            yield f"The error of a point is the RMSE at {points}."
         if left := facts.refine.checkpoints_left_out:
             yield f"Not counted, because far off or marked in too few photos: {_join(left)}."
+    yield from _describe_score(facts)
+
+
+def _describe_score(facts: RunFacts) -> Iterator[str]:
+    score = facts.score
     if small := describe_small_score(facts):
         yield f"The score is no check of the whole map: {small}."
         return
@@ -184,9 +196,17 @@ def _describe_checks(facts: RunFacts, found: Assessment) -> Iterator[str]:
     if score.registration:
         yield from describe_shape(score.registration)
     if zero := score.height_zero:
-        yield f"By the ground, the zero of the map is at {zero.value:.2f} m ± {format_length(zero.sigma)} there."
-    if score.heights:
-        yield f"{_percent(score.heights.wrong_share)} of the heights are off by more than 1 m within the map."
+        height = f"{zero.value:.2f} m ± {format_length(zero.sigma)}"
+        yield f"By the {_name_compared(facts)}, the zero of the map is at {height} there."
+    if score.registration and score.registration.is_by_crowns:
+        yield "Only crowns could be compared. They show the place of the map, but neither its tilt nor its shape."
+    elif score.heights:
+        where = " on ground and roofs" if score.registration and score.registration.noise_m else ""
+        yield f"{_percent(score.heights.wrong_share)} of the heights{where} are off by more than 1 m within the map."
+
+
+def _name_compared(facts: RunFacts) -> str:
+    return "crowns" if facts.score.registration and facts.score.registration.is_by_crowns else "ground"
 
 
 def _advise(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]:
@@ -198,7 +218,7 @@ def _advise(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]:
         yield _Sentence(_Topic.ADVICE, text, is_detail=True)
     # The verdict has the remedy for a loose map. It lies too far off for a reference.
     if not (facts.refine.is_tied or find_loose_placement(facts)) and expected.shared_m > MUCH * found.within.value:
-        text = "To place the map more accurately, set refine.control_points, or refine.reference with LiDAR."
+        text = "To place the map more accurately, set refine.control_points, or give LiDAR with --reference."
         yield _Sentence(_Topic.ADVICE, text)
     if (check := facts.refine.self_check).factor >= _NOTABLE_GROWTH:
         off = f"Control points are {check.control.size:.2f} m off when left out," if check.control else "Results differ"
@@ -214,7 +234,7 @@ def _describe_tie(facts: RunFacts) -> Iterator[str]:
             "The map is tied to a reference. In blocks that this tie did not use, unchanged ground and roofs are "
             f"{format_length(fit.check_rmse_m)} from it (RMSE)."
         )
-    if fit and fit.check:
+    if fit and fit.check and not (facts.score.registration and facts.score.registration.horizontal_m):
         yield _describe_similarity(fit.check)
 
 

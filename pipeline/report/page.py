@@ -73,6 +73,8 @@ def accuracy_tables(metrics: Mapping[str, Any], untrained: frozenset[str]) -> tu
     groups = [(metrics["methods"], f", reference shifted to fit the {fitted}" if without else "")]
     if without:
         groups.append((without["methods"], ", reference not shifted"))
+    if registered := metrics.get("registered"):
+        groups.append((registered["methods"], ", without the shift of the map"))
     return tuple(
         _accuracy_table(methods, which, f"Depth errors on {pixels}{shift}", untrained)
         for methods, shift in groups

@@ -203,7 +203,7 @@ CELL_M, ROOM_CELL_M = 2.0, 0.25
 _REASON = re.compile(r"(?P<what>\D+?) \S+ (?:(?P<unit>\w+), )?(?P<side>above|below) (?P<limit>\S+)")
 _POINT_COLUMNS = (
     "sigma_x_m", "sigma_y_m", "sigma_z_m", "sigma_local_m", "depth_m", "u", "v", "frame_id", "n_pairs",
-    "red", "green", "blue",
+    "red", "green", "blue", "sigma_shape_m",
 )  # fmt: skip
 _MOST_SAMPLED = 200_000
 # Enough for quantiles that are good to 0.5 %.

@@ -118,6 +118,8 @@ def headline(numbers: Numbers) -> list[Card]:
     if not shift and (good["truth"] or {}).get("height_removed_m"):
         shift = " · without the height of the whole map"
     detail = f"RMSE {format_number(own['rmse'])} m · {format_number(own['n'])} pixels{shift}"
+    if shift and (hidden := (good["truth"] or {}).get("shared_depth_sigma")):
+        detail += f", and so without the error that all depths share (predicted: {format_number(100.0 * hidden, 2)} %)"
     cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"

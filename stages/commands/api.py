@@ -76,6 +76,7 @@ def run(
     scheduler: str | None = None,
     progress: bool = False,
     strict: bool = False,
+    reference: Location | None = None,
 ) -> Run:
     """Processes a flight into the run folder `out`, like `epitransfer run`. What is up to date is skipped.
 
@@ -90,7 +91,7 @@ def run(
         named_inputs(_listed(photos), _listed(logs), _listed(bags), _listed(videos), _plain(camera)),
         [("Python", _sections(settings or {}))],
         lidar=_plain(lidar), dense=dense, first=first, last=last, jobs=_jobs(jobs), scheduler=scheduler,
-        strict=strict,
+        strict=strict, reference=_plain(reference),
     )  # fmt: skip
     records, exports = call_in_child(work, _listener(progress=progress))
     judgement = judge_finished_run(RunFolder(_path(out)), records)

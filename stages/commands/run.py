@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.assessment import assess
+from pipeline.engine.assessment import assess, would_gain_by_tie
 from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
@@ -85,13 +85,17 @@ def run(
     strict: Annotated[
         bool, typer.Option("--strict", help="Export nothing, and end with exit code 8, if the map is unusable.")
     ] = False,
+    reference: Annotated[
+        str | None,
+        typer.Option(metavar="TILES", help="LiDAR tiles to tie the map to; the blocks that are left out score it."),
+    ] = None,
 ) -> None:
     """Runs every stage that has a section in the workflow and is not up to date."""
     folder = RunFolder(out)
     records, exports = run_workflow(
         folder, workflow, named_inputs(photos, logs, bags, videos, camera), _command_line(set_, device),
         lidar=lidar, dense=dense, first=first, last=last, jobs=choose_jobs(jobs), scheduler=scheduler,
-        strict=strict,
+        strict=strict, reference=reference,
     )  # fmt: skip
     judgement = judge_finished_run(folder, records)
     answer = describe_accuracy(folder.manifest["stages"]) if judgement else ""
@@ -132,6 +136,15 @@ def _suggest_next(folder: RunFolder, records: Mapping[str, Any], *, has_exports:
         lines.append(f"Open {folder.output_path('report') / 'index.html'}")
     else:
         lines.append(f"For the report: epitransfer report {run}")
+    if "score" in records and would_gain_by_tie(folder.facts):
+        tiles = stored_sections(folder)["score"]["lidar"]
+        tiles = [tiles] if isinstance(tiles, str) else tiles
+        how = (
+            f"--reference {quote(tiles[0])}"
+            if len(tiles) == 1
+            else f"--set {quote(f'refine.reference={json.dumps(tiles)}')}"
+        )
+        lines.append(f"To put the map on the LiDAR: epitransfer run --out {run} {how}")
     if not has_exports and not is_unusable(folder.judgement):
         product = " --product dense" if "dense" in records else ""
         lines.append(f"For the points: epitransfer export {run}{product} --to points.laz")
@@ -159,13 +172,17 @@ def run_workflow(
     jobs: int,
     scheduler: str | None,
     strict: bool = False,
+    reference: str | None = None,
 ) -> tuple[dict[str, Any], list[Export]]:
     """Runs a workflow file, the default workflow for `sources`, or the stored one; returns records and exports.
 
     With `strict`, an unusable map is not exported.
     """
     added: Sections = {"dense": {}} if dense else {}
-    configuration = resolve_settings([_base_layer(workflow, sources, lidar, folder), *overrides, ("default", added)])
+    layers = [_base_layer(workflow, sources, lidar, folder), *overrides]
+    if reference:
+        layers.insert(1, ("command line", _tie_sections(reference, lidar, layers)))
+    configuration = resolve_settings([*layers, ("default", added)])
     if "ingest" not in configuration.sections:
         raise UsageError(
             "E-RUN-07",
@@ -187,6 +204,21 @@ def run_workflow(
         add_exports=partial(add_exports, requests, done, strict=strict) if requests else None,
     )  # fmt: skip
     return records, [done[one.to] for one in requests if one.to in done]
+
+
+def _tie_sections(reference: str, lidar: str | None, layers: list[tuple[str, Sections]]) -> Sections:
+    """The settings of --reference. What the layers say of these tiles holds for both the tie and the score."""
+    sections = absolute_paths(
+        {"refine": {"reference": reference}, "score": {"lidar": reference}}, CONFIG_MODELS, Path.cwd()
+    )
+    tie, score = dict(sections["refine"]), dict(sections["score"])
+    if lidar:
+        return {"refine": tie}
+    given = {key: value for _, layer in layers for name in sections for key, value in layer.get(name, {}).items()}
+    for what in ("crs", "height_datum", "classes", "sigma_m"):
+        if (value := given.get(f"reference_{what}") or given.get(f"lidar_{what}")) is not None:
+            tie[f"reference_{what}"] = score[f"lidar_{what}"] = value
+    return {"refine": tie, "score": score}
 
 
 def configure(

@@ -26,11 +26,13 @@ from pipeline.georeferencing.reference_tiles import (
     with_map_grid,
 )
 from pipeline.readers.files import find_reference_files
+from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.tile_sets import check_extents
 from pipeline.readers.lidar.tiles import LidarTile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface
 from pipeline.refinement.control.surface_shift import SEARCH_M
+from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import load_date
 from stages.runs.settings import RefineConfig
 
@@ -88,11 +90,12 @@ def load_reference_surface(context: Context, config: RefineConfig, log: Flight) 
         near = tuple(replace(tile, classes=config.reference_classes) for tile in survey.tiles)
         folder, focal_px = context.scratch / "reference", max(one.focal_px for one in log.cameras.values())
         survey = replace(survey, tiles=near, set_aside=chosen.set_aside)
-        store = store_returns(context, survey, centres, reach_m, folder, focal_px, distance_m / 2.0)
+        kept = KeptReturns(context.cache, is_filled="score" in context.configuration.sections)
+        store = store_returns(context, survey, centres, reach_m, folder, focal_px, distance_m / 2.0, kept)
     if len(returns := store.near_cameras(centres, reach_m)) < FEWEST_POINTS:
         raise _other_place_error(survey, reach_m)
     context.record_facts(RefineFacts(reference_tiles=account.list_tiles(store), unused_inputs=account.unused))
-    return ReferenceSurface(returns, config.reference_sigma_m, distance_m)
+    return ReferenceSurface(returns, config.reference_sigma_m, distance_m, is_laser=True)
 
 
 def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
@@ -102,6 +105,7 @@ def _read_tiles(context: Context, config: RefineConfig) -> TileAccount:
     urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
     paths = [*(file for file in files if isinstance(file, Path)), *urls]
     found = read_reference_set(paths, config.reference_height_datum, config.reference_crs, config.reference)
+    found = without_own_exports(context, found)
     with name_reference_keys():
         account = TileAccount.of(check_extents(found, config.reference), config.reference, urls)
     for text in account.list_warnings():

@@ -191,7 +191,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        19,
+        20,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -201,7 +201,7 @@ _STAGES = (
             "ingest.crs", "ingest.geoid", "ingest.height_datum", "refine.control_points", "refine.control_height_datum",
             *_DENSE_MATCH_SETTINGS, *_DEPTH_SETTINGS,
         ),
-        reads_facts=("ingest", "pair", "refine"),
+        reads_facts=("ingest", "pair", "refine", "depth"),
         preflight=partial(_call, "score", "preflight"),
         optional_inputs=("points", "dense"),
     ),

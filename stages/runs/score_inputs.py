@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.depth.estimation import DepthLimits
-from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, ScoreFacts
+from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, RefineFacts, ScoreFacts, TileState
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
@@ -52,6 +52,7 @@ from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, re
 from pipeline.readers.lidar.tiles import LidarTile, read_tile
 from pipeline.readers.remote_copies import copy_remote_files
 from pipeline.readers.text.known_lengths import surveyed_list
+from stages.runs._own_exports import without_own_exports
 from stages.runs.loading import (
     find_control_points,
     load_control_conversion,
@@ -162,6 +163,7 @@ def load_lidar_reference(
         if not is_local(of_map := load_map_facts(context)):
             survey = _place_in_plan(context, survey.tiles, MapDatum.from_facts(of_map).frame_heights)
     survey = replace(survey, tiles=tuple(replace(tile, classes=classes) for tile in survey.tiles))
+    survey = replace(survey, has_map_heights=_has_tied_map(context, survey))
     area = locate_map(load_match_samples(context), views, max_range_m) if survey.from_above else None
     reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, load_date(context))
     _warn_of_conversions(context, near)
@@ -173,6 +175,12 @@ def load_lidar_reference(
     )
     context.record_facts(facts)
     return reference, near
+
+
+def _has_tied_map(context: Context, survey: LidarSurvey) -> bool:
+    """Whether the map has its heights from one of these tiles."""
+    tied = {Path(one.file).name for one in context.facts_of(RefineFacts).reference_tiles if one.state == TileState.USED}
+    return any(tile.path.name in tied for tile in survey.tiles)
 
 
 def _load_sweeps(context: Context) -> LidarSurvey:
@@ -190,7 +198,7 @@ def read_tiles(
     urls = dict(zip(map(Path, copy_remote_files(context, remote)), remote, strict=True))
     read = partial(read_stated_tile, height_datum=height_datum, local=local, crs=crs)
     found = check_extents(read_tile_set((*find_tiles(lidar), *urls), read, lidar), lidar)
-    account = TileAccount.of(found, lidar, urls)
+    account = TileAccount.of(without_own_exports(context, found), lidar, urls)
     for text in account.list_warnings():
         context.warn(text)
     if account.unused:

@@ -16,6 +16,7 @@ from pipeline.evaluation.height_gap import explain_gap, hides_errors
 from pipeline.evaluation.lidar_store import LidarSurvey
 from pipeline.evaluation.map_errors import leave_unregistered, measure_map_errors
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
+from pipeline.evaluation.scoring import MapShift
 from pipeline.geodesy.crs import CrsTransform, MetricTransform, output_transform
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
@@ -41,6 +42,15 @@ class RegisteredMap:
     fit: Registration | None = None
     spacing_m: float = 0.0  # of the returns
     above_m: Estimate | None = None  # of the map's ground; without a fit, of its median point
+
+    def find_own_shift(self, removed_m: float) -> MapShift | None:
+        """The shift of the map against tiles that were raised by so much."""
+        if self.fit is None:
+            return None
+        # Along what the tiles do not show, the fit has hardly moved the map.
+        is_placed = bool(self.errors.east_m and self.errors.north_m)
+        shift_m = self.fit.shift_m - (0.0, 0.0, removed_m)
+        return MapShift(shift_m, self.fit.shift_covariance, is_placed)
 
     def find_shift(self) -> ReferenceShift:
         """The shift of the tiles to the map, for `score.find_shift`."""
@@ -87,7 +97,7 @@ def register_run(
     # Verticals diverge, so a survey that lies far above the map would seem larger.
     returns, _ = reference.raised(rough.value).read_under(views)
     returns[:, UP] -= rough.value
-    surface = ReferenceSurface(returns, None, distance_m, sigma_m or 0.0)
+    surface = ReferenceSurface(returns, None, distance_m, sigma_m or 0.0, is_laser=True)
     # The covariances of the points are mostly what they share, which is the similarity.
     own = find_own_covariances(sights[is_used], require(cloud.sigma_local_m)[is_used])
     if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own)) is None:
@@ -128,7 +138,7 @@ def join_heights(
         return ScoreFacts()
     facts = load_map_facts(context)
     gap_m = above.value - (float(shift.translation_m[UP]) if shift else 0.0)
-    if survey.keeps_heights:
+    if survey.keeps_heights and not survey.has_map_heights:
         frame, heights = require(survey.frame), MapDatum.from_facts(facts).heights
         to_map = output_transform("auto", frame, survey.height_datum, survey.geoid, source_datum=heights)
         if (folder := context.input_path("points")).exists():

@@ -33,7 +33,7 @@ RELEASES = {
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
-    "0.5.0": Release("0.5.0", {"ingest": 27, "refine": 30, "fuse": 26, "score": 19}),
+    "0.5.0": Release("0.5.0 (unreleased)", {"ingest": 27, "refine": 30, "fuse": 26, "score": 20}),
 }
 
 
@@ -87,6 +87,12 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "scores against airborne LiDAR",
+        "**The shift of a map counted as an error within it.** Among houses or trees, that shift and the zero of the "
+        "heights could be metres off. An export of the run could become its own reference",
+        "0.5.0", "score", RunTraits.is_scored_by_lidar,
+    ),
     WrongResult(
         "with a log, and control points that are rougher than stated",
         "**They could be `good` with several times the stated error**",

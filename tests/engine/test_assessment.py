@@ -24,7 +24,7 @@ def draw_run(rng):
     facts = {"ingest": {"height_datum": "egm96" if has_datum else "unknown"}, "fuse": {"accuracy": accuracy}}
     true = {
         "horizontal": (level, "prediction"),
-        "within": (scatter, "reference") if is_scored else (within, "prediction"),
+        "within": (scatter, "reference") if is_scored and not is_unfit else (within, "prediction"),
     }
     if has_datum:
         true["vertical"] = math.hypot(shared, true["within"][0]), "prediction"
@@ -33,8 +33,9 @@ def draw_run(rng):
     if is_scored:
         facts["score"] = {
             "heights": {"sigma_m": scatter, "shift_m": -shift},
-            "registration": {"problem": NO_FIT} if is_unfit else {"horizontal_m": {"value": moved, "sigma": 0.01}},
+            "registration": {"problem": NO_FIT} if is_unfit else {"horizontal_m": {"value": moved, "sigma": 0.001}},
             "lidar": OWN_SWEEPS if is_sweep else None,
+            "reference_sigma_m": [5.0, 5.0] if is_checked else [0.0, 0.0],
         }
     if is_scored and not (is_sweep or is_unfit):
         true |= {"horizontal": (moved, "reference"), "vertical": (math.hypot(shift, scatter), "reference")}
@@ -68,6 +69,15 @@ def test_every_layout_states_each_figure_once_with_its_source():
                     assert true[name][1][:7] in source
 
 
+@pytest.mark.parametrize(("count", "rmse_m", "source"), [(1, 0.02, "reference"), (200, 1.4, "checkpoints")])
+def test_checkpoints_and_lidar_count_by_their_precision(count, rmse_m, source):
+    score = {"heights": {"sigma_m": 0.04, "shift_m": 1.5}, "reference_sigma_m": [0.3, 0.1]}
+    score["checkpoints"] = {"n": count, "rmse_h_m": rmse_m, "rmse_v_m": rmse_m}
+    facts = {"fuse": {"accuracy": {"shared_m": 1.8, "within_m": 0.1, "worst_share": 0.0}}, "score": score}
+    found = assess(RunFacts.from_records({stage: {"facts": its} for stage, its in facts.items()}))
+    assert (found.vertical.source, found.vertical.value) == (source, pytest.approx(1.45, abs=0.06))
+
+
 @pytest.mark.parametrize("width", [30, 47, 80, 200])
 def test_a_terminal_of_any_width_gets_whole_words_and_commands(monkeypatch, width):
     monkeypatch.setenv("COLUMNS", str(width))
@@ -83,6 +93,7 @@ def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("NO_COLOR", "1")
     registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.001}}
+    registration |= {"east_m": {"value": 0.52, "sigma": 0.04}, "north_m": {"value": -0.31, "sigma": 0.04}}
     facts = {
         "refine": {"frames_refined": 26},
         "depth": {"photos": 26, "mapped": 26, "parts": [26], "beside_share": 1.0},

@@ -17,6 +17,8 @@ from pipeline.engine.work import Work
 from pipeline.evaluation import lidar_store as module
 from pipeline.evaluation.lidar_store import LidarSurvey, ReturnStore, store_returns
 from pipeline.geodesy.enu import IdentityTransform
+from pipeline.readers.lidar import _kept_returns, decoding
+from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.tiles import LidarTile, read_header, read_tile
 from tests.support.files.lidar_files import in_turn
 
@@ -62,6 +64,26 @@ def near(points: np.ndarray, centres: np.ndarray) -> np.ndarray:
 
 def stored(folder: Path, local: LidarSurvey, spread: Callable[..., Iterator[Any]] = in_turn) -> ReturnStore:
     return store_returns(SimpleNamespace(map=spread), local, CENTRES, REACH_M, folder, focal_px=100.0)
+
+
+@pytest.mark.parametrize("change", ["none", "other tile", "cut cache"])
+def test_the_score_after_a_tie_decodes_only_what_has_changed(tmp_path, monkeypatch, change):
+    decoded, take = [], decoding._take_fields
+    monkeypatch.setattr(decoding, "_take_fields", lambda chunk: decoded.append(len(chunk)) or take(chunk))
+    monkeypatch.setattr(module, "run_decoder", lambda function, item, _: function(item))
+    monkeypatch.setattr(_kept_returns, "_LEAST_FREE_BYTES", 0)
+    work, points, cache = SimpleNamespace(map=in_turn), ground(3000, 1), tmp_path / "cache"
+    survey = tiles(tmp_path, points)
+    store_returns(work, survey, CENTRES[:1], 5.0, tmp_path / "tie", 100.0, kept=KeptReturns(cache, is_filled=True))
+    if change == "other tile":
+        survey = tiles(tmp_path, points := ground(3000, 2))
+    elif change == "cut cache":
+        (path,) = cache.rglob("*.npz")
+        path.write_bytes(path.read_bytes()[:5000])
+    store = store_returns(work, survey, CENTRES, REACH_M, tmp_path / "score", 100.0, kept=KeptReturns(cache))
+    assert rows(store.near_cameras(CENTRES, REACH_M).round(3)) == pytest.approx(rows(near(points, CENTRES)))
+    assert decoded == [3000] * (1 if change == "none" else 2)
+    assert not list(cache.iterdir())
 
 
 def test_sparse_returns_are_those_of_the_tiles(tmp_path: Path) -> None:

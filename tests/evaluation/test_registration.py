@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from scipy.spatial import KDTree
 
 from pipeline.evaluation.map_errors import measure_map_errors
 from pipeline.refinement.control.reference_surface import ReferenceSurface
@@ -108,6 +109,50 @@ def test_a_stretched_and_domed_relief_is_no_scale_but_remains():
     assert not list_open(found)
     assert_right(found)
     assert found.remaining.heights.rms_m == pytest.approx(0.19, abs=0.03)
+
+
+def measure_beside_laser(returns, points):
+    surface = ReferenceSurface(returns, None, DISTANCE_M, is_laser=True)
+    fit = register_map(surface, points, np.tile(NOISE_M**2 * np.eye(3), (len(points), 1, 1)))
+    found = measure_map_errors(fit, DISTANCE_M)
+    return np.array([found.east_m.value, found.north_m.value, found.up_m.value]), found
+
+
+def list_shape_figures(found):
+    return [found.without_shift_m, found.without_datum_m, found.remaining.heights.sigma_m, found.noise_m]
+
+
+@pytest.mark.parametrize("ground", [hills, pytest.param(town, marks=slow)])
+def test_a_moved_reference_changes_only_the_shift_and_a_dome_only_the_shape(ground):
+    rng = np.random.default_rng(2)
+    returns, points = draw_returns(ground, rng), draw_map(ground, rng)
+    shift_m, found = measure_beside_laser(returns, points)
+    for moved_m in rng.uniform(-5.0, 5.0, (2, 3)):
+        other_m, other = measure_beside_laser(returns + moved_m, points)
+        assert other_m == pytest.approx(shift_m - moved_m, abs=0.05)
+        assert list_shape_figures(other) == pytest.approx(list_shape_figures(found), rel=0.1)
+    dome_m = -0.4 * np.sum(points[:, :2] ** 2, axis=1) / 40.0**2
+    other_m, other = measure_beside_laser(returns, points + np.outer(dome_m - dome_m.mean(), (0.0, 0.0, 1.0)))
+    assert other_m == pytest.approx(shift_m, abs=0.07)
+    assert other.without_datum_m == pytest.approx(np.hypot(dome_m.std(), found.without_datum_m), rel=0.25)
+
+
+def test_a_laser_that_sees_through_crowns_gives_the_shift_and_the_noise_of_the_ground():
+    rng = np.random.default_rng(3)
+    trunks = KDTree(rng.uniform(-50.0, 50.0, (150, 2)))
+
+    def wood(xy):
+        away_m = trunks.query(xy)[0]
+        return np.where(away_m < 5.0, 12.0 - 0.2 * away_m**2, 0.0)
+
+    returns = draw_returns(wood, rng, count=60_000)
+    on_crown = returns[:, 2] > 1.0
+    returns[on_crown, 2] *= rng.choice([1.0, 0.6, 0.0], on_crown.sum()) * rng.uniform(0.9, 1.0, on_crown.sum())
+    returns[on_crown, 2] += rng.normal(0.0, NOISE_M, on_crown.sum())
+    shift_m, found = measure_beside_laser(returns, draw_map(wood, rng, count=2500) + np.array([1.7, -1.2, 2.5]))
+    assert shift_m == pytest.approx([1.7, -1.2, 2.5], abs=0.2)
+    assert found.noise_m < 2.0 * NOISE_M
+    assert found.without_shift_m == pytest.approx(np.sqrt(2.0) * NOISE_M, rel=0.3)
 
 
 def test_a_survey_elsewhere_registers_nothing():

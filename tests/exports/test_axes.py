@@ -89,7 +89,7 @@ def test_a_projection_that_proj_lacks_is_named() -> None:
 
 
 def test_a_run_keeps_axes_east_and_north() -> None:
-    assert horizontal_map_crs(CRS(2048), EnuFrame(-33.93, 18.87, 0.0)).to_epsg() == 32734
+    assert horizontal_map_crs(CRS(2048), EnuFrame(-33.93, 18.87, 0.0)).name == "Hartebeesthoek94 / UTM zone 34S"
     with pytest.raises(UsageError, match=r"(?s)has axes west, south.*export RUN"):
         check_map_axes(CRS("EPSG:2048+5773"))
 

@@ -120,7 +120,12 @@ class TestLas:
         write(PointDataset(tmp_path / "points"), tmp_path / "p.laz", classify=classify)
         las = laspy.read(tmp_path / "p.laz")
         assert np.asarray(las.HeightAboveGround) == pytest.approx(height)
-        assert list(las.point_format.extra_dimension_names)[8:] == ["HeightAboveGround", "n_pairs", "n_frames"]
+        assert list(las.point_format.extra_dimension_names)[8:] == [
+            "HeightAboveGround",
+            "n_pairs",
+            "n_frames",
+            "sigma_shape",
+        ]
 
     def test_wkt_is_version_1(self, points: Path, tmp_path: Path) -> None:
         export_points(PointDataset(points), tmp_path / "p.las")

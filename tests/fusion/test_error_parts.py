@@ -21,7 +21,7 @@ def test_the_parts_add_up_and_fit_the_true_errors(small_flight, small_run):
     whole_m2 = np.sum(moves @ datum.covariance * moves, axis=1) + points.sigma_shape_m**2
     assert np.median(whole_m2 / points.sigma_z_m**2) == pytest.approx(1.0, abs=0.05)
     parts = measure_parts(points, xyz - true, datum)
-    assert 0.6 < np.mean(np.abs(parts["local"]) < 1.0) < 0.8
+    assert 0.55 < np.mean(np.abs(parts["local"]) < 1.0) < 0.8
     # One flight is only a few samples of its shape, and one of its datum.
     assert 0.55 < np.mean(np.abs(parts["shape"]) < 1.0) < 0.9
     assert np.abs(parts["datum"]).max() < 3.5

@@ -76,7 +76,7 @@ def clean(photos: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def with_leg(photos: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("leg")
     warnings = run(edit_photos(photos, folder / "photos", paint_obstacles), folder / "run")
-    assert sum("a leg or a text" in text for text in warnings) == 1
+    assert sum("a leg, a text" in text for text in warnings) == 1
     return folder
 
 

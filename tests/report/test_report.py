@@ -326,7 +326,8 @@ def test_a_run_without_scores_says_that_nothing_was_compared(small_run: Path) ->
     assert found["how_good"] is None
     assert next(issue.rule for issue in found["distrust"] if issue.rank == "caution") == "nothing independent"
     parts = build_sections(run)
-    assert not next(part for part in parts if part.key == "accuracy").tables
+    tables = next(part for part in parts if part.key == "accuracy").tables
+    assert [table.caption for table in tables] == ["Observations of the adjustment"]
     text = render_page(found, parts)
     assert "No independent reference" in text
 
@@ -470,7 +471,7 @@ def test_headline_and_comparison(whole: RunData) -> None:
     cards = {card.what: card.value for card in headline(found)}
     assert cards["photos mapped"] == "6 / 6"
     assert cards["mean relative depth error (AbsRel)"] == "2.0 %"
-    assert (cards["horizontal error"], cards["vertical error"]) == ("2 cm", "3 cm")
+    assert (cards["horizontal error"], cards["vertical error"]) == ("2 cm", "3 cm ± 0.34 cm")
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
     assert "ZoeDepth" not in lines
@@ -612,7 +613,7 @@ def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)
     checked = {**EXPECTED, "refine": {"facts": {"checkpoints": {"n": 3, "rmse_v_m": 0.07, "rmse_h_m": 0.11}}}}
-    assert "7 cm vertically (measured at 3 checkpoints)" in describe_accuracy(checked)
+    assert "7 cm ± 2.9 cm vertically (measured at 3 checkpoints)" in describe_accuracy(checked)
     assert "set refine.control_points" in describe_accuracy(checked)
     measured = {
         **EXPECTED,

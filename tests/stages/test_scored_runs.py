@@ -132,6 +132,22 @@ def test_a_far_shift_is_found_and_is_no_tilt(run, returns, tmp_path):
     assert Doubt.MISPLACED in doubts
 
 
+def test_a_shift_is_no_bad_shape_and_the_printed_command_removes_it(run, returns, tmp_path):
+    right, *_ = score(run, write_grid_tile(tmp_path / "right.laz", returns))
+    tile = write_grid_tile(tmp_path / "tile.laz", returns + np.array([2.0, -1.5, 1.0]))
+    metrics, _, said = score(run, tile)
+    assert abs_rel(metrics) > 3.0 * abs_rel(right)
+    assert abs_rel(metrics["registered"]) == pytest.approx(abs_rel(right["registered"]), rel=0.1)
+    done = epitransfer(*re.search(r"on the LiDAR:\s+epitransfer (.*)", said)[1].split(), "--to", "score")
+    assert "To put the map" not in done.stdout + done.stderr
+    assert shift_m(json.loads((run / "scores" / "metrics.json").read_text())) == pytest.approx([0.0] * 3, abs=0.2)
+
+
+def test_an_export_of_the_flight_is_no_reference(run, tmp_path):
+    assert epitransfer("export", run, "--to", tmp_path / "own.laz").returncode == 0
+    assert "E-LIDAR-14" in epitransfer("score", run, f"--set=score.lidar={tmp_path / 'own.laz'}").stderr
+
+
 def test_other_ground_gives_no_figure_but_a_finding_and_the_same_coverage(run, returns, tmp_path):
     right, *_ = score(run, write_grid_tile(tmp_path / "right.laz", returns))
     middle_m = fly_grid().centre_m.mean(axis=0)

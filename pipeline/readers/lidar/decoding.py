@@ -20,6 +20,7 @@ from pipeline.engine.errors import InputError, ResourceError
 from pipeline.engine.executors import ProcessExecutor
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.gps_time import GPS_EPOCH, WEEK_S
+from pipeline.readers.lidar._kept_returns import DecodedChunk, KeptReturns
 from pipeline.readers.lidar.tiles import (
     NOISE_CLASSES,
     ChunkTable,
@@ -61,6 +62,7 @@ class TilePiece:
     first: int  # Index of the first return
     count: int  # Number of returns
     chunks: ChunkTable | None  # Its compressed chunks, which are checked before they are decoded; None without chunks
+    kept: KeptReturns | None = None  # Where its returns may lie decoded
 
 
 @dataclass(slots=True)
@@ -108,7 +110,8 @@ def read_classified_piece(
 ) -> Iterator[Floats]:
     """As `read_piece`, with the class as a fourth row."""
     with convert_tile_errors(piece.tile.path):
-        for chunk in _decode_piece(piece, chunk_returns):
+        decoded = map(_take_fields, _decode_piece(piece, chunk_returns))
+        for chunk in piece.kept.read(piece.tile.path, piece.first, piece.count, decoded) if piece.kept else decoded:
             before = seen.by_class.sum()
             points = _filter_returns(chunk, holds, seen, piece.tile.classes)
             if seen.by_class.sum() > before:
@@ -190,16 +193,21 @@ def _decode_piece(
             yield chunk
 
 
+def _take_fields(chunk: laspy.ScaleAwarePointRecord) -> DecodedChunk:
+    classes, withheld = np.array(chunk.classification), np.array(chunk.withheld, np.bool_)
+    return DecodedChunk(np.stack([chunk.X, chunk.Y, chunk.Z]), chunk.scales, chunk.offsets, classes, withheld)
+
+
 def _filter_returns(
-    chunk: laspy.ScaleAwarePointRecord,
+    chunk: DecodedChunk,
     holds: Callable[[Floats, Floats], Bools],
     seen: ReturnCounts,
     used: tuple[int, ...],
 ) -> Floats:
-    x, y = np.asarray(chunk.x, np.float64), np.asarray(chunk.y, np.float64)
+    x, y, z = chunk.steps * chunk.scales[:, None] + chunk.offsets[:, None]
     rows = np.flatnonzero(holds(x, y))
-    classes, withheld = np.asarray(chunk.classification)[rows], np.asarray(chunk.withheld, np.bool_)[rows]
-    points = np.stack([x[rows], y[rows], np.asarray(chunk.z, np.float64)[rows], classes])
+    classes, withheld = chunk.classes[rows], chunk.withheld[rows]
+    points = np.stack([x[rows], y[rows], z[rows], classes])
     seen.by_class += np.bincount(classes, minlength=_CLASSES)
     seen.withheld += int(np.count_nonzero(withheld))
     kept: Bools = np.isin(classes, used or NOISE_CLASSES, invert=not used) & ~withheld & np.isfinite(points).all(axis=0)

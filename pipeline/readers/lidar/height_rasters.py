@@ -47,6 +47,13 @@ def read_height_tile(
     path: Path, height_datum: str | None = None, *, local: bool = False, crs: str | None = None
 ) -> LidarTile:
     """The header of a LiDAR tile or a raster; see `read_tile`."""
+    if path.name.lower() == "ept.json":
+        raise InputError(
+            "E-LIDAR-02", "the LiDAR tile cannot be read", where=str(path), found="the index of Entwine Point Tiles",
+            expected="a LAS, LAZ or COPC file, or a raster",
+            hint="if the folder ept-data beside it has LAZ files, give that folder, with the `srs` of this file as "
+            "score.lidar_crs; otherwise convert it: pdal translate ept.json site.laz",
+        )  # fmt: skip
     return (read_raster_tile if is_raster(path) else read_tile)(path, height_datum, local=local, crs=crs)
 
 
@@ -57,12 +64,14 @@ def read_raster_tile(path: Path, height_datum: str | None, *, crs: str | None, l
         x, y, _ = _crs_from_cell(raster) @ [[0, raster.width] * 2, [0, 0, raster.height, raster.height], [1] * 4]
         corners = (float(x.min()), float(y.min()), 0.0), (float(x.max()), float(y.max()), 0.0)
         count = raster.width * raster.height
+        tags = raster.tags()
     if local:
         check_local_crs(own, path)
     # Heights in a known unit are converted to that of the CRS when they are read.
     unit = ("metre", 1.0) if unit_m else None
     whole = IdentityTransform().crs if local else complete_crs(own, path, height_datum, crs, unit)
-    return LidarTile(path, whole.to_wkt(), count, *corners, is_raster=True)
+    flight = (tags["flight_id"],) if {"flight_id", "epitransfer_version"} <= tags.keys() else ()
+    return LidarTile(path, whole.to_wkt(), count, *corners, is_raster=True, flight=flight)
 
 
 def read_raster_crs(path: Path) -> CRS | None:

@@ -5,11 +5,13 @@ Sizes stated in a tile are checked against the file size, before a decoder alloc
 
 from __future__ import annotations
 
+import json
 import os
 import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -27,6 +29,7 @@ from pipeline.geodesy.enu import IdentityTransform, is_engineering
 from pipeline.geodesy.units import compound_crs, horizontal_part, with_unit
 from pipeline.geodesy.vertical_datums import CONTROL, ELLIPSOIDAL, VERTICAL_EPSG, parse_height_datum, vertical_in_unit
 from pipeline.geometry.arrays import Floats, Ints, covariances_from_columns
+from pipeline.readers.lidar._geotiff_keys import read_projection
 from pipeline.readers.text.positions_crs import parse_crs_line
 
 # GeoTIFF keys (OGC 19-008r4, annex B; GeoTIFF 1.0 revision 1.8.2, 6.3.3 and 6.3.4).
@@ -37,6 +40,7 @@ _FIRST_CODE, _LAST_CODE = 1024, 32766
 # Yellow Sea 1956, Baltic Sea and Caspian Sea. They imply no unit.
 _GEOTIFF1_ELLIPSOIDS = range(5001, 5034)
 _GEOTIFF1_VERTICAL = {5101: 5701, 5102: 7968, 5103: 5703, 5104: 5736, 5105: 5705, 5106: 5611}
+_LIBLAS_WKT = ("liblas", 2112)
 _CRS_HINT = "state the CRS of its data sheet, as in --set score.lidar_crs=EPSG:32617+5703"
 
 
@@ -82,7 +86,7 @@ def _horizontal_crs(crs: pyproj.CRS | None, path: Path, given: pyproj.CRS | None
     if crs is None:
         raise MissingInformationError(
             "E-LIDAR-03", "the LiDAR tile does not say which coordinate system it uses", where=str(path),
-            found="no WKT record and no GeoTIFF keys with an EPSG code",
+            found="no WKT record and no GeoTIFF keys with a CRS",
             expected="a horizontal and a vertical CRS, such as EPSG:32617+5703",
             hint=_CRS_HINT,
         )  # fmt: skip
@@ -141,25 +145,37 @@ def has_heights(crs: pyproj.CRS) -> bool:
 def _stated_crs(header: laspy.LasHeader, path: Path) -> pyproj.CRS | None:
     """The CRS in the records of a tile, with or without heights."""
     records = [record for part in (header.vlrs, header.evlrs or ()) for record in part]
-    wkt = [str(record.string).strip("\0 \n") for record in records if isinstance(record, WktCoordinateSystemVlr)]
-    try:
-        if any(wkt):
-            return pyproj.CRS.from_user_input(next(filter(None, wkt)))
-        return _crs_from_geokeys(_geokeys(header))
-    except CRSError as error:
+    own = [str(record.string) for record in records if isinstance(record, WktCoordinateSystemVlr)]
+    of_liblas = [one.record_data.decode("latin-1") for one in records if (one.user_id, one.record_id) == _LIBLAS_WKT]
+    by_wkt, by_liblas = ([partial(_crs_from_wkt, text) for text in texts] for texts in (own, of_liblas))
+    by_keys = partial(_crs_from_geokeys, _geokeys(header), records)
+    # From LAS 1.4 on, a bit says which of both holds.
+    has_keys_first = header.version.minor >= 4 and not header.global_encoding.wkt
+    errors = []
+    for read in (*([by_keys, *by_wkt] if has_keys_first else [*by_wkt, by_keys]), *by_liblas):
+        try:
+            if crs := read():
+                return crs
+        except CRSError as error:
+            errors.append(str(error)[:300])
+    if errors:
         raise MissingInformationError(
-            "E-LIDAR-06", "unknown CRS of the LiDAR tile", where=str(path), found=str(error)[:300], hint=_CRS_HINT
-        ) from error
+            "E-LIDAR-06", "unknown CRS of the LiDAR tile", where=str(path), found=errors[0], hint=_CRS_HINT
+        )
+    return None
 
 
-def _crs_from_geokeys(keys: dict[int, int]) -> pyproj.CRS | None:
+def _crs_from_wkt(text: str) -> pyproj.CRS | None:
+    return pyproj.CRS.from_user_input(text) if (text := text.strip("\0 \n")) else None
+
+
+def _crs_from_geokeys(keys: dict[int, int], records: Sequence[laspy.VLR]) -> pyproj.CRS | None:
     # With a projection of its own, a tile has the code of its datum, but no degrees.
     projected = keys.get(_PROJECTED) or keys.get(_MODEL) == _PROJECTED_MODEL
     code = keys.get(_PROJECTED if projected else _GEODETIC, 0)
-    if not _FIRST_CODE <= code <= _LAST_CODE:
-        return None
-    horizontal = pyproj.CRS.from_epsg(code)
-    if has_heights(horizontal):
+    has_code = _FIRST_CODE <= code <= _LAST_CODE
+    horizontal = pyproj.CRS.from_epsg(code) if has_code else read_projection(records) if projected else None
+    if horizontal is None or has_heights(horizontal):
         return horizontal
     if horizontal.is_projected and (unit := _linear_unit(keys, _LINEAR_UNITS)):
         horizontal = with_unit(horizontal, [0, 1], *unit)
@@ -232,6 +248,8 @@ class LidarTile:
     is_raster: bool = False
     classes: tuple[int, ...] = ()  # Those that are used; by default all but noise
     overruled: str = ""  # The name of the CRS in the header, if a setting has replaced it
+    # Of an export of EpiTransfer: its `flight_id`, then the digest of its photos if it has one
+    flight: tuple[str, ...] = ()
 
     def overlaps(self, lower: Floats, upper: Floats) -> bool:
         """Whether the tile overlaps a horizontal box in its CRS, given by lower and upper corner (2+,)."""
@@ -247,7 +265,16 @@ def read_tile(path: Path, height_datum: str | None = None, *, local: bool = Fals
         check_local_crs(_stated_crs(header, path), path)
     found = IdentityTransform().crs if local else tile_crs(header, path, height_datum, crs)
     lower, upper = (tuple(map(float, corner)) for corner in (header.mins, header.maxs))
-    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper)
+    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flight=_find_flight(header))
+
+
+def _find_flight(header: laspy.LasHeader) -> tuple[str, ...]:
+    for record in (*header.vlrs, *(header.evlrs or ())):
+        if record.user_id == "EpiTransferRun":
+            with suppress(ValueError, KeyError, TypeError):
+                label = json.loads(record.record_data)
+                return str(label["flight_id"]), *(str(one["sha256"]) for one in label["inputs"][:1])
+    return ()
 
 
 def read_header(path: Path) -> laspy.LasHeader:
@@ -389,7 +416,8 @@ _LASZIP_RECORD = ("laszip encoded", 22204)
 # Compressor, returns per chunk, number of items per return; then type, size and version of each item.
 _HEAD, _ITEM = struct.Struct("<H10xI16xH"), struct.Struct("<HHH")
 _ONE_STREAM, _LAYERED = 1, 3
-_VARIABLE = 0xFFFFFFFF
+# LASzip also takes the 0 that LAStools has written into COPC files.
+_VARIABLE = (0xFFFFFFFF, 0)
 _OFFSET, _COUNTS, _LAYER = struct.Struct("<q"), struct.Struct("<II"), np.dtype("<u4")
 # Size and number of layers by item type; for extra bytes (types 0 and 14) both equal the stated size.
 _SIZES = {6: 20, 7: 8, 8: 6, 9: 29, 10: 30, 11: 6, 12: 8, 13: 29}
@@ -454,7 +482,7 @@ def read_chunk_table(path: Path) -> ChunkTable | None:
     count, size = table.T
     start = header.points_at + _OFFSET.size + np.concatenate([[0], np.cumsum(size)[:-1]]).astype(np.int64)
     total = int(count.sum())
-    fits = total == header.count if in_chunk == _VARIABLE else total - in_chunk < header.count <= total
+    fits = total == header.count if in_chunk in _VARIABLE else total - in_chunk < header.count <= total
     if not fits or not len(table) or int(start[-1] + size[-1]) > table_at:
         raise damaged_tile_error(
             path,

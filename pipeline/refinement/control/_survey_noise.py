@@ -75,7 +75,8 @@ class _Differences:
         weight, sigma_m = self.weigh(noise_m)[0], self.sigmas_m(noise_m).ravel()
         component = np.tile(_OF_AXIS, len(self.off_m))
         square = (sigma_m * (weight @ self.off_m.ravel())) ** 2
-        return np.bincount(component, square), np.bincount(component, sigma_m**2 * np.diag(weight))
+        of_component = np.eye(2)[component]
+        return square @ of_component, (sigma_m**2 * np.diag(weight)) @ of_component
 
     def estimate_noise(self) -> Floats:
         """(2,) by Förstner's iteration, from above."""

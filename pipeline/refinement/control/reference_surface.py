@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 import numpy as np
 from scipy.spatial import cKDTree
@@ -11,6 +12,7 @@ from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.groups import rows_by_group, sum_by_group
 from pipeline.geometry.planes import HeightPlanes, fit_heights, fit_normals, measure_noise
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.refinement.control._laser_layers import find_top_returns, select_lowest
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL, MISTAKE_SIGMAS, MOST_STRETCH, OUTLIER_SIGMAS
 from pipeline.refinement.control.roof_edges import find_roof_edges
 from pipeline.refinement.control.surface_errors import weigh_distances
@@ -86,25 +88,45 @@ class ReferenceSurface:
     `sigma_m` is that of its heights: all share an error of this size, and those of each block may have another one.
     If it is None, the noise of the returns gives it, but it is at least `least_sigma_m`.
     `distance_m` is the usual distance of the scene from the photos.
+    Of a laser, only the returns that a photo could show are used, and its noise is that of ground and roofs.
     """
 
-    def __init__(self, returns: Floats, sigma_m: float | None, distance_m: float, least_sigma_m: float = 0.0) -> None:
+    def __init__(
+        self, returns: Floats, sigma_m: float | None, distance_m: float, least_sigma_m: float = 0.0, *,
+        is_laser: bool = False,
+    ) -> None:  # fmt: skip
         self.distance_m = distance_m
         self.block_m = _BLOCK_SHARE * distance_m
         self.step_m = STEP_SHARE * distance_m
         # One return of each small cube, chosen at random.
-        mixed = np.random.default_rng(0).permutation(returns)
+        mixed = returns.take(np.random.default_rng(0).permutation(len(returns)), axis=0)
         cube = ((mixed - mixed.min(axis=0)) / (_SPACING_SHARE * distance_m)).astype(np.int64)
-        self._returns = mixed[
-            np.unique(np.ravel_multi_index(tuple(cube.T), cube.max(axis=0) + 1), return_index=True)[1]
-        ]
-        self._tree, self._tree_3d = (cKDTree(self._returns[:, :axes], balanced_tree=False) for axes in (2, 3))
-        near, reach_m = self._find_returns(mixed[:SAMPLE_POINTS, :2])
-        self._reach_m = _GAP * float(np.median(reach_m))
-        self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / N_NEAR))
-        noise_m = measure_noise(fit_heights(near[:, :N_NEAR]).scatter)
+        thinned = mixed[np.unique(np.ravel_multi_index(tuple(cube.T), cube.max(axis=0) + 1), return_index=True)[1]]
+        noise_m = self._index(thinned, mixed[:SAMPLE_POINTS])
+        if is_laser:
+            noise_m = min(noise_m, _measure_ground_noise(select_lowest(thinned, self.spacing_m)))
+            if not (is_top := find_top_returns(thinned, self.spacing_m, noise_m)).all():
+                noise_m = min(noise_m, self._index(thinned[is_top], mixed[:SAMPLE_POINTS]))
         self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
         self._noise_m = float(np.clip(noise_m, 0.3 * self.sigma_m, 2.0 * self.sigma_m))
+
+    def _index(self, returns: Floats, sample: Floats) -> float:
+        """Takes these returns (n, 3); gives their noise at some places (k, 3), m."""
+        self._returns = returns
+        self._tree = cKDTree(returns[:, :2], balanced_tree=False)
+        near, reach_m = self._find_returns(sample[:, :2], N_NEAR)
+        self._reach_m = _GAP * float(np.median(reach_m))
+        self.spacing_m = float(np.median(reach_m) * np.sqrt(np.pi / N_NEAR))
+        return measure_noise(fit_heights(near).scatter)
+
+    @cached_property
+    def _tree_3d(self) -> cKDTree:
+        return cKDTree(self._returns, balanced_tree=False)
+
+    def find_neighbours(self, points: Floats, count: int) -> tuple[Floats, Bools]:
+        """The returns (n, count, 3) nearest in the plan to points (n, 3), and whether (n,) they are near enough."""
+        near, reach_m = self._find_returns(points[:, :2], count)
+        return near, reach_m < self._reach_m
 
     def compare(
         self, points: Floats, covariance: Floats, *, loose_m: float = 0.0, most_factor: float = np.inf
@@ -241,10 +263,10 @@ class ReferenceSurface:
     def _select_covered(self, points: Floats) -> Floats:
         return points[self.covers(points)]
 
-    def _find_returns(self, xy: Floats) -> tuple[Floats, Floats]:
+    def _find_returns(self, xy: Floats, count: int = _WIDE) -> tuple[Floats, Floats]:
         """The returns (n, k, 3) around n places, nearest first, and the distance (n,) of the last `N_NEAR` one."""
-        distance, rows = map(np.asarray, self._tree.query(xy, min(_WIDE, len(self._returns))))
-        return self._returns[rows], distance[:, :N_NEAR][:, -1]
+        distance, rows = map(np.asarray, self._tree.query(xy, min(count, len(self._returns))))
+        return self._returns.take(rows, axis=0), distance[:, :N_NEAR][:, -1]
 
     def _find_heights(self, xy: Floats, near: Floats, planes: HeightPlanes) -> Floats:
         """(n,) of quadratics through returns (n, k, 3); of the planes beside an edge.
@@ -307,6 +329,14 @@ class ReferenceSurface:
         count = np.bincount(cell, used)
         mean = sum_by_group(slope * used[:, None], cell) / np.maximum(count, 1.0)[:, None]
         return mean[cell], np.bincount(apart, minlength=len(count))[cell].astype(np.float64)
+
+
+def _measure_ground_noise(lowest: Floats) -> float:
+    """An upper limit of the noise, from the lowest return (m, 3) at each place. These scatter half as much."""
+    if len(lowest) < FEWEST_POINTS:
+        return np.inf
+    rows = cKDTree(lowest[:, :2]).query(lowest[:: 1 + len(lowest) // SAMPLE_POINTS, :2], N_NEAR)[1]
+    return 2.0 * measure_noise(fit_heights(lowest[rows]).scatter)
 
 
 def _fit_trend(points: Floats, surface_m: Floats, above_m: Floats, used: Bools) -> Floats:

@@ -5,14 +5,16 @@ It moves nothing. The score, the tie to a reference and the changes between two 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 from scipy.linalg import eigh
 from scipy.spatial.transform import Rotation
 
+from pipeline.geometry._datum import height_jacobian
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.refinement.control._form_fit import GROWTH_M, FormFit, fit_forms
 from pipeline.refinement.control.limits import (
     EAVES_M,
     FREE_M,
@@ -52,6 +54,8 @@ _MOST_NOISE = 0.3
 _FREE_SIGMAS = 1e4
 # The forms of other ground correlate less. Among the many far places, chance reaches more.
 _LIKENESS, _FAR_LIKENESS = 0.3, 0.7
+# The same for a fit of all forms, which has chosen its place by them.
+_FORM_LIKENESS = 0.5
 # Sigma of the doming of a map before the fit, as a share of the distance of the scene.
 _DOMING_SHARE = 0.05
 # The height of a point on a flatter ray tells little about the error of its depth.
@@ -59,6 +63,8 @@ _FLATTEST_SINE = 0.2
 # These shares of the scatter of the heights are a bias of matches and planes, which no number of points averages out.
 # It differs across a map, so it tilts the map more than it lifts it. Measured on rendered sites.
 _LIFT_SHARE, _TILT_SHARE = 0.08, 0.25
+# A map that is bent is also stretched, so its shift depends on which points count. Likewise.
+_ASIDE_SHARE = 0.7
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +81,12 @@ class Registration:
     heights_left_m: Floats  # (h,) of the points on ground and roofs, above the survey
     walls_left_m: Floats  # (w,) of the points on walls, before those of the survey
     fits: bool = True  # whether enough of the map lies on the survey to trust these figures
+    # (n,) errors of all heights without the similarity; see `_list_shape_errors`. Empty if only crowns were compared
+    shape_m: Floats = field(default_factory=lambda: np.zeros(0))
+    rough_left_m: Floats = field(default_factory=lambda: np.zeros(0))  # (r,) of the points on plants and at edges
+    # (p,) heights of all points over ground and roofs of the survey, right or wrong, with the tilt of the map
+    over_planes_m: Floats = field(default_factory=lambda: np.zeros(0))
+    noise_m: float = 0.0  # of the survey
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -125,13 +137,47 @@ def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covarian
         return None
     held[UP] = expected[UP] = np.median(gaps_m)
 
-    # 2. Find planes and edges, and fit the similarity to them, in turn.
+    # 2. Match all forms.
+    forms = fit_forms(surface, middle_m + _undo_similarity(held, around_m), middle_m - held[:3])
+    if forms is None or forms.likeness < (_FAR_LIKENESS if _is_far(start, surface) else _FORM_LIKENESS):
+        return _fit_planes(np.array([held, expected]), surface, points, covariance, None)
+    forms = replace(forms, similarity=held + forms.similarity)
+    found = _fit_planes(np.array([forms.similarity] * 2), surface, points, covariance, forms)
+    moved = middle_m + _undo_similarity(forms.similarity, around_m)
+    if (found and found.fits) or _has_open_ground(beside := surface.compare(moved, covariance)):
+        return found
+
+    # In a wood, the crowns are all that both show.
+    of_forms = forms.covariance.copy()
+    of_forms[:3, :3] += _spread_of_rivals(surface.find_rivals(moved), np.eye(3)[UP:])
+    radius_m = np.linalg.norm(around_m[:, :2].std(axis=0))
+    of_forms[_IN_HEIGHT, _IN_HEIGHT] += (GROWTH_M / np.array([1.0, radius_m, radius_m])) ** 2
+    similarity = forms.similarity + forms.growth_m * np.eye(N_SIMILARITY)[UP]
+    return Registration(
+        middle_m, around_m, 0.0, similarity, of_forms, similarity[:3], of_forms[:3, :3], np.zeros(0), np.zeros(0),
+        rough_left_m=beside.above_m[beside.covered & ~beside.on_wall] - forms.growth_m,
+    )  # fmt: skip
+
+
+def _has_open_ground(found: SurfaceComparison) -> bool:
+    return bool(found.over_plane.sum() * LEAST_UNCHANGED > LEAST_OPEN * found.covered.sum())
+
+
+def _fit_planes(
+    start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats, forms: FormFit | None
+) -> Registration | None:
+    """The further steps of `_fit_from`."""
+    # 3. Find planes and edges, and fit the similarity to them, in turn.
+    middle_m = points.mean(axis=0)
+    around_m = points - middle_m
+    held, expected = start
     radius_m = float(np.sqrt(np.mean(np.sum(around_m[:, :2] ** 2, axis=1))))
     metres_per_unit = np.array([1.0, 1.0, 1.0, radius_m, radius_m, radius_m, radius_m])
     unknown = _list_unknown(surface)
     held_sigma = unknown.copy()
     held_sigma[_IN_PLAN] = _HELD_STEPS * surface.step_m / metres_per_unit[_IN_PLAN]
-    for loose_m in surface.step_m * np.array(LOOSE_STEPS):
+    # The forms have done the work of the first rounds.
+    for loose_m in surface.step_m * np.array(LOOSE_STEPS[2:] if forms else LOOSE_STEPS):
         for _ in range(_MOST_ROUNDS):
             before = held
             moved = middle_m + _undo_similarity(before, around_m)
@@ -139,26 +185,33 @@ def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covarian
             if np.sum(found.unchanged & ~found.on_wall) < FEWEST_POINTS:
                 return None
             design, residuals = _linearise(surface, moved, found, middle_m - before[:3])
+            if forms:
+                design, residuals = _add_forms(design, residuals, forms, before)
             held, of_held = _solve(design, residuals, before, expected, held_sigma)
             # Points come and go at the edges, so the steps never get much smaller than their sigmas.
             beyond = np.abs(held - before) - np.sqrt(np.diag(of_held))
             if is_settled := np.max(beyond * metres_per_unit) < loose_m:
                 break
 
-    # 3. Test the fit.
+    # 4. Test the fit.
     is_level = found.even & ~found.on_wall
     left_m = found.above_m - similarity_terms(moved - middle_m + before[:3], found.upward) @ (held - before)
     if found.under_edge.any():
         # The eaves of the roofs are no error of the map.
         left_m -= found.under_edge * np.median(left_m[found.under_edge])
     scatter_m = SIGMA_PER_MAD * float(np.median(np.abs(left_m[is_level])))
-    has_place, has_height = _judge_fit(surface, moved, found, scatter_m, is_far=_is_far(start, surface))
+    has_place, has_height = _judge_fit(
+        surface, moved, found, scatter_m, is_far=_is_far(start, surface), has_forms=bool(forms)
+    )
     if not has_place:
         design = np.hstack([design, design[:, _IN_PLAN] * unknown[_IN_PLAN]])
         held, of_held = _solve(design, residuals, before, expected, held_sigma)
 
-    # 4. Free what was held, and add the errors that no number of points averages out.
+    # 5. Free what was held, and add the errors that no number of points averages out.
     similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
+    shape_m = _list_shape_errors(found, left_m, covariance)
+    scatter_m = max(scatter_m, SIGMA_PER_MAD * float(np.median(np.abs(shape_m))))
+    of_similarity[[EAST, NORTH], [EAST, NORTH]] += (_ASIDE_SHARE * scatter_m) ** 2
     bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
@@ -174,11 +227,28 @@ def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covarian
         heights_left_m=left_m[is_level],
         walls_left_m=left_m[found.on_wall],
         fits=bool(is_settled and has_height),
+        shape_m=shape_m,
+        rough_left_m=left_m[found.covered & ~found.even & ~found.on_wall],
+        over_planes_m=(left_m + height_jacobian(around_m) @ held)[found.over_plane & ~found.on_wall],
+        noise_m=surface.sigma_m,
     )
 
 
+def _list_shape_errors(found: SurfaceComparison, left_m: Floats, covariance: Floats) -> Floats:
+    """(n,) as measured on ground and roofs. Other points get the trend of these, and a draw of their own noise."""
+    own_m = np.random.default_rng(0).normal(0.0, np.sqrt(covariance[:, UP, UP]))
+    trend_m = np.where(found.covered & ~found.on_wall, found.trend_m + left_m - found.above_m, 0.0)
+    return np.where(found.even & ~found.on_wall, left_m, trend_m + own_m)
+
+
 def _judge_fit(
-    surface: ReferenceSurface, points: Floats, found: SurfaceComparison, scatter_m: float, *, is_far: bool
+    surface: ReferenceSurface,
+    points: Floats,
+    found: SurfaceComparison,
+    scatter_m: float,
+    *,
+    is_far: bool,
+    has_forms: bool,
 ) -> tuple[bool, bool]:
     """Whether the fit shows the place of a map, and whether it shows its height and its tilt.
 
@@ -194,7 +264,7 @@ def _judge_fit(
     changed = np.sum(found.over_plane & ~found.unchanged & ~found.on_wall)
     least_likeness = _FAR_LIKENESS if is_far and not is_noise else _LIKENESS
     is_alike = likeness > least_likeness or (is_noise and not is_far)
-    has_place = fitting >= changed and is_alike
+    has_place = has_forms or (fitting >= changed and is_alike)
     # Without its place, a map still has a height over a plane, or over ground that fits as it is.
     is_plane = has_relief.sum() < LEAST_OPEN * found.over_plane.sum()
     has_height = has_place or (not is_far and (is_plane or is_noise or likeness > _FAR_LIKENESS))
@@ -274,6 +344,14 @@ def _linearise(
     return np.hstack([design, _find_blind_columns(design, by_noise, _list_unknown(surface))]), found.above_m[
         rows
     ] / sigma_m
+
+
+def _add_forms(design: Floats, residuals: Floats, forms: FormFit, now: Floats) -> tuple[Floats, Floats]:
+    """The place that the forms give, as four more observations."""
+    whiten = np.linalg.inv(np.linalg.cholesky(forms.covariance[np.ix_(_IN_PLAN, _IN_PLAN)]))
+    rows = np.zeros((len(_IN_PLAN), design.shape[1]))
+    rows[:, _IN_PLAN] = whiten
+    return np.vstack([design, rows]), np.append(residuals, whiten @ (forms.similarity - now)[_IN_PLAN])
 
 
 def _find_blind_columns(design: Floats, by_noise: Floats, unknown: Floats) -> Floats:

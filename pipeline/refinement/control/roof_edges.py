@@ -30,7 +30,12 @@ def find_roof_edges(points: Floats, near: Floats, spacing_m: float, rough_m: flo
     around = near - points[:, None]
     is_high = around[:, :, 2] > 0.0
     terms = np.dstack([around[:, :, :2] / spacing_m, np.ones(is_high.shape)])
-    line = _fit_boundary(terms, is_high)
+    # The returns above a point on a slope, or on the ground before a wall, lie on one side of it too.
+    foot_m = np.sum(around[:, :, 2], axis=1, where=~is_high) / np.maximum(np.sum(~is_high, axis=1), 1)
+    # The fit is slow, and most points fail without it.
+    may_be = (np.abs(is_high.mean(axis=1) - 0.5) < 0.5 - _LEAST_SIDE) & (-foot_m > spacing_m)
+    line = np.zeros((len(points), 3))
+    line[may_be] = _fit_boundary(terms[may_be], is_high[may_be])
     line /= np.maximum(np.linalg.norm(line[:, :2], axis=1, keepdims=True), 1e-9)
     inside = np.einsum("nki,ni->nk", terms, line)
     outward = -line[:, :2]
@@ -42,8 +47,6 @@ def find_roof_edges(points: Floats, near: Floats, spacing_m: float, rough_m: flo
     on_roof = is_high & (out_m < edge_m[:, None] - _ON_WALL * spacing_m)
     sides = np.minimum(on_roof.mean(axis=1), 1.0 - is_high.mean(axis=1))
     scatter_m, height_m = _fit_roofs(terms, around[:, :, 2], on_roof)
-    # The returns above a point on a slope, or on the ground before a wall, lie on one side of it too.
-    foot_m = np.sum(around[:, :, 2], axis=1, where=~is_high) / np.maximum(np.sum(~is_high, axis=1), 1)
     is_on_wall = np.minimum(height_m, -foot_m) > spacing_m
     is_found = (scatter_m < rough_m) & is_on_wall & (sides > _LEAST_SIDE) & is_straight
     return RoofEdges(is_found, np.column_stack([outward, np.zeros(len(points))]), -edge_m)
@@ -54,9 +57,9 @@ def _fit_boundary(terms: Floats, is_high: Bools) -> Floats:
     line = np.zeros((len(terms), 3))
     prior = np.eye(3) / _SHARPNESS**2
     for _ in range(_STEPS):
-        share = 0.5 + 0.5 * np.tanh(np.einsum("nki,ni->nk", terms, line) / 2.0)
+        share = 0.5 + 0.5 * np.tanh((terms @ line[:, :, None])[:, :, 0] / 2.0)
         normal = terms.swapaxes(1, 2) @ (terms * (share * (1.0 - share))[:, :, None]) + prior
-        gradient = np.einsum("nki,nk->ni", terms, is_high - share) - line @ prior
+        gradient = ((is_high - share)[:, None] @ terms)[:, 0] - line @ prior
         line += np.linalg.solve(normal, gradient[:, :, None])[:, :, 0]
     return line
 

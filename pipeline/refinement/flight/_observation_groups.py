@@ -156,9 +156,9 @@ def _describe_matches(problem: BundleProblem, state: AdjustmentState) -> Iterato
             if (right := length > 0.0).any():
                 right &= length < _find_limit(length[right])
                 weights = tracks.sqrt_information[:, 0, 0] * tracks.sqrt_information[:, 1, 1]
-                depths = np.count_nonzero(np.bincount(tracks.track[right]))
-                rows.append((shard.is_wide, 2 * right.sum(), depths, np.sum(length[right] ** 2), np.median(weights)))
-    is_wide, count, depths, square, weight = np.reshape(rows, (-1, 5)).T
+                n_tracks = np.count_nonzero(np.bincount(tracks.track[right]))
+                rows.append((shard.is_wide, 2 * right.sum(), n_tracks, np.sum(length[right] ** 2), np.median(weights)))
+    is_wide, count, depths, square, weight = np.array(rows, np.float64).reshape(-1, 5).T
     redundancy = count - depths - 6.0 * problem.n_frames * count / max(count.sum(), 1.0)
     for kind, some in ((ObservationKind.MATCHES, is_wide == 0.0), (ObservationKind.WIDE_PAIRS, is_wide == 1.0)):
         if some.any():

@@ -156,7 +156,7 @@ def refine_flight(
         noise.inflation,
         _count_components(tracks, len(names), noise.set_aside),
         state.converged,
-        lens_errors=lenses.errors_by_frame(main, lens_covariance, names),
+        lens_errors=lenses.errors_by_frame(*lenses.relate_to_adjusted(main, lens_covariance, state.lens), names),
         noise_factors={name: round(value, 3) for name, value in zip(_LOG_ERRORS, factors, strict=True)},
         velocities=dict(zip(names, lenses.velocity_m_s, strict=True)),
         wrong_pairs=frozenset(pair.pair_id for pair in log.pairs.values() if (pair.ref, pair.src) in wrong),

@@ -261,6 +261,13 @@ class LensCalibration:
         own[: self.n_usual] = np.maximum(own[: self.n_usual], np.minimum(factors.ravel(), widest))
         return own
 
+    def relate_to_adjusted(self, main: Floats, covariance: Floats, change: Floats) -> tuple[Floats, Floats]:
+        """The arguments of `errors_by_frame`, with focal length and aspect as shares of their adjusted values."""
+        place = np.arange(len(change))
+        is_share = (place < self.n_usual) & (place % _SIZE < 2)
+        size = 1.0 + change * is_share
+        return main / size[:, None], covariance / np.outer(size[self.unknown], size[self.unknown])
+
     def errors_by_frame(self, main: Floats, covariance: Floats, names: Sequence[str]) -> dict[str, LensErrors]:
         """The errors of each frame's camera, from `main_errors` and the covariance (u, u) of the unknown parameters."""
         everything = np.zeros((len(self.sigma), len(self.sigma)))

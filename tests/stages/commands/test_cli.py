@@ -213,7 +213,7 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     code, out, err = spoken(capsys, "status", small_run)
     assert (code, err) == (0, "")
     answer, empty, *lines = out.splitlines()
-    assert answer.startswith("Verdict: check. ")
+    assert answer.startswith("Verdict: good. ")
     assert "6 of 6 photos are mapped" in answer
     assert "within the map (measured against the reference)" in answer
     assert not empty
@@ -225,10 +225,11 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     run = copied(small_run, tmp_path / "my run")
     _, verdict, following = epitransfer("run", "--out", run, "--jobs", "1").stdout.split("\n\n")
     first, *lines = verdict.splitlines()
-    assert first == "Verdict: check."
+    assert first == "Verdict: good."
     sentences = [re.split(r"  +", line)[-1] for line in lines]
     assert " ".join([first, *sentences]) == json.loads(epitransfer("status", run, "--json").stdout)["accuracy"]
-    report, command, site = following.splitlines()
+    report, tie, command, site = following.splitlines()
+    assert shlex.split(tie.partition("epitransfer")[2])[:4] == ["run", "--out", str(run), "--reference"]
     assert shlex.split(site.partition("epitransfer")[2]) == ["export", str(run), "--product", "webmap", "--to", "site"]
     assert Path(report.removeprefix("Open ")).is_file()
     assert epitransfer(*shlex.split(command.partition("epitransfer")[2]), cwd=tmp_path).returncode == 0

@@ -151,8 +151,16 @@ def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
     assert (done.returncode, "stretches lengths by" in done.stderr) == (4, True)
 
 
+@pytest.fixture
+def above_takeoff(small_run, build_once):
+    def build(folder):
+        copy_as_flight(small_run, folder / "run", "new", "ingest.height_datum=takeoff", "ingest.crs=auto")
+
+    return build_once("flight above take-off", build) / "run"
+
+
 @pytest.mark.parametrize("files_before_kill", [0, 1, 2, 3])
-def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(small_run, tmp_path, monkeypatch, files_before_kill):
+def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(above_takeoff, tmp_path, monkeypatch, files_before_kill):
     shutil.unpack_archive(Path(__file__).parents[2] / "data" / "dataset_0_4.tar.gz", tmp_path, filter="data")
     (earlier,) = (dataset := tmp_path / "7f5ad56-dataset").glob("points/*/*")
     before, put, calls = pq.ParquetFile(earlier).read(), OutputFolder.put, count()
@@ -163,9 +171,9 @@ def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(small_run, tmp_path
         put(*arguments)
 
     monkeypatch.setattr(OutputFolder, "put", put_or_die)
-    assert epitransfer("collect", small_run, "--to", dataset).returncode == 130
+    assert epitransfer("collect", above_takeoff, "--to", dataset).returncode == 130
     assert pq.ParquetFile(earlier).read().select(before.column_names).equals(before)
-    collect(dataset, small_run)
+    collect(dataset, above_takeoff)
     after, new = (pq.ParquetFile(one).read() for one in sorted(dataset.glob("points/*/*"), key=earlier.__ne__))
     assert after.schema.equals(new.schema)
     assert after.drop_columns("sigma_shape_m").equals(before)

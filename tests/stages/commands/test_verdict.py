@@ -86,9 +86,11 @@ def test_a_strict_export_refuses_only_an_unusable_map(small_run: Path, unusable:
     to = tmp_path / "a.ply"
     done = epitransfer("export", unusable, "--to", to, "--strict")
     assert (done.returncode, done.stdout, to.exists()) == (8, "", False)
-    found = json.loads(epitransfer("export", small_run, "--to", to, "--strict", "--json", "--jobs", 1).stdout)
+    # Without its score, the strip is doubted.
+    change_manifest(run := copied(small_run, tmp_path / "strip"), lambda manifest: manifest["stages"].pop("score"))
+    found = json.loads(epitransfer("export", run, "--to", to, "--strict", "--json", "--jobs", 1).stdout)
     assert (found["verdict"], found["product"]) == ("check", "points")
-    assert len(found["verdict_reasons"]) == len(_status(small_run)[1]) > 0
+    assert len(found["verdict_reasons"]) == len(_status(run)[1]) > 0
 
 
 @pytest.mark.slow

@@ -435,6 +435,7 @@ def build_lidar_reference(
     margin_m: float,
     area: MapArea | None = None,
     flown: date | None = None,
+    kept: KeptReturns | None = None,
 ) -> tuple[LidarReference, LidarSurvey]:
     """The reference from the returns of a survey, and its tiles at the map."""
     places, reach_m = _find_extent(views, area, max_range_m, margin_m)
@@ -445,7 +446,7 @@ def build_lidar_reference(
         near = connect_heights(work, choose_survey(work, near, places, flown))
     focal_px = max(view.camera.focal_px for view in views)
     folder, nearest_m = work.scratch / "returns", area.nearest_m if area else 0.0
-    store = store_returns(work, near, places, reach_m, folder, focal_px, nearest_m, KeptReturns(work.cache))
+    store = store_returns(work, near, places, reach_m, folder, focal_px, nearest_m, kept)
     per_photo = not near.from_above and {view.frame_id for view in views} <= set(store.tile_names)
     return LidarReference(store, near.from_above, max_range_m, margin_m, per_photo, area), near
 

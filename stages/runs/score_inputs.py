@@ -47,6 +47,7 @@ from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.readers.files import find_remote_tiles, find_tiles
+from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.depth_images import find_depth_images
 from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, read_tile_set
 from pipeline.readers.lidar.tiles import LidarTile, read_tile
@@ -165,7 +166,8 @@ def load_lidar_reference(
     survey = replace(survey, tiles=tuple(replace(tile, classes=classes) for tile in survey.tiles))
     survey = replace(survey, has_map_heights=_has_tied_map(context, survey))
     area = locate_map(load_match_samples(context), views, max_range_m) if survey.from_above else None
-    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, load_date(context))
+    flown, kept = load_date(context), KeptReturns(context.folder.cache)
+    reference, near = build_lidar_reference(context, survey, views, max_range_m, margin_m, area, flown, kept)
     _warn_of_conversions(context, near)
     facts = ScoreFacts(
         lidar=OWN_SWEEPS if lidar is None else NAMED_TILES,

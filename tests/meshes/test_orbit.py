@@ -20,13 +20,15 @@ def call(*words):
     return done.stdout + done.stderr
 
 
-@pytest.fixture(scope="module")
-def run(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("orbit")
+def map_orbit(folder):
     write_orbit(folder, "cloudy")
     said = call("run", *name_inputs(folder), "--out", folder / "run", "--dense", "--to", "dense")
     assert "photos is left out" in said
-    return folder / "run"
+
+
+@pytest.fixture(scope="module")
+def run(build_once, tmp_path_factory):
+    return copied(build_once("cloudy orbit", map_orbit) / "run", tmp_path_factory.mktemp("orbit") / "run")
 
 
 def test_the_sky_has_no_depths_and_the_white_top_is_no_sky(run):

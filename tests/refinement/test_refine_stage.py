@@ -294,7 +294,7 @@ def test_facts_and_words(every: dict[str, Refined]) -> None:
     (camera,) = every["flight"].tables["refined_cameras"].to_pylist()
     covariance, main = (np.array(camera[name]).reshape(10, -1) for name in ("lens_covariance", "lens_errors"))
     focal = shared["focal length"]
-    assert np.sqrt(covariance[0, 0]) == pytest.approx(focal["sigma"] / (100.0 + focal["estimate"]), rel=1e-4)
+    assert np.sqrt(covariance[0, 0]) == pytest.approx(focal["sigma"] / (100.0 + focal["correction"]), rel=1e-4)
     # The six main errors are a part of all errors.
     assert np.linalg.eigvalsh(covariance - main @ main.T).min() > -1e-9 * covariance.max()
     assert every["none"].said.startswith("7 pairs, median epipolar residual under the logged poses ")

@@ -140,7 +140,10 @@ def test_a_shift_is_no_bad_shape_and_the_printed_command_removes_it(run, returns
     assert abs_rel(metrics["registered"]) == pytest.approx(abs_rel(right["registered"]), rel=0.1)
     done = epitransfer(*re.search(r"on the LiDAR:\s+epitransfer (.*)", said)[1].split(), "--to", "score")
     assert "To put the map" not in done.stdout + done.stderr
-    assert shift_m(json.loads((run / "scores" / "metrics.json").read_text())) == pytest.approx([0.0] * 3, abs=0.2)
+    facts = RunFolder(run).facts
+    assert facts.refine.reference.shift_m == pytest.approx([2.0, -1.5, 1.0], abs=0.1)
+    for left in (getattr(facts.score.registration, axis) for axis in AXES):
+        assert abs(left.value) < 3.0 * left.sigma < 1.0
 
 
 def test_an_export_of_the_flight_is_no_reference(run, tmp_path):

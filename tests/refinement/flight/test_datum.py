@@ -53,6 +53,8 @@ def test_the_parts_are_those_of_the_dense_covariance(monkeypatch, is_adjusted):
 @pytest.mark.slow
 def test_the_parts_scatter_as_predicted():
     options = replace(DEFAULT_OPTIONS, other_match_weight=False, other_height_drift_m=0.0)
+    # The drawn gimbal neither drifts nor leans.
+    options = replace(options, tilt_drift_deg=0.0, horizon_deg=0.0, tilt_per_noise=0.0)
     of_datum, of_shape = [], []
     for seed in range(30):
         network = Network.draw(seed, photos=3, site=0)

@@ -17,6 +17,7 @@ from pipeline.fusion.covariances import (
     error_sources,
     group_covariances,
     mean_covariances,
+    observation_covariances,
 )
 from pipeline.fusion.depth_observations import DepthObservations, compact_rows
 from pipeline.fusion.drift import DRIFT_OPTIONS, DriftOptions, find_drifting_points, flight_directions
@@ -43,6 +44,9 @@ from schemas.observations import OBSERVATIONS
 # shows all larger errors of a patch.
 _UNEVEN_PX = 0.02
 _TINY_M2 = 1e-30
+# The tracks of a tile share few poses, so their scatter may be this many times the predicted one by chance.
+_EXPLAINED_SIGMAS = 2.0
+_SAMPLE_TRACKS = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +79,17 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
     patch_m2 = np.maximum(alone[:, 2, 2] + of_patch[:, 2] ** 2 - of_pairs_m2, 0.0)
     uneven_m2 = (_UNEVEN_PX * observed.footprint_m[best]) ** 2
     local_m2 = of_pairs_m2 + patch_m2 + uneven_m2
-    # What the disagreement adds to the local error lies along the rays, as the noise of the matches does.
-    growth = np.maximum((of_pairs_m2 - of_patch[:, 2] ** 2) / np.maximum(alone[:, 2, 2], _TINY_M2) - 1.0, 0.0)
-    covariance += growth[:, None, None] * alone + of_patch[:, :, None] * of_patch[:, None]
+    of_datum_m2 = np.bincount(track, weight * observed.of_datum_m2)
+    # What the local error has more than the predicted shape: either this is too much, or the prediction lacks it.
+    predicted_m2 = np.maximum(covariance[:, 2, 2] - np.fmax(of_datum_m2, 0.0), alone[:, 2, 2])
+    excess_m2 = np.maximum(of_pairs_m2 - of_patch[:, 2] ** 2 - predicted_m2, 0.0)
+    if excess_m2.any() and _poses_explain(observed, track, weight, covariance[:, 2, 2], errors):
+        local_m2 -= excess_m2
+    else:
+        covariance += (excess_m2 / np.maximum(alone[:, 2, 2], _TINY_M2))[:, None, None] * alone
+    covariance += of_patch[:, :, None] * of_patch[:, None]
     covariance[:, 2, 2] += uneven_m2
-    shape_m2 = covariance[:, 2, 2] - np.bincount(track, weight * observed.of_datum_m2)
+    shape_m2 = covariance[:, 2, 2] - of_datum_m2
     return FusedPoints(
         sum_by_group(observed.xyz * weight[:, None], track),
         covariance,
@@ -90,6 +100,19 @@ def fuse_tracks(observed: DepthObservations, track: Ints, own: Floats | None, er
         patch_m2,
         np.sqrt(np.clip(shape_m2, local_m2, covariance[:, 2, 2])),
     )
+
+
+def _poses_explain(
+    observed: DepthObservations, track: Ints, weight: Floats, of_mean_m2: Floats, errors: PoseCovariances
+) -> bool:
+    """Whether the heights of a typical track scatter no more than the predicted errors of its poses allow."""
+    several = np.flatnonzero(np.bincount(track) > 1)
+    sample = several[:: 1 + len(several) // _SAMPLE_TRACKS]
+    rows = np.flatnonzero(np.isin(track, sample))
+    off_m = observed.xyz[rows, 2] - np.bincount(track, weight * observed.xyz[:, 2])[track[rows]]
+    own_m2 = observation_covariances(observed.take(rows), errors)[:, 2, 2]
+    found_m2, whole_m2 = (np.bincount(track[rows], weight[rows] * some)[sample] for some in (off_m**2, own_m2))
+    return bool(np.mean(found_m2 < _EXPLAINED_SIGMAS**2 * (whole_m2 - of_mean_m2[sample])) > 0.5)
 
 
 def pair_disagreement(observed: DepthObservations, track: Ints) -> float:

@@ -130,14 +130,14 @@ def _describe_figures(facts: RunFacts, found: Assessment) -> Iterator[_Sentence]
     heights = "Apart from the size and the tilt of the map, heights" if is_loose else "Heights"
     within = f"{found.within} within the map ({found.describe_source(found.within)})"
     yield _Sentence(_Topic.MAP, f"{heights} are typically accurate to {within}.")
+    if found.worst:
+        text = f"In the worst 5 % of the map, they may be off by {found.worst} or more (predicted)."
+        yield _Sentence(_Topic.MAP, text, is_detail=True)
     if found.shape:
         text = f"Without the tilt and scale of the map, its shape is accurate to {found.shape}"
         yield _Sentence(_Topic.MAP, f"{text} ({found.describe_source(found.shape)}).", is_detail=True)
     if loose := find_loose_piece(facts):
         yield _Sentence(_Topic.MAP, loose)
-    if found.worst:
-        text = f"In the worst 5 % of the map, they may be off by {found.worst} or more (predicted)."
-        yield _Sentence(_Topic.MAP, text, is_detail=True)
     yield from (_Sentence(_Topic.PLACE, text) for text in _describe_place(facts, found))
     checks = [*_describe_checks(facts, found), *_describe_tie(facts)] or ["Nothing checks these predictions."]
     yield from (_Sentence(_Topic.CHECK, text, is_detail=True) for text in checks)

@@ -87,6 +87,17 @@ def test_fused_points_are_as_far_off_as_they_say(seen: str) -> None:
     assert np.mean(square) == pytest.approx(3.0, abs=3.0 * np.sqrt(6.0 / draws))
 
 
+def test_a_disagreement_that_no_pose_explains_is_in_both_sigmas() -> None:
+    exact = Flight(CHAIN, covariance=1e-12 * np.eye(30))
+    observed = exact.observed()
+    track = point_of(observed)
+    before = fused(exact, observed, track)
+    observed.xyz[:, 2] += np.random.default_rng(0).normal(0.0, 10.0 * np.sqrt(observed.independent[:, 2, 2]))
+    after = fused(exact, observed, track)
+    assert np.median(after.sigma_local_m / before.sigma_local_m) == pytest.approx(10.0, rel=0.3)
+    assert np.sqrt(after.covariance[:, 2, 2]) == pytest.approx(after.sigma_local_m)
+
+
 @pytest.mark.slow
 def test_what_frames_share_cannot_be_averaged_away() -> None:
     flight = Flight([(b, a) for a, b in combinations(range(5), 2)])
@@ -112,7 +123,10 @@ def test_pairs_that_share_a_frame_gain_less_than_pairs_that_share_none() -> None
     independent = fused(flight, DepthObservations(**{**fields, "frames": frames}), track).covariance
     own = observation_covariances(observed, flight.errors())
     weight = observed.sigma_m**-2.0 / np.bincount(track, observed.sigma_m**-2.0)[track]
-    np.testing.assert_allclose(independent, sum_by_group(own * (weight**2)[:, None, None], track), rtol=1e-9)
+    expected = sum_by_group(own * (weight**2)[:, None, None], track)
+    # Uneven ground adds a fiftieth of a pixel's footprint.
+    expected[:, 2, 2] += (observed.footprint_m[fused(flight, observed, track).best] / 50.0) ** 2
+    np.testing.assert_allclose(independent, expected, rtol=1e-9)
     assert np.all(np.trace(shared - independent, axis1=1, axis2=2) > 0.05 * np.trace(shared, axis1=1, axis2=2))
 
 

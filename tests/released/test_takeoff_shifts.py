@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
-from pipeline.refinement.flight.takeoff_shifts import find_flight_shifts
 from scipy.spatial.transform import Rotation
 
+from pipeline._released.takeoff_shifts import find_flight_shifts
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas
 
 

@@ -74,8 +74,7 @@ def test_python_and_workflows_select_classes(small_run, expected, tmp_path):
     run = copied(small_run, tmp_path / "run")
     done = epitransfer("run", "--out", run, "--set", 'export.files=[{to="a.laz", classes=[6]}]')
     assert done.returncode == 0, done.stderr
-    with pytest.warns(api.VerdictWarning):
-        file = api.open_run(run).export(tmp_path / "b.laz", classes=[6], jobs=1)
+    file = api.open_run(run).export(tmp_path / "b.laz", classes=[6], jobs=1)
     assert file.read_bytes() == (run / "exports/a.laz").read_bytes()
     assert read_classes(file).shape[1] == np.sum(expected[0] == 6)
 

@@ -46,7 +46,8 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     if len(near.returns) < NEIGHBOURS or not np.isin(near.classes, _KNOWN).any():
         return None
     key = hash_rows(voxel_indices(points.p_in_enu_m, _CUBE_M))
-    rows = np.unique(key, return_index=True)[1][:_MOST_PER_SHARD]
+    # In their stored order, neighbours follow each other, and are found faster.
+    rows = np.sort(np.unique(key, return_index=True)[1][:_MOST_PER_SHARD])
     p = points.p_in_enu_m[rows]
     returns, classes, tree = near.returns, near.classes, near.tree
     surface = fit_surfaces(p, returns, tree, near.spacing_m)
@@ -55,7 +56,7 @@ def sample_class_errors(points: PointCloud, near: NearbyReturns) -> RandomSample
     is_covered = is_near_return(surface, near.spacing_m)
     if near.field is not None:
         # A wall has no returns, so its points have no error.
-        is_covered |= is_outside_column(p, returns, near.spacing_m, near.plan_tree)
+        is_covered[~is_covered] = is_outside_column(p[~is_covered], returns, near.spacing_m, near.plan_tree)
     values = np.column_stack([classes[nearest], points.labels[rows], error_m])[is_covered]
     key = key[rows][is_covered]
     return RandomSample.draw(key, np.zeros_like(key), values)

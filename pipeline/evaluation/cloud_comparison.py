@@ -46,7 +46,7 @@ _LARGEST_SPREAD = 0.15
 # A point away from the plane may have its nearest return further along the plane, by 4 sigmas of noise.
 _FAR_NOISES = 4.0
 # Number of points per block; 20 MB.
-_SURFACE_BLOCK = 50_000
+_SURFACE_BLOCK = 16_384
 
 
 @dataclass(frozen=True, slots=True)
@@ -527,9 +527,12 @@ class CloudScoring:
 
     def find_own(self, points: PointCloud, seen: Sequence[FrameReturns], held_out_block_m: float | None) -> Bools:
         """(n,) the points that are scored with some frames: one of these has their best view."""
-        own = np.zeros(len(points.p_in_enu_m), np.bool_)
-        for one in seen:
-            own |= points.best_seen_from(one.frame.frame_id, one.frame.pose.centre, self.max_range_m)
+        number_of = {one.frame.frame_id: number for number, one in enumerate(seen)}
+        names = [None] * len(points.p_in_enu_m) if points.frame_id is None else points.frame_id.tolist()
+        numbers = np.array([number_of.get(str(name), -1) for name in names], np.int64)
+        own = numbers >= 0
+        centres = np.reshape([one.frame.pose.centre for one in seen], (-1, 3))[numbers[own]]
+        own[own] = np.linalg.norm(points.p_in_enu_m[own] - centres, axis=1) <= self.max_range_m
         return own & is_held_out(points.p_in_enu_m, held_out_block_m) if held_out_block_m else own
 
     def score(

@@ -269,7 +269,7 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
     maps = _depth_maps(job, views)
 
     def score_depths(
-        views: Sequence[FrameView], seen: Sequence[FrameReference], mine: Sequence[DepthSamples]
+        views: Sequence[FrameView], seen: Sequence[FrameReference], mine: Sequence[DepthSamples], *, has_table: bool
     ) -> Scores:
         frames, tables = [], []
         for view, reference, own, depth_maps in zip(views, seen, mine, maps, strict=True):
@@ -277,8 +277,9 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
             frames.append(
                 FrameScore.of(view.frame_id, scored, job.max_range_m, len(own.pixels), len(reference.depth_m))
             )
-            tables.append(_table(scored))
-        return Scores(frames, [], [], pa.concat_tables(tables))
+            if has_table:
+                tables.append(_table(scored))
+        return Scores(frames, [], [], pa.concat_tables(tables) if has_table else None)
 
     def score(
         near: NearbyReturns | DepthImages,
@@ -288,7 +289,7 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
     ) -> list[Scores]:
         seen = [near.seen_by(view) for view in views]
         mine = [samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
-        out = score_depths(views, seen, mine)
+        out = score_depths(views, seen, mine, has_table=True)
         if not (job.cloud and points and isinstance(near, NearbyReturns)):
             return [out]
         returns = [one for one in seen if isinstance(one, FrameReturns)]
@@ -301,10 +302,10 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
             return [out]
         # The map moves, so that the returns keep their indexes.
         moved = [replace(one, frame=registered.undo(one.frame)) for one in returns]
-        without = score_depths([one.frame for one in moved], moved, mine)
+        without = score_depths([one.frame for one in moved], moved, mine, has_table=False)
         own = replace(own, p_in_enu_m=own.p_in_enu_m - registered.shift_m)
         without.by_class.extend(filter(None, [sample_class_errors(own, near)]))
-        return [out, replace(without, pixels=None)]
+        return [out, without]
 
     delivered = score(near, views, registered=job.registered)
     # Depth images move with their camera, so control points cannot shift them.

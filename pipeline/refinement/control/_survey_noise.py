@@ -96,7 +96,8 @@ class _Differences:
 
     def leave_out(self) -> tuple[Floats, Floats]:
         """How far (n, 3) each point lies from where the others put it, and the same (n,) in squared sigmas."""
-        weight, each = self.weigh(np.zeros(2))[0], np.arange(len(self.off_m))
+        weight, _ = self.weigh(np.zeros(2))
+        each = np.arange(len(self.off_m))
         pull = (weight @ self.off_m.ravel()).reshape(-1, 3)
         own = weight.reshape(len(each), 3, len(each), 3)[each, :, each]
         off_m = np.einsum("nij,nj->ni", np.linalg.pinv(own, 1e-10, hermitian=True), pull)

@@ -23,7 +23,7 @@ POINTS = TableSchema(
         float32("cov_xz", "m2", "Covariance of x and z.", frame="dataset CRS"),
         float32("cov_yz", "m2", "Covariance of y and z.", frame="dataset CRS"),
         float32("sigma_local_m", "m", "One sigma of the height, without what neighbours share.", frame="dataset CRS"),
-        Column("quality", pa.uint8(), "1 best to 4 worst, by number of pairs and sigma_local_m.", "1"),
+        Column("quality", pa.uint8(), "1 best to 4 worst, by what confirms the point and by sigma_local_m.", "1"),
         count("n_pairs", "Number of pairs that observe the point."),
         count("n_frames", "Number of frames that observe the point."),
         text("frame_id", "The ref frame of the best observation."),

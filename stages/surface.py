@@ -54,12 +54,11 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     coverage = surface.count_coverage(near.area, context)
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
     missing_share = coverage.missing_share if surface.site else None
-    covered_share = surface.measure_cover(near.area) if points.is_dense else None
     facts = SurfaceFacts(
         points=identify_points(points),
         cell_m=cell_m,
         missing_share=missing_share,
-        covered_share=covered_share,
+        covered_share=surface.measure_cover(near.area),
         outside_share=outside_share,
         **asdict(coverage),
     )

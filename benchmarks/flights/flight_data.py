@@ -32,6 +32,7 @@ CACHE = PROJECT / "flights"
 SIZE_LIMIT_BYTES = 4 << 20
 _SERVER = "https://github.com"
 _KITTI = "KITTI_SAMPLE/ODOMETRY"
+_ART = "Input_Images/Art/Art"
 _NGI = "tests/data/io/ngi"
 _AOS = "AOS for Own Projects/data/open_field"
 # Height of the take-off in the terrain model.
@@ -191,6 +192,29 @@ def convert_solar(_: Callable[[str], str], out: Path) -> None:
     write_camera(out, 640, 512, [765.0, 0.0, 319.5, 0.0, 765.0, 255.5, 0.0, 0.0, 1.0])
 
 
+def write_art_reference(read: Callable[[str], bytes], photos: Path, out: Path) -> None:
+    """Crops the seven views to one principal point; writes their lens and poses, and depths in 0.1 mm for two."""
+    focal_px, step_m = 3740.0, 0.04
+    offset_px = int(read(f"{_ART}/dmin.txt"))  # of the disparities, which span four steps
+
+    def crop(name: str, view: int) -> Image.Image:
+        image = Image.open(io.BytesIO(read(f"{_ART}/{name}{view}.png")))
+        return image.crop((view * offset_px // 4, 0, image.width - (6 - view) * offset_px // 4, image.height))
+
+    for view in range(7):
+        crop("view", view).save(photos / f"view{view}.png")
+    (out / "depth").mkdir(parents=True)
+    for view in (1, 5):
+        disparity = np.asarray(crop("disp", view), float)
+        depth_m = np.where(disparity > 0.0, 4.0 * step_m * focal_px / (disparity + offset_px), 0.0)
+        Image.fromarray(np.rint(1e4 * depth_m).astype(np.uint16)).save(out / "depth" / f"view{view}.png")
+    height, width = depth_m.shape
+    matrix = [focal_px, 0.0, (width - 1) / 2, 0.0, focal_px, (height - 1) / 2, 0.0, 0.0, 1.0]
+    write_camera(out.parent, width, height, matrix)
+    rows = [f"view{view}.png {view * step_m:.2f} 0 1.5 -0.70710678 0 0 0.70710678".split() for view in range(7)]
+    _write_csv(out.parent / "poses.csv", ("image", "x_m", "y_m", "z_m", "qx", "qy", "qz", "qw"), rows)
+
+
 def write_camera(
     out: Path, width: int, height: int, matrix: list[float], distortion: Sequence[float] = (0.0,) * 5
 ) -> None:
@@ -321,6 +345,14 @@ FLIGHTS = {
     ),
     "orbit": PublicFlight(
         "jpilartescongo/cosc6326_cv", "e69122036c9ef6b1d964684cde1dedc1a6a01de7", "", 49, pattern="*DJI_*"
+    ),
+    "art": PublicFlight(
+        "omkarbhoite25/3D-Sensing-Sensor-Fusion",
+        "3e8594838eb99fe5537bff579b0860f9c2433908",
+        _ART,
+        7,
+        reference=write_art_reference,
+        pattern="view*",
     ),
     "solar": PublicFlight(
         "artusiep/PhotoVoltaicPanelsDetection",

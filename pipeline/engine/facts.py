@@ -608,7 +608,7 @@ class SurfaceFacts(StageFacts):
     filled: int = 0
     missing: int = 0
     missing_share: float | None = None  # of the site; None if the photos look down on no ground
-    covered_share: float | None = None  # of the cells with a height: those on or between neighbouring dense points
+    covered_share: float | None = None  # of the cells with a height: those on or between neighbouring points
     outside_share: float = 0.0  # of the points: those beyond the outline, where the surface has no height
 
 

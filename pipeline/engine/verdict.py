@@ -66,6 +66,7 @@ class Gaps:
     left_out: int
     without_height: float | None = None  # share of the site; None until a stage has counted it
     without_pixel: float | None = None
+    with_points: float | None = None  # share of the site that lies on or between neighbouring points
 
     @property
     def is_large(self) -> bool:
@@ -80,10 +81,15 @@ class Gaps:
         text = f"{self.left_out} of {self.photos} photos {'is' if self.left_out == 1 else 'are'} left out"
         if not self.left_out:
             text = f"All {self.photos} photos are mapped"
-        if self.without_height is not None:
+        if self.without_height is None:
+            return f"{text}."
+        if self.with_points is None:
             text += f"; {_format_share(self.without_height)} of the site has no height"
-            if self.without_pixel is not None:
-                text += f", and {_format_share(self.without_pixel)} has no pixel"
+        else:
+            text += f"; {_format_share(self.with_points)} of the site has measured points"
+            text += f", {_format_share(self.without_height)} has no height"
+        if self.without_pixel is not None:
+            text += f", and {_format_share(self.without_pixel)} has no pixel"
         return f"{text}."
 
 
@@ -140,7 +146,9 @@ def _find_gaps(facts: RunFacts) -> Gaps | None:
     if facts.depth.mapped is None:
         return None
     without_pixel = (facts.orthophoto or facts.report).missing_share
-    return Gaps(facts.depth.photos, facts.depth.photos - facts.depth.mapped, facts.surface.missing_share, without_pixel)
+    missing, covered = facts.surface.missing_share, facts.surface.covered_share
+    with_points = None if missing is None or covered is None else covered * (1.0 - missing)
+    return Gaps(facts.depth.photos, facts.depth.photos - facts.depth.mapped, missing, without_pixel, with_points)
 
 
 def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None:

@@ -16,6 +16,7 @@ from pipeline.depth.checks import fit_surface
 from pipeline.engine.flight_label import FlightLabel
 from pipeline.engine.tables import read_table, row_runs
 from pipeline.flight import Flight, FramePair, numpy_column, numpy_columns, select
+from pipeline.fusion._evidence import measure_off_side
 from pipeline.fusion.depth_observations import DepthObservations, world_points
 from pipeline.fusion.point_tracks import assign_features
 from pipeline.geodesy.crs import FrameTransform
@@ -103,6 +104,7 @@ def _of_frame(
     xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
     ref_px, src_px, (depth_m, _, sigma_m, parallax_deg) = every[:2].T.copy(), every[2:4].T.copy(), every[7:].copy()
     rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
+    off_side = measure_off_side(ref_px, depth_m, every[8], surface.distance)
     track = np.full(len(ref_px), -1)
     if features is not None:
         feature, _ = nearest_pixels(numpy_columns(features, ("u", "v")), ref_px, 0.0)
@@ -130,6 +132,7 @@ def _of_frame(
             surface.patch_sigma[rows],
             track[rows],
             errors.datum.height_variances(some.p_in_enu_m, jacobian[:, 2], *frames) if errors.datum else np.zeros(0),
+            off_side[rows],
         )
 
 

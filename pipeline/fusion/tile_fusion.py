@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 from scipy.spatial import cKDTree
 
-from pipeline.depth.checks import JUMP
+from pipeline.fusion._evidence import find_unconfirmed
 from pipeline.fusion.covariances import (
     difference_covariances,
     error_factors,
@@ -368,7 +368,7 @@ def _fuse_strip(
         counts[name] = int((left & wrong).sum())
         left &= ~wrong
     rows = np.flatnonzero(left)
-    doubtful = _is_doubtful(joined.observed, merged.best, merged.n_pairs)
+    doubtful = find_unconfirmed(joined.observed, merged.best, merged.n_pairs)
     if limits.drift and len(rows):
         doubtful |= (drifting := _is_drifting(joined, merged, scene, limits.drift))
         counts["drifting"] = int(drifting[rows].sum())
@@ -415,10 +415,8 @@ def voxel_downsample(xyz: Floats, covariance: Floats, voxel_m: float) -> Ints:
 
 # A point from one pair is doubtful if its sigma_local_m is above 3 pixel widths.
 _DOUBTFUL_PX = 3.0
-# Largest distance from the surface of the neighbours for points from one, two and more pairs, as a share of the depth.
-_OFF_SURFACE = np.array([0.01, 0.05, JUMP])
-# Largest sigma from the matches alone, as a share of the depth. With so little parallax, no photo shows a wrong match.
-_UNCHECKED = 0.02
+# There, a pixel has at least this share of the depth. A sharper camera makes no point doubtful.
+_LEAST_PIXEL = 0.001
 
 
 def grade_quality(sigma_local_m: Floats, footprint_m: Floats, n_pairs: Ints, doubtful: Bools | bool = False) -> Ints:
@@ -428,12 +426,6 @@ def grade_quality(sigma_local_m: Floats, footprint_m: Floats, n_pairs: Ints, dou
     """
     uncertain = sigma_local_m > np.where(n_pairs > 1, 0.5, _DOUBTFUL_PX) * footprint_m
     return np.where(doubtful, 4, 4 - np.clip(n_pairs, 1, 3) + uncertain)
-
-
-def _is_doubtful(observed: DepthObservations, best: Ints, n_pairs: Ints) -> Bools:
-    """Whether neither other photos nor their neighbours confirm the points with these best observations."""
-    unchecked = np.trace(observed.independent[best], axis1=1, axis2=2) > (_UNCHECKED * observed.depth_m[best]) ** 2
-    return unchecked | (observed.off_surface[best] > _OFF_SURFACE[np.clip(n_pairs, 1, 3) - 1])
 
 
 def _is_drifting(
@@ -473,6 +465,9 @@ def _table(
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
     # The neighbours count once, in `doubtful`.
     of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)[rows]
+    pixel_m = np.maximum(
+        observed.footprint_m[best], _LEAST_PIXEL * observed.depth_m[best] * (merged.n_pairs[rows] == 1)
+    )
     shape_m = np.asarray(merged.sigma_shape_m, np.float32)[rows]
     cov = covariance.astype(np.float32)
     names, frame = list(scene.flight.pose_covariances.index), observed.frames[best, 0]
@@ -485,7 +480,7 @@ def _table(
             "cov_yz": cov[:, 1, 2],
             "sigma_local_m": merged.sigma_local_m[rows].astype(np.float32),
             "sigma_shape_m": pa.array(shape_m, mask=np.isnan(shape_m)),
-            "quality": grade_quality(of_pairs_m, observed.footprint_m[best], merged.n_pairs[rows], doubtful),
+            "quality": grade_quality(of_pairs_m, pixel_m, merged.n_pairs[rows], doubtful),
             "n_pairs": merged.n_pairs[rows],
             "n_frames": merged.n_frames[rows],
             "frame_id": pa.array(names).take(frame),

@@ -53,6 +53,12 @@ class PairFit:
     pose: RelativePose  # With the covariance of the prior
     inlier: Bools  # (n,)
     residual_px: Floats  # (n,) infinite outside the band of the prior, and without a fit
+    limit_rad: float = 0.0  # A smaller residual is that of an inlier, whatever its sigma
+
+    def accepts(self, rays: MatchRays) -> Bools:
+        """Which further matches would be inliers."""
+        found = linearise_epipolar(rays, self.pose.rotation.T, self.pose.centre)
+        return np.abs(found.sine) < np.maximum(_SIGMAS * found.sigma, self.limit_rad)
 
 
 def fit_pair(rays: MatchRays, prior: RelativePose, band_sigmas: float, focal_px: float, fewest: int) -> PairFit:
@@ -75,8 +81,9 @@ def fit_pair(rays: MatchRays, prior: RelativePose, band_sigmas: float, focal_px:
     rotation, centre = start.apply_error(fit_reweighted(some, start, np.zeros(6), weigh, _MOST_STEPS, _DONE_SIGMAS)[0])
     found = linearise_epipolar(rays, rotation, centre)
     residual_px = np.where(in_band, np.abs(found.sine) * focal_px, np.inf)
-    inlier = residual_px < focal_px * np.maximum(_SIGMAS * found.sigma, inlier_limit(found.sine[rows]))
-    return PairFit(replace(prior, rotation=rotation.T, translation=-centre @ rotation), inlier, residual_px)
+    limit_rad = inlier_limit(found.sine[rows])
+    inlier = residual_px < focal_px * np.maximum(_SIGMAS * found.sigma, limit_rad)
+    return PairFit(replace(prior, rotation=rotation.T, translation=-centre @ rotation), inlier, residual_px, limit_rad)
 
 
 def fit_reweighted(

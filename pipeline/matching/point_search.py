@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.geometry.arrays import Bytes, Floats, Singles, plain
+from pipeline.geometry.arrays import Bytes, Floats, Ints, Singles, plain
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.compiled import in_place, inlined
 from pipeline.geometry.groups import number_groups
@@ -48,6 +48,10 @@ class DepthIntervals:
         _fill_intervals(centres, plain(np.where(np.isfinite(known), known, 0.0)), size, nearest, found)
         found = found.take(of_ray, 0)
         return cls(found[:, 0], found[:, 1], found[:, 2], found[:, 3:])
+
+    def take(self, rows: Ints) -> DepthIntervals:
+        """Those of some rays."""
+        return DepthIntervals(self.expected[rows], self.far[rows], self.near[rows], self.slope[rows])
 
 
 @inlined

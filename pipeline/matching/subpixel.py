@@ -94,6 +94,10 @@ class PatchFits:
         kept = np.arange(len(self.ref_px))[rows]
         return PatchFits(*(getattr(self, name).take(kept, 0) for name in self.__slots__))
 
+    def join(self, other: PatchFits) -> PatchFits:
+        """These fits, and those of further matches."""
+        return PatchFits(*(np.concatenate([getattr(self, name), getattr(other, name)]) for name in self.__slots__))
+
     def update(self, other: PatchFits, rows: Bools) -> PatchFits:
         """Takes some rows (n,) from another fit of the same matches."""
         return PatchFits(

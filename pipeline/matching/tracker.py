@@ -1,6 +1,7 @@
 """Matches a pair without descriptors: searches for ref's corners along their epipolar lines, and fits their patches.
 
-A few corners, the seeds, are matched first. They correct the pose and narrow the depths for all others.
+A few corners, the seeds, are matched first. They correct the pose and narrow the depths for all others. Where
+these show relief, further corners are matched with smaller patches.
 """
 
 from __future__ import annotations
@@ -14,15 +15,19 @@ from pathlib import Path
 
 import cv2
 import numpy as np
+from scipy.spatial import cKDTree
 
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.geometry.cameras import Camera
 from pipeline.geometry.epipolar import intersect_rays, linearise_epipolar
 from pipeline.geometry.matches import Matches, MatchRays
 from pipeline.geometry.pair_fit import PairFit, fit_pair
+from pipeline.geometry.planes import fit_heights
 from pipeline.geometry.poses import MeasuredPose, PoseSigmas, RelativePose, relative_pose
+from pipeline.geometry.tracks import SAME_POINT_PX, nearest_pixels
 from pipeline.images.cache import read_working_copy
 from pipeline.images.reading import read_file
+from pipeline.matching._relief import RELIEF_OPTIONS, PatchLimits, ReliefOptions, find_relief
 from pipeline.matching.coarse_flow import CoarsePlaces, share_of_twins, surface_at_nodes
 from pipeline.matching.pair_matching import PosedImage
 from pipeline.matching.patch_kernels import is_compilation_needed, predict_patches, strongest_corners
@@ -56,8 +61,9 @@ _UNIQUE, _UNIQUE_AMONG_TWINS, _NOISE = 0.7, 0.5, 0.02
 # Patches at half size that correlate less are other places.
 _LEAST_COARSE_CORRELATION = 0.6
 # The sigma in the worst direction and the change of the predicted warp may reach `_MEDIANS` of their pair, within the
-# ranges `_SIGMA_PX` and `_BEND`. In a wood all patches fit loosely; among better ones, a loose one lies on an outline.
-_MEDIANS, _SIGMA_PX, _BEND = 2.0, (0.18, 0.4), (0.2, 0.35)
+# ranges of `PatchLimits`. In a wood all patches fit loosely; among better ones, a loose one lies on an outline.
+_MEDIANS = 2.0
+_ON_GRID = PatchLimits(CORNER_PATCH, LEAST_PATCH_CORRELATION, sigma_px=(0.18, 0.4), bend=(0.2, 0.35))
 # Predicted warps that change a patch's area by more are not tried.
 _AREA_CHANGES = (0.15, 7.0)
 # The fit at half the matching size: half the patch's side, sigma of its weights in half sides, and its limits.
@@ -67,6 +73,15 @@ _COARSE_FIT = FitOptions(affine=False, steps=6, reach_px=6.0, still_px=0.2, prio
 # of the matches below this limit were wrong.
 _FINE_FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
 _NO_MATCHES = Matches.isotropic(np.empty((0, 2)), np.empty((0, 2)), np.empty(0), np.empty(0))
+
+
+@dataclass(frozen=True, slots=True)
+class _FineCorners:
+    """The corners of a finer grid."""
+
+    pixels: Floats  # (m, 2) of the photo
+    nearest: Ints  # (m,) row in `TrackedPhoto.corners`
+    spacing_px: float  # of those, in the photo
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +96,7 @@ class TrackedPhoto:
     corners: Floats  # (n, 2) px of the photo, one of each cell of a grid
     twins: float  # share of corners with a similar place nearby
     tie_points: Floats | None = None  # (m, 3) column, row and depth
+    fine_corners: _FineCorners | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +109,7 @@ class Tracker:
     band_sigmas: float  # largest distance from the logged epipolar line, in sigmas
     scene_m: float  # height above the ground, or distance of a scene without level ground
     ground_m: float | None  # height of the ground, on the axes of the poses; None if there is no level ground
+    relief: ReliefOptions | None = RELIEF_OPTIONS  # None matches only the even grid
 
     def load(self, source: PosedImage, cache: Path | None = None, *, is_ref: bool = True) -> TrackedPhoto:
         """Reads and prepares the working copy of a photo."""
@@ -111,11 +128,12 @@ class Tracker:
         while len(levels) <= max(matched + 1, small):
             levels.append(levels[-1].halve())
         half = levels[matched + 1]
-        corners = self._find_corners(levels[matched], half) if is_ref else np.empty((0, 2))
+        corners, further = self._find_corners(levels[matched], half) if is_ref else (np.empty((0, 2)), None)
         fine = tuple(level.blur() for level in (levels[matched::-1] if self.full_size else [levels[matched]]))
-        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, share_of_twins(half, corners), tie_points)
+        twins = share_of_twins(half, corners)
+        return TrackedPhoto(camera, pose, levels[small], half, fine, corners, twins, tie_points, further)
 
-    def _find_corners(self, matched: PhotoLevel, half: PhotoLevel) -> Floats:
+    def _find_corners(self, matched: PhotoLevel, half: PhotoLevel) -> tuple[Floats, _FineCorners | None]:
         strength = np.asarray(cv2.cornerMinEigenVal(half.image, 3), np.float32)
         side_px = max(matched.image.shape)
         # A photo of half the size has half as many corners.
@@ -124,9 +142,19 @@ class Tracker:
             * side_px
             / math.sqrt(self.max_image_px * min(self.max_image_px, side_px / matched.scale[0]))
         )
+
+        def in_photo(found: Ints) -> Floats:
+            # Whole pixels at matching size: their patches need no interpolation.
+            return matched.full_pixels(np.rint(matched.pixels(half.full_pixels(found.astype(np.float64)))))
+
         found = strongest_corners(strength, 0.5 * spacing, _COARSE[0] + 1, _LEAST_STRENGTH)
-        # Whole pixels at matching size: their patches need no interpolation.
-        return matched.full_pixels(np.rint(matched.pixels(half.full_pixels(found.astype(np.float64)))))
+        if not (self.relief and len(found)):
+            return in_photo(found), None
+        # Only a peak is the same place in the next photo.
+        peaks = strength * (strength == cv2.dilate(strength, np.ones((3, 3), np.uint8)))
+        fine = strongest_corners(peaks, 0.5 * spacing / self.relief.finer, _COARSE[0] + 1, self.relief.strength)
+        nearest = np.asarray(cKDTree(found, balanced_tree=False).query(fine)[1])
+        return in_photo(found), _FineCorners(in_photo(fine), nearest, spacing / matched.scale[0])
 
     def match(self, ref: TrackedPhoto, src: TrackedPhoto) -> Matches:
         """Matches ref's corners to src; the score is the correlation of the patches."""
@@ -148,12 +176,15 @@ class Tracker:
             found = max(pair.search(pair.rows, guide.known_points(), guide.fit.pose), guide, key=len)
             if found.miss_rad(guide.fit.pose) * src.camera.focal_px * src.half.scale[0] < _OFF_LINE_PX:
                 break
-        fits = found.fits
-        return Matches(fits.ref_px, fits.src_px, fits.covariance, fits.correlation, found.fit.inlier)
+        fits, inlier = found.fits, found.fit.inlier
+        if self.relief and ref.fine_corners and len(found) >= _count_needed(ref):
+            further = pair.search_relief(found, ref.fine_corners, self.relief)
+            fits, inlier = fits.join(further), np.append(inlier, np.ones(len(further.ref_px), np.bool_))
+        return Matches(fits.ref_px, fits.src_px, fits.covariance, fits.correlation, inlier)
 
     def is_lost(self, ref: TrackedPhoto, found: Matches) -> bool:
         """Whether another matcher should try the pair."""
-        return bool(found.inlier.sum() < max(_LOST_MATCHES, _LOST_SHARE * len(ref.corners)))
+        return bool(found.inlier.sum() < _count_needed(ref))
 
     def _find_seeds(self, pair: _Pair) -> Iterator[_Consensus]:
         """Sets of seeds, the cheapest first: along the lines of a first pose, then by optical flow."""
@@ -178,6 +209,10 @@ class Tracker:
         yield pair.follow_flow(pair.rows, predict(planes[0]))
         # The attitude or the scene is not as logged.
         yield pair.follow_flow(pair.rows, max((predict(plane).align() for plane in planes), key=itemgetter(0))[1])
+
+
+def _count_needed(ref: TrackedPhoto) -> float:
+    return max(_LOST_MATCHES, _LOST_SHARE * len(ref.corners))
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,9 +251,43 @@ class _Pair:
     def search(self, rows: Ints, known: Floats, pose: RelativePose, *, coarse: bool = False) -> _Consensus:
         """Searches for some corners near the depths of known points; small images bear a larger error of the pose."""
         ref, src = (photo.small if coarse else photo.half for photo in (self.ref, self.src))
-        corners, rays = self.ref.corners[rows], self.rays[rows]
+        rays = self.rays[rows]
         depths = DepthIntervals.around(rays[:, :2], known)
         lines = LinePieces.of(rays, self.by_pixel[rows], depths, pose, self.src.camera)
+        return self.judge(self._fit_patches(self._scan(ref, src, self.ref.corners[rows], lines), coarse=coarse))
+
+    def search_relief(self, first: _Consensus, fine: _FineCorners, options: ReliefOptions) -> PatchFits:
+        """The further matches where the first ones show relief. They do not change the pose."""
+        ref, src, pose = self.ref, self.src, first.fit.pose
+        corners, depths = self._choose_further_corners(first, fine, options)
+        rays = ref.camera.rays(corners)
+        lines = LinePieces.of(rays, inverse_2x2(ref.camera.pixel_jacobian(rays)), depths, pose, src.camera)
+        found = self._fit_patches(self._scan(ref.half, src.half, corners, lines), coarse=False, limits=options.fit)
+        matched = MatchRays.from_pixels(found.ref_px, found.src_px, ref.camera, src.camera, found.covariance)
+        return found.take(first.fit.accepts(matched))
+
+    def _choose_further_corners(
+        self, first: _Consensus, fine: _FineCorners, options: ReliefOptions
+    ) -> tuple[Floats, DepthIntervals]:
+        pose, known = first.fit.pose, np.nan_to_num(first.known_points())
+        rays = self.rays[self.rows]
+        inverse_depth = np.maximum(fit_heights(known[None]).height_at(rays[:, :2]), 0.0)
+        in_src = rays @ pose.rotation.T + inverse_depth[:, None] * pose.translation
+        rows = self.rows[self.src.camera.contains(self.src.camera.project(in_src))]
+        xy, focal_px = self.rays[rows, :2], self.ref.camera.focal_px
+        parallax_px = np.hypot(*(pose.centre[:2] - pose.centre[2] * xy).T) * focal_px * self.ref.fine[0].scale[0]
+        is_rough, is_hole, depths = find_relief(xy, known, fine.spacing_px / focal_px, parallax_px, options)
+        place = np.full(len(self.rays), -1)
+        place[rows[is_rough]] = np.flatnonzero(is_rough)
+        finer = np.flatnonzero(place[fine.nearest] >= 0)
+        finer = finer[nearest_pixels(first.fits.ref_px, fine.pixels[finer], SAME_POINT_PX)[0] < 0]
+        # Most holes are water or foliage, where a finer grid would only cost time.
+        again = np.flatnonzero(is_hole & ~is_rough)
+        corners = np.vstack([fine.pixels[finer], self.ref.corners[rows[again]]])
+        return corners, depths.take(np.append(place[fine.nearest[finer]], again))
+
+    def _scan(self, ref: PhotoLevel, src: PhotoLevel, corners: Floats, lines: LinePieces) -> PatchFits:
+        """The corners that have one clear place on their lines."""
         pieces = (ref.pixels(corners), src.pixels(lines.place), lines.to_far * src.scale, lines.to_near * src.scale)
         warp = lines.warp * (src.scale[:, None] / ref.scale)
         places, best, second = search_lines(ref.image, src.image, *map(np.ascontiguousarray, (*pieces, warp)))
@@ -227,8 +296,7 @@ class _Pair:
             # A twin wins by chance, or because the place itself lies outside the photo.
             good &= (ratio < _UNIQUE_AMONG_TWINS) & self.src.camera.contains(lines.place + lines.to_near)
         good &= ratio < _UNIQUE
-        start = PatchFits.start(corners[good], src.full_pixels(places[good]), lines.warp[good])
-        return self.judge(self._fit_patches(start, coarse=coarse))
+        return PatchFits.start(corners[good], src.full_pixels(places[good]), lines.warp[good])
 
     def follow_flow(self, rows: Ints, start: CoarsePlaces) -> _Consensus:
         """Matches some corners where the optical flow puts them."""
@@ -246,7 +314,7 @@ class _Pair:
         focal_px = self.src.camera.focal_px * float(self.src.fine[0].scale[0])
         return _Consensus(fits, rays, fit_pair(rays, self.prior, self.band_sigmas, focal_px, _FEWEST_MATCHES))
 
-    def _fit_patches(self, start: PatchFits, *, coarse: bool) -> PatchFits:
+    def _fit_patches(self, start: PatchFits, *, coarse: bool, limits: PatchLimits = _ON_GRID) -> PatchFits:
         ref, src, warp = self.ref, self.src, start.warp
         area = warp[:, 0, 0] * warp[:, 1, 1] - warp[:, 0, 1] * warp[:, 1, 0]
         area *= np.prod(src.half.scale / ref.half.scale)
@@ -255,14 +323,15 @@ class _Pair:
             found = found.refit(ref.half, src.half, _COARSE, _COARSE_FIT)
             found = found.take(found.correlation > _LEAST_COARSE_CORRELATION)
         predicted = found.warp
-        found = found.refit(ref.fine[0], src.fine[0], CORNER_PATCH, _FINE_FIT)
+        found = found.refit(ref.fine[0], src.fine[0], limits.patch, _FINE_FIT)
         bend = np.abs(inverse_2x2(predicted) @ found.warp - np.eye(2)).max(axis=(1, 2), initial=0.0)
-        is_alike = found.correlation > LEAST_PATCH_CORRELATION
+        is_alike = found.correlation > limits.correlation
         good = is_alike.copy()
         if good.any():
-            for values, limits in ((found.largest_sigma() * src.fine[0].scale[0], _SIGMA_PX), (bend, _BEND)):
-                good &= values < np.clip(_MEDIANS * np.median(values[is_alike]), *limits)
-        return found.take(good).refine(ref.fine, src.fine, CORNER_PATCH)
+            sigma_px = found.largest_sigma() * src.fine[0].scale[0]
+            for values, within in ((sigma_px, limits.sigma_px), (bend, limits.bend)):
+                good &= values < np.clip(_MEDIANS * np.median(values[is_alike]), *within)
+        return found.take(good).refine(ref.fine, src.fine, limits.patch)
 
 
 def compile_kernels(announce: Callable[[str], None] = print) -> None:

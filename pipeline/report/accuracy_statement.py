@@ -24,6 +24,8 @@ from pipeline.engine.verdict import is_unusable, judge_run
 MUCH = 3.0
 _MOST_PARTS_LISTED = 5
 _MOST_REASONS = 2  # in a terminal; more would push the verdict off the screen
+# With points on less of the site, whole woods or roofs are missing.
+_WELL_COVERED = 0.8
 _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 _OPEN_SCALE, _OPEN_M = 0.05, 5.0  # a check with a larger sigma says less than any log
 
@@ -85,6 +87,8 @@ def _list_sentences(records: Mapping[str, Mapping[str, Any]], *, is_brief: bool 
         found.append(_Sentence(_Topic.PHOTOS, text))
     found += _describe_figures(facts, assessment)
     found.append(_Sentence(_Topic.GAPS, str(judgement.gaps or "")))
+    if not facts.dense and judgement.gaps and (judgement.gaps.with_points or 1.0) < _WELL_COVERED:
+        found.append(_Sentence(_Topic.ADVICE, "To measure more of the site, run again with --dense."))
     found += _advise(facts, assessment)
     return [one._replace(text=label_lengths(one.text, has_unit=assessment.has_unit)) for one in found if one.text]
 

@@ -207,7 +207,7 @@ def _count_gaps(
         drawn = require(photo.picture)[..., 3] > 0
         in_site = require(model.site).covers(photo.grid)
         without_pixel = Coverage.count(drawn, drawn, in_site, cells_inside(photo.grid, area)).missing_share
-    return MapGaps(model.grid.cell * unit_m, heights, without_pixel)
+    return MapGaps(model.grid.cell * unit_m, heights, without_pixel, is_whole=area is None)
 
 
 def _reduce_orthophoto(path: Path, grid: Grid) -> MapLayer | None:

@@ -24,6 +24,7 @@ class MapGaps:
     cell_m: float
     surface: Coverage
     orthophoto_share: float | None  # that is missing; None without the photos
+    is_whole: bool = True  # False for an area
 
     def __str__(self) -> str:
         return f"Heights in cells of {self.cell_m:.2g} m: {self.surface}."
@@ -33,7 +34,7 @@ class MapGaps:
         if judgement is None or judgement.gaps is None:
             return judgement
         gaps = replace(judgement.gaps, without_height=self.surface.missing_share, without_pixel=self.orthophoto_share)
-        return replace(judgement, gaps=gaps)
+        return replace(judgement, gaps=gaps if self.is_whole else replace(gaps, with_points=None))
 
     def list_issues(self) -> list[QualityIssue]:
         """A caution if much is missing."""

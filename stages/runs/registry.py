@@ -78,7 +78,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        16,
+        17,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -110,7 +110,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        26,
+        27,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -136,7 +136,7 @@ _STAGES = (
     ),
     Stage(
         "surface",
-        5,
+        6,
         settings.SurfaceConfig,
         ("points", *_BESIDE_POINTS),
         (PRODUCTS["surface"],),

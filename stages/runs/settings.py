@@ -327,7 +327,9 @@ class MatchConfig(StageConfig):
         description="Matcher; track searches for corners along their epipolar lines, and leaves lost pairs to sift",
     )
     spacing_px: float = Field(
-        24.0, ge=4.0, description="Distance between the corners that track follows, in the reduced image (px)"
+        24.0,
+        ge=4.0,
+        description="Distance between the corners that track follows on smooth ground, in the reduced image (px)",
     )
     max_image_px: int = Field(
         1600, ge=64, description="Longest side of the images for matching; track halves them to the nearest size (px)"

@@ -1,0 +1,80 @@
+"""Whether anything confirms a point: further photos that see it there, or neighbours on its own side of an edge."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from scipy.spatial import cKDTree
+
+from pipeline.depth.checks import JUMP
+from pipeline.fusion.depth_observations import DepthObservations
+from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.geometry.tracks import distinct_pixels
+
+# Pixels at once; each needs 4 kB.
+_BLOCK = 2048
+
+
+@dataclass(frozen=True, slots=True)
+class _EvidenceOptions:
+    """Lengths are shares of the depth. Three values are for points from one, two and more pairs."""
+
+    neighbours: int = 10  # in the photo
+    on_side: int = 6  # so many of them must form a plane with the point; the others may lie beyond an edge
+    sigmas: float = 2.0  # of its match, by which a point may miss that plane anyway
+    off_side: tuple[float, ...] = (0.006, 0.02, 0.2)  # largest further distance; a pole has only its photos
+    # A corner slides along an outline, and a car along the baseline, alike in all photos. Both lie at a jump.
+    jump: tuple[float, ...] = (0.08, JUMP, JUMP)
+    # Oncoming traffic seems nearer than it is. A point is in doubt if its background is this many times as far.
+    background: float = 4.0
+    surroundings: int = 25  # the neighbours that show the background
+    unchecked: float = 0.02  # largest sigma of a match: with so little parallax, no photo shows a wrong one
+
+
+_OPTIONS = _EvidenceOptions()
+
+
+def measure_off_side(pixels: Floats, depth_m: Floats, sigma_m: Floats, off_surface: Floats) -> Floats:
+    """(n,) how far the depths of a photo are from the best plane with most of their neighbours, beyond their noise.
+
+    The arguments are those of `fit_surface`, and its `distance`. Infinite where neighbours cannot confirm a depth.
+    """
+    first, which = distinct_pixels(pixels)
+    if len(first) <= _OPTIONS.neighbours:
+        return np.full(len(pixels), _OPTIONS.off_side[-1])
+    weight = (depth_m**2 / np.maximum(sigma_m, 1e-12)) ** 2
+    inverse = np.bincount(which, weight / depth_m) / np.bincount(which, weight)
+    places = np.column_stack([pixels[first], inverse])
+    tree = cKDTree(places[:, :2], balanced_tree=False)
+    # Most lie on one plane with all neighbours.
+    off, rough = np.zeros(len(first)), np.flatnonzero(off_surface[first] > 0.5 * _OPTIONS.off_side[0])
+    for start in range(0, len(rough), _BLOCK):
+        rows = rough[start : start + _BLOCK]
+        near = np.asarray(tree.query(places[rows, :2], min(_OPTIONS.surroundings, len(first)))[1])
+        around = (places[near[:, 1 : _OPTIONS.neighbours + 1]] - places[rows, None]).astype(np.float32)
+        is_far_ahead = inverse[rows] > _OPTIONS.background * inverse[near].min(axis=1)
+        off[rows] = np.where(is_far_ahead, np.inf, _fit_own_side(around) / inverse[rows])
+    return off[which] - _OPTIONS.sigmas * sigma_m / depth_m
+
+
+def _fit_own_side(around: Singles) -> Singles:
+    """(n,) least quantile of the residuals of points (n, k, 3), among the planes through the origin and two of them."""
+    one, other = np.triu_indices(around.shape[1], 1)
+    normals = np.cross(around[:, one], around[:, other])
+    residuals = np.abs(normals @ around.swapaxes(1, 2))
+    residuals.sort(axis=2)
+    # Pixels on one line give no plane.
+    area_px2 = np.abs(normals[:, :, 2])
+    quantiles = np.where(area_px2 > 1.0, residuals[:, :, _OPTIONS.on_side - 1] / np.maximum(area_px2, 1.0), np.inf)
+    return np.asarray(quantiles.min(axis=1), np.float32)
+
+
+def find_unconfirmed(observed: DepthObservations, best: Ints, n_pairs: Ints) -> Bools:
+    """(m,) for points with these best observations, and so many pairs."""
+    photos = np.clip(n_pairs, 1, 3) - 1
+    sigma_m = np.sqrt(np.trace(observed.independent[best], axis1=1, axis2=2))
+    is_unchecked = sigma_m > _OPTIONS.unchecked * observed.depth_m[best]
+    is_at_jump = observed.off_surface[best] > np.take(_OPTIONS.jump, photos)
+    is_alone = observed.off_side[best] > np.take(_OPTIONS.off_side, photos)
+    return np.asarray(is_unchecked | is_at_jump | is_alone)

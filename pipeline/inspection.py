@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from datetime import UTC, datetime
+from functools import partial
 from itertools import compress
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from pipeline.georeferencing.offer_checks import tabulate_offers
 from pipeline.georeferencing.photo_heights import AUTO, choose_heights
 from pipeline.georeferencing.photo_poses import georeference
 from pipeline.georeferencing.photo_sets import complete_hemispheres, select_best_bands
+from pipeline.georeferencing.stream_extraction import check_stream_images
 from pipeline.orientation.oriented_tables import admit_without_position
 from pipeline.orientation.timing.video_timing import align_videos
 from pipeline.readers.bags.bag_parts import group_parts, is_bag
@@ -74,11 +76,12 @@ _NO_POSITIONS = (
 )
 _FOCAL_QUESTION = "whether they give the focal length (if not, add --camera FILE)"
 PhotoReader = Callable[[str], PhotoRecord]
+_LogReader = Callable[[str], FlightLog]
 
 
-def describe_log(location: str) -> dict[str, Any]:
+def describe_log(location: str, reader: _LogReader = read_log) -> dict[str, Any]:
     """Describes a log, bag, subtitle file or trajectory."""
-    log = read_log(location)
+    log = reader(location)
     if not log.other_boots:
         return _describe_boot(log)
     keys, boots = ("time", "duration_s"), enumerate(map(_describe_boot, log.boots), 1)
@@ -134,7 +137,9 @@ def _describe_stream(stream: Any) -> dict[str, Any]:
 def _known_fields(item: Any) -> dict[str, Any]:
     """The fields of a record that are not empty; an array as its smallest and largest value."""
     out = {}
-    for name in (field.name for field in fields(item) if field.name not in {"time_ns", "segment", "image_names"}):
+    for name in (
+        field.name for field in fields(item) if field.name not in {"time_ns", "log_ns", "segment", "image_names"}
+    ):
         value = getattr(item, name)
         if isinstance(value, np.ndarray):
             value = _finite_range(value) if value.ndim == 1 else []
@@ -172,7 +177,9 @@ _MANIFEST = "manifest.json"
 _SIGMAS = ("east_m", "north_m", "up_m", "yaw_deg", "pitch_deg", "roll_deg")
 
 
-def describe(source: str, read: PhotoReader = read_photo, others: Sequence[str] = ()) -> list[dict[str, Any]]:
+def describe(
+    source: str, read: PhotoReader = read_photo, others: Sequence[str] = (), reader: _LogReader = read_log
+) -> list[dict[str, Any]]:
     """Describes a path, folder, glob or URL: one entry for all photos, and one per other file.
 
     `others` are sources that are given with it, and so are used even if they lie in its folder.
@@ -180,13 +187,13 @@ def describe(source: str, read: PhotoReader = read_photo, others: Sequence[str] 
     if not is_url(source) and (Path(source) / _MANIFEST).is_file():
         return [_describe_run_folder(Path(source))]
     if is_log_folder(source):
-        return [describe_log(source)]
+        return [describe_log(source, reader)]
     kinds = (
         (MARK_SUFFIXES, _describe_marks),
         (TILE_SUFFIXES, _describe_tile),
         ((".parquet",), _describe_table),
         (VIDEO_SUFFIXES, describe_video_file),
-        ((*LOG_SUFFIXES, *BAG_SUFFIXES, *TEXT_SUFFIXES), _describe_text),
+        ((*LOG_SUFFIXES, *BAG_SUFFIXES, *TEXT_SUFFIXES), partial(_describe_text, reader)),
     )
     files = find_files(source, (*IMAGE_SUFFIXES, *(suffix for suffixes, _ in kinds for suffix in suffixes)))
     images = _select_photos(files)
@@ -207,7 +214,7 @@ def describe(source: str, read: PhotoReader = read_photo, others: Sequence[str] 
     if out and (unused := list_unused_files([source], [*used, *others])):
         out[0 if images else -1].setdefault("unused", []).extend(one.to_json() for one in unused)
     if not out and files == [source]:
-        out = [describe_log(source)]
+        out = [describe_log(source, reader)]
     if not out:
         raise InputError(
             "E-INSPECT-01", "no file with a known format", where=source,
@@ -223,10 +230,10 @@ def _select_photos(files: Sequence[str]) -> list[str]:
     return sorted(images - select_masks(images))
 
 
-def _describe_text(location: str) -> dict[str, Any]:
+def _describe_text(reader: _LogReader, location: str) -> dict[str, Any]:
     """Describes a log, or else another typed table."""
     try:
-        return describe_log(location)
+        return describe_log(location, reader)
     except (InputError, MissingInformationError):
         if not location.lower().endswith(TEXT_SUFFIXES) or (kind := find_table_kind(location)) is None:
             raise
@@ -309,13 +316,15 @@ def _accept_missing_poses(records: Sequence[PhotoRecord], *, positions: bool = T
     return [replace(r, pose_problem="") if (r.attitude is None if r.position else positions) else r for r in records]
 
 
-def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -> list[str]:
+def advise(
+    found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo, reader: _LogReader = read_log
+) -> list[str]:
     """The last lines of `inspect`: what only the run can tell, and `next_step`."""
     photos, videos = ([item["source"] for item in found if item["kind"] == kind] for kind in ("photos", "video"))
     bags = [item["source"] for item in found if item["kind"] != "video" and item.get("images")]
     if bags and len(every := [item["source"] for item in found if "topics" in item]) > len(bags):
         # A part of a recording may have no images.
-        groups = ([log.location for log in parts] for parts in group_parts([read_log(name) for name in every]))
+        groups = ([log.location for log in parts] for parts in group_parts([reader(name) for name in every]))
         bags = [name for names in groups if set(names) & set(bags) for name in names]
     tracks = [item["source"] for item in found if item.get("positions") or item.get("local_poses")]
     logs = [item["source"] for item in found if item["source"] in tracks or item.get("attitudes")]
@@ -327,10 +336,12 @@ def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -
         )
     try:
         if videos or bags:
-            obstacle, unknown, notes = _check_recordings(videos, bags, taken["logs"])
+            obstacle, unknown, notes = _check_recordings(videos, bags, taken["logs"], reader)
         else:
             obstacle, unknown, notes = _check_photos(photos, logs, read)
-    except EpiTransferError as error:
+    except (EpiTransferError, ModuleNotFoundError) as raised:
+        if (error := missing_package_error(raised) if isinstance(raised, ModuleNotFoundError) else raised) is None:
+            raise
         return ["not ready: " + "; ".join(filter(None, (error.message, error.found, error.hint)))]
     questions = "; ".join(["whether the images overlap and show enough detail", *unknown])
     return notes + (
@@ -341,12 +352,12 @@ def advise(found: Sequence[Mapping[str, Any]], read: PhotoReader = read_photo) -
 
 
 def _check_recordings(
-    videos: Sequence[str], bags: Sequence[str], logs: Sequence[str]
+    videos: Sequence[str], bags: Sequence[str], logs: Sequence[str], reader: _LogReader
 ) -> tuple[str, list[str], list[str]]:
     """Joins and checks the files as ingest does; returns what stops the run, what is left open, and notes."""
     work = Work()
     sources = align_videos(
-        work, read_sources(work, logs, bags, sorted(videos), frozenset(), select_streams, None, None)
+        work, read_sources(work, logs, bags, sorted(videos), frozenset(), select_streams, None, None, reader)
     )
     has_track = any(source.streams.track for source in sources)
     has_log = any(source.streams.track for source in sources if not source.video)
@@ -354,7 +365,10 @@ def _check_recordings(
     unknown = ["whether the camera moved" + " while its positions were logged" * has_track]
     if not any(s.streams.log.cameras or (s.recording and not s.recording.camera_at(0, None).is_guess) for s in sources):
         unknown.append(_FOCAL_QUESTION)
-    notes = [f"note: {s.streams.log.location}: {text}" for s in sources if s.images for text in s.streams.log.losses]
+    if not lacking:
+        check_stream_images(sources)
+    notes = [line for s in sources if s.rig for line in s.rig.tabulate(s.streams.log.location)]
+    notes += [f"note: {s.streams.log.location}: {text}" for s in sources if s.images for text in s.streams.log.losses]
     obstacle = "missing: positions of some images. Add the log of the flight: --logs FILE" if lacking else ""
     return obstacle, unknown, notes + [_NO_POSITIONS.format("images")] * (not has_track)
 

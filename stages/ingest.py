@@ -11,12 +11,14 @@ import numpy as np
 import pyarrow as pa
 
 from pipeline.engine.facts import Conversion, IngestFacts, UnusedInputs
+from pipeline.engine.limits import CALIBRATION_BYTES
 from pipeline.engine.progress import say
 from pipeline.engine.stage import Context
 from pipeline.flight import PhotoTags
 from pipeline.geodesy.conversion_record import CONVERSION
 from pipeline.geodesy.enu import EARTH
 from pipeline.georeferencing import ingest
+from pipeline.georeferencing._rig import RigSettings
 from pipeline.georeferencing.constant_attitudes import check_attitudes_known, drop_unmeasured_attitudes
 from pipeline.georeferencing.exposure_marks import MarkFile, assign_marks
 from pipeline.georeferencing.ingest_findings import (
@@ -33,7 +35,7 @@ from pipeline.georeferencing.log_sources import LogSource, read_sources
 from pipeline.georeferencing.log_streams import LogStreams, Mount, select_streams
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp, georeference
 from pipeline.georeferencing.photo_sets import select_best_bands
-from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps, find_calibration
+from pipeline.georeferencing.stream_extraction import extract_stream_images, find_calibration
 from pipeline.images.image_files import ImageFile, image_files
 from pipeline.images.masks import apply_masks
 from pipeline.orientation.fixed_content import find_fixed_content
@@ -50,13 +52,15 @@ from pipeline.orientation.oriented_tables import (
 from pipeline.orientation.timing.clock import correct_clock_offset, measure_candidates
 from pipeline.orientation.timing.video_timing import align_videos
 from pipeline.radiometry.panels import find_panels
-from pipeline.readers.files import as_list, find_logs, find_masks, find_videos
+from pipeline.readers.files import as_list, find_logs, find_masks, find_videos, read_source
 from pipeline.readers.log_formats import read_log
+from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration, read_calibration
 from pipeline.readers.photos.photo_records import PhotoRecord
 from pipeline.readers.photos.pose_accuracy import local_sigmas
 from pipeline.readers.text.column_names import UNUSED_COLUMNS
 from pipeline.readers.unused_files import describe_suspects, list_unused_columns, list_unused_files
+from stages.runs import _bag_rigs as rigs
 from stages.runs.model_placing import check_placing_files, place_model
 from stages.runs.settings import IngestConfig, MountConfig
 
@@ -78,6 +82,11 @@ class _Inputs:
     def lines(self) -> list[LogStreams]:
         return [source.streams for source in self.sources]
 
+    @property
+    def placed_sources(self) -> Sequence[LogSource]:
+        """Those in the frame of the map."""
+        return self.sources if self.config.use_positions else []
+
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
@@ -92,21 +101,23 @@ class _Attempt:
 def run(config: IngestConfig, context: Context, options: OrientationOptions = ALL_RULES) -> str:
     """Reads all input files and writes the tables; `frames` has the reason why an image is not usable."""
     mount = _mount(config.mount)
-    calibration = read_calibration(config.camera) if config.camera else None
     root, photos = config.photo_root(), config.photo_files()
     # First, since a log that was left out may be why the stage fails.
     unused = _list_unused_files(config, context)
     sources = align_videos(context, _read_sources(config, context, mount), options)
-    lines = [source.streams for source in sources]
-    images = extract_stream_images(
-        context, context.output_path("images"), sources, calibration, config.frame_spacing_m, _offset_s(config) or 0.0
-    )
+    topic = next((source.images.stream for source in sources if source.rig and source.images), "")
+    calibration = read_calibration(config.camera, topic) if config.camera else None
+    sources, images = _extract_images(config, context, sources, calibration)
     logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
     every, of_panels = _read_photos(config, context, photos, calibration or next(filter(None, logged), None))
     marks, unread = ingest.read_exposure_marks(photos)
     inputs = _Inputs(config, context, options, root, photos, sources, images, marks)
     facts, attempt = orient_best_lens(context, every, partial(_orient_photos, inputs))
+    if not facts.placement and (mounted := rigs.estimate_mounts(context, sources, images, attempt.oriented)):
+        inputs = replace(inputs, sources=rigs.check_up_axes(context, mounted, images))
+        facts, attempt = orient_best_lens(context, every, partial(_orient_photos, inputs))
     placed, found, oriented = attempt.placed, attempt.logged, attempt.oriented
+    lines, facts = inputs.lines, facts | _keep_rigs(inputs, attempt)
     context.write_batches("tracks", chain([found.tracks], *(track_tables(line, root) for line in lines)))
     for text in (*attempt.warnings, *oriented.warnings):
         context.warn(text)
@@ -124,13 +135,34 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     found = replace(found, frames=tables["frames"], cameras=tables["cameras"])
     for text in chain(placed.sound_clocks, describe_position_sources(placed) if config.use_positions else ()):
         say(f"note: {text}")
-    for text in list_source_problems(lines, config.position_source):
-        context.warn(text)
-    for text in chain(list_problems(found, placed, lines, unread), describe_placement(found, facts)):
+    of_sources = list_source_problems(lines, config.position_source)
+    for text in chain(of_sources, list_problems(found, placed, lines, unread), describe_placement(found, facts)):
         context.warn(text)
     context.record_facts(facts | IngestFacts(photos_with_notes=len(photos_with_notes(found, placed))))
     context.record_item_counts(found.frames.num_rows, found.frames.column("usable").to_pylist().count(False))
     return summary(found, facts)
+
+
+def _extract_images(
+    config: IngestConfig, context: Context, sources: Sequence[LogSource], calibration: CameraCalibration | None
+) -> tuple[list[LogSource], rigs.Images]:
+    """The images of bags and videos, and the sources with what these show of a rig."""
+    spacing_m = None if config.frame_spacing_m == "auto" else float(config.frame_spacing_m)
+    folder, of_depths = context.output_path("images"), context.output_path("sweeps") / "depth"
+    images = extract_stream_images(
+        context, folder, sources, calibration, spacing_m, _offset_s(config) or 0.0, of_depths
+    )
+    sources, checked = rigs.check_lenses(context, sources, images)
+    return rigs.check_up_axes(context, sources, checked), checked
+
+
+def _keep_rigs(inputs: _Inputs, attempt: _Attempt) -> IngestFacts:
+    config, frames, origin = inputs.config, attempt.oriented.tables["frames"], attempt.logged.origin
+    mount = _mount(config.lidar_mount) if config.lidar_mount else None
+    of_sweeps = rigs.write_sweep_plans(
+        config, inputs.context, inputs.placed_sources, inputs.images, frames, origin, mount
+    )
+    return rigs.keep_rigs(inputs.sources) | of_sweeps
 
 
 def _orient_photos(inputs: _Inputs, records: list[PhotoRecord]) -> tuple[IngestFacts, _Attempt]:
@@ -185,12 +217,8 @@ def _georeference_photos(
         local_sigmas=local_sigmas(config.pose_sigma_m, config.pose_sigma_deg),
         log_clocks=[*(clock_row(line, inputs.root) for line in lines), *placed.clocks],
     )
-    lidar_mount = _mount(config.lidar_mount) if config.lidar_mount else None
-    # Sweeps are in the frame of the positions.
-    sources = inputs.sources if config.use_positions else []
-    sweeps = context.output_path("sweeps")
-    written = extract_sweeps(context, sweeps, sources, logged.origin, lidar_mount, config.lidar_clock_offset_s)
-    facts = collect_facts(logged, placed, inputs.root) | IngestFacts(sweep_points=written)
+    facts = collect_facts(logged, placed, inputs.root)
+    facts |= rigs.count_references(inputs.placed_sources, context.output_path("sweeps") / "depth")
     for line in lines:
         if CONVERSION in line.log.metadata:
             facts |= IngestFacts(conversion=Conversion.of(line.log.metadata[CONVERSION]))
@@ -233,7 +261,23 @@ def _read_sources(config: IngestConfig, context: Context, mount: Mount) -> list[
         position_datum=config.position_datum,
         position_epoch=config.position_epoch,
     )
-    return read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader)
+    rig = RigSettings(
+        lidar_topic=config.lidar_topic,
+        depth_topic=config.depth_topic,
+        mount=mount,
+        up_axis=None if config.up_axis == "auto" else config.up_axis,
+        height_datum=None if config.height_datum == "auto" else config.height_datum,
+        # Beside other logs, the offset is that of the whole bag to them.
+        delay_s=None if {*logs} - {*bags} else _offset_s(config),
+        camera_file=config.camera,
+    )
+    if config.camera and bags:
+        rig = replace(
+            rig, kalibr=parse_kalibr_cameras(read_source(config.camera, CALIBRATION_BYTES.most + 1), config.camera)
+        )
+    if not bags and (config.lidar_topic or config.depth_topic):
+        context.warn("ingest.lidar_topic and ingest.depth_topic are not used without ingest.bags")
+    return read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader, rig)
 
 
 def _list_unused_files(config: IngestConfig, context: Context) -> list[UnusedInputs]:

@@ -58,6 +58,7 @@ from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
 from pipeline.refinement.flight._control_path import NO_DATUM, WeightedControl, describe_control, weigh_control
 from pipeline.refinement.flight._datum_fit import PLACES, with_logged_datum
+from pipeline.refinement.flight._hand_eye import describe_mount, with_rigid_mount
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.flight.control_noise import with_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
@@ -104,9 +105,7 @@ class _Survey:
 
 def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEFAULT_OPTIONS) -> str:
     """Refines the poses; writes `features`, `relative_poses`, `poses`, `pose_covariances`, `refined_cameras`."""
-    log = add_orientation(context, load_flight(context, "cameras", "pairs"))
-    if (ingested := context.facts_of(IngestFacts)).height_datum == TAKEOFF and ingested.origin:
-        log = log.with_barometric_heights(ingested.origin.height_m)
+    log, ingested = _load_log(context), context.facts_of(IngestFacts)
     near = covisible_pairs(log)
     shards = match_shards(log, parquet_files(context.input_path("matches")))
     joined = FlightTracks.build(list(log.logged_poses), shards, context.scratch, context.map_each)
@@ -134,6 +133,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     facts |= RefineFacts(joints=[[one.ref, one.src] for one in lost if (one.ref, one.src) not in final.set_aside])
     parameters = flight.systematic_errors if flight else ()
     warnings = [*warn_of_refinement(facts, parameters), *map(describe_flight_shift, facts.flight_shifts)]
+    warnings += describe_mount(ingested.rigid_mount, parameters)
     if flight is not None and survey.weighted:
         where = str(config.control_points)
         of_control, found_wrong = describe_control(survey.weighted, flight, ingested.placement, datums, where)
@@ -155,6 +155,13 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
         context.warn(warning)
     context.record_facts(facts)
     return summary
+
+
+def _load_log(context: Context) -> Flight:
+    log = add_orientation(context, load_flight(context, "cameras", "pairs"))
+    if (ingested := context.facts_of(IngestFacts)).height_datum == TAKEOFF and ingested.origin:
+        log = log.with_barometric_heights(ingested.origin.height_m)
+    return with_rigid_mount(log, ingested.rigid_mount) if ingested.rigid_mount else log
 
 
 def _load_ties(context: Context, log: Flight, joined: FlightTracks) -> tuple[list[TieMatches], list[TrackShard]]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from pipeline._released.sweeps import extract_sweeps
 from pipeline.engine.facts import FuseFacts, IngestFacts, RefineFacts, RunFacts
 from pipeline.engine.stage import Context
 from pipeline.engine.verdict import judge_run
@@ -20,7 +21,7 @@ from pipeline.georeferencing.ingest_tables import IngestTables
 from pipeline.georeferencing.log_sources import LogSource
 from pipeline.georeferencing.log_streams import LogStreams, Mount
 from pipeline.georeferencing.photo_poses import GeoreferencedPhotos, LogStamp
-from pipeline.georeferencing.stream_extraction import extract_stream_images, extract_sweeps
+from pipeline.georeferencing.stream_extraction import extract_stream_images
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import _guess_facts
 from pipeline.readers.photos.camera_intrinsics import CameraCalibration

@@ -209,6 +209,14 @@ class UnusedInputs(Facts):
     is_suspect: bool = False  # whether they look as if they were meant to count
 
 
+class RigidMount(Facts):
+    """A camera that is fixed to a tracked body, as the frames have it. The adjustment corrects it."""
+
+    angles_deg: Sequence[float]  # as in ingest.mount
+    lever_arm_m: Sequence[float]
+    delay_s: float
+
+
 class IngestFacts(StageFacts):
     """Where the flight is, and where its data come from."""
 
@@ -216,6 +224,9 @@ class IngestFacts(StageFacts):
     nulls = ("origin", "scene")
 
     sweep_points: int = 0
+    depth_images: int = 0  # from bags, in `sweeps/depth`
+    rigs: Mapping[str, Sequence[Sequence[str]]] = Field(default_factory=dict)  # by bag: role, value and origin
+    rigid_mount: RigidMount | None = None
     photo_root: str | None = None
     world: str | None = None  # EARTH or LOCAL_WORLD
     height_datum: str | None = None  # as logged

@@ -381,7 +381,7 @@ def check_lidar(
 ) -> None:
     """Raises the errors of `load_lidar_reference` about the tiles before the run starts."""
     if lidar is None:
-        if not IngestFacts.of(facts).sweep_points:
+        if not (IngestFacts.of(facts).sweep_points or IngestFacts.of(facts).depth_images):
             raise missing_reference_error()
         return
     run_checks(
@@ -456,7 +456,7 @@ def missing_reference_error() -> UsageError:
     return UsageError(
         "E-SCORE-06", "no reference data to compare the depths with", where="score.lidar",
         found="no LiDAR tiles, and no LiDAR scans in the run",
-        expected="LiDAR tiles, depth images (score.depth_images), or a ROS bag with LiDAR scans",
+        expected="LiDAR tiles, depth images (score.depth_images), or a ROS bag with either",
         hint="--set score.lidar=FOLDER; if you have no reference data, remove the section [score] from the workflow",
     )  # fmt: skip
 

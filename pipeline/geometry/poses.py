@@ -67,13 +67,18 @@ class MeasuredPose(CameraPose):
     datum_sigma_m: tuple[float, ...] = (0.0, 0.0, 0.0)
     barometric_m: float = 0.0  # Height above take-off, if `centre` has its height from there; also for the adjustment
     offsets: LogOffsets | None = None  # Parts of `common` and `own`; None if the log does not state them
+    # Only for a camera that is fixed to a tracked body: its axes forward, right, down (3, 3), and its turn rate (3,)
+    body_axes: Floats | None = None
+    turn_rad_s: Floats | None = None
 
     @property
     def receiver_sigma_m(self) -> Floats:
         """(3,) the common sigmas of the position without the `offsets`."""
         if self.offsets is None:
             return self.common.position_m
-        return np.sqrt(np.maximum(self.common.position_m**2 - self.offsets.variance_m2, 0.0))
+        rest_m2 = self.common.position_m**2 - self.offsets.variance_m2
+        # Without a receiver, only rounding is left.
+        return np.sqrt(np.where(rest_m2 > 1e-12, rest_m2, 0.0))
 
     @property
     def error_axes(self) -> Floats:

@@ -133,6 +133,11 @@ def gimbal_angles(rotation_enu_from_cam: Floats) -> Floats:
     return np.stack([yaw, pitch, roll], axis=-1)
 
 
+def mount_angles(body_from_sensor: Floats) -> Floats:
+    """(3,) yaw, pitch and roll of a sensor on a body, both FRD; the inverse of `ned_from_frd`."""
+    return gimbal_angles(ENU_FROM_NED @ body_from_sensor @ FRD_FROM_RDF)
+
+
 def gimbal_error_axes(rotation_enu_from_cam: Floats) -> Floats:
     """The ENU axes (..., 3, 3), in columns, about which small yaw, pitch and roll errors rotate a camera on a gimbal.
 

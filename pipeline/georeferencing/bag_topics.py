@@ -3,9 +3,9 @@
 Topics that fail a test which another passes drop out. If the rest would give different maps, the user must choose.
 
 Any topic drops out if it covers less time. So do derived or infrared images, and those without `camera_info`;
-positions that stand still or lack heights; attitudes that are raw or never change; setpoints; and topics without a
-transform. The rest must agree: cameras and attitudes within 10 deg, positions within 2 m plus three sigmas, and local
-paths within 10 %.
+positions that stand still or lack heights; attitudes that are raw or never change; setpoints; topics that are far less
+accurate; and those without a transform. The rest must agree: cameras and attitudes within 10 deg, positions within 2 m
+plus three sigmas, and local paths within 10 %. Of these, the one with the least error between its samples is used.
 """
 
 from __future__ import annotations
@@ -21,8 +21,10 @@ from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geodesy.enu import ecef_from_geodetic
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import vector_from_rotation
+from pipeline.georeferencing.camera_pose import interpolation_error, rotation_interpolation_error
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.georeferencing.sensor_frames import EARTH_FRAMES, place_sensor, vehicle_edges
+from pipeline.readers.bags._drivers import find_stream_driver
 from pipeline.readers.bags.bag_sensor_data import is_supported_encoding
 from pipeline.readers.bags.frame_tree import BODY_FRAME, find_chain
 from pipeline.readers.bags.mavros import has_converted_heights
@@ -35,7 +37,7 @@ from pipeline.readers.flight_log import (
     Nanoseconds,
     PositionStream,
 )
-from pipeline.readers.interpolation import find_brackets, interpolate, rotations_at
+from pipeline.readers.interpolation import Bracket, find_brackets, interpolate, rotations_at
 from pipeline.readers.photos.pose_accuracy import CONSUMER
 
 _Stream = ImageStream | PositionStream | AttitudeStream | LocalPoseStream
@@ -51,6 +53,9 @@ _SAME_PLACE_M = 2.0
 _SAME_DIRECTION_RAD = np.radians(10.0)
 # Two estimates of one path agree within this share of its size.
 _SAME_SHAPE = 0.1
+# RTK and motion capture are more than this many times as accurate as their rivals.
+_FAR_WORSE, _LESS_ACCURATE = 4.0, "less accurate"
+_UNSET_DEG = 45.0
 # Instants at which topics are compared.
 _SAMPLES = 200
 _NO_PHOTO = re.compile(
@@ -97,6 +102,9 @@ def select_topics(
         local = _choose_local_poses(log, log.poses, frame, at_ns, notes)
     streams = select(narrowed, frame, pose_topic=local)
     notes += _unused_statements(streams, images)
+    if streams.positions:
+        datum = find_stream_driver(log, streams.positions.stream).height_datum
+        log = replace(log, metadata={**log.metadata, "height_datum": datum})
     return replace(streams, log=replace(log, losses=(*log.losses, *notes))), images
 
 
@@ -123,7 +131,8 @@ def _choose(
     left = list(topics)
     for reason, score in tests.items() if len(topics) > 1 else ():
         scores = [float(score(topic)) for topic in left]
-        passed = [value >= _LEAST_COVER * max(scores) for value in scores]
+        least = max(scores) * (1.0 / _FAR_WORSE if reason == _LESS_ACCURATE else _LEAST_COVER)
+        passed = [value >= least for value in scores]
         reasons |= {topic.stream: f" ({reason})" for topic, good in zip(left, passed, strict=True) if not good}
         left = [topic for topic, good in zip(left, passed, strict=True) if good]
     best, *rivals = left
@@ -144,6 +153,14 @@ def _instants(streams: Sequence[_Stream]) -> Nanoseconds:
     """Some of the times of all streams."""
     time_ns = np.sort(np.concatenate([np.empty(0, np.int64), *(stream.time_ns for stream in streams)]))
     return time_ns[:: 1 + len(time_ns) // _SAMPLES]
+
+
+def _between_samples(stream: PositionStream | AttitudeStream | LocalPoseStream) -> Bracket:
+    return find_brackets(stream, stream.time_ns[:-1] + np.diff(stream.time_ns) // 2)
+
+
+def _rms(errors: Floats) -> float:
+    return round(float(np.sqrt(np.sum(errors**2) / max(len(errors), 1))), 6)
 
 
 def _typical(values: Floats) -> float:
@@ -205,9 +222,14 @@ def _camera_namespace(stream: ImageStream) -> str:
 def _choose_positions(
     log: FlightLog, topics: Sequence[PositionStream], frame: str, at_ns: Nanoseconds, notes: list[str]
 ) -> tuple[PositionStream, ...]:
+    has_one_datum = all(np.isfinite(one.ellipsoidal_m).any() or np.isnan(one.amsl_m).all() for one in topics)
+
+    def ecef_m(stream: PositionStream) -> Floats:
+        height_m = np.nan_to_num(stream.ellipsoidal_m) * has_one_datum
+        return ecef_from_geodetic(stream.latitude_deg, stream.longitude_deg, height_m)
+
     def places_m(stream: PositionStream) -> Floats:
-        ecef_m = ecef_from_geodetic(stream.latitude_deg, stream.longitude_deg, np.nan_to_num(stream.ellipsoidal_m))
-        return interpolate(ecef_m, find_brackets(stream, at_ns))
+        return interpolate(ecef_m(stream), find_brackets(stream, at_ns))
 
     def sigma_m(stream: PositionStream) -> float:
         return _typical(stream.sigma_horizontal_m) or CONSUMER.horizontal_m
@@ -217,18 +239,17 @@ def _choose_positions(
         sigmas_m = [np.hypot(sigma_m(s), _typical(s.sigma_vertical_m) or CONSUMER.vertical_m) for s in (one, other)]
         return f"{apart_m:.0f} m apart" if apart_m > _SAME_PLACE_M + 3.0 * np.hypot(*sigmas_m) else ""
 
-    def moves(stream: PositionStream) -> int:
-        return int(np.count_nonzero(np.hypot(np.diff(stream.latitude_deg), np.diff(stream.longitude_deg))))
+    def error_m(stream: PositionStream) -> float:
+        return sigma_m(stream) + _rms(interpolation_error(ecef_m(stream), _between_samples(stream)))
 
     tests: dict[str, Callable[[PositionStream], SupportsFloat]] = {
         "covers less time": lambda s: find_brackets(s, at_ns).known.sum(),
-        "no heights": lambda s: np.isfinite(s.ellipsoidal_m).any(),
+        "no heights": lambda s: np.isfinite(np.fmin(s.ellipsoidal_m, s.amsl_m)).any(),
         "stands still": lambda s: _size_m(places_m(s)) >= _LEAST_TRAVEL * max(_size_m(places_m(t)) for t in topics),
-        "no transform to it": lambda s: find_chain(vehicle_edges(log), s.frame, frame) is not None,
+        _LESS_ACCURATE: lambda s: 1.0 / sigma_m(s),
+        "no transform to it": lambda s: bool(frame) and find_chain(vehicle_edges(log), s.frame, frame) is not None,
     }
-    # Of receivers that agree, the most accurate; then the one that measures most often.
-    least_m = min(map(sigma_m, topics))
-    ordered = sorted(topics, key=lambda s: (round(np.log2(sigma_m(s) / least_m)), -moves(s), len(s.time_ns), s.stream))
+    ordered = sorted(topics, key=lambda s: (error_m(s), s.stream))
     return (_choose(log, "positions", ordered, tests, difference, notes),)
 
 
@@ -253,7 +274,9 @@ def _choose_attitudes(
         "raw values": lambda s: not s.stream.endswith("raw"),
         f"not fixed to {BODY_FRAME}": lambda s: s.child == BODY_FRAME,
     }
-    ordered = sorted(topics, key=lambda s: (-len(s.time_ns), s.stream))
+    ordered = sorted(
+        topics, key=lambda s: (_rms(rotation_interpolation_error(s.q_wxyz, _between_samples(s))), s.stream)
+    )
     return (_choose(log, "attitudes", ordered, tests, difference, notes),) if topics else ()
 
 
@@ -279,15 +302,18 @@ def _choose_local_poses(
         "no measurement": lambda s: not _NO_MEASUREMENT.search(s.stream.lower()),
         "covers less time": lambda s: find_brackets(s, at_ns).known.sum(),
         "stands still": lambda s: _size_m(places_m(s)) >= _LEAST_TRAVEL * max(_size_m(places_m(t)) for t in topics),
+        _LESS_ACCURATE: lambda s: 1.0 / find_stream_driver(log, s.stream).typical_error_m,
         "no transform to the camera": lambda s: place_sensor(log, frame, s) is not None,
     }
-    topics.sort(key=lambda s: (-len(s.time_ns), s.stream))
+    topics.sort(key=lambda s: (_rms(interpolation_error(s.position_m, _between_samples(s))), s.stream))
     return _choose(log, "poses", topics, tests, difference, notes).stream
 
 
 def _unused_statements(streams: LogStreams, images: ImageStream | None) -> list[str]:
     """Warnings about the covariances of the chosen topics, and about a camera that the bag does not place."""
     notes, stated = [], streams.log.metadata.get("stated_sigmas", {})
+    # MAVROS states a whole radian until it is configured.
+    stated = {topic: sigmas for topic, sigmas in stated.items() if sigmas["attitude_deg"] < _UNSET_DEG}
     if streams.local is not None and (sigmas := stated.get(streams.local.stream)):
         values = {"m": sigmas["position_m"], "deg": sigmas["attitude_deg"]}
         settings = " ".join(f"--set ingest.pose_sigma_{unit}={value:.2g}" for unit, value in values.items() if value)
@@ -306,10 +332,17 @@ def _unused_statements(streams: LogStreams, images: ImageStream | None) -> list[
             f"the heights of {used.stream} may be off by a constant that is in no sigma: MAVROS converts them with "
             "another geoid than the receiver. Record gpsstatus/gps1/raw of MAVROS too, or use a control point"
         )
+    elif used and find_stream_driver(streams.log, used.stream).height_datum == "egm96":
+        notes.append(
+            f"the heights of {used.stream} count as EGM96. The receiver's own geoid may differ from it by metres, "
+            "which is in no sigma: check them with a control point"
+        )
     is_placed = streams.body_from_camera is not None or streams.gimbal or streams.lever_arm_m.any()
     if images and streams.positions and not is_placed:
         notes.append(
             "no transform leads to the camera, so it is taken to be at the antenna. If the recording was split, add "
             "its first file, which has /tf_static; otherwise set ingest.mount"
         )
+    elif images and streams.local and not is_placed:
+        notes.append("no transform leads from the poses to the camera, so its mount is estimated; or set ingest.mount")
     return notes

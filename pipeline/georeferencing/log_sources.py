@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pipeline.engine.errors import InputError
 from pipeline.engine.work import Work
+from pipeline.georeferencing._rig import Rig, RigSettings, work_out_rig
 from pipeline.georeferencing.bag_topics import select_topics, split_topics
 from pipeline.georeferencing.log_streams import LogStreams
 from pipeline.readers.bags.bag_parts import group_parts, is_bag, read_parts
@@ -29,6 +30,7 @@ class LogSource:
     video: str = ""  # the video with these images; empty if they are in the log itself
     recording: VideoRecording | None = None  # all files of that video, and its subtitles
     more: tuple[str, ...] = ()  # further files of a bag that was split
+    rig: Rig | None = None  # of a bag with images
 
 
 def read_sources(
@@ -41,6 +43,7 @@ def read_sources(
     pose_topic: str | None,
     image_topic: str | None,
     reader: Callable[[str], FlightLog] = read_log,
+    rig: RigSettings | None = None,
 ) -> list[LogSource]:
     """Reads logs, bags with images and videos with subtitles, in this order; each recording once.
 
@@ -61,7 +64,8 @@ def read_sources(
         else:
             unread.append(found)
             context.warn(f"{name} is skipped: {found.message} ({found.found})")
-    sources = [s for kind in ("log", "bag") for s in _join_logs(select, pose_topic, image_topic, kind, files[kind])]
+    rig = replace(rig or RigSettings(), pose_topic=pose_topic, image_topic=image_topic)
+    sources = [s for kind in ("log", "bag") for s in _join_logs(select, rig, kind, files[kind])]
     sources += _join_videos(select, files["video"], has_track=any(source.streams.track for source in sources))
     if unread and not sources:
         raise unread[0]
@@ -109,16 +113,21 @@ def _join_videos(
 
 
 def _join_logs(
-    select: Callable[..., LogStreams], pose_topic: str | None, image_topic: str | None, kind: str, logs: list[FlightLog]
+    select: Callable[..., LogStreams], settings: RigSettings, kind: str, logs: list[FlightLog]
 ) -> list[LogSource]:
     """One source per recording or boot, in the order of their first files."""
     groups = group_parts([log for log in logs if is_bag(log)]) + [[log] for log in logs if not is_bag(log)]
     sources, order = [], [log.location for log in logs]
     for parts in sorted(groups, key=lambda parts: order.index(parts[0].location)):
         log = read_parts(parts)
-        if kind == "log" and not is_bag(log):
-            sources += [LogSource(select(boot, None)) for boot in log.boots]
+        more = tuple(part.location for part in parts[1:])
+        if kind == "bag":
+            streams, images, rig = work_out_rig(log, select, settings)
+            sources.append(LogSource(streams, images, more=more, rig=rig))
+        elif is_bag(log):
+            sources.append(
+                LogSource(*select_topics(log, select, settings.pose_topic, None, has_images=False), more=more)
+            )
         else:
-            streams, images = select_topics(log, select, pose_topic, image_topic, has_images=kind == "bag")
-            sources.append(LogSource(streams, images, more=tuple(part.location for part in parts[1:])))
+            sources += [LogSource(select(boot, None)) for boot in log.boots]
     return sources

@@ -141,6 +141,26 @@ class Mount:
 
 
 @dataclass(frozen=True, slots=True)
+class CameraOffsets:
+    """The delay of a bag's own images, and the sigmas of what is unknown of their camera on a tracked body."""
+
+    delay_s: float = 0.0  # added to their stamps
+    delay_sigma_s: float = 0.0
+    lever_sigma_m: float = 0.0  # on each axis
+    boresight_sigma_rad: float = 0.0
+
+    @property
+    def delay_ns(self) -> int:
+        """The same delay."""
+        return round(1e9 * self.delay_s)
+
+    @property
+    def is_uncertain(self) -> bool:
+        """Whether the adjustment has anything to estimate."""
+        return bool(self.delay_sigma_s or self.lever_sigma_m or self.boresight_sigma_rad)
+
+
+@dataclass(frozen=True, slots=True)
 class LogStreams:
     """A log with its best stream of each kind, and the camera's mount. It has global or local positions, never both."""
 
@@ -157,6 +177,11 @@ class LogStreams:
     up_from_local: Floats  # (3, 3) turns the axes of `local` so that z points up
     moving_arm: SensorPlacement | None = None  # replaces `lever_arm_m` where joints move the camera
     chosen: ChosenPositions | None = None  # where `positions` come from, in the log of an autopilot
+    offsets: CameraOffsets = CameraOffsets()
+
+    def with_y_up(self) -> LogStreams:
+        """The same streams if y points up in the local frame."""
+        return replace(self, up_from_local=_Z_UP_FROM_Y_UP)
 
     @property
     def track(self) -> PositionStream | LocalPoseStream | None:

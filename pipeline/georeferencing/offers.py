@@ -144,13 +144,16 @@ def offer_track(streams: LogStreams, match: ClockMatch, time_source: str) -> Ite
     own_s = np.minimum(match.own_s, match.sigma_s)
     offset_s = np.sqrt(match.sigma_s**2 - own_s**2)
     shared_s = np.hypot(offset_s, match.lag_sigma_s)
-    delay_s = np.hypot(shared_s, logged.delay_sigma_s if logged else np.nan)
+    unknown = streams.offsets
+    of_local_s = unknown.delay_sigma_s if unknown.is_uncertain else np.nan
+    delay_s = np.hypot(shared_s, logged.delay_sigma_s if logged else of_local_s)
     own_m = np.hypot(poses.velocity_m_s * own_s[:, None], poses.interpolation_error_m)
     shared_m = np.abs(poses.velocity_m_s) * np.fmax(delay_s, shared_s)[:, None]
     rate_deg_s = np.degrees(poses.angular_rate_rad_s)
     # The vehicle sways, so a late shutter turns each photo another way.
     swayed_deg = rate_deg_s * np.hypot(own_s, match.lag_sigma_s)[:, None]
     own_deg = np.hypot(swayed_deg, np.degrees(poses.interpolation_error_rad)[:, None])
+    shared_deg = np.hypot(rate_deg_s * offset_s[:, None], np.degrees(unknown.boresight_sigma_rad))
     utc_sigma_s = np.hypot(np.hypot(own_s, shared_s), streams.clock.sigma_s if streams.clock else np.inf)
 
     for k, log_ns in enumerate(match.log_ns.tolist()):
@@ -180,8 +183,9 @@ def offer_track(streams: LogStreams, match: ClockMatch, time_source: str) -> Ite
             place_timing=TimingSigmas(own_m[k], shared_m[k]),
             delay_sigmas_s=(float(delay_s[k]), float(own_s[k])) if has_delay else (),
             velocity_m_s=tuple(poses.velocity_m_s[k].tolist()) if has_speed else None,
+            lever_sigma_m=unknown.lever_sigma_m,
             attitude=attitude,
-            attitude_timing=TimingSigmas(own_deg[k], rate_deg_s[k] * offset_s[k]),
+            attitude_timing=TimingSigmas(own_deg[k], shared_deg[k]),
             turn_deg_s=tuple(np.degrees(poses.turn_rad_s[k]).tolist()),
             enu_from_body=enu_from_body[k] if np.isfinite(enu_from_body[k]).all() else None,
         )

@@ -110,7 +110,7 @@ class GeoreferencedPhotos:
         """Takes the offers of a log for its own images."""
         names = [name for name, stamp in self.stamps.items() if stamp.log_index == number and name in self.as_read]
         if count := len(names):
-            log_ns = np.array([self.stamps[name].log_ns for name in names], np.int64)
+            log_ns = np.array([self.stamps[name].log_ns for name in names], np.int64) + streams.offsets.delay_ns
             match = ClockMatch(log_ns, np.full(count, STAMP_SIGMA_S), np.full(count, -1), ("",) * count, "", 0.0, 0.0)
             self._take_offers(names, streams, match, "log stamp")
             self._choose()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -17,6 +18,7 @@ FRD_FROM_FLU: Floats = np.diag([1.0, -1.0, -1.0])
 # Frames with east-north-up axes by convention (REP 105 for "map").
 EARTH_FRAMES = frozenset({"enu", "map", "earth", "world_enu"})
 _WORLD_FRAMES = EARTH_FRAMES | {"odom", "world", "utm"}
+_SENSOR_FRAME = re.compile(r"cam|optical|zed|oak|[dt][24]\d\d|velo|lidar|laser|livox|ouster|^os\d?_")
 # A frame that travels further in its parent is a vehicle, not a part of one.
 _JOINT_TRAVEL_M = 1.0
 
@@ -65,6 +67,12 @@ def ancestors(edges: Iterable[Edge], frame: str) -> list[str]:
     return out
 
 
+def _may_be_body(log: FlightLog, root: str) -> bool:
+    """Whether poses that name no frame may be those of the root of a tree. A driver's own tree ends at its sensor."""
+    others = {one.child for one in log.poses if ">" not in one.stream} | {one.frame for one in log.sweeps}
+    return _name(root) == BODY_FRAME or not (root in others or _SENSOR_FRAME.search(_name(root)))
+
+
 def place_sensor(
     log: FlightLog, frame: str, body: LocalPoseStream | AttitudeStream | None, positions: PositionStream | None = None
 ) -> SensorPlacement | None:
@@ -83,6 +91,8 @@ def place_sensor(
     elif (to_sensor := find_chain(edges, origin, frame)) is None:
         above = ancestors(edges, frame)
         origin = next((name for name in above if _name(name) == BODY_FRAME), above[-1])
+        if not _may_be_body(log, origin):
+            return None
         to_sensor = find_chain(edges, origin, frame)
     if to_sensor is None:
         return None

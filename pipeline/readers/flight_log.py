@@ -173,6 +173,7 @@ class ImageStream:
     width: int  # 0 when unknown before decoding, like the height
     height: int
     note: str = ""  # Known problem of the times, or empty
+    log_ns: Nanoseconds | None = None  # (n,) when a bag recorded them; its index finds them by these times
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +184,7 @@ class LoggedCamera:
     frame: str  # Name of the camera's coordinate frame, or empty
     camera: Camera
     stated: StatedCamera | None = None  # Before binning and region of interest, if the log has these
+    other: LoggedCamera | None = None  # If the name of the images' topic is wrong about whether they are rectified
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +196,7 @@ class SweepStream:
     frame: str  # Name of the sensor's coordinate frame
     fields: tuple[str, ...]  # Of the points
     points: int  # Total number
+    log_ns: Nanoseconds | None = None  # As in `ImageStream`
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,10 +29,11 @@ def command(
     """Shows counts, time span, clock, poses, camera, heights and problems of each source, and the next command."""
     # Slow to import, and `--help` does not need it.
     from pipeline.inspection import advise, describe  # noqa: PLC0415
+    from pipeline.readers.log_formats import read_log  # noqa: PLC0415
     from pipeline.readers.photos.photo_records import read_photo  # noqa: PLC0415
 
-    read = cache(read_photo)
-    found = [item for name in source for item in describe(name, read, [one for one in source if one != name])]
+    read, reader = cache(read_photo), cache(read_log)
+    found = [item for name in source for item in describe(name, read, [one for one in source if one != name], reader)]
     estimate = _estimate_run([item for item in found if item["kind"] == "photos"])
     if as_json:
         typer.echo(format_json({"sources": found, "estimate": estimate}))
@@ -40,7 +41,7 @@ def command(
     details = [line for item in found for line in format_source(item)]
     details += [_format_estimate(estimate)] if estimate else []
     # A folder may also hold videos and captions, which its photos do not need.
-    advice = advise([item for item in found if item["source"] in source], read)
+    advice = advise([item for item in found if item["source"] in source], read, reader)
     # A person wants the answer first, and scripts read it in the last line.
     answer = [advice[-1], ""] if advice and sys.stdout.isatty() else []
     show("\n".join([*answer, *details, *advice]))

@@ -46,7 +46,7 @@ from pipeline.georeferencing.reference_tiles import with_map_grid
 from pipeline.matching.matcher import SearchLimits
 from pipeline.matching.matcher_factory import MatcherOptions, choose_matcher_device
 from pipeline.matching.networks.weights import find_matcher_weights
-from pipeline.readers.files import find_remote_tiles, find_tiles
+from pipeline.readers.files import find_logs, find_remote_tiles, find_tiles
 from pipeline.readers.lidar._kept_returns import KeptReturns
 from pipeline.readers.lidar.depth_images import find_depth_images
 from pipeline.readers.lidar.tile_sets import check_extents, read_stated_tile, read_tile_set
@@ -125,7 +125,11 @@ def load_cloud_scoring(
     folder = context.input_path("points")
     if survey is None or not folder.exists():
         return None
-    points = FusedPointIndex.from_folder(folder, survey)
+    of_points = survey
+    if not (survey.frame or is_local(of_map := load_map_facts(context))):
+        # Sweeps are in the frame of the run, but the points are in a CRS.
+        of_points = _place_in_plan(context, (), MapDatum.from_facts(of_map).frame_heights)
+    points = FusedPointIndex.from_folder(folder, of_points)
     if "classes" in context.folder.workflow and context.input_path(PRODUCTS["classes"]).exists():
         points = replace(points, classify=open_classes(context.folder).classify)
     covariance = return_covariance(survey.tiles, lidar_sigma_m)
@@ -186,7 +190,15 @@ def _has_tied_map(context: Context, survey: LidarSurvey) -> bool:
 
 
 def _load_sweeps(context: Context) -> LidarSurvey:
-    found = sorted(context.input_path("sweeps").rglob("*.laz"))
+    """Places the sweeps that `ingest` has planned. Up to version 0.4.0, it stored them as tiles."""
+    from pipeline.georeferencing._sweep_plans import SweepPlan, place_sweeps  # noqa: PLC0415 - only for bags
+
+    stored, placed = context.input_path("sweeps"), context.output_path("scores") / "sweeps"
+    for file in sorted(stored.glob("*.npz")):
+        # The key of `ingest` has their content, so they may move.
+        bags = find_logs(context.configuration.value("ingest.bags"))
+        place_sweeps(SweepPlan.load(file), bags, load_flight(context, "poses"), placed / file.stem)
+    found = sorted([*stored.rglob("*.laz"), *placed.rglob("*.laz")])
     if not found:
         raise missing_reference_error()
     return LidarSurvey(tuple(read_tile(path, local=True) for path in found))

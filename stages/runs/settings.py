@@ -150,11 +150,17 @@ class IngestConfig(_SourceConfig):
         None, description="Topic of the poses in bags, or of positions and attitudes with a comma; default: the best"
     )
     image_topic: str | None = Field(None, description="Topic of the images in bags; default: the best")
-    up_axis: Literal["z", "y"] = Field(
-        "z", description="Axis of a local frame that points up; often y in motion capture"
+    lidar_topic: str | None = Field(None, description="Topic of the LiDAR in bags, for a score; default: the best")
+    depth_topic: str | None = Field(
+        None, description="Topic of the depth images in bags, for a score; default: the best, if there is no LiDAR"
     )
-    frame_spacing_m: float = Field(
-        1.0, gt=0.0, description="Distance between two images extracted from a bag or video (m)"
+    up_axis: Literal["auto", "z", "y"] = Field(
+        "auto", description="Axis of a local frame that points up; auto: z, unless the photos of a bag show y"
+    )
+    frame_spacing_m: Annotated[float, Field(gt=0.0)] | Literal["auto"] = Field(
+        "auto",
+        description="Distance between two images extracted from a bag or video (m); auto: by parallax in a bag, "
+        "1 m in a video",
     )
     pose_sigma_m: float = Field(
         0.01, gt=0.0, description="One sigma of positions in a local frame per axis, where the file states none (m)"
@@ -188,7 +194,8 @@ class IngestConfig(_SourceConfig):
         "grid in metres, else UTM (UPS near the poles)",
     )
     clock_offset_s: float | Literal["auto"] = Field(
-        "auto", description="Offset added to the photo times to get UTC (s); auto: estimated from the logs"
+        "auto",
+        description="Offset added to the photo times to get UTC, or the time of a bag's poses (s); auto: estimated",
     )
     flight_id: str | None = Field(
         None, description="Name of the flight in its points; default: from the day and the content of the photos"

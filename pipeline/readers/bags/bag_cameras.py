@@ -82,7 +82,7 @@ def calibrate_images(
     frames: dict[tuple[str, str, bool], str] = {}
     named: dict[str, ImageStream] = {}
     cameras: list[tuple[str, str, Camera | str, StatedCamera | None]] = []
-    transforms = []
+    transforms, others = [], {}
     for stream in sorted(images, key=_is_rectified):
         if (info := _find_info(stream, infos)) is None:
             continue
@@ -96,14 +96,17 @@ def calibrate_images(
             if frame != parent and parent in placed_frames:
                 q_wxyz = quaternion_from_rotation(rotation)
                 transforms.append(FixedTransform(parent, frame, centre_m, q_wxyz, info.topic))
-            lens = (info.rectified, info.stated_rectified) if rectified else (info.raw, info.stated_raw)
-            cameras.append((info.topic, frame, *lens))
+            lenses = (info.raw, info.stated_raw), (info.rectified, info.stated_rectified)
+            cameras.append((info.topic, frame, *lenses[rectified]))
+            other, stated = lenses[not rectified]
+            if isinstance(other, Camera) and info.raw != info.rectified:
+                others[frame] = LoggedCamera(f"{info.topic} ({'K and D' if rectified else 'P'})", frame, other, stated)
         named[stream.stream] = replace(stream, frame=frames[view])
     used = {topic for topic, _, _ in frames}
     cameras += [(info.topic, info.frame, info.raw, info.stated_raw) for info in infos if info.topic not in used]
     losses += dict.fromkeys(f"{topic}: {camera}" for topic, _, camera, _ in cameras if isinstance(camera, str))
     logged = tuple(
-        LoggedCamera(topic, frame, camera, stated)
+        LoggedCamera(topic, frame, camera, stated, others.get(frame))
         for topic, frame, camera, stated in cameras
         if isinstance(camera, Camera)
     )
@@ -118,10 +121,14 @@ def _find_info(stream: ImageStream, infos: Sequence[CameraInfo]) -> CameraInfo |
     """The calibration with the frame of the images and in the nearest namespace, or the only one."""
 
     def closeness(info: CameraInfo) -> tuple[bool, int]:
-        namespace = info.topic.rpartition("/")[0]
+        # RealSense's own recorder has NAME/info/camera_info beside NAME/image/data.
+        namespace = info.topic.rpartition("/")[0].removesuffix("/info")
         return info.frame == stream.frame != "", len(namespace) * stream.stream.startswith(f"{namespace}/")
 
-    return max((info for info in infos if any(closeness(info)) or len(infos) == 1), key=closeness, default=None)
+    def is_only(info: CameraInfo) -> bool:
+        return len(infos) == 1 and ("depth" in stream.stream.lower()) == ("depth" in info.topic.lower())
+
+    return max((info for info in infos if any(closeness(info)) or is_only(info)), key=closeness, default=None)
 
 
 def _pose_in_frame(info: CameraInfo, infos: Sequence[CameraInfo], *, rectified: bool) -> tuple[Floats, Floats]:

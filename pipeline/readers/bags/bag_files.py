@@ -15,7 +15,7 @@ import sqlite3
 import struct
 import zlib
 from abc import ABC, abstractmethod
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -48,6 +48,7 @@ from pipeline.readers.flight_log import NS_PER_S
 # No recorder writes larger chunks or messages. Without a limit, a damaged length could request all memory.
 _MAX_RECORD_BYTES = 256 << 20
 _LATEST_NS = (1 << 63) - 1
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +83,8 @@ class Bag(ABC):
         self.topics: dict[Hashable, BagTopic] = {}
         self.message_counts: Counter[str] = Counter()
         self.span_ns: tuple[int, int] | None = None
+        # Sorted log times. If they are given, parts of the bag without any of them may be skipped.
+        self.only_ns: Sequence[int] | None = None
 
     @property
     def topic_types(self) -> dict[str, str]:
@@ -91,7 +94,7 @@ class Bag(ABC):
     def messages(self, wanted: TopicFilter) -> Iterator[RawMessage]:
         """The messages of wanted topics in file order. Counts, losses and time span are complete at the end."""
         chosen: dict[Hashable, bool] = {}
-        undefined = 0
+        undefined = damaged = 0
         for number, time_ns, data in self._all_messages(wanted):
             topic = self.topics.get(number)
             if topic is None:
@@ -104,7 +107,12 @@ class Bag(ABC):
             if number not in chosen:
                 chosen[number] = wanted(topic)
             if chosen[number]:
-                yield topic, log_ns, data
+                try:
+                    yield topic, log_ns, _decompress_message(data) if topic.encoding != "ros1" else data
+                except (_DamagedError, zstandard.ZstdError):
+                    damaged += 1
+        if damaged:
+            self.losses.append(f"{damaged} messages could not be decompressed")
         if undefined:
             self.losses.append(f"{undefined} messages skipped: the bag does not say what they contain")
 
@@ -130,6 +138,7 @@ class _RecordFile(Bag):
         self._size = stream.seek(0, os.SEEK_END)
         # Positions according to the index. After damage, reading continues at the next chunk.
         self._chunks: list[int] = []
+        self._spans_ns: dict[int, tuple[int, int]] = {}  # Of the log times in each of them
 
     @abstractmethod
     def _read_header(self, stream: BinaryIO) -> tuple[int, _Fields, int]:
@@ -147,6 +156,9 @@ class _RecordFile(Bag):
         at, ends = self._first, [*sorted(self._chunks), self._size]
         while at < self._size:
             end = ends[bisect_right(ends, at)]
+            if self._is_unwanted(at):
+                at = end
+                continue
             try:
                 self._stream.seek(at)
                 kind, fields, length = self._read_header(self._stream)
@@ -168,6 +180,13 @@ class _RecordFile(Bag):
                 yield from self._chunk_messages(fields, data, whole=len(data) == length)
             elif len(data) == length:
                 yield from self._read_record(kind, fields, data)
+
+    def _is_unwanted(self, chunk: int) -> bool:
+        # An index may lack the topics, which the chunks then define.
+        if self.only_ns is None or chunk not in self._spans_ns or not self.topics:
+            return False
+        first_ns, last_ns = self._spans_ns[chunk]
+        return bisect_left(self.only_ns, first_ns) == bisect_right(self.only_ns, last_ns)
 
     def _chunk_messages(self, fields: _Fields, data: bytes, *, whole: bool) -> Iterator[_NumberedMessage]:
         try:
@@ -224,6 +243,8 @@ class _Rosbag1(_RecordFile):
                 data = self._stream.read(min(length, self._size))
                 if kind == self._CHUNK_INFO:
                     self._chunks.append(int.from_bytes(fields.get(b"chunk_pos", b""), "little"))
+                    first_ns, last_ns = (_time_ns(fields.get(name, b"")) for name in (b"start_time", b"end_time"))
+                    self._spans_ns[self._chunks[-1]] = first_ns, last_ns
                 list(self._read_record(kind, fields, data))
         self._chunks = [chunk for chunk in self._chunks if chunk < self._size]
 
@@ -241,7 +262,7 @@ class _Rosbag1(_RecordFile):
         number = int.from_bytes(fields.get(b"conn", b""), "little")
         stamp = fields.get(b"time", b"")
         if kind == self._MESSAGE and len(stamp) == 8:
-            yield number, _u32(stamp[:4]) * NS_PER_S + _u32(stamp[4:]), data
+            yield number, _time_ns(stamp), data
         elif kind == self._CONNECTION and number not in self.topics:
             try:
                 inner = _parse_fields(data)
@@ -267,6 +288,10 @@ def _parse_fields(header: bytes) -> _Fields:
             raise _DamagedError("a header field without a name")
         out[name] = value
     return out
+
+
+def _time_ns(stamp: bytes) -> int:
+    return int.from_bytes(stamp[:4], "little") * NS_PER_S + int.from_bytes(stamp[4:], "little")
 
 
 def _u32(data: bytes, limit: int = 1 << 32) -> int:
@@ -307,7 +332,9 @@ class _McapFile(_RecordFile):
         self._schemas.update(summary.schemas)
         for channel in summary.channels.values():
             self._add_channel(channel)
-        self._chunks = [index.chunk_start_offset for index in summary.chunk_indexes]
+        for index in summary.chunk_indexes:
+            self._spans_ns[index.chunk_start_offset] = index.message_start_time, index.message_end_time
+        self._chunks = list(self._spans_ns)
         return ""
 
     def _read_header(self, stream: BinaryIO) -> tuple[int, _Fields, int]:
@@ -354,6 +381,13 @@ class _McapFile(_RecordFile):
         self._add_topic(channel.id, topic)
 
 
+def _decompress_message(data: bytes) -> bytes:
+    """ROS 2 can compress each message. Only metadata.yaml says so, and a single file comes without it."""
+    if not data.startswith(_ZSTD_MAGIC):
+        return data
+    return _decompress(data, "zstd", max(zstandard.frame_content_size(data), 0))
+
+
 def _decompress(data: bytes, compression: str, size: int) -> bytes:
     """Decompresses a chunk, or the beginning of one that was cut off, to at most the `size` that the file states."""
     if size > _MAX_RECORD_BYTES:
@@ -392,6 +426,8 @@ class _SqliteBag(Bag):
         places = ",".join("?" * len(numbers))
         # The content of unwanted messages, such as images, is not loaded.
         query = f"SELECT topic_id, timestamp, CASE WHEN topic_id IN ({places}) THEN data ELSE x'' END FROM messages"  # noqa: S608
+        if self.only_ns is not None:
+            query += f" WHERE timestamp IN ({','.join(str(int(log_ns)) for log_ns in self.only_ns)})"
         invalid = 0
         try:
             with closing(self._connect()) as database:
@@ -447,7 +483,6 @@ class _BagParts(Bag):
     def __init__(self, kind: str, files: Sequence[str]) -> None:
         super().__init__(kind)
         self._files = files
-        self._compressed = False
 
     def _all_messages(self, wanted: TopicFilter) -> Iterator[_NumberedMessage]:
         for place, file in enumerate(self._files):
@@ -459,21 +494,13 @@ class _BagParts(Bag):
                     self.losses += [f"{name}: {loss.removeprefix(name + ': ')}" for loss in part.losses]
 
     def _part_messages(self, place: int, part: Bag, wanted: TopicFilter) -> Iterator[_NumberedMessage]:
-        damaged = 0
+        part.only_ns = self.only_ns
         for number, log_ns, data in part._all_messages(wanted):  # noqa: SLF001 - the same class
             if number in part.topics:
                 self._add_topic((place, number), part.topics[number])
-            try:
-                # Messages that are not wanted are empty.
-                if self._compressed and data:
-                    data = _decompress(data, "zstd", max(zstandard.frame_content_size(data), 0))  # noqa: PLW2901
-                yield (place, number), log_ns, data
-            except (_DamagedError, zstandard.ZstdError):
-                damaged += 1
+            yield (place, number), log_ns, data
         for number, topic in part.topics.items():
             self._add_topic((place, number), topic)
-        if damaged:
-            self.losses.append(f"{damaged} messages could not be decompressed")
 
     def _open_part(self, file: str, stack: ExitStack) -> Bag | None:
         """Opens one file of the bag; None when it is damaged."""
@@ -487,7 +514,6 @@ class _Rosbag2Folder(_BagParts):
         super().__init__("ROS 2 bag", ())
         self._folder = folder
         metadata = self._read_metadata()
-        self._compressed = str(metadata.get("compression_mode") or "").lower() == "message"
         listed = metadata.get("relative_file_paths")
         paths = [folder / PurePath(str(name)).name for name in listed] if isinstance(listed, list) else []
         files = [path for path in paths if path.is_file()]

@@ -2,32 +2,31 @@
 
 from __future__ import annotations
 
-import json
 import math
-from array import array
+import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Bools, Floats, Ints
-from pipeline.readers.bags.bag_cameras import CameraInfo, calibrate_images, parse_camera_info
+from pipeline.readers.bags._decoders import DECODERS, MALFORMED_MESSAGE_ERRORS, Decoder, UndecodableError, make_decoder
+from pipeline.readers.bags._drivers import find_driver, find_topic
+from pipeline.readers.bags._message_streams import Handler, MessageStream, MessageStreams, StreamKey, find_handler
+from pipeline.readers.bags.bag_cameras import CameraInfo, calibrate_images
 from pipeline.readers.bags.frame_tree import BODY_FRAME, transform_between
 from pipeline.readers.bags.mavros import describe_mavros
 from pipeline.readers.files import BAG_METADATA, MCAP_MAGIC, ROSBAG1_MAGIC, SQLITE_MAGIC, is_url
 from pipeline.readers.flight_log import (
     DELAY_SIGMA_S,
-    E7_PER_DEG,
     EARLIEST_SHARE,
     EARLIEST_UTC_NS,
     FEEDBACK_SIGMA_S,
     FIX_3D,
-    MM_PER_M,
     NS_PER_S,
     AttitudeStream,
     ExposureStream,
@@ -35,304 +34,24 @@ from pipeline.readers.flight_log import (
     FlightLog,
     ImageStream,
     LocalPoseStream,
+    MessageTable,
     Nanoseconds,
     PositionStream,
     SweepStream,
     TimeBase,
     after_first,
     is_unit_quaternion,
+    nearest_index,
     normalize_quaternions,
     segment_numbers,
     time_order,
     warn_left_out,
 )
-from pipeline.readers.gnss_fixes import infer_fix_type, limit_sigmas
+from pipeline.readers.gnss_fixes import FIX_FIXED, FIX_FLOAT, limit_sigmas
+from pipeline.readers.logs.ulog import read_streamed_topics
 
 if TYPE_CHECKING:
     from pipeline.readers.bags.bag_files import Bag, BagTopic
-
-Decoder = Callable[[bytes], Any]
-_IDL_SEPARATOR = "=" * 80 + "\n"
-
-
-class UndecodableError(ValueError):
-    """A message or its definition cannot be decoded."""
-
-
-# What the fields of malformed messages raise.
-MALFORMED_MESSAGE_ERRORS = (AttributeError, TypeError, ValueError, OverflowError, IndexError)
-
-
-@lru_cache(maxsize=64)
-def make_decoder(topic: BagTopic) -> Decoder:
-    """The function that decodes the messages of a topic; both raise `UndecodableError`."""
-    if topic.encoding not in _DECODERS:
-        raise UndecodableError(f"unsupported encoding {topic.encoding!r}")
-    decode = _DECODERS[topic.encoding](topic)
-
-    def checked(data: bytes) -> Any:
-        try:
-            return decode(data)
-        except Exception as error:
-            # The libraries do not document what they raise for damaged messages.
-            raise UndecodableError(_first_line(error)) from error
-
-    return checked
-
-
-def _json_decoder(_: BagTopic) -> Decoder:
-    return lambda data: json.loads(data, object_hook=lambda found: SimpleNamespace(**found))
-
-
-def _ros_decoder(topic: BagTopic) -> Decoder:
-    """Uses the message definition in the bag, or the standard one when it is missing or damaged."""
-    from rosbags.typesys import Stores, get_typestore  # noqa: PLC0415 - heavy
-    from rosbags.typesys.msg import normalize_msgtype  # noqa: PLC0415 - heavy
-
-    name = normalize_msgtype(topic.type)
-    store = get_typestore(Stores.EMPTY)
-    try:
-        store.register(_parse_definition(topic, name))
-        store.get_msgdef(name)
-    except Exception as error:
-        store = get_typestore(Stores.ROS1_NOETIC if topic.encoding == "ros1" else Stores.LATEST)
-        if name not in store.fielddefs:
-            raise UndecodableError(f"message type {name!r} without a definition that can be read") from error
-    decode = store.deserialize_ros1 if topic.encoding == "ros1" else store.deserialize_cdr
-    return lambda data: decode(data, name)
-
-
-def _parse_definition(topic: BagTopic, name: str) -> Any:
-    from rosbags.typesys import get_types_from_idl, get_types_from_msg  # noqa: PLC0415 - heavy
-
-    text = topic.schema.decode()
-    if topic.schema_encoding != "ros2idl":
-        return get_types_from_msg(text, name) if topic.schema_encoding in {"ros1msg", "ros2msg"} else {}
-    parts = text.split(_IDL_SEPARATOR)[1:] if text.startswith(f"{_IDL_SEPARATOR}IDL: ") else [f"\n{text}"]
-    return {kind: found for part in parts for kind, found in get_types_from_idl(part.partition("\n")[2]).items()}
-
-
-def _protobuf_decoder(topic: BagTopic) -> Decoder:
-    from mcap.records import Schema  # noqa: PLC0415 - heavy
-    from mcap_protobuf.decoder import DecoderFactory  # noqa: PLC0415 - heavy
-
-    schema = Schema(1, topic.schema, topic.schema_encoding, topic.type)
-    try:
-        found: Decoder | None = DecoderFactory().decoder_for("protobuf", schema)
-    except Exception as error:
-        raise UndecodableError(
-            f"damaged definition of the message type {topic.type!r}: {_first_line(error)}"
-        ) from error
-    if found is None:
-        raise UndecodableError(f"the message type is defined in the unsupported format {topic.schema_encoding!r}")
-    return found
-
-
-_DECODERS = {"ros1": _ros_decoder, "cdr": _ros_decoder, "protobuf": _protobuf_decoder, "json": _json_decoder}
-
-
-def _first_line(error: Exception) -> str:
-    return (str(error).splitlines() or [type(error).__name__])[0][:200]
-
-
-def normalize_type_name(type_name: str) -> str:
-    """One notation for ROS 1, ROS 2 and Foxglove types: "sensor_msgs/Imu", "foxglove/LocationFix"."""
-    name = type_name.replace("/msg/", "/").replace("foxglove_msgs/", "foxglove/")
-    return f"foxglove/{name[9:]}" if name.startswith("foxglove.") else name
-
-
-def _first_field(message: Any, *names: str) -> Any:
-    for name in names:
-        if hasattr(message, name):
-            return getattr(message, name)
-    raise AttributeError(f"no field {' or '.join(names)}")
-
-
-def header_stamp_ns(message: Any) -> int:
-    """The header stamp of a message, or Foxglove's timestamp; 0 when it has none."""
-    header = getattr(message, "header", None)
-    stamp = getattr(message, "timestamp", None) if header is None else header.stamp
-    if stamp is None:
-        return 0
-    seconds = _first_field(stamp, "sec", "seconds", "secs")
-    return int(seconds) * NS_PER_S + int(_first_field(stamp, "nanosec", "nsec", "nanos", "nsecs"))
-
-
-def _frame_id(message: Any) -> str:
-    """The coordinate frame of a message; empty when it has none."""
-    return _without_slash(getattr(getattr(message, "header", message), "frame_id", ""))
-
-
-def _without_slash(frame: Any) -> str:
-    # In ROS 1, "/map" and "map" are the same frame.
-    return str(frame).removeprefix("/")
-
-
-def _pose_values(position: Any, rotation: Any) -> tuple[float, ...]:
-    return position.x, position.y, position.z, rotation.w, rotation.x, rotation.y, rotation.z
-
-
-class _Stream:
-    """The messages of one stream: header stamp, log time and numbers of each, and facts from the first one."""
-
-    def __init__(self, facts: Any) -> None:
-        self.facts = facts
-        self.times, self.numbers = array("q"), array("d")
-
-    @property
-    def times_ns(self) -> Nanoseconds:
-        """(2, n) header stamps and log times."""
-        return np.frombuffer(self.times, np.int64).reshape(-1, 2).T
-
-    @property
-    def values(self) -> Floats:
-        """(n, width)."""
-        return np.frombuffer(self.numbers, np.float64).reshape(len(self.times) // 2, -1)
-
-
-# Topic, and coordinate frames where a topic has several.
-_Key = tuple[str, str, str]
-# By kind: "fix", "attitude", "pose", "edge" and "static" (the transforms of a tree), "image", "sweep", "calibration",
-# "trigger", "variance".
-_Streams = dict[str, dict[_Key, _Stream]]
-_STATUS_GBAS_FIX = 2
-_INT32_MAX = np.iinfo(np.int32).max
-
-
-def _store(
-    to: _Streams, kind: str, key: _Key, log_ns: int, message: Any, values: Iterable[float] = (), facts: Any = None
-) -> None:
-    """Appends the numbers of a message to its stream, or nothing when one of them is invalid."""
-    times, numbers = array("q", (header_stamp_ns(message), log_ns)), array("d", values)
-    stream = to[kind].setdefault(key, _Stream(facts))
-    stream.times += times
-    stream.numbers += numbers
-
-
-def _add_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """Latitude, longitude, altitude, horizontal and vertical sigma, height above sea level, type; NaN without a fix."""
-    status = getattr(message, "status", None)
-    place = float(message.latitude), float(message.longitude)
-    if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0) or (status is not None and int(status.status) < 0):
-        place = math.nan, math.nan
-    known, covariance = int(message.position_covariance_type) != 0, message.position_covariance
-    east, north, up = (float(covariance[i]) for i in (0, 4, 8)) if known and len(covariance) == 9 else (0.0, 0.0, 0.0)
-    sigmas = [math.sqrt(value) if value > 0.0 else math.nan for value in ((east + north) / 2.0, up)]
-    fix_type = infer_fix_type(sigmas[0], has_base=status is not None and int(status.status) == _STATUS_GBAS_FIX)
-    values = *place, float(message.altitude), *sigmas, math.nan, fix_type
-    _store(to, "fix", (topic, "", ""), log_ns, message, values, _frame_id(message))
-
-
-def _add_raw_fix(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """As `_add_fix`, from MAVLink's integers, in which 0 and the largest value mean unknown."""
-    place = int(message.lat) / E7_PER_DEG, int(message.lon) / E7_PER_DEG
-    if not (abs(place[0]) <= 90.0 and abs(place[1]) <= 180.0 and int(message.fix_type) >= FIX_3D):
-        place = math.nan, math.nan
-    # Drivers that do not know the geoid send both heights equal.
-    height_mm = 0 if message.alt_ellipsoid == message.alt else message.alt_ellipsoid
-    lengths_mm = map(int, (height_mm, message.h_acc, message.v_acc, message.alt))
-    lengths_m = (value / MM_PER_M if 0 < abs(value) < _INT32_MAX else math.nan for value in lengths_mm)
-    _store(to, "fix", (topic, "", ""), log_ns, message, (*place, *lengths_m, int(message.fix_type)), "")
-
-
-def _add_imu(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    # A covariance of -1 means that the sensor has no orientation (sensor_msgs/Imu).
-    if float(message.orientation_covariance[0]) != -1.0:
-        q = message.orientation
-        _store(to, "attitude", (topic, _frame_id(message), ""), log_ns, message, (q.w, q.x, q.y, q.z))
-        _add_variances(to, topic, log_ns, message, (0.0, 0.0, 0.0, *message.orientation_covariance[::4]))
-
-
-def _add_pose(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    pose = getattr(message.pose, "pose", message.pose)
-    key = topic, _frame_id(message), _without_slash(getattr(message, "child_frame_id", ""))
-    _store(to, "pose", key, log_ns, message, _pose_values(pose.position, pose.orientation))
-    _add_variances(to, topic, log_ns, message, getattr(message.pose, "covariance", ())[::7])
-
-
-def _add_variances(to: _Streams, topic: str, log_ns: int, message: Any, variances: Sequence[float]) -> None:
-    """The largest of three variances of the position, and of three of the attitude; zeros mean unknown."""
-    if len(variances) == 6 and all(map(math.isfinite, variances)) and max(variances) > 0.0:
-        _store(to, "variance", (topic, "", ""), log_ns, message, (max(0.0, *variances[:3]), max(0.0, *variances[3:])))
-
-
-def _add_transform(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """A single transform, as published by motion capture systems."""
-    key, motion = (topic, _frame_id(message), _without_slash(message.child_frame_id)), message.transform
-    _store(to, "pose", key, log_ns, message, _pose_values(motion.translation, motion.rotation))
-
-
-def _add_tree(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    for edge in message.transforms:
-        _add_edge(to, topic, log_ns, edge)
-
-
-def _add_edge(to: _Streams, topic: str, log_ns: int, edge: Any) -> None:
-    """One transform of a tree. ROS nests it in the field `transform`, Foxglove does not."""
-    parent = _without_slash(edge.parent_frame_id) if hasattr(edge, "parent_frame_id") else _frame_id(edge)
-    motion = getattr(edge, "transform", edge)
-    kind = "static" if topic.endswith("tf_static") else "edge"
-    key = topic, parent, _without_slash(edge.child_frame_id)
-    _store(to, kind, key, log_ns, edge, _pose_values(motion.translation, motion.rotation))
-
-
-def _add_image(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    size = int(getattr(message, "width", 0)), int(getattr(message, "height", 0))
-    facts = _frame_id(message), str(_first_field(message, "encoding", "format")), *size
-    _store(to, "image", (topic, "", ""), log_ns, message, facts=facts)
-
-
-def _add_sweep(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    if hasattr(message, "point_step"):
-        points = int(message.width) * int(message.height)
-    else:
-        # JSON stores bytes as base64: four characters for three bytes.
-        size = len(message.data) * 3 // 4 if isinstance(message.data, str) else len(message.data)
-        points = size // max(int(message.point_stride), 1)
-    facts = _frame_id(message), tuple(str(item.name) for item in message.fields)
-    _store(to, "sweep", (topic, "", ""), log_ns, message, (points,), facts)
-
-
-def _add_calibration(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    found = parse_camera_info(topic, _frame_id(message), message)
-    key = topic, "", ""
-    known = to["calibration"].get(key)
-    changed = known is not None and found != known.facts
-    _store(to, "calibration", key, log_ns, message, (float(changed),), found)
-
-
-def _add_trigger(to: _Streams, topic: str, log_ns: int, message: Any) -> None:
-    """Time references of a camera trigger; others only synchronise clocks."""
-    names = f"{topic} {message.source}".lower()
-    if "trigger" in names or "camera" in names:
-        _store(to, "trigger", (topic, "", ""), log_ns, message)
-
-
-IMAGE_TYPES = (
-    "sensor_msgs/Image", "sensor_msgs/CompressedImage", "foxglove/RawImage", "foxglove/CompressedImage",
-    "foxglove/CompressedVideo",
-)  # fmt: skip
-SWEEP_TYPES = ("sensor_msgs/PointCloud2", "foxglove/PointCloud")
-_HANDLERS: dict[str, Callable[[_Streams, str, int, Any], None]] = {
-    "sensor_msgs/NavSatFix": _add_fix,
-    "foxglove/LocationFix": _add_fix,
-    "mavros_msgs/GPSRAW": _add_raw_fix,
-    "sensor_msgs/Imu": _add_imu,
-    "geometry_msgs/PoseStamped": _add_pose,
-    "geometry_msgs/PoseWithCovarianceStamped": _add_pose,
-    "nav_msgs/Odometry": _add_pose,
-    "foxglove/PoseInFrame": _add_pose,
-    "geometry_msgs/TransformStamped": _add_transform,
-    "tf2_msgs/TFMessage": _add_tree,
-    "tf/tfMessage": _add_tree,
-    "foxglove/FrameTransforms": _add_tree,
-    "foxglove/FrameTransform": _add_edge,
-    **dict.fromkeys(IMAGE_TYPES, _add_image),
-    **dict.fromkeys(SWEEP_TYPES, _add_sweep),
-    "sensor_msgs/CameraInfo": _add_calibration,
-    "foxglove/CameraCalibration": _add_calibration,
-    "sensor_msgs/TimeReference": _add_trigger,
-}
 
 
 def is_format(head: bytes, name: str) -> bool:
@@ -348,26 +67,29 @@ def read(location: str, more: Sequence[str] = ()) -> FlightLog:
     """Reads a bag and `more` parts of its recording, without images and LiDAR points: `bag_sensor_data` reads those."""
     from pipeline.readers.bags.bag_files import open_bag, unreadable_bag_error  # noqa: PLC0415 - needs optional packages
 
-    streams: _Streams = defaultdict(dict)
-    decoders: dict[BagTopic, Decoder] = {}
+    streams: MessageStreams = defaultdict(dict)
+    readers: dict[BagTopic, tuple[Decoder, Handler]] = {}
     undecodable: dict[str, str] = {}
     failed: dict[str, tuple[int, str]] = {}
 
     def wants(topic: BagTopic) -> bool:
-        if topic.encoding in _DECODERS and normalize_type_name(topic.type) not in _HANDLERS:
+        handler = find_handler(topic.name, topic.type)
+        if topic.encoding in DECODERS and handler is None:
             return False
         try:
-            decoders[topic] = make_decoder(topic)
+            decoder = make_decoder(topic)
         except UndecodableError as error:
             undecodable[topic.name] = str(error)
             return False
-        return True
+        if handler:
+            readers[topic] = decoder, handler
+        return topic in readers
 
     with open_bag(location, more) as bag:
         for topic, log_ns, data in bag.messages(wants):
             try:
-                message = decoders[topic](data)
-                _HANDLERS[normalize_type_name(topic.type)](streams, topic.name, log_ns, message)
+                decode, collect = readers[topic]
+                collect(streams, topic.name, log_ns, decode(data))
             except MALFORMED_MESSAGE_ERRORS as error:
                 count, first = failed.get(topic.name, (0, str(error)))
                 failed[topic.name] = count + 1, first
@@ -390,6 +112,7 @@ _TRIGGER_LINE_SIGMA_S = 0.01
 _USUAL_DELAY_NS, _LONGEST_DELAY_NS = NS_PER_S, 5 * NS_PER_S
 # Fewer stamps that disagree are damaged, or belong to latched messages.
 _FEWEST_ODD = 3
+_DJI_FIXED, _DJI_FLOAT = 50, (32, 33, 34)
 # Rotations by 180 degrees, w first: about east + north, and about forward.
 _NED_FROM_ENU = np.array([0.0, np.sqrt(0.5), np.sqrt(0.5), 0.0])
 _FLU_FROM_FRD = np.array([0.0, 1.0, 0.0, 0.0])
@@ -401,20 +124,24 @@ class _FlightLogBuilder:
     Source: ROS REP 103 (axes), REP 145 (Imu: orientation is ENU_from_FLU), sensor_msgs; Foxglove schemas.
     """
 
-    def __init__(self, streams: _Streams, losses: list[str]) -> None:
+    def __init__(self, streams: MessageStreams, losses: list[str]) -> None:
         self._streams, self._losses = streams, losses
-        timed = (named for kind, named in streams.items() if kind not in {"static", "variance"})
-        self._epoch = _detect_epoch([stream.times_ns for named in timed for stream in named.values()])
+        timed = (named for kind, named in streams.items() if kind not in {"static", "variance", "px4"})
+        times = [stream.times_ns for named in timed for stream in named.values()]
+        # PX4 may count from its own start.
+        self._epoch = _detect_epoch(times or [stream.times_ns for stream in streams["px4"].values()])
         self._reference = _find_reference(streams, self._epoch)
 
     def build(self, location: str, bag: Bag) -> FlightLog:
         """The flight log."""
         problem = "" if self._epoch == "utc" else "time stamps are not UTC: simulated time, or the clock was not set"
         positions = [self._positions(topic, stream) for (topic, _, _), stream in self._streams["fix"].items()]
-        poses = [self._poses(key, stream, key[0]) for key, stream in self._streams["pose"].items()]
-        poses += [self._poses(key, found, "{} {}>{}".format(*key)) for key, found in self._streams["edge"].items()]
         transforms = self._transforms()
-        attitudes = _without_empty(self._attitudes(transforms))
+        poses = _name_bodies([self._poses(key, one, key[0]) for key, one in self._streams["pose"].items()], transforms)
+        poses += [self._poses(key, found, "{} {}>{}".format(*key)) for key, found in self._streams["edge"].items()]
+        of_px4 = self._read_px4()
+        positions, poses = positions + of_px4[0], poses + of_px4[2]
+        attitudes = _without_empty([*self._attitudes(transforms), *of_px4[1]])
         placed = {frame for kind in ("pose", "edge", "static") for key in self._streams[kind] for frame in key[1:]}
         images, cameras, views = calibrate_images(
             _without_empty(self._images()), self._calibrations(), placed - {""}, self._losses
@@ -445,7 +172,7 @@ class _FlightLogBuilder:
             metadata=metadata,
         )
 
-    def _order(self, name: str, stream: _Stream, good: Bools | None = None) -> tuple[Nanoseconds, Ints, str]:
+    def _order(self, name: str, stream: MessageStream, good: Bools | None = None) -> tuple[Nanoseconds, Ints, str]:
         """Sorts the good messages by header stamp, or by log time where the stamp is missing or from another clock.
 
         Returns (m,) times, (m,) indices, and a note about the header stamps, or "".
@@ -472,7 +199,7 @@ class _FlightLogBuilder:
             note = f"{used}: header stamps are missing or from another clock"
         return time_ns[index], index, note
 
-    def _compare_clock(self, stream: _Stream, stamped: Bools) -> tuple[Bools, str]:
+    def _compare_clock(self, stream: MessageStream, stamped: Bools) -> tuple[Bools, str]:
         """Which stamps are wrong by the log times, (n,), and how they disagree with those of the other topics, or "".
 
         Poses that were added to a bag later have wrong log times instead. So the times count that fit the others' span.
@@ -494,18 +221,26 @@ class _FlightLogBuilder:
         text = f"{abs(apart_s):.1f} s {'ahead of' if apart_s > 0.0 else 'behind'} those of {topic}"
         return odd & is_wrong, f"by the log times, {odd.sum()} of {len(odd)} header stamps are {text}"
 
-    def _sort(self, name: str, stream: _Stream, good: Bools | None = None) -> tuple[Nanoseconds, Ints]:
+    def _sort(self, name: str, stream: MessageStream, good: Bools | None = None) -> tuple[Nanoseconds, Ints]:
         """Like `_order`, with the note as a warning."""
         time_ns, index, note = self._order(name, stream, good)
         if note:
             self._losses.append(f"{name}: {note}")
         return time_ns, index
 
-    def _positions(self, topic: str, stream: _Stream) -> PositionStream:
+    def _positions(self, topic: str, stream: MessageStream) -> PositionStream:
         fixed = np.isfinite(stream.values[:, 0])
         warn_left_out(self._losses, ~fixed & after_first(fixed), len(fixed), topic, "have no fix")
         time_ns, index = self._sort(topic, stream, fixed)
         latitude, longitude, altitude, level, up, amsl_m, fix_types = stream.values[index].T.copy()
+        driver = find_driver(topic)
+        if driver.height_datum != ELLIPSOIDAL:
+            altitude, amsl_m = amsl_m, altitude
+        if status := self._streams["status"].get((f"{topic.rpartition('/')[0]}/{driver.status_topic}", "", "")):
+            codes = status.values[nearest_index(status.times_ns[1], stream.times_ns[1][index]), 0]
+            is_float = np.isin(codes, _DJI_FLOAT)
+            fix_types = np.select([codes == _DJI_FIXED, is_float], [FIX_FIXED, FIX_FLOAT], FIX_3D)
+            level[is_float] = up[is_float] = 0.0
         fixes = PositionStream(
             stream=topic,
             time_ns=time_ns,
@@ -522,7 +257,20 @@ class _FlightLogBuilder:
         )
         return limit_sigmas(fixes, fix_types)
 
-    def _valid_poses(self, name: str, stream: _Stream, first: int) -> tuple[Nanoseconds, Floats, Floats]:
+    def _read_px4(self) -> tuple[list[PositionStream], list[AttitudeStream], list[LocalPoseStream]]:
+        tables, poses = {}, []
+        for (topic, uorb, _), stream in self._streams["px4"].items():
+            time_ns, index = self._sort(topic, stream)
+            by_name = zip(stream.facts.items(), stream.values[index].T, strict=True)
+            table = MessageTable(uorb, time_ns, {name: values.astype(type(one)) for (name, one), values in by_name})
+            if "pose_frame" in table.columns:
+                poses.append(_convert_odometry(topic, table))
+            elif len(table):
+                tables[topic] = table
+        positions, attitudes = read_streamed_topics(tables, self._losses)
+        return positions, [replace(one, child=BODY_FRAME) for one in attitudes], poses
+
+    def _valid_poses(self, name: str, stream: MessageStream, first: int) -> tuple[Nanoseconds, Floats, Floats]:
         """Times, values and quaternions of the messages with a valid quaternion, which begins in column `first`."""
         good = np.all(np.isfinite(stream.values), axis=1) & is_unit_quaternion(stream.values[:, first:])
         warn_left_out(self._losses, ~good, len(good), name, "have an invalid rotation")
@@ -534,6 +282,9 @@ class _FlightLogBuilder:
         """Attitudes of the body; of the sensor when the bag does not contain its mounting."""
         out = []
         for (topic, frame, _), stream in self._streams["attitude"].items():
+            # Drivers without a filter leave the orientation unset.
+            if not stream.values.any():
+                continue
             time_ns, _, enu_from_sensor = self._valid_poses(topic, stream, 0)
             mount = transform_between(transforms, frame, BODY_FRAME)
             enu = enu_from_sensor if mount is None else _multiply_quaternions(enu_from_sensor, mount[1])
@@ -542,7 +293,7 @@ class _FlightLogBuilder:
             out.append(AttitudeStream(topic, time_ns, ned, "vehicle", "ned", child=child))
         return out
 
-    def _poses(self, key: _Key, stream: _Stream, name: str) -> LocalPoseStream:
+    def _poses(self, key: StreamKey, stream: MessageStream, name: str) -> LocalPoseStream:
         time_ns, values, q_wxyz = self._valid_poses(name, stream, 3)
         return LocalPoseStream(name, time_ns, values[:, :3].copy(), q_wxyz, key[1], key[2], "body", "flu")
 
@@ -566,16 +317,17 @@ class _FlightLogBuilder:
     def _images(self) -> list[ImageStream]:
         out = []
         for (topic, _, _), stream in self._streams["image"].items():
-            time_ns, _, note = self._order(topic, stream)
+            time_ns, index, note = self._order(topic, stream)
             frame, encoding, width, height = stream.facts
-            out.append(ImageStream(topic, time_ns, frame, encoding, width, height, note))
+            out.append(ImageStream(topic, time_ns, frame, encoding, width, height, note, stream.times_ns[1][index]))
         return out
 
     def _sweeps(self) -> list[SweepStream]:
         out = []
         for (topic, _, _), stream in self._streams["sweep"].items():
             frame, fields = stream.facts
-            out.append(SweepStream(topic, self._sort(topic, stream)[0], frame, fields, int(stream.values.sum())))
+            time_ns, index = self._sort(topic, stream)
+            out.append(SweepStream(topic, time_ns, frame, fields, int(stream.values.sum()), stream.times_ns[1][index]))
         return out
 
     def _calibrations(self) -> list[CameraInfo]:
@@ -608,7 +360,34 @@ class _FlightLogBuilder:
         )
 
 
-def _median_sigmas(variances: _Stream) -> dict[str, float]:
+def _convert_odometry(topic: str, table: MessageTable) -> LocalPoseStream:
+    """PX4's poses on the axes of ROS. Only its first frame knows where north is."""
+    north, east, down = (table.column(f"position[{k}]") for k in range(3))
+    q_wxyz = np.column_stack([table.column(f"q[{k}]") for k in range(4)])
+    good = is_unit_quaternion(q_wxyz) & np.isfinite(north + east + down)
+    turned = _multiply_quaternions(
+        _multiply_quaternions(_NED_FROM_ENU, normalize_quaternions(q_wxyz[good])), _FLU_FROM_FRD
+    )
+    parent = "map" if np.all(table.column("pose_frame")[good] == 1) else "odom"
+    position_m = np.column_stack([east, north, -down])[good]
+    segment = segment_numbers(table.column("reset_counter")[good])
+    return LocalPoseStream(
+        topic, table.time_ns[good], position_m, turned, parent, BODY_FRAME, "body", "flu", (), segment
+    )
+
+
+def _name_bodies(poses: Sequence[LocalPoseStream], transforms: Sequence[FixedTransform]) -> list[LocalPoseStream]:
+    """A topic such as /vrpn/drone/pose names its body, if that is a frame. A topic with one body is its stream."""
+    frames, named = {one.parent for one in transforms}, []
+    topics = [find_topic(one.stream) for one in poses]
+    for one, topic in zip(poses, topics, strict=True):
+        bodies = [part for part in re.split("[/ ]", one.stream) if part in frames - {one.parent}]
+        stream = topic if topics.count(topic) == 1 else one.stream
+        named.append(replace(one, stream=stream, child=one.child or next(iter(bodies), "")))
+    return named
+
+
+def _median_sigmas(variances: MessageStream) -> dict[str, float]:
     position_m, attitude_rad = np.sqrt(np.median(variances.values, axis=0)).tolist()
     return {"position_m": position_m, "attitude_deg": math.degrees(attitude_rad)}
 
@@ -625,7 +404,7 @@ def _detect_epoch(streams: Sequence[Nanoseconds]) -> Literal["utc", "boot"]:
     return "utc" if any(int(np.median(log)) >= EARLIEST_UTC_NS for _, log in streams) else "boot"
 
 
-def _find_reference(streams: _Streams, epoch: Literal["utc", "boot"]) -> tuple[str, int, int, int] | None:
+def _find_reference(streams: MessageStreams, epoch: Literal["utc", "boot"]) -> tuple[str, int, int, int] | None:
     """The sensor whose stamps are nearest to its log times: topic, stamp minus log time, first and last stamp."""
     found = []
     for kind in ("fix", "attitude", "pose", "edge", "image", "sweep"):

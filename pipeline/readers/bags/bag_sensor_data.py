@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal
 
 import cv2
@@ -13,17 +14,16 @@ import numpy as np
 from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import AnyArray, Floats
 from pipeline.geometry.rotations import rotation_from_quaternion
-from pipeline.readers.bags.bag_log import (
-    IMAGE_TYPES,
+from pipeline.readers.bags._decoders import (
     MALFORMED_MESSAGE_ERRORS,
-    SWEEP_TYPES,
     Decoder,
     UndecodableError,
-    header_stamp_ns,
     make_decoder,
-    matches_epoch,
     normalize_type_name,
 )
+from pipeline.readers.bags._message_streams import IMAGE_TYPES, SWEEP_TYPES, header_stamp_ns
+from pipeline.readers.bags._video_packets import PacketDecoder, find_codec
+from pipeline.readers.bags.bag_log import matches_epoch
 from pipeline.readers.flight_log import NS_PER_S, Sweep
 from pipeline.readers.photos.image_decoding import encode_png, image_format
 
@@ -57,6 +57,8 @@ _RAW_ENCODINGS: dict[str, tuple[int, int, int | None]] = {
     "uyvy": (1, 2, cv2.COLOR_YUV2BGR_UYVY),
     "yuv422_yuy2": (1, 2, cv2.COLOR_YUV2BGR_YUY2),
     "yuyv": (1, 2, cv2.COLOR_YUV2BGR_YUY2),
+    "nv12": (1, 1, cv2.COLOR_YUV2BGR_NV12),
+    "nv21": (1, 1, cv2.COLOR_YUV2BGR_NV21),
 }
 
 
@@ -69,9 +71,13 @@ class UnknownEncodingError(ValueError):
 
 
 def is_supported_encoding(encoding: str) -> bool:
-    """Whether images with the encoding of an `ImageStream` can be read; depth images and videos cannot."""
+    """Whether images with the encoding of an `ImageStream` can be read; depth images cannot."""
     name = encoding.strip().lower()
-    return name in _RAW_ENCODINGS or ("depth" not in name and any(kind in name for kind in ("jpg", "jpeg", "png")))
+    return (
+        name in _RAW_ENCODINGS
+        or bool(find_codec(name))
+        or ("depth" not in name and any(kind in name for kind in ("jpg", "jpeg", "png")))
+    )
 
 
 def encode_image_message(message: Any) -> tuple[bytes, str]:
@@ -87,7 +93,7 @@ def encode_image_message(message: Any) -> tuple[bytes, str]:
         return bytes(data), suffix
     form = str(message.format)
     if not is_supported_encoding(form):
-        raise UnknownEncodingError(form, "jpeg or png")
+        raise UnknownEncodingError(form, "jpeg, png, h264 or h265")
     raise ValueError(f"{form} data that begin with {bytes(data[:8])!r}")
 
 
@@ -100,6 +106,10 @@ def decode_pixels(message: Any) -> AnyArray:
     width, height = int(message.width), int(message.height)
     row = width * channels * size
     step = int(message.step) or row
+    if encoding.startswith("nv"):
+        # The colours follow as half as many rows. Drivers disagree on whether the step includes them.
+        height = height * 3 // 2
+        step = min(step, len(message_bytes(message.data)) // max(height, 1))
     data = np.frombuffer(message_bytes(message.data), np.uint8)
     if min(width, height) < 1 or step < row or len(data) < step * (height - 1) + row:
         raise ValueError(f"{len(data)} bytes for {height} rows of {step}")
@@ -204,35 +214,82 @@ def read_images(
 
     JPEG and PNG are copied unchanged; raw images become PNG. Damaged images are skipped. `more` is as in `open_bag`.
     """
-    wanted = {int(time_ns) for time_ns in times_ns}
-    for log_ns, message in _decoded_messages(location, more, stream, IMAGE_TYPES) if wanted else ():
-        try:
-            found = next((time_ns for time_ns in (header_stamp_ns(message), log_ns) if time_ns in wanted), None)
-            file = None if found is None else encode_image_message(message)
-        except UnknownEncodingError as error:
-            raise InputError(
-                "E-BAG-02", "unsupported image format in the bag", where=f"{location} {stream}", found=str(error),
-                expected=error.expected,
-                hint="set ingest.image_topic to another topic, or extract the images with a ROS tool and use "
-                "--photos FOLDER --logs BAG",
-            ) from error  # fmt: skip
-        except MALFORMED_MESSAGE_ERRORS:
-            continue
-        if found is not None and file is not None:
-            wanted.discard(found)
-            yield found, *file
-            if not wanted:
-                return
+    for _, time_ns, message in read_image_messages(location, {stream: times_ns}, more):
+        with _skip_damaged(f"{location} {stream}"):
+            yield time_ns, *encode_image_message(message)
+
+
+@contextmanager
+def _skip_damaged(where: str) -> Iterator[None]:
+    try:
+        yield
+    except UnknownEncodingError as error:
+        raise unsupported_images_error(where, str(error), error.expected) from error
+    except MALFORMED_MESSAGE_ERRORS:
+        return
+
+
+def unsupported_images_error(
+    where: str, found: str, expected: str = "raw pixels, jpeg, png, h264 or h265"
+) -> InputError:
+    """The error for a topic whose encoding cannot be read."""
+    return InputError(
+        "E-BAG-02", "unsupported image format in the bag", where=where, found=found, expected=expected,
+        hint="set ingest.image_topic to another topic, or extract the images with a ROS tool and use "
+        "--photos FOLDER --logs BAG",
+    )  # fmt: skip
+
+
+def read_image_messages(
+    location: str,
+    times_ns: Mapping[str, Collection[int]],
+    more: Sequence[str] = (),
+    only_ns: Collection[int] | None = None,
+) -> Iterator[tuple[str, int, Any]]:
+    """Topic, time and message of the wanted images of some topics, in one pass. A frame of a video is a raw image.
+
+    With their log times in `only_ns`, the rest of the bag is not read. A video needs all its messages.
+    """
+    wanted = {topic: set(map(int, times)) for topic, times in times_ns.items() if len(times)}
+    videos: dict[str, PacketDecoder] = {}
+
+    def decode(topic: str, data: bytes | None, time_ns: int) -> list[tuple[str, int, Any]]:
+        return [(topic, at_ns, _as_raw(bgr)) for at_ns, bgr in videos[topic].decode(data, time_ns, wanted[topic])]
+
+    for topic, log_ns, message in _decoded_messages(location, more, wanted, IMAGE_TYPES, only_ns) if wanted else ():
+        found = []
+        with suppress(*MALFORMED_MESSAGE_ERRORS):
+            time_ns = next((one for one in (header_stamp_ns(message), log_ns) if one in wanted[topic]), -1)
+            if codec := find_codec(str(getattr(message, "format", None) or getattr(message, "encoding", ""))):
+                videos[topic] = videos.get(topic) or PacketDecoder(codec)
+                found = decode(topic, bytes(message_bytes(message.data)), time_ns) if len(message.data) else []
+            elif time_ns >= 0:
+                found = [(topic, time_ns, message)]
+        yield from found
+        wanted[topic] -= {at_ns for _, at_ns, _ in found}
+        if not any(wanted.values()):
+            return
+    for topic in videos:
+        yield from decode(topic, None, 0)
+
+
+def _as_raw(bgr: AnyArray) -> SimpleNamespace:
+    return SimpleNamespace(encoding="bgr8", height=bgr.shape[0], width=bgr.shape[1], step=0, data=bgr.tobytes())
 
 
 def read_sweeps(
-    location: str, stream: str, epoch: Literal["utc", "boot"] | None = None, more: Sequence[str] = ()
+    location: str,
+    stream: str,
+    epoch: Literal["utc", "boot"] | None = None,
+    more: Sequence[str] = (),
+    only_ns: Collection[int] | None = None,
 ) -> Iterator[Sweep]:
     """Reads the LiDAR sweeps of a topic, in the order of the bag. Damaged sweeps are skipped.
 
     `epoch` is that of the bag's `TimeBase`: log times replace stamps from a different clock, as in `SweepStream`.
+    `only_ns` are the log times of the wanted ones.
     """
-    for log_ns, message in _decoded_messages(location, more, stream, SWEEP_TYPES):
+    for _, log_ns, message in _decoded_messages(location, more, [stream], SWEEP_TYPES, only_ns):
         try:
             names = [str(field.name) for field in message.fields]
             if not {"x", "y", "z"} <= set(names):
@@ -250,29 +307,38 @@ def read_sweeps(
 
 
 def _decoded_messages(
-    location: str, more: Sequence[str], stream: str, kinds: Collection[str]
-) -> Iterator[tuple[int, Any]]:
-    """Decodes the messages of one topic and skips damaged ones."""
+    location: str,
+    more: Sequence[str],
+    streams: Collection[str],
+    kinds: Collection[str],
+    only_ns: Collection[int] | None,
+) -> Iterator[tuple[str, int, Any]]:
+    """Decodes the messages of some topics, all or those with these log times, and skips damaged ones."""
     from pipeline.readers.bags.bag_files import open_bag  # noqa: PLC0415 - needs optional packages
 
     with open_bag(location, more) as bag:
         decoders: dict[BagTopic, Decoder] = {}
 
         def wanted(topic: BagTopic) -> bool:
-            if topic.name != stream or normalize_type_name(topic.type) not in kinds:
+            if topic.name not in streams or normalize_type_name(topic.type) not in kinds:
                 return False
             with suppress(UndecodableError):
                 decoders[topic] = make_decoder(topic)
             return topic in decoders
 
+        bag.only_ns = None if only_ns is None else sorted(only_ns)
+        times_ns = set(bag.only_ns or ())
         for topic, log_ns, data in bag.messages(wanted):
+            if only_ns is not None and log_ns not in times_ns:
+                continue
             with suppress(UndecodableError):
                 if (message := decoders[topic](data)) is not None:
-                    yield log_ns, message
+                    yield topic.name, log_ns, message
         if not decoders:
             topics = sorted(name for name, kind in bag.topic_types.items() if normalize_type_name(kind) in kinds)
             raise InputError(
-                "E-BAG-03", "topic not found in the bag", where=location, found=f"no readable topic {stream}",
+                "E-BAG-03", "topic not found in the bag", where=location,
+                found=f"no readable topic {', '.join(streams)}",
                 expected=", ".join(topics) or "a topic of one of the types " + ", ".join(kinds),
                 hint="`epitransfer inspect` lists the topics of a bag",
             )  # fmt: skip

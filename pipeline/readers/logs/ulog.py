@@ -9,7 +9,7 @@ import mmap
 import re
 import struct
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -21,6 +21,7 @@ from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.readers.files import local_copy
 from pipeline.readers.flight_log import (
     CUT,
+    DELAY_SIGMA_S,
     E7_PER_DEG,
     FEEDBACK_SIGMA_S,
     FIX_3D,
@@ -35,6 +36,7 @@ from pipeline.readers.flight_log import (
     MessageTable,
     Nanoseconds,
     PositionStream,
+    Receiver,
     TimeBase,
     boot_time_base,
     complete_positions,
@@ -125,6 +127,21 @@ def read(location: str) -> FlightLog:
         fixed_wing=autopilot.parameter("MAV_TYPE") in FIXED_WING_TYPES,
         is_cut=found.is_cut,
     )
+
+
+def read_streamed_topics(
+    tables: Mapping[str, MessageTable], losses: list[str]
+) -> tuple[list[PositionStream], list[AttitudeStream]]:
+    """The same topics from a bag, by their names there. A bag has no parameters."""
+    fused, receivers, attitudes = [], [], []
+    for name, table in tables.items():
+        if table.stream in _RECEIVERS:
+            fixes = _read_receivers([table], None, Autopilot(), losses)
+            receivers += [replace(one, stream=name, receiver=Receiver()) for one in fixes]
+        elif table.stream == _FUSED and (found := _positions(table, None, losses)):
+            fused.append(replace(found, stream=name, delay_sigma_s=DELAY_SIGMA_S))
+        attitudes += [replace(one, stream=name) for one in _attitudes([table], losses)]
+    return [*(complete_positions(one, receivers) for one in fused), *receivers], attitudes
 
 
 def _select(tables: Iterable[MessageTable], *names: str) -> list[MessageTable]:

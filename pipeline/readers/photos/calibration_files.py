@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Hashable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -13,6 +15,7 @@ import yaml
 from pipeline.engine import limits
 from pipeline.engine.errors import InputError
 from pipeline.engine.text_encodings import decode_text
+from pipeline.geometry.arrays import Floats
 from pipeline.geometry.cameras import Camera
 from pipeline.readers.calibration_checks import StatedCamera, check_matrix
 from pipeline.readers.files import NoAliasLoader, load_yaml
@@ -40,6 +43,9 @@ _PLAIN = str.maketrans({"\t": "  ", "\xa0": " ", "\u2212": "-", "\u201c": '"', "
 _MODELS = {
     **dict.fromkeys(("plumb_bob", "rational_polynomial", "brown", "radtan"), "brown"),
     **dict.fromkeys(("equidistant", "fisheye", "kannala_brandt"), "fisheye"),
+    # RealSense. Its variants all project forwards, and differ only in products of small coefficients.
+    **dict.fromkeys(("brown conrady", "inverse brown conrady", "modified brown conrady"), "brown"),
+    "kannala brandt4": "fisheye",
     "none": "pinhole",
     "": "",
 }
@@ -125,6 +131,44 @@ def parse_lens_accuracy(data: bytes, where: str = "") -> dict[str, float]:
                     hint="correct or remove this line; times are in seconds, and 1 % of the focal length is 0.01",
                 )  # fmt: skip
     return found
+
+
+@dataclass(frozen=True, slots=True)
+class KalibrCamera:
+    """A camera of Kalibr's chain."""
+
+    topic: str
+    lens: bytes  # its section, as a calibration file of its own
+    imu_from_cam: Floats | None  # (4, 4)
+    time_shift_s: float | None  # the IMU's time minus the camera's
+
+    def fits(self, topic: str) -> bool:
+        """Whether a topic has its images, also compressed or in a namespace."""
+        return bool(self.topic) and f"/{self.topic.strip('/')}/" in f"/{topic}/"
+
+
+def parse_kalibr_cameras(data: bytes, where: str = "") -> list[KalibrCamera]:
+    """The sections cam0, cam1 and so on; none in another file."""
+    limits.check_limit(limits.CALIBRATION_BYTES, len(data), where)
+    try:
+        chains = [one for one in _load_documents(decode_text(data))[:1] if isinstance(one, Mapping)]
+        sections = [one for chain in chains for key, one in chain.items() if re.fullmatch(r"cam\d+", str(key))]
+        return [_parse_kalibr_camera(one) for one in sections if isinstance(one, Mapping)]
+    except ValueError as error:
+        raise _invalid_calibration_error(where, str(error)) from error
+
+
+def _parse_kalibr_camera(section: Mapping[str, object]) -> KalibrCamera:
+    imu_from_cam = None
+    for key in sorted({"T_cam_imu", "T_imu_cam"} & section.keys()):
+        numbers = _numbers(section[key])
+        matrix = np.resize(numbers, (4, 4))
+        if numbers[12:] != [0.0, 0.0, 0.0, 1.0] or abs(np.linalg.det(matrix) - 1.0) > 0.01:
+            raise ValueError(f"{key} is no rigid transform of four rows")
+        imu_from_cam = matrix if key == "T_imu_cam" else np.linalg.inv(matrix)
+    shift_s = next(iter(_numbers(section.get("timeshift_cam_imu", []))), None)
+    lens = json.dumps(section, default=str, skipkeys=True).encode()
+    return KalibrCamera(str(section.get("rostopic", "")), lens, imu_from_cam, shift_s)
 
 
 def _load_documents(text: str) -> list[object]:
@@ -256,7 +300,7 @@ def camera_from_parameters(
     if len(matrix) != 9:
         raise _invalid_calibration_error(where, f"a camera matrix of {len(matrix)} numbers instead of 9, row by row")
     if stated.strip().lower() not in _MODELS:
-        known = ", ".join(name for name in _MODELS if name)
+        known = ", ".join(name for name in _MODELS if name and " " not in name)
         raise _invalid_calibration_error(where, f"distortion_model {stated}, which is none of {known}")
     model = _MODELS[stated.strip().lower()] or "brown"
     # OpenCV pads the coefficients with zeros, up to 14.

@@ -25,7 +25,12 @@ from pipeline.readers.calibration_checks import (
 )
 from pipeline.readers.files import read_source
 from pipeline.readers.photos import makers
-from pipeline.readers.photos.calibration_files import LARGEST_PX, parse_lens_accuracy, parse_stated_camera
+from pipeline.readers.photos.calibration_files import (
+    LARGEST_PX,
+    parse_kalibr_cameras,
+    parse_lens_accuracy,
+    parse_stated_camera,
+)
 from pipeline.readers.photos.dji_tags import UnusablePhotoError, find_rotating_viewer
 from pipeline.readers.photos.photo_tags import Exif, Xmp, parse_numbers, xmp_number
 
@@ -603,9 +608,11 @@ def _scale_calibration(camera: Camera, width: int, height: int, source: str) -> 
     return camera.resize(width, height)
 
 
-def read_calibration(location: str) -> CameraCalibration:
-    """Reads the calibration file of a camera."""
+def read_calibration(location: str, topic: str = "") -> CameraCalibration:
+    """Reads the calibration file of a camera. Of several cameras, that with the topic of the images counts."""
     data = read_source(location, limits.CALIBRATION_BYTES.most + 1)
+    if topic:
+        data = next((one.lens for one in parse_kalibr_cameras(data, location) if one.fits(topic)), data)
     lens, stated = parse_stated_camera(data, location), parse_lens_accuracy(data, location)
     camera = lens.image_camera()
     found = CameraCalibration.calibrated(camera, f"calibration file {location.rpartition('/')[2]}")

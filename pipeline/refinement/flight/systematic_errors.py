@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import compress
 
 import numpy as np
@@ -197,6 +197,15 @@ def model_systematic_errors(
         _Error(["mount"] * 3, of_takeoff * common_rad, turns=gimbal),
         _Error(["place", "place", "start height"], of_takeoff * common_m, shifts=_ENU),
     ]
+    if all(pose.body_axes is not None for pose in poses):
+        # A mount and a delay are all that such poses share.
+        body, turn_rad_s = np.array([pose.body_axes for pose in poses]), np.array([pose.turn_rad_s for pose in poses])
+        constants[:3] = [
+            _Error(BORESIGHT, common_rad.max(), turns=body[:, :, ::-1]),
+            _Error([CLOCK], of_positions.delay_s, turns=turn_rad_s[:, :, None], shifts=velocity[:, :, None]),
+            _Error(LEVER, of_positions.lever_m, shifts=body),
+        ]
+        further = [replace(error, sigma=0.0) for error in further]
 
     names, sigma, effect = _stack(constants, len(poses))
     drift_effect = _stack([compass, *further], len(poses))[2]

@@ -1,0 +1,245 @@
+"""The rig of a bag: the topic for each role, the axes, height datum, mount and delay, and where each comes from."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from pathlib import PurePath
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats
+from pipeline.geometry.rotations import (
+    mount_angles,
+    quaternion_from_rotation,
+)
+from pipeline.georeferencing._reference_topics import choose_references
+from pipeline.georeferencing.bag_topics import select_topics, split_topics
+from pipeline.georeferencing.log_streams import CameraOffsets, LogStreams, Mount
+from pipeline.georeferencing.sensor_frames import place_sensor, vehicle_edges
+from pipeline.readers.bags._drivers import find_driver, find_stream_driver, find_topic
+from pipeline.readers.bags._message_streams import find_handler
+from pipeline.readers.flight_log import DELAY_SIGMA_S, FixedTransform, FlightLog, ImageStream, SweepStream
+from pipeline.readers.photos.calibration_files import KalibrCamera
+
+# On each axis: a camera is somewhere on a small drone.
+_LEVER_SIGMA_M = 0.15
+# Of angles that are typed without a lever arm, and the least one of those from the photos.
+BORESIGHT_SIGMA_RAD = np.radians(3.0)
+# Types of other packages that may hold a measurement of some role.
+_SENSOR = re.compile(
+    r"image|video|cloud|scan|lidar|packet|gps|gnss|navpvt|rtk|fix|pose|odom|position|attitude|gimbal|rigid"
+)
+_NO_SENSOR = re.compile(r"parameter|setpoint|target|status|std_msgs|twist|velocity|home")
+_IMU = re.compile(r"(?:^|[/_])imu", re.IGNORECASE)
+
+
+class RigOrigin(StrEnum):
+    """Where a value comes from."""
+
+    SETTING = "setting"
+    TRANSFORM = "transform"
+    FILE = "calibration file"
+    DRIVER = "known driver"
+    BAG = "bag"
+    CONVENTION = "convention of ROS"
+    PHOTOS = "photos"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class RigSettings:
+    """What the user says of the rig; None leaves a value to the bag."""
+
+    image_topic: str | None = None
+    pose_topic: str | None = None
+    lidar_topic: str | None = None
+    depth_topic: str | None = None
+    mount: Mount = field(default_factory=Mount)
+    up_axis: str | None = None
+    height_datum: str | None = None
+    delay_s: float | None = None
+    camera_file: str | None = None
+    kalibr: Sequence[KalibrCamera] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Rig:
+    """What the streams of a bag do not hold themselves."""
+
+    lidar: SweepStream | None
+    depth: ImageStream | None
+    values: Mapping[str, tuple[str, RigOrigin]]  # by role, as the user reads them
+    unused: Mapping[str, str]  # the reason by topic
+
+    def with_value(self, role: str, value: str, origin: RigOrigin) -> Rig:
+        """The rig after something else has shown a value."""
+        return replace(self, values={**self.values, role: (value, origin)})
+
+    def comes_from(self, role: str, *origins: RigOrigin) -> bool:
+        """Whether it has this value, from one of these origins."""
+        return role in self.values and self.values[role][1] in origins
+
+    def list_rows(self) -> list[tuple[str, str, str]]:
+        """Role, value and origin; for a topic that is not used, the reason."""
+        rows = [(role, value, str(origin)) for role, (value, origin) in self.values.items()]
+        return rows + [("not used", topic, reason) for topic, reason in self.unused.items()]
+
+    def tabulate(self, location: str) -> list[str]:
+        """The lines of a small table."""
+        rows = self.list_rows()
+        width = max(len(value) for _, value, _ in rows)
+        return [f"rig of {PurePath(location).name}", *(f"  {a:<11}{b:<{width}}  {c}" for a, b, c in rows)]
+
+
+def work_out_rig(
+    log: FlightLog, select: Callable[..., LogStreams], settings: RigSettings
+) -> tuple[LogStreams, ImageStream, Rig]:
+    """The streams, images and rig of a bag with images; `select` is `select_streams` with the user's settings."""
+    calibrated = [one.stream for one in log.images if any(camera.fits(one.stream) for camera in settings.kalibr)]
+    image_topic = settings.image_topic or (calibrated[0] if len(calibrated) == 1 else None)
+    streams, images = select_topics(log, select, settings.pose_topic, image_topic, has_images=True)
+    assert images is not None  # noqa: S101 - they were asked for
+    kalibr = next((one for one in settings.kalibr if one.fits(images.stream) or len(settings.kalibr) == 1), None)
+    notes, mount_origin = [], RigOrigin.TRANSFORM
+    if kalibr and kalibr.imu_from_cam is not None:
+        if with_imu := _attach_to_imu(log, streams, images, kalibr.imu_from_cam):
+            streams, images = select_topics(with_imu, select, settings.pose_topic, images.stream, has_images=True)
+            assert images is not None  # noqa: S101
+            mount_origin = RigOrigin.FILE
+        else:
+            notes.append("Kalibr's mount and time shift are not used: nothing says that the poses are those of its IMU")
+    shift_s = kalibr.time_shift_s if kalibr and mount_origin is RigOrigin.FILE else None
+    lidar, depth = choose_references(streams.log, images, settings.lidar_topic, settings.depth_topic, notes)
+    values = _describe_topics(streams, images, lidar, depth, settings)
+    if streams.track:
+        streams, of_camera = _find_offsets(streams, images, settings, mount_origin, shift_s)
+        values |= _describe_world(streams, settings) | of_camera
+    used = [images, lidar, depth, streams.track, streams.gimbal, None if streams.local else streams.vehicle]
+    unused, unknown = _list_unused(log, " ".join(one.stream for one in used if one).split())
+    if unknown:
+        notes.append(f"these topics are not used, since their types have no reader: {', '.join(unknown)}")
+    streams = replace(streams, log=replace(streams.log, losses=(*streams.log.losses, *notes)))
+    return streams, images, Rig(lidar, depth, values, unused)
+
+
+def _attach_to_imu(log: FlightLog, streams: LogStreams, images: ImageStream, imu_from_cam: Floats) -> FlightLog | None:
+    """The log with the camera on the IMU; None unless the poses lead to exactly one IMU."""
+    if (body := streams.local or streams.vehicle) is None:
+        return None
+    imus = {
+        edge.child for edge in vehicle_edges(log) if _IMU.search(edge.child) and place_sensor(log, edge.child, body)
+    }
+    if _IMU.search(body.child) or (body.child and "vins" in body.stream):
+        imus = {body.child}
+    if len(imus) != 1:
+        return None
+    frame = f"{images.frame} (Kalibr)"
+    turn = quaternion_from_rotation(imu_from_cam[:3, :3])
+    return replace(
+        log,
+        transforms=(*log.transforms, FixedTransform(imus.pop(), frame, imu_from_cam[:3, 3], turn, "Kalibr")),
+        images=tuple(replace(one, frame=frame) if one is images else one for one in log.images),
+    )
+
+
+def _find_offsets(
+    streams: LogStreams, images: ImageStream, settings: RigSettings, origin: RigOrigin, shift_s: float | None
+) -> tuple[LogStreams, dict[str, tuple[str, RigOrigin]]]:
+    """The delay and the mount of the camera. What is unknown of them gets a sigma."""
+    is_placed = place_sensor(streams.log, images.frame, streams.local or streams.vehicle, streams.positions) is not None
+    origin = origin if is_placed else RigOrigin.UNKNOWN
+    of_lever = RigOrigin.SETTING if any(settings.mount.lever_arm_m) else origin
+    delay_s, of_delay = 0.0, RigOrigin.UNKNOWN
+    if settings.delay_s is not None:
+        delay_s, of_delay = settings.delay_s, RigOrigin.SETTING
+    elif shift_s is not None:
+        delay_s, of_delay = shift_s, RigOrigin.FILE
+    elif streams.local and np.isin(streams.local.time_ns, images.time_ns).mean() > 0.5:
+        # These poses were computed for the images.
+        of_delay = RigOrigin.BAG
+    offsets = CameraOffsets(delay_s)
+    if streams.local and not streams.gimbal:
+        if of_delay is RigOrigin.UNKNOWN:
+            offsets = replace(offsets, delay_sigma_s=DELAY_SIGMA_S)
+        if of_lever is RigOrigin.UNKNOWN:
+            offsets = replace(offsets, lever_sigma_m=_LEVER_SIGMA_M, boresight_sigma_rad=BORESIGHT_SIGMA_RAD)
+    lever = "forward {:.3f}, right {:.3f}, down {:.3f} m".format(*streams.lever_arm_m.round(3) + 0.0)
+    boresight = describe_boresight(streams.body_from_camera), RigOrigin.SETTING if streams.mount_stated else origin
+    values = {
+        "boresight": (streams.gimbal.stream, RigOrigin.BAG)
+        if streams.gimbal and not streams.mount_stated
+        else boresight,
+        "lever arm": ("-" if of_lever is RigOrigin.UNKNOWN else lever, of_lever),
+        "delay": ("-" if of_delay is RigOrigin.UNKNOWN else f"{delay_s:+.3f} s", of_delay),
+    }
+    return replace(streams, offsets=offsets), values
+
+
+def describe_boresight(body_from_camera: Floats | None) -> str:
+    """The angles of a mount."""
+    if body_from_camera is None:
+        return "-"
+    angles_deg = np.degrees(mount_angles(body_from_camera))
+    return "yaw {:.1f}, pitch {:.1f}, roll {:.1f} deg".format(*angles_deg.round(1) + 0.0)
+
+
+def _describe_topics(
+    streams: LogStreams,
+    images: ImageStream,
+    lidar: SweepStream | None,
+    depth: ImageStream | None,
+    settings: RigSettings,
+) -> dict[str, tuple[str, RigOrigin]]:
+    named = {settings.image_topic, settings.lidar_topic, settings.depth_topic, *split_topics(settings.pose_topic)}
+
+    def describe(stream: str | None) -> tuple[str, RigOrigin]:
+        if stream is None:
+            return "-", RigOrigin.UNKNOWN
+        if stream in named:
+            return stream, RigOrigin.SETTING
+        driver = find_stream_driver(streams.log, stream).name
+        return (f"{stream} ({driver})", RigOrigin.DRIVER) if driver else (stream, RigOrigin.BAG)
+
+    lens = describe(next((one.stream for one in streams.log.cameras if one.frame == images.frame), None))
+    further = {"attitudes": None if streams.local else streams.vehicle, "LiDAR": lidar, "depth": depth}
+    return {
+        "images": describe(images.stream),
+        "lens": (PurePath(settings.camera_file).name, RigOrigin.FILE) if settings.camera_file else lens,
+        "poses": describe(streams.track.stream if streams.track else None),
+        **{role: describe(one.stream) for role, one in further.items() if one},
+    }
+
+
+def _describe_world(streams: LogStreams, settings: RigSettings) -> dict[str, tuple[str, RigOrigin]]:
+    driver = find_stream_driver(streams.log, streams.track.stream if streams.track else "")
+    if streams.local:
+        origin = RigOrigin.DRIVER if driver.is_z_up else RigOrigin.CONVENTION
+        return {"up axis": (settings.up_axis, RigOrigin.SETTING) if settings.up_axis else ("z", origin)}
+    if settings.height_datum:
+        return {"heights": (settings.height_datum, RigOrigin.SETTING)}
+    origin = RigOrigin.DRIVER if driver.name else RigOrigin.CONVENTION
+    return {"heights": (driver.height_datum, origin) if driver.height_datum else ("as logged", RigOrigin.UNKNOWN)}
+
+
+def _list_unused(log: FlightLog, used: Sequence[str]) -> tuple[dict[str, str], list[str]]:
+    """The reason by topic of a sensor, and those that have no reader."""
+    streams = [one.stream for some in (log.images, log.sweeps, log.positions, log.attitudes, log.poses) for one in some]
+    read = {find_topic(stream) for stream in streams if ">" not in stream}
+    reasons, unknown = {}, []
+    for topic, kind in log.metadata["topics"].items():
+        words = f"{topic.rpartition('/')[2]} {kind}".lower()
+        if topic in used or not log.counts.get(topic):
+            continue
+        if reason := find_driver(topic, kind).unused:
+            reasons[topic] = reason
+        elif topic in read:
+            reasons[topic] = "not chosen"
+        elif kind.endswith("/Imu"):
+            reasons[topic] = "it has no orientation"
+        elif not find_handler(topic, kind) and _SENSOR.search(words) and not _NO_SENSOR.search(words):
+            reasons[topic] = f"no reader for {kind}"
+            unknown.append(topic)
+    return reasons, unknown

@@ -1,0 +1,187 @@
+"""The steps of `ingest` for the rigs of bags: the photos revise them, and the run keeps them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path, PurePath
+
+import numpy as np
+import pyarrow as pa
+
+from pipeline.engine.errors import MissingInformationError
+from pipeline.engine.facts import IngestFacts, RigidMount
+from pipeline.engine.progress import say
+from pipeline.engine.stage import Context
+from pipeline.flight import numpy_column, numpy_columns
+from pipeline.geodesy.enu import EnuFrame
+from pipeline.geometry.poses import CameraPose
+from pipeline.geometry.rotations import (
+    FRD_FROM_RDF,
+    mount_angles,
+    rotation_from_quaternion,
+)
+from pipeline.georeferencing._rig import BORESIGHT_SIGMA_RAD, RigOrigin, describe_boresight
+from pipeline.georeferencing._sweep_plans import plan_sweeps
+from pipeline.georeferencing.camera_pose import camera_poses
+from pipeline.georeferencing.log_sources import LogSource
+from pipeline.georeferencing.log_streams import LogStreams, Mount
+from pipeline.georeferencing.photo_poses import LogStamp
+from pipeline.georeferencing.stream_extraction import find_calibration
+from pipeline.images.image_files import RUN_IMAGES
+from pipeline.orientation._rig_checks import fit_boresight, fits_other_lens, is_y_up
+from pipeline.orientation.oriented_tables import OrientedTables
+from pipeline.readers.files import find_logs
+from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
+from stages.runs.settings import IngestConfig
+
+Images = Sequence[tuple[PhotoRecord, LogStamp]]
+
+
+def check_lenses(context: Context, sources: Sequence[LogSource], images: Images) -> tuple[list[LogSource], Images]:
+    """Gives the images of each bag the lens that fits them: that of raw images, or that of rectified ones."""
+    revised, changed = list(sources), {}
+    for number, source in enumerate(sources):
+        log, rig = source.streams.log, source.rig
+        named = next((one for one in log.cameras if source.images and one.frame == source.images.frame), None)
+        if not (rig and named and named.other) or rig.comes_from("lens", RigOrigin.FILE):
+            continue
+        own = _select(images, number)
+        files = [context.output_path("images") / record.location.removeprefix(RUN_IMAGES) for record, _ in own]
+        if own and fits_other_lens(files, _find_poses(source.streams, own), named.camera, named.other.camera):
+            lens = find_calibration(replace(log, cameras=(named.other,)), "")
+            changed |= {
+                one.location: read_photo(str(file), lens).camera for (one, _), file in zip(own, files, strict=True)
+            }
+            revised[number] = replace(source, rig=rig.with_value("lens", named.other.stream, RigOrigin.PHOTOS))
+            context.warn(
+                f"{log.location}: the images fit {named.other.stream}, whether their topic is called rectified or not"
+            )
+    return revised, [(replace(one, camera=changed.get(one.location, one.camera)), stamp) for one, stamp in images]
+
+
+def check_up_axes(context: Context, sources: Sequence[LogSource], images: Images) -> list[LogSource]:
+    """Turns local poses upright if their cameras show that y points up."""
+    revised = list(sources)
+    for number, source in enumerate(sources):
+        rig, own = source.rig, _select(images, number)
+        if (
+            rig
+            and own
+            and rig.comes_from("up axis", RigOrigin.CONVENTION)
+            and is_y_up(_find_poses(source.streams, own))
+        ):
+            rig = rig.with_value("up axis", "y", RigOrigin.PHOTOS)
+            revised[number] = replace(source, streams=source.streams.with_y_up(), rig=rig)
+            context.warn(
+                f"{source.streams.log.location}: the photos are upright if y points up, so the map has (x, -z, y) of "
+                "the poses. To keep their axes: --set ingest.up_axis=z"
+            )
+    return revised
+
+
+def estimate_mounts(
+    context: Context, sources: Sequence[LogSource], images: Images, oriented: OrientedTables
+) -> list[LogSource] | None:
+    """The sources with the boresights that the photos show; None if no local poses need one.
+
+    With GNSS, the attitudes from the photos are better than the logged ones, and stay.
+    """
+    frames = oriented.tables["frames"]
+    replaced = {name for name, verdict in oriented.verdicts.items() if verdict.yaw}
+    names, locations = frames["frame_id"].to_pylist(), frames["image"].to_pylist()
+    row_of = {location: row for row, location in enumerate(locations) if names[row] in replaced}
+    revised, is_changed = list(sources), False
+    for number, source in enumerate(sources):
+        streams, every = source.streams, _select(images, number)
+        own = [one for one in every if one[0].location in row_of]
+        if not (source.rig and streams.track) or streams.gimbal or 2 * len(own) <= len(every):
+            continue
+        some = frames.take([row_of[record.location] for record, _ in own])
+        seen = rotation_from_quaternion(numpy_columns(some, ("qw", "qx", "qy", "qz")))
+        ahead = _find_poses(replace(streams, body_from_camera=np.eye(3)), own).rotation
+        if (mount := fit_boresight(ahead @ FRD_FROM_RDF.T, seen @ FRD_FROM_RDF.T)) is None:
+            continue
+        rig = source.rig.with_value("boresight", describe_boresight(mount), RigOrigin.PHOTOS)
+        if streams.local is None:
+            angles = "yaw_deg={:.0f}, pitch_deg={:.0f}, roll_deg={:.0f}".format(*np.degrees(mount_angles(mount)))
+            say(f"note: the photos show the boresight of the camera: --set 'ingest.mount={{{angles}}}'")
+            continue
+        if streams.body_from_camera is not None:
+            context.warn(f"{streams.log.location}: the given boresight does not fit the photos, and is not used")
+        sigmas_deg = numpy_columns(some, ("sigma_yaw_deg", "sigma_pitch_deg", "sigma_roll_deg"))
+        sigma_rad = max(BORESIGHT_SIGMA_RAD, float(np.radians(np.median(sigmas_deg.max(axis=1)))))
+        streams = replace(
+            streams, body_from_camera=mount, offsets=replace(streams.offsets, boresight_sigma_rad=sigma_rad)
+        )
+        revised[number], is_changed = replace(source, streams=streams, rig=rig), True
+    return revised if is_changed else None
+
+
+def _select(images: Images, number: int) -> Images:
+    return [(record, stamp) for record, stamp in images if stamp.log_index == number and not record.image_problem]
+
+
+def _find_poses(streams: LogStreams, images: Images) -> CameraPose:
+    if streams.track is None:
+        return CameraPose(np.full((len(images), 3, 3), np.nan), np.full((len(images), 3), np.nan))
+    found = camera_poses(streams, np.array([stamp.log_ns + streams.offsets.delay_ns for _, stamp in images], np.int64))
+    return CameraPose(found.rotation, found.centre_m)
+
+
+def count_references(sources: Sequence[LogSource], depth_folder: Path) -> IngestFacts:
+    """What the bags offer for a score."""
+    returns = sum(one.rig.lidar.points for one in sources if one.rig and one.rig.lidar and one.streams.track)
+    facts, count = IngestFacts(sweep_points=returns), len([*depth_folder.glob("*.png")])
+    return facts | IngestFacts(depth_images=count) if count else facts
+
+
+def keep_rigs(sources: Sequence[LogSource]) -> IngestFacts:
+    """Prints the rigs; returns them, with the mount that the adjustment starts from."""
+    facts, rows = IngestFacts(), {}
+    for source in sources:
+        streams = source.streams
+        if source.rig:
+            rows[PurePath(streams.log.location).name] = source.rig.list_rows()
+            say("\n".join(source.rig.tabulate(streams.log.location)))
+        if streams.offsets.is_uncertain and streams.body_from_camera is not None:
+            angles_deg = np.degrees(mount_angles(streams.body_from_camera)).tolist()
+            lever_m = streams.lever_arm_m.tolist()
+            mount = RigidMount(angles_deg=angles_deg, lever_arm_m=lever_m, delay_s=streams.offsets.delay_s)
+            facts = IngestFacts(rigid_mount=mount)
+    return facts | IngestFacts(rigs=rows) if rows else facts
+
+
+def write_sweep_plans(
+    config: IngestConfig,
+    context: Context,
+    sources: Sequence[LogSource],
+    images: Images,
+    frames: pa.Table,
+    origin: EnuFrame | None,
+    mount: Mount | None,
+) -> IngestFacts:
+    """Writes what `score` needs to place the sweeps of each bag."""
+    frames, returns = frames.filter(frames["usable"]), 0
+    frame_of = dict(zip(frames["image"].to_pylist(), frames["frame_id"].to_pylist(), strict=True))
+    for number, source in enumerate(sources):
+        times_ns = {
+            frame_of[one.location]: at.log_ns for one, at in _select(images, number) if one.location in frame_of
+        }
+        if not (source.rig and (lidar := source.rig.lidar) and source.images and source.streams.track and times_ns):
+            continue
+        try:
+            plan = plan_sweeps(
+                source.streams, lidar, source.images.frame, times_ns, mount, origin, config.lidar_clock_offset_s
+            )
+        except MissingInformationError as error:
+            # The points do not need the sweeps. Without them, `score` reports that it has no reference.
+            context.warn(f"LiDAR scans of {lidar.stream} are skipped: {error.message}. What to do: {error.hint}")
+            continue
+        # The photos' heights may have been converted to the ellipsoid.
+        geoid_m = np.array([0.0, 0.0, np.median(np.nan_to_num(numpy_column(frames, "geoid_m")))])
+        files = [find_logs(config.bags).index(name) for name in (source.streams.log.location, *source.more)]
+        plan = replace(plan, position_m=plan.position_m + geoid_m, files=files)
+        plan.save(context.output_path("sweeps") / f"bag-{number:02d}.npz")
+        returns += lidar.points
+    return IngestFacts(sweep_points=returns)

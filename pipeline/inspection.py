@@ -22,6 +22,7 @@ from pipeline.engine.errors import EpiTransferError, InputError, MissingInformat
 from pipeline.engine.extras import missing_package_error
 from pipeline.engine.work import Work
 from pipeline.flight import numpy_column, numpy_columns
+from pipeline.georeferencing.camera_clock import LOCAL_TIME_SOURCES
 from pipeline.georeferencing.exposure_marks import assign_marks
 from pipeline.georeferencing.ingest import mark_copies, read_exposure_marks
 from pipeline.georeferencing.ingest_tables import build_tables
@@ -75,6 +76,7 @@ _NO_POSITIONS = (
     "(--logs FILE), control points (refine.control_points) or a known length (refine.distances)"
 )
 _FOCAL_QUESTION = "whether they give the focal length (if not, add --camera FILE)"
+_LOCAL_TIME = "unknown: these times are local, and not UTC"
 PhotoReader = Callable[[str], PhotoRecord]
 _LogReader = Callable[[str], FlightLog]
 
@@ -105,6 +107,8 @@ def _describe_boot(log: FlightLog) -> dict[str, Any]:
         "counts": dict(log.counts),
         **({"topics": len(log.counts)} if is_bag(log) else {}),
         "time": [datetime.fromtimestamp(value / 1e9, UTC).isoformat() for value in utc_ns],
+        **({"time_zone": _LOCAL_TIME} if log.time_base.is_local else {}),
+        **({"videos_s": [[a / 1e9, b / 1e9] for a, b in log.recordings]} if log.recordings else {}),
         "duration_s": round(float(ends_ns[1] - ends_ns[0]) / 1e9, 3) if timed else "",
         "clock": _describe_clock(line),
         "clock_problem": clock_problem(log, line.clock),
@@ -292,6 +296,7 @@ def describe_photos(source: str, records: Sequence[PhotoRecord]) -> dict[str, An
         "without_position": sum(not r.image_problem and r.position is None for r in records),
         "without_attitude": sum(not r.image_problem and r.attitude is None for r in records),
         "time": _time_range(record.time for record in usable if record.time),
+        **({"time_zone": _LOCAL_TIME} if any(one.time_source in LOCAL_TIME_SOURCES for one in usable) else {}),
         "clock": _counts(record.time_source or "no time" for record in usable),
         "cameras": [dict(zip(keys, (*camera, count), strict=True)) for camera, count in sorted(cameras.items())],
         **({"bands": left_out} if left_out else {}),

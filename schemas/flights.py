@@ -7,7 +7,7 @@ from schemas.points import BBOX
 
 FLIGHTS = TableSchema(
     "flights",
-    2,
+    3,
     "One row for each flight of a dataset.",
     (
         text("flight_id", "As in its points."),
@@ -37,5 +37,6 @@ FLIGHTS = TableSchema(
         text("key", "Changes with the points, their verdict and their errors."),
         float64("shape_error_m", "m", "Of a typical height, without the datum of the sparse map.", nullable=True),
         Column("shape_source", pa.string(), "As `within_source`; null for flights of earlier versions.", nullable=True),
+        Column("clock", pa.string(), "Of all its times: utc, or local if the time zone is unknown.", nullable=True),
     ),
 )

@@ -32,7 +32,7 @@ POINTS = TableSchema(
         float32("depth_m", "m", "Depth of the best observation.", frame="ref RDF"),
         float32("parallax_deg", "deg", "Parallax of the best observation."),
         *(Column(name, pa.uint8(), "Colour in the best observation.", "1") for name in ("red", "green", "blue")),
-        time_ns("time", "Exposure time of the best observation.", nullable=True),
+        time_ns("time", "Exposure time of the best observation; local if the metadata `clock` says so.", nullable=True),
         text("tile", "Tile that contains the point."),
         Column("bbox", BBOX, "Bounding box of the geometry, for spatial filters.", "m", "dataset CRS"),
         Column("flight_id", pa.string(), "The flight; see ingest.flight_id.", nullable=True),

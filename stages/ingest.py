@@ -10,6 +10,7 @@ from itertools import chain
 import numpy as np
 import pyarrow as pa
 
+from pipeline.engine.errors import EpiTransferError
 from pipeline.engine.facts import Conversion, IngestFacts, UnusedInputs
 from pipeline.engine.limits import CALIBRATION_BYTES
 from pipeline.engine.progress import say
@@ -104,12 +105,14 @@ def run(config: IngestConfig, context: Context, options: OrientationOptions = AL
     root, photos = config.photo_root(), config.photo_files()
     # First, since a log that was left out may be why the stage fails.
     unused = _list_unused_files(config, context)
-    sources = align_videos(context, _read_sources(config, context, mount), options)
+    unread_logs: list[EpiTransferError] = []
+    sources = align_videos(context, _read_sources(config, context, mount, unread_logs), options)
     topic = next((source.images.stream for source in sources if source.rig and source.images), "")
     calibration = read_calibration(config.camera, topic) if config.camera else None
     sources, images = _extract_images(config, context, sources, calibration)
     logged = [find_calibration(source.streams.log, "") for source in sources if not source.images]
     every, of_panels = _read_photos(config, context, photos, calibration or next(filter(None, logged), None))
+    _do_without(context, unread_logs, every, sources)
     marks, unread = ingest.read_exposure_marks(photos)
     inputs = _Inputs(config, context, options, root, photos, sources, images, marks)
     facts, attempt = orient_best_lens(context, every, partial(_orient_photos, inputs))
@@ -154,6 +157,17 @@ def _extract_images(
     )
     sources, checked = rigs.check_lenses(context, sources, images)
     return rigs.check_up_axes(context, sources, checked), checked
+
+
+def _do_without(
+    context: Context, unread: Sequence[EpiTransferError], photos: Sequence[PhotoRecord], sources: Sequence[LogSource]
+) -> None:
+    """A log that cannot be read stops the run only if nothing else has the positions."""
+    placed = [one.position is not None for one in photos if not one.image_problem]
+    for error in unread:
+        if not (2 * sum(placed) > len(placed) or any(source.streams.track for source in sources)):
+            raise error
+        context.warn(f"{error.where} is skipped: {error.message}. The run has positions without it")
 
 
 def _keep_rigs(inputs: _Inputs, attempt: _Attempt) -> IngestFacts:
@@ -244,7 +258,9 @@ def _offset_s(config: IngestConfig) -> float | None:
     return None if config.clock_offset_s == "auto" else float(config.clock_offset_s)
 
 
-def _read_sources(config: IngestConfig, context: Context, mount: Mount) -> list[LogSource]:
+def _read_sources(
+    config: IngestConfig, context: Context, mount: Mount, spare: list[EpiTransferError]
+) -> list[LogSource]:
     logs, bags, videos = find_logs(config.logs), find_logs(config.bags), find_videos(config.videos)
     # A problem is an error for a log that is listed itself, and a warning for one found in a folder.
     named = frozenset([*as_list(config.logs), *as_list(config.bags)])
@@ -277,7 +293,9 @@ def _read_sources(config: IngestConfig, context: Context, mount: Mount) -> list[
         )
     if not bags and (config.lidar_topic or config.depth_topic):
         context.warn("ingest.lidar_topic and ingest.depth_topic are not used without ingest.bags")
-    return read_sources(context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader, rig)
+    return read_sources(
+        context, logs, bags, videos, named, select, config.pose_topic, config.image_topic, reader, rig, spare
+    )
 
 
 def _list_unused_files(config: IngestConfig, context: Context) -> list[UnusedInputs]:

@@ -39,8 +39,7 @@ export FIRST_WORKFLOW
 
 # Every flight is asked each time: `epitransfer` knows by checksums what changed, where Make would only see dates.
 # The loop is the shell's, because Make cannot have spaces in the names of targets.
-# A flight that has no unit or shows no ground gives no site, with exit code 4 or 5. Nor is it a failure if
-# `collect` names a flight that it cannot convert.
+# A flight that has no unit or shows no ground gives no site, with exit code 4 or 5.
 .PHONY: all
 all: | season.toml
 	@cell() { printf '"%s"' "$$(printf %s "$$1" | sed -e 's/"/""/g' -e "s/^[=+@-]/'&/")"; }; \
@@ -78,7 +77,7 @@ all: | season.toml
 	cp runs/.flights.part $$table && mv runs/.flights.part runs/.flights.csv || exit 2; \
 	printf '\n== %s\n' $$table; sed -n 's/^"\(.*\)",\([a-z 0-9]*\),\([a-z ]*\),".*/\1: \3; deliverables \2/p' $$table; \
 	set --; while IFS= read -r run; do set -- "$$@" "$$run"; done < runs/.mapped; \
-	test $$# -eq 0 || { printf '\n== %s\n' "$$DATASET"; epitransfer collect "$$@" --to "$$DATASET"; } || test $$? -eq 4 || exit 1; \
+	test $$# -eq 0 || { printf '\n== %s\n' "$$DATASET"; epitransfer collect "$$@" --to "$$DATASET"; } || exit 1; \
 	test $$failed -eq 0
 
 # `make -B` runs this rule although the file exists.

@@ -40,7 +40,7 @@ def test_a_case_is_worse_by_a_right_photo_a_wrong_one_or_a_tenth_of_its_error(no
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("case", "photos"),
-    [("street", 8), ("fisheye", 8), *((name, 15) for name in ("rows3-rtk", "rows7-plain", "rows2-none"))],
+    [("street", 8), ("fisheye", 8), *((name, 15) for name in ("rows3-rtk", "rows7-plain", "rows1-rtk", "rows2-none"))],
 )
 def test_rendered_hard_cases_have_their_true_shape(case, photos, tmp_path):
     figures = replay_case(case, tmp_path, tmp_path / "runs")

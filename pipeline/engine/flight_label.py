@@ -30,6 +30,7 @@ class FlightLabel:
     settings: Mapping[str, Any]  # by "stage.key", without paths
     inputs: Sequence[Mapping[str, str]]  # each with `name` and `sha256`
     datum: Mapping[str, Any] | None = None  # a `DatumCovariance` in the CRS of the points; earlier versions have none
+    clock: str | None = None  # of all times: "utc", or "local" if they are the camera's, in an unknown time zone
 
     def to_text(self) -> str:
         """As JSON."""
@@ -71,6 +72,7 @@ def label_flight(records: Records, stage: str, frames: Path, version: str) -> Fl
     of_fuse = records.get("fuse", {}).get("parts", {})
     settings["ingest.crs"] = of_fuse.get("ingest.crs", "auto")
     day, content = "flight", digest_json(inputs)
+    clock = None
     with suppress(InputError):
         table = read_table(frames, "frames")
         others = (sha for text in table["other_lenses"].drop_null().to_pylist() for sha in json.loads(text).values())
@@ -79,4 +81,10 @@ def label_flight(records: Records, stage: str, frames: Path, version: str) -> Fl
         # Only the day, so that a better time from a log hardly ever renames the flight.
         if len(times := table["time"].drop_null().to_numpy()):
             day = str(times.min().astype("datetime64[D]")).replace("-", "")
-    return FlightLabel(version, of_fuse.get("ingest.flight_id") or f"{day}-{content[:10]}", settings, inputs)
+            has_no_zone = any(
+                "zone unknown" in source for source in table.filter(table["usable"])["time_source"].to_pylist()
+            )
+            clock = "local" if has_no_zone and settings.get("ingest.clock_offset_s", "auto") == "auto" else "utc"
+    return FlightLabel(
+        version, of_fuse.get("ingest.flight_id") or f"{day}-{content[:10]}", settings, inputs, clock=clock
+    )

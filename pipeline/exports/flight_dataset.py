@@ -210,6 +210,7 @@ def _describe_flight(points: PointDataset, verdict: Judgement | None, errors: As
         "points": points.rows,
         "first_time": min(filter(None, firsts), default=None),
         "last_time": points.last_time_ns,
+        "clock": require(points.label).clock,
         "verdict": judged.get("verdict", ""),
         "verdict_reasons": judged.get("verdict_reasons", "[]"),
         **errors.to_columns(),

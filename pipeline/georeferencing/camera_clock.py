@@ -62,6 +62,8 @@ _WRITE_SIGMA_S = 0.05
 _SAME_EVENT_NS = 5_000_000
 # The times of photos are cut to microseconds.
 _SAME_STAMP_NS = 1_000
+# Events with a larger sigma are no triggers.
+_ROUGH_EVENT_S = 0.2
 _CHECK_LOG = "check that the log is that of this flight"
 
 
@@ -382,7 +384,10 @@ def _match_by_events(
     photo_s, event_s = (photos.time_ns - base_photo) / 1e9, (shared_ns - base_event) / 1e9
     between_s, tick_s = (base_event - base_photo) / 1e9, photos.tick_s
     prior = None if prior is None else (prior[0] - between_s, prior[1])
-    best = align_photos_to_events(photo_s, event_s, tick_s, prior)
+    # A flag that is reported now and then is as a clock with a coarse tick.
+    is_rough = events.sigma_s > _ROUGH_EVENT_S
+    both_s = float(np.hypot(tick_s, is_rough * np.sqrt(12.0) * events.sigma_s))
+    best = align_photos_to_events(photo_s - (both_s - tick_s) / 2.0, event_s, both_s, prior)
     if best is None:
         return f"no offset matches three photos to events of {events.stream}"
     fits = [best]
@@ -415,7 +420,7 @@ def _match_by_events(
                     f"has a resolution of {tick_s:g} s"
                 )
         feedback = np.mean(logged.feedback[fit.event[has]]) > _LEAST_SHARE
-        return ClockMatch(
+        found = ClockMatch(
             np.where(has, events.time_ns[fit.event], predicted_ns),
             np.where(has, logged.sigma_s[fit.event], np.hypot(fit.offset_sigma_s, own_sigma_s)),
             fit.event,
@@ -433,8 +438,21 @@ def _match_by_events(
             is_ambiguous=len(fits) > 1,
             lag_sigma_s=np.where(np.where(has, logged.feedback[fit.event], feedback), 0.0, SHUTTER_LAG_SIGMA_S),
         )
+        return _average_times(found, predicted_ns, tick_s, events.sigma_s) if is_rough else found
 
     return [describe(fit) for fit in fits if fit.matched]
+
+
+def _average_times(match: ClockMatch, predicted_ns: Nanoseconds, tick_s: float, event_sigma_s: float) -> ClockMatch:
+    """Rough events give the offset, but are no better than the camera's own clock. So each counts by its variance."""
+    of_camera_s2 = tick_s**2 / 12.0 + _WRITE_SIGMA_S**2
+    is_clear = (match.event >= 0) & (np.array(match.reason) == "")
+    share = is_clear * of_camera_s2 / (of_camera_s2 + event_sigma_s**2)
+    log_ns = predicted_ns + np.rint(share * (match.log_ns - predicted_ns)).astype(np.int64)
+    sigma_s = np.sqrt((1.0 - share) * of_camera_s2)
+    # On average, a state is half of its interval old.
+    lag_s = float(np.hypot(np.sqrt(3.0) * event_sigma_s, match.offset_sigma_s))
+    return replace(match, log_ns=log_ns, sigma_s=sigma_s, reason=("",) * len(share), lag_sigma_s=lag_s)
 
 
 _NUMBER = re.compile(r"(\d{3,})(?=\D*$)")

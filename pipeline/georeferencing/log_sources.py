@@ -8,11 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pipeline.engine.errors import InputError
+from pipeline.engine.errors import EpiTransferError, InputError
 from pipeline.engine.work import Work
 from pipeline.georeferencing._rig import Rig, RigSettings, work_out_rig
 from pipeline.georeferencing.bag_topics import select_topics, split_topics
 from pipeline.georeferencing.log_streams import LogStreams
+from pipeline.readers._logged_videos import find_logged_video
 from pipeline.readers.bags.bag_parts import group_parts, is_bag, read_parts
 from pipeline.readers.files import BAG_SUFFIXES, LOG_SUFFIXES, find_subtitles, is_url
 from pipeline.readers.flight_log import FlightLog, ImageStream, TimeBase
@@ -44,11 +45,12 @@ def read_sources(
     image_topic: str | None,
     reader: Callable[[str], FlightLog] = read_log,
     rig: RigSettings | None = None,
+    spare: list[EpiTransferError] | None = None,
 ) -> list[LogSource]:
     """Reads logs, bags with images and videos with subtitles, in this order; each recording once.
 
     An unreadable log from a folder or glob is skipped with a warning if others can be read. Files that the user `named`
-    one by one must be readable.
+    one by one must be readable. But the errors of DJI's logs go into `spare`, since photos may not need them.
     """
     read_anyway = {_canonical_location(name) for name in [*bags, *filter(None, map(find_subtitles, videos))]}
     jobs = [("log", name) for name in logs if _canonical_location(name) not in read_anyway]
@@ -57,16 +59,22 @@ def read_sources(
     unread: list[InputError] = []
     read = context.map(partial(_read_source, reader), jobs, shard=1, label="logs")
     for (kind, name), found in zip(jobs, read, strict=True):
-        if not isinstance(found, InputError):
+        if not isinstance(found, EpiTransferError):
             files[kind].append(found)
-        elif name in named or not name.lower().endswith((*LOG_SUFFIXES, *BAG_SUFFIXES)):
+        elif spare is not None and found.code.startswith("E-DJI-"):
+            spare.append(found)
+        elif (
+            not isinstance(found, InputError)
+            or name in named
+            or not name.lower().endswith((*LOG_SUFFIXES, *BAG_SUFFIXES))
+        ):
             raise found
         else:
             unread.append(found)
             context.warn(f"{name} is skipped: {found.message} ({found.found})")
     rig = replace(rig or RigSettings(), pose_topic=pose_topic, image_topic=image_topic)
     sources = [s for kind in ("log", "bag") for s in _join_logs(select, rig, kind, files[kind])]
-    sources += _join_videos(select, files["video"], has_track=any(source.streams.track for source in sources))
+    sources += _join_videos(select, files["video"], [source.streams.log for source in sources if source.streams.track])
     if unread and not sources:
         raise unread[0]
     read_logs = [source.streams.log for source in sources]
@@ -89,21 +97,23 @@ def _canonical_location(name: str) -> str:
 
 def _read_source(
     reader: Callable[[str], FlightLog], jobs: Sequence[tuple[str, str]]
-) -> FlightLog | tuple[VideoFile, Subtitles | None] | InputError:
+) -> FlightLog | tuple[VideoFile, Subtitles | None] | EpiTransferError:
     """Reads one file, or returns the error: only the caller knows whether the user named the file."""
     ((kind, name),) = jobs
     try:
         return read_video_file(name) if kind == "video" else reader(name)
-    except InputError as error:
+    except EpiTransferError as error:
         return error
 
 
 def _join_videos(
-    select: Callable[..., LogStreams], files: Sequence[tuple[VideoFile, Subtitles | None]], *, has_track: bool
+    select: Callable[..., LogStreams], files: Sequence[tuple[VideoFile, Subtitles | None]], tracks: Sequence[FlightLog]
 ) -> list[LogSource]:
-    """One source per recording. A video needs subtitles if anything else has positions: only they give its time."""
-    if has_track or any(subtitles for _, subtitles in files):
-        return [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in join_videos(files)]
+    """One source per recording. If anything has positions, a video needs its time: from subtitles or a log's flag."""
+    if tracks or any(subtitles for _, subtitles in files):
+        flagged = [log for log in tracks if log.recordings]
+        videos = join_videos(files, partial(find_logged_video, logs=flagged) if flagged else None)
+        return [LogSource(select(v.subtitles.log, None), v.images, v.files[0].location, v) for v in videos]
     loss = "the video has no subtitles, so its frames have no positions. If the drone wrote an .SRT file, copy it too"
     logs = [
         (FlightLog(file.location, "video", {}, TimeBase("boot"), losses=(loss + file.track_note,)), file)

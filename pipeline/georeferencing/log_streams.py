@@ -30,6 +30,7 @@ from pipeline.georeferencing.sensor_frames import (
 from pipeline.readers.bags.frame_tree import BODY_FRAME
 from pipeline.readers.flight_log import (
     EARLIEST_SHARE,
+    NS_PER_S,
     UNIX_EPOCH,
     AttitudeStream,
     ExposureStream,
@@ -51,6 +52,8 @@ _LEAST_TOLERANCE_S = 0.02
 # Of the delay that even the earliest of late anchors have.
 _LATE_SIGMA_S = 0.1
 _ANCHOR_SIGMA_S = 0.001
+# Time zones differ by multiples of this.
+_ZONE_S = 900
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +182,13 @@ class LogStreams:
     chosen: ChosenPositions | None = None  # where `positions` come from, in the log of an autopilot
     offsets: CameraOffsets = CameraOffsets()
 
+    def with_zone(self, offset_s: float) -> LogStreams:
+        """The same in UTC, if the log has a local time that needs about this offset."""
+        if self.clock is None or not self.log.time_base.is_local:
+            return self
+        clock = replace(self.clock, offset_ns=self.clock.offset_ns + round(offset_s / _ZONE_S) * _ZONE_S * NS_PER_S)
+        return replace(self, clock=clock, log=replace(self.log, time_base=replace(self.log.time_base, is_local=False)))
+
     def with_y_up(self) -> LogStreams:
         """The same streams if y points up in the local frame."""
         return replace(self, up_from_local=_Z_UP_FROM_Y_UP)
@@ -201,7 +211,7 @@ class LogStreams:
 
     def utc_datetime(self, log_ns: int) -> datetime | None:
         """The UTC of one instant; None if the log's clock has no relation to UTC."""
-        if self.clock is None:
+        if self.clock is None or self.log.time_base.is_local:
             return None
         return UNIX_EPOCH + timedelta(microseconds=int(self.utc_from_log(np.array([log_ns], np.int64))[0]) / 1000)
 

@@ -12,7 +12,7 @@ from pipeline.engine.errors import InputError
 from pipeline.engine.findings import DOUBTFUL_SIGMAS
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.geodesy.enu import EnuFrame
-from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
+from pipeline.geodesy.vertical_datums import TAKEOFF, UNKNOWN
 from pipeline.geometry.arrays import Floats
 from pipeline.georeferencing.offers import Offer, TimingSigmas
 from pipeline.georeferencing.photo_heights import best_height_datum
@@ -20,6 +20,7 @@ from pipeline.georeferencing.photo_sets import distance_m
 from pipeline.georeferencing.pose_choice import PoseChoice, receiver_sigmas_m, with_place
 from pipeline.readers.gnss_fixes import FIXED_BELOW_M
 from pipeline.readers.photos.dji_tags import PhotoPosition
+from pipeline.readers.photos.photo_records import PhotoRecord
 
 # Chance does not explain five sigmas in one of many photos.
 _SIGMAS_OF_ONE = 5.0
@@ -70,9 +71,18 @@ def _subtract_m(choice: PoseChoice, offer: Offer) -> Floats:
         return np.zeros(3)
     here = EnuFrame(used.position.latitude_deg, used.position.longitude_deg, 0.0)
     east_m, north_m, _ = here.enu_from_geodetic(one.position.latitude_deg, one.position.longitude_deg, 0.0)
-    heights_m = [each.ellipsoidal_m or each.absolute_m or 0.0 for each in (one, used)]
-    is_comparable = all(best_height_datum(each) == ELLIPSOIDAL for each in (one, used))
-    return np.array([east_m, north_m, (heights_m[0] - heights_m[1]) * is_comparable])
+    are_lists = offer.is_processed and choice.position.is_processed
+    return np.array([east_m, north_m, _subtract_heights_m(one, used, are_lists=are_lists)])
+
+
+def _subtract_heights_m(one: PhotoRecord, used: PhotoRecord, *, are_lists: bool) -> float:
+    """In the best datum that both have. Two lists that name none are taken to share theirs."""
+    datum = best_height_datum(used)
+    if datum == best_height_datum(one) != TAKEOFF and (are_lists or datum != UNKNOWN):
+        return (one.ellipsoidal_m or one.absolute_m or 0.0) - (used.ellipsoidal_m or used.absolute_m or 0.0)
+    if one.absolute_m is not None and used.absolute_m is not None and one.absolute_datum == used.absolute_datum != "":
+        return one.absolute_m - used.absolute_m
+    return 0.0 if one.relative_m is None or used.relative_m is None else one.relative_m - used.relative_m
 
 
 def _compare(winner: str, offered: _Offered) -> str:
@@ -125,6 +135,10 @@ def _describe_defeat(choice: PoseChoice, offer: Offer) -> str:
     listed = with_place(choice.photo, offer.place)
     if not best_height_datum(listed):
         return f"{text}. It has no heights: add them to that file"
+    is_equal = np.allclose(_total_sigmas_m(choice, offer), _total_sigmas_m(choice, choice.position))
+    if choice.position.is_processed and is_equal:
+        winner = PurePath(choice.position.source).name
+        return f"its positions are not used: {winner} is as accurate, and comes first by name. Give only the right one"
     is_stated = listed.position_accuracy.sigma_horizontal_m is not None
     return text if is_stated else f"{text}. It states no accuracy: add the columns sigma_horizontal_m, sigma_vertical_m"
 

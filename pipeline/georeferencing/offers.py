@@ -154,7 +154,8 @@ def offer_track(streams: LogStreams, match: ClockMatch, time_source: str) -> Ite
     swayed_deg = rate_deg_s * np.hypot(own_s, match.lag_sigma_s)[:, None]
     own_deg = np.hypot(swayed_deg, np.degrees(poses.interpolation_error_rad)[:, None])
     shared_deg = np.hypot(rate_deg_s * offset_s[:, None], np.degrees(unknown.boresight_sigma_rad))
-    utc_sigma_s = np.hypot(np.hypot(own_s, shared_s), streams.clock.sigma_s if streams.clock else np.inf)
+    of_clock_s = streams.clock.sigma_s if streams.clock and not streams.log.time_base.is_local else np.inf
+    utc_sigma_s = np.hypot(np.hypot(own_s, shared_s), of_clock_s)
 
     for k, log_ns in enumerate(match.log_ns.tolist()):
         problem = match.reason[k] or poses.reason[k]

@@ -14,6 +14,7 @@ from pipeline.engine.errors import MissingInformationError
 from pipeline.engine.progress import format_length, pluralize
 from pipeline.georeferencing.camera_clock import (
     STAMP_SIGMA_S,
+    UTC_TIME_SOURCES,
     ClockMatch,
     PhotoTimes,
     expect_offset,
@@ -141,7 +142,7 @@ class GeoreferencedPhotos:
             # Other recordings with images are those of other times, unless they have what this one lacks.
             is_whole = not any(record.pose_problem for record in group)
             numbers = {self.stamps[name].log_index for name in (self.stamps if is_whole else [group[0].location])}
-            logs = [one for one in logs if all(one is not self.logs[number] for number in numbers)]
+            logs = [one for one in logs if all(one.log.name != self.logs[number].log.name for number in numbers)]
         waiting, refused, ambiguity = list(group), list[str](), ""
         known: ClockCandidate | None = None
         while waiting and logs:
@@ -171,7 +172,9 @@ class GeoreferencedPhotos:
             waiting = self._assign_flight(clock, photos, choice.chosen, doubts)
             logs = [streams for streams in logs if all(streams is not one.streams for one in choice.chosen)]
         refused = [ambiguity] if ambiguity else refused
-        if refused and len(waiting) == len(group) and not stamped and not all(one.placed_by_log for one in group):
+        is_spare = all(one.log.repeats_tags for one in self.logs) and all(one.position for one in group)
+        is_needed = not (stamped or is_spare or all(one.placed_by_log for one in group))
+        if refused and len(waiting) == len(group) and is_needed:
             raise _clock_mismatch_error(clock, self._times(group).records, self.logs, refused)
         # Frames of one video without a matching log are no error, because other videos may work.
         reason = "; ".join(refused) if stamped or ambiguity else ""
@@ -264,6 +267,9 @@ def georeference(
 ) -> GeoreferencedPhotos:
     """Gives each photo the best time and pose of its tags, its mark and the logs; or the reason why it has none."""
     by_location = {record.location: record for record in records}
+    if clock_offset_s is not None and not any(record.time_source in UTC_TIME_SOURCES for record in records):
+        # The camera and the app are in one time zone.
+        logs = [streams.with_zone(clock_offset_s) for streams in logs]
     photos = GeoreferencedPhotos(
         by_location,
         logs,

@@ -76,7 +76,7 @@ def _find_best(
 
 def _rank_position(photo: PhotoRecord, offer: Offer) -> float:
     """The size of the error that would stay in the map, m. Poses in a local frame are given to be used."""
-    if (place := offer.place) is None:
+    if (place := offer.place) is None or (photo.position and photo.relative_m is not None and _repeats_tags(offer)):
         return math.inf
     if place.position is None:
         return 0.0
@@ -100,9 +100,15 @@ def _rank_attitude(photo: PhotoRecord, offer: Offer) -> float:
         return 0.0
     if offer.log and offer.log.mount_stated:
         return _weigh(offer.attitude_timing) / 360.0
+    if photo.attitude and _repeats_tags(offer):
+        return math.inf
     typical = pose_sigmas(photo.model, PositionAccuracy(), "", fixed_to_aircraft=offer.attitude.fixed_to_aircraft)
     sigmas_deg = offer.attitude_sigmas_deg or typical.attitude_deg
     return math.hypot(*sigmas_deg, _weigh(offer.attitude_timing)) / _advantage(offer)
+
+
+def _repeats_tags(offer: Offer) -> bool:
+    return bool(offer.log and offer.log.log.repeats_tags)
 
 
 def _advantage(offer: Offer) -> float:

@@ -21,6 +21,8 @@ from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 
 # This share of the photos must have a link, and this share of the links must agree, to confirm a log.
 _NEARLY_ALL = 0.8
+# Two sigmas of a compass.
+_HEADING_RAD = np.radians(5.0)
 
 
 def _is_complete(log: Flight) -> bool:
@@ -51,6 +53,12 @@ def find_confirming_links(links: Sequence[Link], log: Flight, limit_rad: float) 
     good = (miss_rad < 1.5 * limit_rad) & ~(uneven & any(link.spread > LEAST_SPREAD for link in links))
     is_confirmed = np.mean(good) >= _NEARLY_ALL and np.isin(ends, ends[good]).all()
     return [found[row] for row in np.flatnonzero(good & is_confirmed)]
+
+
+def contradicts_heading(wide: Sequence[Link], log: Flight, limit_rad: float) -> bool:
+    """Whether links miss the log by more than the limit, and than a usual error of the heading explains."""
+    found = intersect_links(wide, log)
+    return 2 * sum(one.error_rad > max(limit_rad, _HEADING_RAD * abs(one.link.spread)) for one in found) > len(found)
 
 
 def contradicts_attitudes(model: Flight) -> bool:

@@ -14,7 +14,12 @@ from pipeline.geometry.groups import label_loops
 from pipeline.orientation.initial_model import change_lenses, position_photos, start_other_parts, start_reconstruction
 from pipeline.orientation.link_checks import choose_twins, screen_links
 from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses
-from pipeline.orientation.log_fit import contradicts_attitudes, find_confirming_links, find_explained_links
+from pipeline.orientation.log_fit import (
+    contradicts_attitudes,
+    contradicts_heading,
+    find_confirming_links,
+    find_explained_links,
+)
 from pipeline.orientation.model_adjustment import adjust_model
 from pipeline.orientation.model_checks import cut_hinges, fits_poses, measure_unfit_share
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
@@ -28,6 +33,9 @@ from pipeline.orientation.view_graph import ViewGraph, link_ends, split_parts
 
 # Flights need one to three.
 _MOST_ROUNDS = 5
+# A wrong heading makes rays miss by a share of their parallax, so the frames of a video fit any log. Some pairs that
+# are this share of their distance apart could contradict it.
+_TELLING_SPREAD, _TELLING_PAIRS = 0.15, 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,8 +136,11 @@ def _confirm_log(graph: ViewGraph, log: Flight) -> Orientation | None:
     """The logged poses as the result, if the links so far confirm them or if there is nothing to link."""
     if len(graph.photos) < 2:
         return Orientation(log, [], {})
-    links = find_confirming_links(list(graph.links.values()), log, np.radians(graph.options.confirming_miss_deg))
-    return _keep_log(log, links) if links else None
+    limit_rad = np.radians(graph.options.confirming_miss_deg)
+    links = find_confirming_links(list(graph.links.values()), log, limit_rad)
+    if not links or contradicts_heading(graph.link_widely(_TELLING_SPREAD, _TELLING_PAIRS), log, limit_rad):
+        return None
+    return _keep_log(log, links)
 
 
 def _keep_log(log: Flight, links: Sequence[LinkPoints]) -> Orientation:

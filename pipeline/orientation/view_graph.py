@@ -135,6 +135,20 @@ class ViewGraph:
         self._extract(SMALL_FEATURES, range(len(self.photos)))
         self._try(SMALL_FEATURES, ((k, k - 1) for k in range(1, len(self.photos))))
 
+    def link_widely(self, spread: float, most: int) -> list[Link]:
+        """Links some photos that are this share of their distance apart, if neighbours are much closer."""
+        steps = [
+            abs(link.spread) if (link := self.links.get((k, k - 1))) else spread for k in range(1, len(self.photos))
+        ]
+        if np.median(steps) > spread / 2.0:
+            return []
+        way = np.cumsum([0.0, *steps])
+        ends = np.searchsorted(way, way + min(spread, way[-1]))
+        pairs = [(int(end), k) for k, end in enumerate(ends) if k + 1 < end < len(way)]
+        pairs = pairs[:: 1 + len(pairs) // most]
+        self._try(SMALL_FEATURES, pairs)
+        return [self.links[pair] for pair in pairs if pair in self.links]
+
     def link_across_strips(self) -> None:
         """Tries some photos with the nearest one that the drone reached by a detour."""
         centres = np.array([photo.logged.centre for photo in self.photos]).reshape(-1, 3)

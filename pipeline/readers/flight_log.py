@@ -39,6 +39,7 @@ class TimeBase:
     source: str = ""  # Message that holds UTC, shown to the user
     problem: str = ""  # Known problem of the clock, or empty
     drift: float = 0.0  # Growth of UTC minus the log time, s/s, if the clock is far worse than a quartz
+    is_local: bool = False  # The anchors are the local time of an unknown zone, and not UTC
 
 
 def _no_values() -> Any:
@@ -232,6 +233,8 @@ class FlightLog:
     other_boots: tuple[FlightLog, ...] = ()  # Those beside the one with the most positions
     is_cut: bool = False  # The file ends in the middle of a record, as it does if the battery is pulled
     is_copy: bool = False  # The camera has copied its poses from the autopilot, a little late
+    repeats_tags: bool = False  # The drone writes the same poses into its photos, and knows their times better
+    recordings: tuple[tuple[int, int], ...] = ()  # First and last log time of each video
 
     @property
     def boots(self) -> list[FlightLog]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import takewhile
 from math import nan
 from pathlib import PurePath
 
@@ -56,6 +57,7 @@ class VideoRecording:
 
     files: tuple[VideoFile, ...]
     subtitles: Subtitles
+    lead_s: float | None = None  # If a log stands for the subtitles: about when the video starts in them
 
     @property
     def duration_s(self) -> float:
@@ -170,21 +172,29 @@ def _agree(beside: Subtitles, inside: Subtitles) -> bool:
     return bool(np.median(apart_deg) <= _SAME_PLACE_DEG)
 
 
-def join_videos(found: Sequence[tuple[VideoFile, Subtitles | None]]) -> list[VideoRecording]:
+def join_videos(
+    found: Sequence[tuple[VideoFile, Subtitles | None]],
+    find_in_logs: Callable[[Sequence[VideoFile]], VideoRecording] | None = None,
+) -> list[VideoRecording]:
     """Joins files in order of name: one without subtitles continues the one before, if those go on long enough."""
     recordings: list[VideoRecording] = []
-    for file, subtitles in found:
+    for number, (file, subtitles) in enumerate(found):
+        if number < sum(len(one.files) for one in recordings):
+            continue
         if subtitles is not None:
             recordings.append(VideoRecording((file,), subtitles))
             continue
         last = recordings[-1] if recordings else None
         if last is None or not _continues(last, file):
+            if find_in_logs:
+                recordings.append(find_in_logs([one for one, _ in takewhile(lambda one: not one[1], found[number:])]))
+                continue
             raise MissingInformationError(
                 "E-VIDEO-10", "the positions of the video's frames are unknown", where=file.location,
                 found=f"no .SRT file in the same folder, and no subtitles with positions in the video{file.track_note}",
                 expected="the drone's .SRT file with the same name as the video",
                 hint="copy the .SRT file from the card too, and all parts of a video that the drone has split; if "
-                "there is none, turn on video captions in DJI's app for the next flight",
+                "there is none, add DJI's log of the flight: --logs FILE",
             )  # fmt: skip
         recordings[-1] = replace(last, files=(*last.files, file))
     return recordings
@@ -194,4 +204,4 @@ def _continues(recording: VideoRecording, file: VideoFile) -> bool:
     last = recording.files[-1]
     same_kind = (last.frames.width, last.frames.height) == (file.frames.width, file.frames.height)
     has_room = recording.spare_s > 0.0 and replace(recording, files=(*recording.files, file)).spare_s >= 0.0
-    return same_kind and has_room and parent(last.location) == parent(file.location)
+    return recording.lead_s is None and same_kind and has_room and parent(last.location) == parent(file.location)

@@ -14,7 +14,7 @@ from pyproj import CRS
 
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import EpiTransferError, MissingInformationError, UsageError
+from pipeline.engine.errors import EpiTransferError, InputError, MissingInformationError, UsageError, quote
 from pipeline.engine.facts import require
 from pipeline.engine.output_folder import OutputFolder
 from pipeline.engine.progress import pluralize, say
@@ -25,7 +25,7 @@ from pipeline.geodesy.crs import crs_height_datum, parse_crs
 from pipeline.geodesy.crs_texts import crs_label
 from pipeline.geodesy.enu import is_engineering
 from pipeline.geodesy.units import horizontal_part, metres_per_unit
-from pipeline.geodesy.vertical_datums import UNCONVERTIBLE
+from pipeline.geodesy.vertical_datums import TAKEOFF, UNCONVERTIBLE, UNKNOWN
 from pipeline.points.geoparquet import PointDataset
 from stages.commands.export_requests import check_destination
 from stages.runs.results import check_same_results, convert_run_points, digest_results, open_points
@@ -53,15 +53,21 @@ def command(
         str | None, typer.Option(metavar="EPSG:N", help="Of a new dataset; default: that of the first flight.")
     ] = None,
 ) -> None:
-    """Adds or replaces flights. Those that cannot be converted are named after the others are written."""
+    """Adds or replaces flights. Those that cannot be taken are named after the others are written."""
     folder = OutputFolder(to)
     if "://" not in to:
         check_destination(runs[0], Path(to) / "points")
-    unique = {run.resolve(): run for run in runs}.values()
-    flights = [_RunPoints(RunFolder(run), open_points(run, dense=product == "dense")) for run in unique]
+    refused: dict[str, EpiTransferError] = {}
+    flights = []
+    for run in {run.resolve(): run for run in runs}.values():
+        try:
+            flights.append(_RunPoints(RunFolder(run), open_points(run, dense=product == "dense")))
+        except EpiTransferError as error:
+            refused[str(run)] = error
+    if not flights and len(refused) == 1:
+        raise next(iter(refused.values()))
     # Heights without a datum must not decide that of the dataset.
     flights.sort(key=lambda one: crs_height_datum(one.points.crs) in UNCONVERTIBLE)
-    refused: dict[str, EpiTransferError] = {}
     with folder.open_scratch() as scratch:
         dataset = FlightDataset(folder, scratch)
         _check_options(dataset, product, crs)
@@ -69,7 +75,7 @@ def command(
         for flight in flights:
             try:
                 typer.echo(f"{flight.flight_id}: {_collect_flight(dataset, flight, crs)}")
-            except MissingInformationError as error:
+            except (InputError, MissingInformationError) as error:
                 refused[f"{flight.flight_id} ({flight.folder.root})"] = error
         dataset.write_catalogue()
     if dataset.crs:
@@ -79,7 +85,7 @@ def command(
         say(f"warning: {text}")
     if refused:
         raise MissingInformationError(
-            "E-COLLECT-04", f"{pluralize(len(refused), 'flight')} cannot be converted to the CRS of the dataset",
+            "E-COLLECT-04", f"{pluralize(len(refused), 'flight')} cannot be added to the dataset",
             found="; ".join(f"{name}: {error.message}" for name, error in refused.items()),
             hint="; ".join(dict.fromkeys(error.hint for error in refused.values())),
         )  # fmt: skip
@@ -94,10 +100,16 @@ def _collect_flight(dataset: FlightDataset, flight: _RunPoints, crs: str | None)
     if dataset.has(flight.flight_id, key):
         return "up to date"
     done = "replaced" if flight.flight_id in dataset.rows else "added"
-    points = _convert(flight, dataset.crs or crs)
+    wanted = dataset.crs or crs
+    if dataset.crs and dataset.rows.keys() == {flight.flight_id} and crs_height_datum(dataset.crs) in UNCONVERTIBLE:
+        # The flight may have gained a datum, and no other one needs the old heights.
+        wanted = wanted if crs_height_datum(flight.points.crs) == crs_height_datum(dataset.crs) else crs
+    points = _convert(flight, wanted)
     if points is not flight.points:
         _check_scale(flight.flight_id, points, is_wanted=crs is not None)
     check_same_results(folder)
+    if wanted is not dataset.crs:
+        dataset.crs = points.crs
     dataset.add(points, key, verdict, errors)
     return f"{done}, {points.rows} points"
 
@@ -113,11 +125,16 @@ def _convert(flight: _RunPoints, crs: CRS | str | None) -> PointDataset:
     if isinstance(crs, CRS):
         own, wanted = map(crs_height_datum, (points.crs, crs))
         if own != wanted and {own, wanted} & {*UNCONVERTIBLE}:
+            if own not in (TAKEOFF, UNKNOWN):
+                hint = (
+                    f"start a dataset with its heights: epitransfer collect {quote(flight.folder.root)} --to NEW_FOLDER"
+                )
             raise MissingInformationError("E-COLLECT-04", f"its heights are {own}, and not {wanted}", hint=hint)
     try:
         return convert_run_points(flight.folder, points, crs)
     except UsageError as error:
-        raise MissingInformationError("E-COLLECT-04", error.message, hint=_OTHER_CRS) from error
+        hint = _OTHER_CRS if isinstance(crs, CRS) else error.hint
+        raise MissingInformationError("E-COLLECT-04", error.message, hint=hint) from error
 
 
 def _check_scale(flight_id: str, points: PointDataset, *, is_wanted: bool) -> None:

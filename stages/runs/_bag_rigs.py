@@ -32,6 +32,7 @@ from pipeline.images.image_files import RUN_IMAGES
 from pipeline.orientation._rig_checks import fit_boresight, fits_other_lens, is_y_up
 from pipeline.orientation.oriented_tables import OrientedTables
 from pipeline.readers.files import find_logs
+from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from stages.runs.settings import IngestConfig
 
@@ -40,7 +41,7 @@ Images = Sequence[tuple[PhotoRecord, LogStamp]]
 
 def check_lenses(context: Context, sources: Sequence[LogSource], images: Images) -> tuple[list[LogSource], Images]:
     """Gives the images of each bag the lens that fits them: that of raw images, or that of rectified ones."""
-    revised, changed = list(sources), {}
+    revised, changed = list(sources), dict[str, CameraCalibration | None]()
     for number, source in enumerate(sources):
         log, rig = source.streams.log, source.rig
         named = next((one for one in log.cameras if source.images and one.frame == source.images.frame), None)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
+from pathlib import Path, PurePath
 from tempfile import TemporaryDirectory
 
 import numpy as np
@@ -52,6 +52,8 @@ _USUAL, _WRONG = 0.4, 2.5
 # The values in subtitles may be late by this time.
 _LATEST_S = 1.0
 _OFFSET_STEP_S = 0.05
+# The flag of a log is up to a second late.
+_FLAG_SIGMA_S = 0.6
 # Drones end a video and its subtitles within this time and two subtitles.
 _USUAL_SPARE_S = 0.8
 
@@ -90,10 +92,15 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     timing, notes, sigma_s, wrong = _stated_timing(video), [], 0.0, 0.0
     if timing is not None:
         delays_s = np.arange(0.0, _LATEST_S, _OFFSET_STEP_S).tolist()
-        wrong = min(_wrong_share(errors(replace(timing, offset_s=delay_s))) for delay_s in delays_s)
+        wrong = min(_wrong_share(errors(replace(timing, offset_s=timing.offset_s + delay_s))) for delay_s in delays_s)
     moves = f"in {wrong:.0%} of the tested steps, the camera in the video moves otherwise than the subtitles say"
     is_doubtful = wrong > options.doubtful_video_share
-    if not spare_s:
+    if video.lead_s:
+        if wrong > options.wrong_video_share:
+            raise _mismatch_error(source, moves.replace("subtitles say", "log says"))
+        timing, sigma_s = _fit_flag(video.lead_s, errors)
+        notes.append(f"its recording flag and the images place {PurePath(source.video).name} within {sigma_s:.1f} s")
+    elif not spare_s:
         if wrong > options.wrong_video_share:
             raise _mismatch_error(source, moves)
         if is_doubtful or video.dates_agree is False:
@@ -110,6 +117,16 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     return _with_timing(source, video, timing or _Timing(), sigma_s * _speed_m_s(track), notes)
 
 
+def _fit_flag(lead_s: float, errors: partial[Floats]) -> tuple[_Timing, float]:
+    """The timing and its sigma, s, from the flag of a log and the images. A steady flight leaves it to the flag."""
+    offsets_s = np.arange(0.0, 2.0 * lead_s, _OFFSET_STEP_S)
+    found = np.array([errors(_Timing(offset_s)).ravel() for offset_s in offsets_s.tolist()])
+    costs = found[:, np.isfinite(found).all(axis=0)].sum(axis=1) + 0.5 * ((offsets_s - lead_s) / _FLAG_SIGMA_S) ** 2
+    weights = np.exp(costs.min() - costs)
+    mean_s = float(np.average(offsets_s, weights=weights))
+    return _Timing(mean_s), float(np.sqrt(np.average((offsets_s - mean_s) ** 2, weights=weights) + _OFFSET_STEP_S**2))
+
+
 def _ends_early(video: VideoRecording) -> bool:
     """Whether the lengths differ so little that the drone may have stopped one file before the other."""
     return abs(video.spare_s) <= _USUAL_SPARE_S + 2.0 * video.subtitles.step_s
@@ -117,8 +134,8 @@ def _ends_early(video: VideoRecording) -> bool:
 
 def _stated_timing(video: VideoRecording) -> _Timing | None:
     """The timing that the files give without their pixels; None if they leave it open."""
-    if not video.spare_s:
-        return _Timing()
+    if not video.spare_s or video.lead_s:
+        return _Timing(video.lead_s or 0.0)
     if len(video.subtitles.time_ns) == len(video.images.time_ns):
         # One subtitle for each frame: only the frame rate was changed.
         return _Timing(rate=1.0 + video.spare_s / video.duration_s)
@@ -177,7 +194,7 @@ def _measure_steps(work: Work, video: VideoRecording, track: LoggedTrack, option
     step_ns = round(NS_PER_S * np.clip(min(step_s, video.duration_s / (2 * _ROW)), _SHORTEST_STEP_S, _LONGEST_STEP_S))
     numbers = np.unique(nearest_index(time_ns, np.arange(0, time_ns[-1] + 1, step_ns)))
     rows = [numbers[first : first + _ROW] for first in range(0, len(numbers) - 1, _ROW - 1)]
-    count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s else _ROWS_TO_CHECK)
+    count = min(len(rows), _ROWS_TO_SEARCH if video.spare_s and not video.lead_s else _ROWS_TO_CHECK)
     rows = [rows[k] for k in np.linspace(0, len(rows) - 1, count).round().astype(int)]
     shards = work.map(partial(_link_rows, work.scratch, video, options), rows, shard=1, label="videos")
     links = [link for shard in shards for link in shard]

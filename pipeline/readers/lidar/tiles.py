@@ -265,10 +265,11 @@ def read_tile(path: Path, height_datum: str | None = None, *, local: bool = Fals
         check_local_crs(_stated_crs(header, path), path)
     found = IdentityTransform().crs if local else tile_crs(header, path, height_datum, crs)
     lower, upper = (tuple(map(float, corner)) for corner in (header.mins, header.maxs))
-    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flight=_find_flight(header))
+    return LidarTile(path, found.to_wkt(), int(header.point_count), lower, upper, flight=find_exported_flight(header))
 
 
-def _find_flight(header: laspy.LasHeader) -> tuple[str, ...]:
+def find_exported_flight(header: laspy.LasHeader) -> tuple[str, ...]:
+    """As `LidarTile.flight`."""
     for record in (*header.vlrs, *(header.evlrs or ())):
         if record.user_id == "EpiTransferRun":
             with suppress(ValueError, KeyError, TypeError):

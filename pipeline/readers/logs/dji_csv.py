@@ -1,9 +1,11 @@
-"""Reads flight CSVs of DJI drones, exported by AirData or by converters of flight records."""
+"""Reads flight CSVs of DJI drones, exported by AirData, Litchi or converters of flight records."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from datetime import UTC
 from typing import Any, Literal
 
@@ -29,6 +31,7 @@ from pipeline.readers.flight_log import (
     unix_us,
     warn_left_out,
 )
+from pipeline.readers.logs._dji_signals import FLAG_SIGMA_S, align_gimbal, drop_echoes, find_recordings
 from pipeline.readers.logs.boots import join_boots, split_rows
 from pipeline.readers.text.text_table import TextColumn, TextTable, find_table, is_impossible_height, load_text
 from pipeline.readers.text.typed_text import (
@@ -43,29 +46,59 @@ from pipeline.readers.text.typed_text import (
 
 # Factor to s, m and deg by unit in the header.
 _TIMES, _LENGTHS, _ANGLES = {"": 1.0, **TIMES}, {"": 1.0, **LENGTHS}, {"": 1.0, "360": 1.0, **ANGLES}
-# By quantity: its units, and the column names of AirData and of flight records.
-_COLUMNS: Mapping[str, tuple[Mapping[str, float], tuple[str, ...]]] = {
-    "time_s": (_TIMES, ("time", "osd.flytime")),
-    "photo": ({}, ("isphoto", "camera.isphoto", "custom.isphoto")),
-    "latitude": (_ANGLES, ("latitude", "osd.latitude")),
-    "longitude": (_ANGLES, ("longitude", "osd.longitude")),
-    "amsl": (_LENGTHS, ("altitude_above_sealevel", "osd.altitude")),
-    "above_home": (_LENGTHS, ("height_above_takeoff", "osd.height")),
-    "vehicle_yaw": (_ANGLES, ("compass_heading", "osd.yaw")),
-    "vehicle_pitch": (_ANGLES, ("pitch", "osd.pitch")),
-    "vehicle_roll": (_ANGLES, ("roll", "osd.roll")),
-    "gimbal_yaw": (_ANGLES, ("gimbal_heading", "gimbal.yaw")),
-    "gimbal_pitch": (_ANGLES, ("gimbal_pitch", "gimbal.pitch")),
-    "gimbal_roll": (_ANGLES, ("gimbal_roll", "gimbal.roll")),
-}
-_DATES = ("datetime", "custom.datetime")
 AIRDATA, FLIGHT_RECORD = "AirData CSV", "DJI flight record CSV"
-# Names of the streams with positions, and attitudes of vehicle and gimbal.
-_STREAMS = {AIRDATA: ("AirData", "AirData compass", "AirData gimbal"), FLIGHT_RECORD: ("OSD", "OSD", "GIMBAL")}
+_FLAGS, _AXES = ("photo", "video"), ("yaw", "pitch", "roll")
+_UNITS = {"time_s": _TIMES, "amsl": _LENGTHS, "above_home": _LENGTHS}
+
+
+@dataclass(frozen=True, slots=True)
+class _Dialect:
+    """The columns of one program, in lower case and without their units."""
+
+    name: str
+    marks: tuple[str, ...]  # one of these tells it from the later rows
+    streams: tuple[str, str, str]  # names of the positions, and of the attitudes of vehicle and gimbal
+    columns: Mapping[str, str]  # by quantity; other names follow after a space
+    zone: str = ""  # of a date whose column names none
+    gimbal_unit_deg: float = 1.0
+
+
+_OF_RECORDS = {
+    "time_s": "osd.flytime", "date": "custom.datetime custom.updatetime", "day": "custom.date",
+    "latitude": "osd.latitude", "longitude": "osd.longitude", "amsl": "osd.altitude", "above_home": "osd.height",
+    **{flag: f"camera.is{flag} custom.is{flag}" for flag in _FLAGS},
+    **{f"vehicle_{axis}": f"osd.{axis}" for axis in _AXES}, **{f"gimbal_{axis}": f"gimbal.{axis}" for axis in _AXES},
+}  # fmt: skip
+_OF_APPS = {
+    "time_s": "time", "date": "datetime", "latitude": "latitude", "longitude": "longitude", "vehicle_pitch": "pitch",
+    "vehicle_roll": "roll",
+}  # fmt: skip
+_OF_LITCHI = _OF_APPS | {
+    "above_home": "altitude", "vehicle_yaw": "yaw", "photo": "istakingphoto", "video": "istakingvideo",
+    **{f"gimbal_{axis}": f"gimbal{axis}raw" for axis in _AXES},
+}  # fmt: skip
+_OF_AIRDATA = _OF_APPS | {
+    "amsl": "altitude_above_sealevel", "above_home": "height_above_takeoff", "vehicle_yaw": "compass_heading",
+    "gimbal_yaw": "gimbal_heading", "gimbal_pitch": "gimbal_pitch", "gimbal_roll": "gimbal_roll",
+    "photo": "isphoto", "video": "isvideo",
+}  # fmt: skip
+_RECORD_STREAMS = "OSD", "OSD", "GIMBAL"
+_DIALECTS = (
+    # Flight Reader, TXTlogToCSVtool, and other converters of flight records.
+    _Dialect(FLIGHT_RECORD, ("custom.date",), _RECORD_STREAMS, _OF_RECORDS, zone="local"),
+    _Dialect(FLIGHT_RECORD, ("custom.updatetime",), _RECORD_STREAMS, _OF_RECORDS, zone="utc"),
+    _Dialect(FLIGHT_RECORD, ("osd.latitude",), _RECORD_STREAMS, _OF_RECORDS),
+    _Dialect(
+        "Litchi CSV", ("istakingphoto", "gimbalpitchraw"), ("Litchi", "Litchi compass", "Litchi gimbal"), _OF_LITCHI,
+        gimbal_unit_deg=0.1,
+    ),
+    _Dialect(AIRDATA, ("latitude",), ("AirData", "AirData compass", "AirData gimbal"), _OF_AIRDATA),
+)  # fmt: skip
 # UTC times that differ more from most others are damaged, or from before the first fix. The limit for early times is
 # stricter, because the earliest arrivals are used.
 _LATE_US, _EARLY_US = 2e6, 0.3e6
 _LONGEST_S = 1e7
+_UTC_NAMES = ("utc", "gmt")
 _HEIGHT_NOTE = (
     "heights above sea level are those of DJI (take-off elevation plus barometer, or the receiver's), in an unknown "
     "vertical datum"
@@ -82,10 +115,16 @@ def parse_header(cells: Sequence[str]) -> Header:
 
 def detect_program(header: Header) -> str:
     """Who wrote a header, which may be cut off; empty if unknown."""
+    return dialect.name if (dialect := _find_dialect(header)) else ""
+
+
+def _find_dialect(header: Header) -> _Dialect | None:
     names = {name for name, _ in header}
-    if {"latitude", "longitude"} <= names and {("time", "millisecond"), ("time", "milliseconds")} & set(header):
-        return AIRDATA
-    return FLIGHT_RECORD if {"osd.latitude", "osd.longitude"} <= names else ""
+    # Any table may have a latitude.
+    if not ("osd.latitude" in names or {("time", "millisecond"), ("time", "milliseconds")} & set(header)):
+        return None
+    placed = (one for one in _DIALECTS if {one.columns["latitude"], one.columns["longitude"]} <= names)
+    return next((one for one in placed if names.intersection(one.marks)), None)
 
 
 def is_format(head: bytes, name: str) -> bool:  # noqa: ARG001 - the readers' common signature
@@ -102,39 +141,40 @@ def read(location: str) -> FlightLog:
     losses: list[str] = []
     text = load_text(location)
     source = _find_table(text)
-    if source is None:
+    header = parse_header(source.header) if source else []
+    if source is None or (dialect := _find_dialect(header)) is None:
         raise InputError(
             "E-DJI-01", "unknown header of a DJI flight CSV", where=location,
             found=text[:120].partition("\n")[0] or "no header",
             expected="columns of AirData (time(millisecond), latitude, ..) or a flight record (OSD.latitude, ..)",
             hint="export it again, with its header row",
         )  # fmt: skip
-    header = parse_header(source.header)
-    program = detect_program(header)
-    columns, factors = _find_columns(header, losses)
+    columns, factors = _find_columns(header, dialect, losses)
     if "time_s" not in columns:
         raise InputError(
             "E-DJI-02", "the flight CSV has no time column", where=location,
-            found=", ".join(name for name, _ in header)[:120], expected=" or ".join(_COLUMNS["time_s"][1]),
+            found=", ".join(name for name, _ in header)[:120], expected=dialect.columns["time_s"],
             hint="export it again with times",
         )  # fmt: skip
     rows = source.read(columns, location)
     values, count = rows.values, len(rows.line) + len(rows.problems)
     for quantity, factor in factors.items():
-        values[quantity] *= factor
+        values[quantity] *= factor * (dialect.gimbal_unit_deg if quantity.startswith("gimbal") else 1.0)
     rows.leave_out(np.abs(values["time_s"]) >= _LONGEST_S, "an impossible time")
     for quantity in {"amsl", "above_home"} & values.keys():
         rows.leave_out(is_impossible_height(values[quantity]), "an impossible height")
     losses += rows.check(location, "E-DJI-03", "export it again", most_bad_share=0.5)
-    says_utc = "date" in columns and header[columns["date"].index][1] in {"utc", "gmt"}
+    zone = (header[columns["date"].index][1] or dialect.zone) if "date" in columns else ""
+    if (days := values.pop("day", None)) is not None and "date" in values:
+        values["date"] = np.array([*map(_join_date, days, values["date"])], object)
     boots = split_rows(np.rint(values["time_s"] * NS_PER_S).astype(np.int64))
     parts = ({name: column[boot] for name, column in values.items()} for boot in boots)
-    return join_boots([_read_flight(location, program, part, count, says_utc) for part in parts], losses)
+    return join_boots([_read_flight(location, dialect, part, count, zone) for part in parts], losses)
 
 
-def _read_flight(location: str, program: str, values: dict[str, AnyArray], count: int, says_utc: bool) -> FlightLog:
+def _read_flight(location: str, dialect: _Dialect, values: dict[str, AnyArray], count: int, zone: str) -> FlightLog:
     dates, losses = values.pop("date", np.empty(0, object)), list[str]()
-    position_stream, *attitude_streams = _STREAMS[program]
+    position_stream, *attitude_streams = dialect.streams
     time_s = values["time_s"]
     table = MessageTable(position_stream, np.rint(time_s * NS_PER_S).astype(np.int64), values).sort(losses)
     facts: dict[str, Any] = {}
@@ -146,38 +186,57 @@ def _read_flight(location: str, program: str, values: dict[str, AnyArray], count
     aimed = np.abs([table.column("gimbal_yaw"), table.column("gimbal_pitch")]) <= MAX_ANGLE_DEG
     if aimed.any():
         warn_left_out(losses, ~(aimed[0] & aimed[1]), len(table), attitude_streams[1], "lack the heading or the pitch")
-    photos = read_photos(table)
+    photos = tuple(map(_as_reported, read_photos(table)))
+    table = align_gimbal(table, losses)
     return FlightLog(
         location=location,
-        format_name=program,
+        format_name=dialect.name,
         counts={"rows": count, "photos": sum(len(stream.time_ns) for stream in photos)},
-        time_base=_time_base(time_s, dates, says_utc, int(table.time_ns[0])),
+        time_base=_time_base(time_s, dates, zone, int(table.time_ns[0])),
         positions=positions,
         attitudes=tuple(read_attitudes(table, attitude_streams, np.zeros(len(table), np.int64))),
         exposures=photos,
         losses=tuple(losses),
         metadata=facts,
+        repeats_tags=True,
+        recordings=find_recordings(table),
     )
 
 
-def _find_columns(header: Header, losses: list[str]) -> tuple[dict[str, TextColumn], dict[str, float]]:
-    """Column and factor by quantity. Columns with a stated unit are preferred."""
+def _as_reported(rises: ExposureStream) -> ExposureStream:
+    """The flag is a state that the camera reports, however many rows repeat it."""
+    time_ns = drop_echoes(rises.time_ns)
+    numbers = rises.sequence_number[: len(time_ns)]
+    return replace(rises, time_ns=time_ns, sequence_number=numbers, sigma_s=max(rises.sigma_s, FLAG_SIGMA_S))
+
+
+def _join_date(day: str, time: str) -> str:
+    """Flight Reader writes the month first."""
+    day = re.sub(r"^(0?\d|1[012])/(\d\d?)/(\d{4})$", r"\3-\1-\2", day or "")
+    return f"{day} {time}" if day and time else ""
+
+
+def _find_columns(
+    header: Header, dialect: _Dialect, losses: list[str]
+) -> tuple[dict[str, TextColumn], dict[str, float]]:
+    """Column and factor by quantity. Columns with a stated unit are preferred, and dates in UTC."""
     columns, factors = {}, {}
     plain = [plain_name(name) for name, _ in header]
-    for quantity, (units, names) in _COLUMNS.items():
-        wanted = set(map(plain_name, names))
+    for quantity, names in dialect.columns.items():
+        wanted, units = set(map(plain_name, names.split())), _UNITS.get(quantity, _ANGLES)
         here = [(unit in {"", "360"}, index) for index, (_, unit) in enumerate(header) if plain[index] in wanted]
-        usable = [(bare, index) for bare, index in here if header[index][1] in units or quantity == "photo"]
-        if usable:
+        usable = [(bare, index) for bare, index in here if header[index][1] in units or quantity in _FLAGS]
+        if here and quantity in {"date", "day"}:
+            index = min((header[index][1] not in _UTC_NAMES, index) for _, index in here)[1]
+            columns[quantity] = TextColumn(index, required=False, parse=str.strip, dtype=object)
+        elif usable:
             index = min(usable)[1]
             factors[quantity] = units.get(header[index][1], 1.0)
             same = [unit for unit, factor in units.items() if factor == factors[quantity]]
-            columns[quantity] = TextColumn(index, quantity == "time_s", same, _flag if quantity == "photo" else None)
+            columns[quantity] = TextColumn(index, quantity == "time_s", same, _flag if quantity in _FLAGS else None)
         elif here:
             name, unit = header[here[0][1]]
             losses.append(f"a column with an unknown unit was left out: {name} [{unit}]")
-    if dates := [index for index, name in enumerate(plain) if name in map(plain_name, _DATES)]:
-        columns["date"] = TextColumn(dates[0], required=False, parse=str.strip, dtype=object)
     return columns, factors
 
 
@@ -185,7 +244,7 @@ def _flag(cell: str) -> float:
     with suppress(ValueError):
         return parse_number(cell)
     # Spreadsheets translate "true".
-    return float(cell.strip().lower() in {"true", "yes", "wahr", "vrai", "verdadero", "vero", "waar"})
+    return float(cell.strip().lower() in {"true", "yes", "recording", "wahr", "vrai", "verdadero", "vero", "waar"})
 
 
 def read_positions(table: MessageTable, losses: list[str]) -> tuple[PositionStream, ...]:
@@ -235,7 +294,7 @@ def read_photos(table: MessageTable) -> tuple[ExposureStream, ...]:
     return (ExposureStream("isPhoto", table.time_ns[rises], np.full(len(rises), -1, np.int64), False, sigma_s),)
 
 
-def _time_base(row_s: Floats, dates: AnyArray, says_utc: bool, start_ns: int) -> TimeBase:
+def _time_base(row_s: Floats, dates: AnyArray, zone: str, start_ns: int) -> TimeBase:
     """The clock of the flight, with UTC known in the rows where the text of date and time changes."""
     parsed, problem = [], ""
     for row, text in enumerate(dates):
@@ -246,7 +305,7 @@ def _time_base(row_s: Floats, dates: AnyArray, says_utc: bool, start_ns: int) ->
         except ValueError as error:
             problem = problem or f"{error}; use the export as it was downloaded, not saved by a spreadsheet"
             continue
-        if says_utc or moment.tzinfo:
+        if zone in (*_UTC_NAMES, "local") or moment.tzinfo:
             parsed.append((row_s[row], float(unix_us(moment.replace(tzinfo=moment.tzinfo or UTC)))))
         else:
             problem = problem or f"local time without zone: {text}"
@@ -267,6 +326,7 @@ def _time_base(row_s: Floats, dates: AnyArray, says_utc: bool, start_ns: int) ->
     return TimeBase(
         "boot", np.rint(time_s[order] * NS_PER_S).astype(np.int64), np.rint(utc_us[order]).astype(np.int64) * NS_PER_US,
         late=bool(np.all(utc_us % 1e6 == 0.0)),
-        source="rows in which the UTC second changes",
+        source="local time, zone unknown" if zone == "local" else "rows in which the UTC second changes",
+        is_local=zone == "local",
         problem=f"{lost} UTC times disagree with the others and were left out" if lost else "",
     )  # fmt: skip

@@ -25,6 +25,7 @@ from pipeline.engine.text_encodings import wide_encoding
 from pipeline.geometry.arrays import AnyArray, Bools, Floats, Ints
 from pipeline.readers.files import read_source
 from pipeline.readers.flight_log import NS_PER_S, ExposureStream, FlightLog, MessageTable, TimeBase, warn_left_out
+from pipeline.readers.logs._dji_signals import align_gimbal, find_recordings
 from pipeline.readers.logs.dji_csv import read_attitudes, read_photos, read_positions
 
 _HEADER = struct.Struct("<QHB")  # Offset and length of a summary, version
@@ -47,6 +48,8 @@ _LAYOUTS: dict[int, np.dtype[Any]] = {
     _CAMERA: np.dtype([("state", "u1")]),
 }  # fmt: skip
 _USES_GNSS, _TAKES_PHOTO = 0x80, 0x38
+# In the two highest bits of the camera's state; 1 and 3 are the start and the end.
+_RECORDING = 2
 _UNIX_S = (1.3e9, 4.1e9)  # 2011 to 2099
 # The delay of the radio link is averaged over five seconds. If it then changes by more, the timer has jumped.
 _CLOCK_FRAMES, _USUAL_DELAY_S = 51, 0.5
@@ -105,6 +108,7 @@ def read(location: str) -> FlightLog:
     if without := np.count_nonzero(table.column("uses_gnss") == 0.0):
         losses.append(f"the aircraft did not use GNSS in {without} of {len(table)} frames; these may be metres off")
     photos, flags = _photos(found[_CAMERA], table)
+    table = align_gimbal(table, losses)
     return FlightLog(
         location, "DJI flight record",
         {"frames": len(table), "photo flags": flags, "photos": max((len(one.time_ns) for one in photos), default=0)},
@@ -112,6 +116,7 @@ def read(location: str) -> FlightLog:
         positions=read_positions(table, losses),
         attitudes=tuple(read_attitudes(table, ("OSD", "GIMBAL"), np.zeros(len(table), np.int64))),
         exposures=photos, losses=tuple(losses), metadata={"log_version": version},
+        repeats_tags=True, recordings=_recordings(found[_CAMERA], table),
     )  # fmt: skip
 
 
@@ -267,6 +272,12 @@ def _is_stray(place_deg: Floats) -> Bools:
         return np.ones(place_deg.shape[1], bool)
     middle = np.quantile(place_deg[:, fixed], 0.5, axis=1, keepdims=True, method="lower")
     return np.asarray(~(np.abs((place_deg - middle + 180.0) % 360.0 - 180.0) <= _FARTHEST_DEG).all(axis=0))
+
+
+def _recordings(camera: _Messages, table: MessageTable) -> tuple[tuple[int, int], ...]:
+    _, rows, sent = np.intersect1d(table.columns["frame"], camera.frame, return_indices=True)
+    is_recording = camera.values["state"][sent] >> 6 == _RECORDING
+    return find_recordings(MessageTable("CAMERA", table.time_ns[rows], {"video": is_recording}))
 
 
 def _photos(camera: _Messages, table: MessageTable) -> tuple[tuple[ExposureStream, ...], int]:

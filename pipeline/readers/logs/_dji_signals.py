@@ -1,0 +1,64 @@
+"""What the flags and the gimbal's heading of DJI's flight logs are worth.
+
+The figures are those of five flown logs; see docs/inputs/dji_logs.md.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+
+from pipeline.geometry.arrays import Floats
+from pipeline.readers.flight_log import NS_PER_S, MessageTable, Nanoseconds
+
+FLAG_SIGMA_S = 0.3
+"""The camera reports its state once a second."""
+# A flag may rise again for the same photo: this soon after the last rise, and after the first one.
+_ECHO_S, _GROUP_S = 1.25, 1.85
+# The photos of a timer keep their interval within this time.
+_STEADY_S = 0.25
+# The gimbal follows the aircraft within this angle, most of the time.
+_FOLLOWS_DEG = 3.0
+
+
+def drop_echoes(rise_ns: Nanoseconds) -> Nanoseconds:
+    """The first rise of each group. Those of a fast timer all stay."""
+    gaps_s = np.diff(rise_ns) / NS_PER_S
+    if len(gaps_s) > 2 and np.ptp(np.quantile(gaps_s, (0.2, 0.8))) < _STEADY_S:
+        return rise_ns
+    kept = rise_ns[:1].tolist()
+    for time_ns, gap_s in zip(rise_ns[1:].tolist(), gaps_s, strict=True):
+        if gap_s > _ECHO_S or time_ns - kept[-1] > _GROUP_S * NS_PER_S:
+            kept.append(time_ns)
+    return np.array(kept, np.int64)
+
+
+def find_recordings(table: MessageTable) -> tuple[tuple[int, int], ...]:
+    """The first and last time of each video, by the column `video`. The flag may flicker at the start."""
+    time_ns = table.time_ns
+    rows = np.flatnonzero(table.column("video") == 1.0)
+    ends = (np.diff(rows) > 1) & (np.diff(time_ns[rows]) > _ECHO_S * NS_PER_S)
+    runs = np.split(time_ns[rows], np.flatnonzero(ends) + 1)
+    return tuple((int(run[0]), int(run[-1])) for run in runs if len(run) > 1)
+
+
+def align_gimbal(table: MessageTable, losses: list[str]) -> MessageTable:
+    """Turns the gimbal's heading to the compass, if they differ by a constant: its zero is often not north."""
+    gimbal_deg, compass_deg = table.column("gimbal_yaw"), table.column("vehicle_yaw")
+    known = np.isfinite(gimbal_deg + compass_deg)
+    if not known.any():
+        return table
+    offset_deg, scatter_deg = _find_constant((gimbal_deg - compass_deg)[known])
+    if scatter_deg < _FOLLOWS_DEG < abs(offset_deg):
+        losses.append(f"the gimbal's heading is {offset_deg:+.0f} deg off the compass throughout; it is turned back")
+        gimbal_deg = gimbal_deg - offset_deg
+    return replace(table, columns={**table.columns, "gimbal_yaw": gimbal_deg})
+
+
+def _find_constant(angles_deg: Floats) -> tuple[float, float]:
+    """The median of angles, and the distance from it that two thirds stay within."""
+    turns = np.exp(1j * np.radians(angles_deg))
+    mean = np.exp(1j * np.angle(turns.sum()))
+    median = mean * np.exp(1j * np.median(np.angle(turns / mean)))
+    return float(np.angle(median, deg=True)), float(np.quantile(np.abs(np.angle(turns / median, deg=True)), 0.68))

@@ -1,0 +1,176 @@
+"""Finds the inputs of a flight in a folder, by their content."""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from glob import escape
+from pathlib import Path
+
+from PIL.TiffImagePlugin import BITSPERSAMPLE, SAMPLESPERPIXEL, ImageFileDirectory_v2
+
+from pipeline.engine.errors import EpiTransferError
+from pipeline.readers.files import (
+    BAG_SUFFIXES,
+    IMAGE_SUFFIXES,
+    LOG_SUFFIXES,
+    MARK_SUFFIXES,
+    TILE_SUFFIXES,
+    VIDEO_SUFFIXES,
+    is_log_folder,
+    read_source,
+)
+from pipeline.readers.lidar.tiles import find_exported_flight, read_header
+from pipeline.readers.log_formats import HEAD_BYTES, is_known_format, read_log
+from pipeline.readers.logs import dji_csv, dji_record
+from pipeline.readers.photos.calibration_files import parse_kalibr_cameras
+from pipeline.readers.photos.camera_intrinsics import read_calibration
+from pipeline.readers.photos.photo_records import read_photo
+
+# What a file is, if no setting takes it.
+_OTHER, _OWN, _COPY, _RASTER = "", "exports of EpiTransfer", "second copies of photos", "rasters beside LiDAR tiles"
+# A web map and a dataset name the program in these files.
+_INDEX_FILES = ("index.html", "collection.json")
+# Tags of GeoTIFF: the size of a cell, a whole transform, and the metadata of GDAL.
+_PIXEL_SCALE, _TRANSFORM, _METADATA = 33550, 34264, 42112
+
+
+def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path]]]:
+    """The values by the key of a workflow, and the files that are left out by what they are."""
+    found = defaultdict(list)
+    for path in _walk(folder) if folder.is_dir() else ():
+        found[_find_key(path)].append(path.relative_to(folder))
+    if len(found["camera"]) > 1:
+        found[_OTHER] += found.pop("camera")
+    found["lidar"] = found["lidar"] or found.pop(_RASTER, [])
+    # One picture by itself is a logo or a map.
+    counts = Counter(path.parent for path in found["photos"])
+    alone = [path for path in found["photos"] if counts[path.parent] == 1]
+    photos = [path for path in found["photos"] if counts[path.parent] > 1]
+    found[_COPY] = _find_copies(folder, photos)
+    found["photos"] = sorted({*photos} - {*found[_COPY]})
+    if found["photos"]:
+        found["logs"] += found.pop("bags", [])
+        found[_OTHER] += found.pop("videos", [])
+    every = [path for paths in found.values() for path in paths]
+    found[_OTHER] += alone
+    unused = {kind: paths for kind in (_OTHER, _OWN, _COPY, _RASTER) if (paths := found.pop(kind, []))}
+    named = {key: [path.as_posix() for path in paths] for key, paths in found.items() if paths}
+    for key, suffixes in (("photos", IMAGE_SUFFIXES), ("lidar", (*TILE_SUFFIXES, ".tif", ".tiff"))):
+        if key in named:
+            # A later export must not become a tile.
+            rivals = [
+                one
+                for one in {*every} - {*found[key]}
+                if one.name.lower().endswith(suffixes) or (folder / one).is_dir()
+            ]
+            named[key] = _name_briefly(found[key], rivals, may_glob=key == "photos")
+    return named, unused
+
+
+def _name_briefly(paths: Sequence[Path], rivals: Sequence[Path], *, may_glob: bool) -> list[str]:
+    """Each by its highest folder that holds no rival, so that a file that is added later counts too."""
+    mixed = {Path(), *(parent for rival in rivals for parent in rival.parents)}
+    kinds = {(rival.parent, rival.suffix) for rival in rivals}
+    names = set()
+    for path in paths:
+        name = next((parent for parent in reversed(path.parents) if parent not in mixed), path)
+        if name == path and may_glob and (path.parent, path.suffix) not in kinds:
+            name = Path(escape(str(path.parent)), f"*{path.suffix}")
+        names.add(name.as_posix())
+    return sorted(names)
+
+
+def _find_copies(folder: Path, photos: Sequence[Path]) -> list[Path]:
+    """Photos that another folder has too, perhaps saved anew. The largest folder has the originals."""
+    sizes = {path: (folder / path).stat().st_size for path in photos if (folder / path).exists()}
+    of_folder = Counter[Path]()
+    for path, size in sizes.items():
+        of_folder[path.parent] += size
+    by_name, by_size = Counter(path.stem.lower() for path in sizes), Counter(sizes.values())
+    originals: dict[object, Path] = {}
+    copies = []
+    # Of equal folders, that of the card.
+    for path in sorted(sizes, key=lambda one: (-of_folder[one.parent], "DCIM" not in one.parts, len(str(one)), one)):
+        if len(of_folder) > 1 and max(by_name[path.stem.lower()], by_size[sizes[path]]) > 1:
+            photo = read_photo(str(folder / path))
+            keys = [photo.sha256, photo.time and (path.stem.lower(), photo.model, photo.time, photo.band)]
+            if {originals.setdefault(key, path).parent for key in keys if key} - {path.parent}:
+                copies.append(path)
+    return copies
+
+
+def _walk(folder: Path) -> Iterator[Path]:
+    """Without run folders, hidden files, and those that photos and videos find by themselves."""
+    for path in sorted(folder.iterdir()):
+        if path.name.startswith((".", "Makefile")) or path.suffix.lower() in (*MARK_SUFFIXES, ".srt"):
+            continue
+        if not path.is_dir() or is_log_folder(str(path)) or _is_export(path):
+            yield path
+        elif not (path / "manifest.json").exists() and not folder.resolve().is_relative_to(path.resolve()):
+            yield from _walk(path)
+
+
+def _is_export(folder: Path) -> bool:
+    return any(
+        (folder / name).is_file() and b"epitransfer" in (folder / name).read_bytes().lower() for name in _INDEX_FILES
+    )
+
+
+def _find_key(path: Path) -> str:
+    """The setting that takes a file or a folder, or what else it is."""
+    name = path.name.lower()
+    if name.endswith(IMAGE_SUFFIXES):
+        return _find_image_key(path)
+    if name.endswith(TILE_SUFFIXES):
+        return _find_tile_key(path)
+    if name.endswith(VIDEO_SUFFIXES):
+        return "videos"
+    if _is_export(path):
+        return _OWN
+    with suppress(EpiTransferError):
+        return _find_log_key(path)
+    return _OTHER
+
+
+def _find_image_key(path: Path) -> str:
+    # Pillow calls a file of another format a SyntaxError.
+    with suppress(OSError, SyntaxError, struct.error), path.open("rb") as file:
+        head = file.read(16)
+        tags = ImageFileDirectory_v2(head if b"+" in head[:4] else head[:8])
+        file.seek(tags.next)
+        tags.load(file)
+        if "epitransfer_version" in str(tags.get(_METADATA)):
+            return _OWN
+        if _PIXEL_SCALE in tags or _TRANSFORM in tags:
+            return _RASTER if tags.get(SAMPLESPERPIXEL, 1) == 1 and tags.get(BITSPERSAMPLE, (1,))[0] > 8 else _OTHER
+    return "photos"
+
+
+def _find_tile_key(path: Path) -> str:
+    # The score names a damaged tile.
+    with suppress(EpiTransferError):
+        if find_exported_flight(read_header(path)):
+            return _OWN
+    return "lidar"
+
+
+def _find_log_key(path: Path) -> str:
+    name = path.name.lower()
+    if path.is_dir() or name.endswith(BAG_SUFFIXES):
+        log = read_log(str(path))
+        # A COLMAP model is a result, of this program or another.
+        return "bags" if log.images else "logs" if "topics" in log.metadata else _OTHER
+    if not name.endswith((*LOG_SUFFIXES, ".pos", ".txt", ".yaml", ".yml")):
+        return _OTHER
+    head = read_source(str(path), HEAD_BYTES)
+    if name.endswith((".yaml", ".yml")):
+        topics = [camera.topic for camera in parse_kalibr_cameras(read_source(str(path)))]
+        read_calibration(str(path), *topics[:1])
+        return _OWN if b"as EpiTransfer refined it" in head else "camera"
+    # Another table may be anything, such as control points or the truth. Only its user can say that it places photos.
+    if name.endswith((".csv", ".txt")) and not name.endswith("geo.txt"):
+        return "logs" if any(reader.is_format(head, name) for reader in (dji_csv, dji_record)) else _OTHER
+    return "logs" if is_known_format(str(path)) else _OTHER

@@ -52,7 +52,8 @@ _COLUMNS = {"set": 10, "limit": 0, "compared": 0, "gross": 0, "in 1": 6, "in 2":
 
 def _list_inputs(name: str, out: Path) -> list[str | Path]:
     if name not in _RENDERED:
-        return [PROJECT / "workflows" / f"{name}.toml"]
+        exact = (*EXACT[1:], "ingest.pose_sigma_m=0.00001") if name == "art" else ()
+        return [PROJECT / "workflows" / f"{name}.toml", *(word for one in exact for word in ("--set", one))]
     if not (folder := out / f"{name}.in").exists():
         render(folder, _RENDERED[name])
     settings = [word for one in EXACT for word in ("--set", one)]

@@ -15,6 +15,7 @@ from scipy.spatial.transform import Rotation
 
 from benchmarks.flights.euroc_scan import UNITS_PER_M
 from benchmarks.flights.flight_data import CACHE
+from benchmarks.jobs.lab_bags import write_euroc_bag, write_kitti_bag
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geodesy.vertical_datums import Geoid
 from pipeline.simulation.flight import FIRST_EXPOSURE
@@ -54,6 +55,9 @@ def list_jobs() -> dict[str, Job]:
         "fixed_wing_survey": partial(_real_photos, CACHE / "seneca" / "photos", (1.6, -1.2, 250.0)),
         "forward": lambda _: _firmware("ardupilot_forward", "BIN", "pitch_deg=-20"),
         "room": lambda _: _real_room(CACHE / "euroc"),
+        "euroc_bag": write_euroc_bag,
+        "kitti_bag": write_kitti_bag,
+        "papers_rig": _papers_rig,
     }
 
 
@@ -128,6 +132,13 @@ def _real_room(room: Path) -> Words:
         *("--set", f"score.depth_images={room / 'reference' / 'depth'}"),
         *("--set", f"score.depth_units_per_m={UNITS_PER_M}"),
     ]
+
+
+def _papers_rig(folder: Path) -> Words:
+    """A rendered room with a RealSense and a Velodyne under OptiTrack. No setting describes the rig."""
+    if not (folder / "room").exists():
+        write_indoor(folder / "room")
+    return ["--bags", folder / "room" / "bag", "--set", "score.max_range_m=auto"]
 
 
 def _small_dji(grid: Path, folder: Path, *, has_rtk: bool) -> Words:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import asdict, dataclass, fields, replace
 from itertools import pairwise
 from pathlib import Path
 
@@ -110,13 +110,19 @@ def _mount_by_camera(streams: LogStreams, sweeps: SweepStream, camera_frame: str
     return Mount(tuple(angles_rad), tuple(streams.lever_arm_m + body_from_cam @ between[0]))
 
 
-def place_sweeps(plan: SweepPlan, bags: Sequence[str], flight: Flight, folder: Path) -> int:
-    """Reads the sweeps from the files of ingest.bags, and writes them as tiles; returns the number of their points."""
+def place_sweeps(plan: SweepPlan, bags: Sequence[str], flight: Flight, delay_s: float, folder: Path) -> int:
+    """Reads the sweeps from the files of ingest.bags, and writes them as tiles; returns the number of their points.
+
+    `delay_s` is that of the images, as the adjustment found it. The LiDAR does not share it.
+    """
     if not len(plan.path_ns):
         return 0
     rotation, position_m = rotation_from_quaternion(plan.q_wxyz), plan.position_m.copy()
     for name in {*plan.frame_ids.tolist()} & flight.refined_poses.keys():
         logged, refined, rows = flight.logged_poses[name], flight.refined_poses[name], plan.frame_ids == name
+        if logged.offsets:
+            rates = np.append(logged.rotation @ flight.turn_rad_s[name], logged.offsets.velocity_m_s)
+            logged = replace(logged, **asdict(logged.perturb(delay_s * rates)))
         turn = refined.rotation @ logged.rotation.T
         rotation[rows], position_m[rows] = (
             turn @ rotation[rows],

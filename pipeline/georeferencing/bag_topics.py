@@ -95,6 +95,7 @@ def select_topics(
         narrowed = replace(log, positions=positions, attitudes=attitudes)
         # Without an IMU, the attitudes are those of poses that know where north is.
         aimed = [poses for poses in log.poses if poses.parent.lower() in EARTH_FRAMES]
+        aimed = [poses for poses in aimed if not _NO_MEASUREMENT.search(poses.stream.lower())]
         if not attitudes and (topic := _choose_local_poses(log, aimed, frame, at_ns, notes)):
             others = {poses.stream for poses in log.poses if not poses.stream.startswith("/tf ")} - {topic}
             narrowed = replace(narrowed, poses=tuple(poses for poses in log.poses if poses.stream not in others))
@@ -286,7 +287,7 @@ def _choose_local_poses(
     """The topic of the poses; None leaves the choice among the transforms to `select_streams`."""
     joints = {(edge.parent, edge.child) for edge in vehicle_edges(log)}
     topics = [s for s in streams if not s.stream.startswith("/tf ") and (s.parent, s.child) not in joints]
-    if len({poses.stream for poses in topics}) < max(2, len(topics)):
+    if len({poses.stream for poses in topics}) < max(1, len(topics)):
         return None
 
     def places_m(stream: LocalPoseStream) -> Floats:

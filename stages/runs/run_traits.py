@@ -34,6 +34,10 @@ class RunTraits:
         """Poses come from a log, a bag or a file of positions."""
         return any(self._setting("ingest", key) for key in ("logs", "bags"))
 
+    def has_bags(self) -> bool:
+        """The images come from bags."""
+        return bool(self._setting("ingest", "bags"))
+
     def has_log_without_mount(self) -> bool:
         """There is a log, and no angle of `ingest.mount`."""
         mount = self._setting("ingest", "mount") or {}

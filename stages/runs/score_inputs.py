@@ -194,10 +194,17 @@ def _load_sweeps(context: Context) -> LidarSurvey:
     from pipeline.georeferencing._sweep_plans import SweepPlan, place_sweeps  # noqa: PLC0415 - only for bags
 
     stored, placed = context.input_path("sweeps"), context.output_path("scores") / "sweeps"
+    clock = context.facts_of(RefineFacts).shared_errors.get("clock")
     for file in sorted(stored.glob("*.npz")):
         # The key of `ingest` has their content, so they may move.
         bags = find_logs(context.configuration.value("ingest.bags"))
-        place_sweeps(SweepPlan.load(file), bags, load_flight(context, "poses"), placed / file.stem)
+        place_sweeps(
+            SweepPlan.load(file),
+            bags,
+            load_flight(context, "poses"),
+            clock.correction if clock else 0.0,
+            placed / file.stem,
+        )
     found = sorted([*stored.rglob("*.laz"), *placed.rglob("*.laz")])
     if not found:
         raise missing_reference_error()

@@ -33,7 +33,7 @@ RELEASES = {
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
-    "0.5.0": Release("0.5.0 (unreleased)", {"ingest": 27, "refine": 30, "fuse": 26, "score": 20}),
+    "0.5.0": Release("0.5.0 (unreleased)", {"ingest": 28, "refine": 31, "fuse": 27, "score": 21}),
 }
 
 
@@ -102,6 +102,17 @@ WRONG_RESULTS = (
         "with a step between two take-offs",
         "The map lay between both, and could be tilted. Heights now count from the first take-off point",
         "0.5.0", "refine", RunTraits.has_several_takeoffs,
+    ),
+    WrongResult(
+        "of bags",
+        "**With local poses and no transform to the camera, the map was off by the lever arm.** Heights of "
+        "ArduPilot's DDS were off by the geoid. A score could use a depth camera instead of the LiDAR",
+        "0.5.0", "ingest", RunTraits.has_bags,
+    ),
+    WrongResult(
+        "of DJI photos with DJI's own log",
+        "The log replaced the better tags, and moved photos by metres",
+        "0.5.0", "ingest", lambda run: run.has_log() and run.has_barometer_heights(),
     ),
     WrongResult(
         "volumes in a web map of dense points",

@@ -1,6 +1,6 @@
 """What the flags and the gimbal's heading of DJI's flight logs are worth.
 
-The figures are those of five flown logs; see docs/inputs/dji_logs.md.
+The figures are those of five flown logs; see docs/inputs/photos_and_log.md.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ _ECHO_S, _GROUP_S = 1.25, 1.85
 _STEADY_S = 0.25
 # The gimbal follows the aircraft within this angle, most of the time.
 _FOLLOWS_DEG = 3.0
+_TURN_DEG = 45.0
 
 
 def drop_echoes(rise_ns: Nanoseconds) -> Nanoseconds:
@@ -47,7 +48,8 @@ def align_gimbal(table: MessageTable, losses: list[str]) -> MessageTable:
     """Turns the gimbal's heading to the compass, if they differ by a constant: its zero is often not north."""
     gimbal_deg, compass_deg = table.column("gimbal_yaw"), table.column("vehicle_yaw")
     known = np.isfinite(gimbal_deg + compass_deg)
-    if not known.any():
+    # Without a turn, nothing shows that the gimbal follows.
+    if not known.any() or np.ptp(np.unwrap(compass_deg[known], period=360.0)) < _TURN_DEG:
         return table
     offset_deg, scatter_deg = _find_constant((gimbal_deg - compass_deg)[known])
     if scatter_deg < _FOLLOWS_DEG < abs(offset_deg):

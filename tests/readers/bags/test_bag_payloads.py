@@ -106,11 +106,11 @@ def test_compressed_images_pass_through(tmp_path: Path, suffix: str, form: str) 
 
 
 @pytest.mark.parametrize(
-    "message", [image(0, DEEP, "16UC1"), image(0, BGR, "nv21"), compressed(0, b"\0" * 99, "16UC1; compressedDepth png"),
+    "message", [image(0, DEEP, "16UC1"), image(0, BGR, "nv24"), compressed(0, b"\0" * 99, "16UC1; compressedDepth png"),
                 compressed(0, b"RIFF....WEBP", "webp")],
 )  # fmt: skip
 def test_unknown_encodings_are_named(tmp_path: Path, message: Any) -> None:
-    with pytest.raises(InputError, match=r"16UC1|nv21|compressedDepth|webp") as caught:
+    with pytest.raises(InputError, match=r"16UC1|nv24|compressedDepth|webp") as caught:
         one(tmp_path, message)
     assert (caught.value.code, "bag.mcap /image" in caught.value.where) == ("E-BAG-02", True)
 
@@ -180,10 +180,10 @@ def test_foxglove_images(tmp_path: Path) -> None:
     assert list(read_images(location, "/jpeg", [at(0)])) == [(at(0), file, ".jpg")]
 
 
-def test_videos_are_refused(tmp_path: Path) -> None:
-    rows = [("/video", at(0), foxglove(CompressedVideo, 0, format="h264", data=b"12"))]
+def test_unknown_videos_are_refused(tmp_path: Path) -> None:
+    rows = [("/video", at(0), foxglove(CompressedVideo, 0, format="theora", data=b"12"))]
     location = str(write_mcap(tmp_path / "video.mcap", rows, "protobuf"))
-    with pytest.raises(InputError, match="h264"):
+    with pytest.raises(InputError, match="theora"):
         list(read_images(location, "/video", [at(0)]))
 
 

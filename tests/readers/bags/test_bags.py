@@ -273,7 +273,7 @@ def test_an_imu_without_orientation(tmp_path: Path) -> None:
     rows += [("/zero", at(n), imu(at(n), (0.0, 0.0, 0.0, 0.0))) for n in range(3)]
     log = content(tmp_path, rows)
     assert log.attitudes == ()
-    assert log.losses == ("3 of 3 /zero messages have an invalid rotation and were left out",)
+    assert log.losses == ()
 
 
 def test_an_imu_on_its_side_tells_the_bodys_attitude(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import csv
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,11 +11,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pipeline.engine.errors import InputError
+from pipeline.engine.errors import InputError, MissingInformationError
 from pipeline.geometry.rotations import ned_from_frd, rotation_from_quaternion
+from pipeline.georeferencing.log_streams import select_streams
+from pipeline.readers._logged_videos import find_logged_video
 from pipeline.readers.flight_log import FlightLog
 from pipeline.readers.logs import dji_csv
 from pipeline.readers.logs.dji_csv import AIRDATA, FLIGHT_RECORD, detect_program, parse_header
+from pipeline.readers.video_recording import VideoFile
 from tests.support.fuzzing import check, mutations_wanted, survives
 
 REAL = "data/logs/dji_csv/Jan-4th-2024-02-19PM-Flight-Airdata.csv"
@@ -39,7 +43,7 @@ def row(i: int, photo: int = 0, offset_ms: int = 700, **changed: str) -> str:
 
 
 def rows(n: int = 40) -> list[str]:
-    return [row(i, photo=int(i in {5, 6, 12})) for i in range(n)]
+    return [row(i, photo=int(i in {5, 6, 22})) for i in range(n)]
 
 
 def read(tmp_path: Path, *lines: str, end: str = "\n") -> FlightLog:
@@ -126,12 +130,12 @@ def test_columns_are_found_by_name(tmp_path: Path) -> None:
 
 def test_a_photo_is_where_the_flag_rises(tmp_path: Path) -> None:
     log = read(tmp_path, HEADER, *rows())
-    assert (log.exposures[0].time_ns // 1_000_000).tolist() == [500, 1200]
+    assert (log.exposures[0].time_ns // 1_000_000).tolist() == [500, 2200]
     assert log.exposures[0].sequence_number.tolist() == [-1, -1]
     assert log.counts["photos"] == 2
     assert read(tmp_path, HEADER, *[row(i) for i in range(9)]).exposures == ()
-    slow = [row(i, photo=int(i == 3), time=str(i * 1000)) for i in range(9)]
-    assert read(tmp_path, HEADER, *slow).exposures[0].sigma_s == pytest.approx(1 / np.sqrt(12))
+    slow = [row(i, photo=int(i == 3), time=str(i * 2000)) for i in range(9)]
+    assert read(tmp_path, HEADER, *slow).exposures[0].sigma_s == pytest.approx(2 / np.sqrt(12))
 
 
 def test_utc_where_the_second_changes(tmp_path: Path) -> None:
@@ -151,7 +155,8 @@ def test_a_moment_out_of_line_is_left_out(tmp_path: Path) -> None:
 
 
 def test_local_time_is_not_taken_for_utc(tmp_path: Path) -> None:
-    base = read(tmp_path, HEADER.replace("(utc)", "(local)"), *rows()).time_base
+    assert select_streams(read(tmp_path, HEADER.replace("(utc)", "(local)"), *rows())).utc_datetime(0) is None
+    base = read(tmp_path, HEADER.replace("(utc)", ""), *rows()).time_base
     assert base.problem == "local time without zone: 2024-01-04 22:19:40"
     assert not len(base.anchor_log_ns)
 
@@ -263,3 +268,70 @@ def test_fuzz(shared: Path, tmp_path: Path) -> None:
     outcomes = survives(dji_csv.read, part, tmp_path / "flight.csv", mutations_wanted())
     assert outcomes["whole"] > outcomes["refused"]
     assert outcomes["partial"] > 0
+
+
+@pytest.mark.parametrize(
+    ("rises", "photos"),
+    [([14, 19, 29, 52, 59, 90, 92, 102], [14, 52, 90]), ([10, 17, 24, 31, 38], None), ([10, 25, 38, 78], None)],
+)
+def test_echoes_of_a_flag_are_dropped_and_a_fast_timer_is_kept(tmp_path, rises, photos):
+    (found,) = read(tmp_path, HEADER, *(row(i, int(i in rises)) for i in range(110))).exposures
+    assert (found.time_ns // 10**8).tolist() == (photos or rises)
+
+
+@pytest.mark.parametrize(("off_deg", "turn_deg"), [(-12, 0), (178, 0), (0, 2)])
+def test_only_a_gimbal_that_follows_the_aircraft_is_turned_to_the_compass(tmp_path, off_deg, turn_deg):
+    lines = [row(i, yaw=f"{9 * i}", gyaw=f"{((9 + turn_deg) * i + off_deg) % 360}") for i in range(40)]
+    found = rotation_from_quaternion(read(tmp_path, HEADER, *lines).attitudes[1].q_wxyz[10])
+    assert found == pytest.approx(ned_from_frd(*np.radians([90 + 10 * turn_deg, -45, 0])))
+
+
+_OSD = "OSD.flyTime [s],OSD.latitude,OSD.longitude,OSD.height [m],GIMBAL.yaw,GIMBAL.pitch"
+_LITCHI = "time(millisecond),latitude,longitude,altitude(m),gimbalYawRaw,gimbalPitchRaw"
+_DIALECTS = {
+    "Litchi": (
+        f"datetime(local),datetime(utc),isTakingVideo,{_LITCHI}",
+        "2024-01-04 14:19:4{0}.5,2024-01-04 22:19:4{0}.5,1,{0}000,38.7,-121.1,20.5,1000,-450",
+    ),
+    "TXTlogToCSVtool": (
+        f"CUSTOM.updateTime,CUSTOM.isVideo,{_OSD}",
+        "2024/01/04 22:19:4{0}.5,Recording,{0},38.7,-121.1,20.5,100,-45",
+    ),
+    "Flight Reader": (
+        f"CUSTOM.date [local],CUSTOM.updateTime [local],CAMERA.isVideo,{_OSD}",
+        "1/4/2024,2:19:4{0}.50 PM,True,{0},38.7,-121.1,20.5,100,-45",
+    ),
+}
+
+
+@pytest.mark.parametrize("is_saved_anew", [False, True])
+@pytest.mark.parametrize("program", _DIALECTS)
+def test_each_converter_gives_the_same_flight(tmp_path, program, is_saved_anew):
+    header, line = _DIALECTS[program]
+    if is_saved_anew:
+        header, line = (
+            header.replace(",", ";"),
+            line.replace(",", ";").replace(".", ",").replace("2024-01-04", "04.01.2024"),
+        )
+    log = read(tmp_path, header, *map(line.format, range(6)))
+    streams = select_streams(log).with_zone(8 * 3600 + 40.0)
+    assert streams.utc_datetime(0) == BEGAN.replace(microsecond=500_000)
+    assert (streams.positions.above_home_m[0], log.recordings) == (20.5, ((0, 5 * 10**9),))
+    assert rotation_from_quaternion(streams.gimbal.q_wxyz[0]) == pytest.approx(ned_from_frd(*np.radians([100, -45, 0])))
+
+
+def test_a_video_is_found_by_its_length_or_else_by_its_date(tmp_path):
+    log = read(
+        tmp_path, HEADER, *(row(i, time=f"{i}000", moment=f"2024-01-04 22:2{i // 60}:{i % 60:02}") for i in range(200))
+    )
+    log = replace(log, recordings=tuple((a * 10**9, b * 10**9) for a, b in ((10, 30), (50, 70), (100, 160))))
+
+    def find_start_s(*lengths_s, created_s=np.nan):
+        video = find_logged_video([VideoFile("a.mp4", None, one, created_s) for one in lengths_s], [log])
+        fixes = video.subtitles.log.positions[0]
+        return np.interp(1e9 * video.lead_s, fixes.time_ns, fixes.above_home_m) / FOOT_M
+
+    assert find_start_s(60.0) == find_start_s(45.0, 15.0) == pytest.approx(100.0)
+    assert find_start_s(20.0, created_s=BEGAN.timestamp() + 70.0 - 8 * 3600) == pytest.approx(50.0)
+    with pytest.raises(MissingInformationError, match=r"DJI_20240104222010_.*DJI_20240104222050_"):
+        find_start_s(20.0)

@@ -233,6 +233,7 @@ def test_ingest_with_the_crs_in_its_key_stays_fresh(crs: str, geoid: float, reas
     folder = RunFolder(manifest.parent)
     record = folder.stage_record("ingest")
     assert record["parts"]["ingest.crs"] == "auto"
-    settings = resolve_settings([("run folder", folder.workflow), ("test", {"ingest": {"crs": crs, "geoid": geoid}})])
+    given = {"crs": crs, "geoid": geoid, "up_axis": "z", "frame_spacing_m": 1.0}  # with the defaults of that version
+    settings = resolve_settings([("run folder", folder.workflow), ("test", {"ingest": given})])
     state = stage_state(replace(STAGES["ingest"], version=record["version"]), folder, settings)
     assert (state.status, state.reason) == ("stale" if reason else "fresh", reason)

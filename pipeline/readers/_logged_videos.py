@@ -18,6 +18,8 @@ from pipeline.readers.video_recording import VideoFile, VideoRecording
 # The flag rises and falls within this time of the video.
 _FLAG_S = 2.0
 _CUE_S = 0.1
+# DJI's wide cameras have 20 to 28 mm, and video modes crop them a little.
+_USUAL_LENS_MM = 26.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,5 +105,7 @@ def _cut(
     part = replace(
         log, time_base=base, positions=cut(log.positions), attitudes=cut(log.attitudes), exposures=(), losses=()
     )
-    cues = Subtitles(part, cue_ns, np.zeros(len(cue_ns)), np.ones(len(cue_ns)), flagged.date_s(start_s), 0.0)
+    cues = Subtitles(
+        part, cue_ns, np.full(len(cue_ns), _USUAL_LENS_MM), np.ones(len(cue_ns)), flagged.date_s(start_s), 0.0
+    )
     return VideoRecording(tuple(files), cues, lead_s)

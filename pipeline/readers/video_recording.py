@@ -108,7 +108,10 @@ class VideoRecording:
         cues, size = self.subtitles, self.files[0].frames
         cue = self._cues_at(np.array([at_ns]))[0]
         if given is None:
-            return camera_from_subtitles(float(cues.focal_35mm[cue]), float(cues.zoom[cue]), size.width, size.height)
+            found = camera_from_subtitles(float(cues.focal_35mm[cue]), float(cues.zoom[cue]), size.width, size.height)
+            usual = f"a usual wide lens of {cues.focal_35mm[cue]:g} mm"
+            note = f"the log has no focal length, so the run starts from {usual}. For another lens, add --camera FILE"
+            return replace(found, source=usual, note=note) if cues.log.recordings else found
         lengths = np.where(cues.focal_35mm > 0.0, cues.focal_35mm, 1.0) * cues.zoom
         found = zoom_camera(given, float(lengths[cue] / lengths.min()))
         if cues.zoom.min() > 1.0:

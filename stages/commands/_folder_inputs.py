@@ -58,7 +58,7 @@ def find_inputs(folder: Path) -> tuple[dict[str, list[str]], dict[str, list[Path
     found[_OTHER] += alone
     unused = {kind: paths for kind in (_OTHER, _OWN, _COPY, _RASTER) if (paths := found.pop(kind, []))}
     named = {key: [path.as_posix() for path in paths] for key, paths in found.items() if paths}
-    for key, suffixes in (("photos", IMAGE_SUFFIXES), ("lidar", (*TILE_SUFFIXES, ".tif", ".tiff"))):
+    for key, suffixes in (("photos", IMAGE_SUFFIXES), ("lidar", (*TILE_SUFFIXES, *IMAGE_SUFFIXES))):
         if key in named:
             # A later export must not become a tile.
             rivals = [
@@ -163,7 +163,7 @@ def _find_log_key(path: Path) -> str:
         log = read_log(str(path))
         # A COLMAP model is a result, of this program or another.
         return "bags" if log.images else "logs" if "topics" in log.metadata else _OTHER
-    if not name.endswith((*LOG_SUFFIXES, ".pos", ".txt", ".yaml", ".yml")):
+    if not name.endswith((*LOG_SUFFIXES, ".csv", ".txt", ".yaml", ".yml")):
         return _OTHER
     head = read_source(str(path), HEAD_BYTES)
     if name.endswith((".yaml", ".yml")):

@@ -92,14 +92,15 @@ def _align(work: Work, source: LogSource, video: VideoRecording, options: Orient
     timing, notes, sigma_s, wrong = _stated_timing(video), [], 0.0, 0.0
     if timing is not None:
         delays_s = np.arange(0.0, _LATEST_S, _OFFSET_STEP_S).tolist()
-        wrong = min(_wrong_share(errors(replace(timing, offset_s=timing.offset_s + delay_s))) for delay_s in delays_s)
+        wrong = min(_wrong_share(errors(replace(timing, offset_s=delay_s))) for delay_s in delays_s)
     moves = f"in {wrong:.0%} of the tested steps, the camera in the video moves otherwise than the subtitles say"
     is_doubtful = wrong > options.doubtful_video_share
     if video.lead_s:
-        if wrong > options.wrong_video_share:
-            raise _mismatch_error(source, moves.replace("subtitles say", "log says"))
         timing, sigma_s = _fit_flag(video.lead_s, errors)
         notes.append(f"its recording flag and the images place {PurePath(source.video).name} within {sigma_s:.1f} s")
+        # The focal length is only guessed here. The orientation refuses the log of another flight.
+        if _wrong_share(errors(timing)) > options.doubtful_video_share:
+            notes.append("the camera in the video often moves otherwise than the log: check that it is of this flight")
     elif not spare_s:
         if wrong > options.wrong_video_share:
             raise _mismatch_error(source, moves)
@@ -134,8 +135,8 @@ def _ends_early(video: VideoRecording) -> bool:
 
 def _stated_timing(video: VideoRecording) -> _Timing | None:
     """The timing that the files give without their pixels; None if they leave it open."""
-    if not video.spare_s or video.lead_s:
-        return _Timing(video.lead_s or 0.0)
+    if not video.spare_s:
+        return _Timing()
     if len(video.subtitles.time_ns) == len(video.images.time_ns):
         # One subtitle for each frame: only the frame rate was changed.
         return _Timing(rate=1.0 + video.spare_s / video.duration_s)

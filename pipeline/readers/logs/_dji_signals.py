@@ -6,6 +6,7 @@ The figures are those of five flown logs; see docs/inputs/photos_and_log.md.
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
@@ -44,7 +45,7 @@ def find_recordings(table: MessageTable) -> tuple[tuple[int, int], ...]:
     return tuple((int(run[0]), int(run[-1])) for run in runs if len(run) > 1)
 
 
-def align_gimbal(table: MessageTable, losses: list[str]) -> MessageTable:
+def align_gimbal(table: MessageTable, facts: dict[str, Any]) -> MessageTable:
     """Turns the gimbal's heading to the compass, if they differ by a constant: its zero is often not north."""
     gimbal_deg, compass_deg = table.column("gimbal_yaw"), table.column("vehicle_yaw")
     known = np.isfinite(gimbal_deg + compass_deg)
@@ -53,7 +54,7 @@ def align_gimbal(table: MessageTable, losses: list[str]) -> MessageTable:
         return table
     offset_deg, scatter_deg = _find_constant((gimbal_deg - compass_deg)[known])
     if scatter_deg < _FOLLOWS_DEG < abs(offset_deg):
-        losses.append(f"the gimbal's heading is {offset_deg:+.0f} deg off the compass throughout; it is turned back")
+        facts["gimbal_heading_note"] = f"it is {offset_deg:+.1f} deg off the compass throughout, and is turned back"
         gimbal_deg = gimbal_deg - offset_deg
     return replace(table, columns={**table.columns, "gimbal_yaw": gimbal_deg})
 

@@ -187,7 +187,7 @@ def _read_flight(location: str, dialect: _Dialect, values: dict[str, AnyArray], 
     if aimed.any():
         warn_left_out(losses, ~(aimed[0] & aimed[1]), len(table), attitude_streams[1], "lack the heading or the pitch")
     photos = tuple(map(_as_reported, read_photos(table)))
-    table = align_gimbal(table, losses)
+    table = align_gimbal(table, facts)
     return FlightLog(
         location=location,
         format_name=dialect.name,

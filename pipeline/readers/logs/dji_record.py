@@ -108,14 +108,15 @@ def read(location: str) -> FlightLog:
     if without := np.count_nonzero(table.column("uses_gnss") == 0.0):
         losses.append(f"the aircraft did not use GNSS in {without} of {len(table)} frames; these may be metres off")
     photos, flags = _photos(found[_CAMERA], table)
-    table = align_gimbal(table, losses)
+    facts: dict[str, Any] = {"log_version": version}
+    table = align_gimbal(table, facts)
     return FlightLog(
         location, "DJI flight record",
         {"frames": len(table), "photo flags": flags, "photos": max((len(one.time_ns) for one in photos), default=0)},
         TimeBase("boot", table.time_ns, table.time_ns + start_ns, late=True, source="clock of the app"),
         positions=read_positions(table, losses),
         attitudes=tuple(read_attitudes(table, ("OSD", "GIMBAL"), np.zeros(len(table), np.int64))),
-        exposures=photos, losses=tuple(losses), metadata={"log_version": version},
+        exposures=photos, losses=tuple(losses), metadata=facts,
         repeats_tags=True, recordings=_recordings(found[_CAMERA], table),
     )  # fmt: skip
 

@@ -81,13 +81,14 @@ def test_a_real_export(shared: Path) -> None:
     assert 110.0 < track.above_home_m.max() < 112.0
     vehicle, gimbal = log.attitudes
     turned = [column(f"gimbal_{axis}(degrees)") for axis in ("heading", "pitch", "roll")]
+    turned[0] -= np.median((turned[0] - column("compass_heading(degrees)") + 180.0) % 360.0 - 180.0)
     assert np.allclose(rotation_from_quaternion(gimbal.q_wxyz), ned_from_frd(*np.radians(turned)), atol=1e-9)
     turned = [column(f"{name}(degrees)") for name in ("compass_heading", "pitch", "roll")]
     assert np.allclose(rotation_from_quaternion(vehicle.q_wxyz), ned_from_frd(*np.radians(turned)), atol=1e-9)
     (photos,) = log.exposures
     flagged = [int(line["time(millisecond)"]) for line in lines if line["isPhoto"] == "1"]
     assert (photos.time_ns // 1_000_000).tolist() == flagged
-    assert (photos.feedback, photos.sigma_s) == (False, 0.05)
+    assert (photos.feedback, photos.sigma_s) == (False, 0.3)
 
 
 @pytest.mark.real

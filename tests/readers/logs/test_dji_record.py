@@ -83,7 +83,7 @@ def test_versions_without_keys(tmp_path: Path, version: int) -> None:
     ("name", "frames", "flags", "photos", "time", "height_m", "pitch", "yaw"),
     [
         ("mavic2_1.txt", 1091, 0, 0, "2018-01-12T20:58:07.430Z", 3.5, -14.7, -111.6),
-        ("mavic2_6.txt", 2332, 0, 0, "2019-02-28T22:36:17.657Z", -1.3, 0.0, -65.1),
+        ("mavic2_6.txt", 2332, 0, 0, "2019-02-28T22:36:17.657Z", -1.3, 0.0, -65.1 - 21.2),  # off its compass
         ("phantom4_0.txt", 1349, 4, 3, "2019-01-29T18:55:48.702Z", 1.0, -35.5, 144.9),
     ],
 )
@@ -199,6 +199,7 @@ def test_photos_get_their_poses_from_a_folder_of_records(tmp_path: Path) -> None
             tmp_path / f"{second}.jpg",
             exif=exif_block(place=None, taken=f"2024:06:01 08:12:0{second}"),
             colour=(second,) * 3,
+            xmp=b"",
         )
     rows = ingest(tmp_path, logs=str(tmp_path), clock_offset_s=0.0).rows("frames")
     # A time in whole seconds stands for the whole second.

@@ -66,6 +66,7 @@ def _write(source: Path, folder: Path, rows: list[tuple], units_per_m: float) ->
     """The bag, and the true depths under the names of its images."""
     (depths := folder / "depth").mkdir(exist_ok=True)
     for k, photo in enumerate(sorted((source / "photos").iterdir())):
-        shutil.copyfile(source / "reference" / "depth" / f"{photo.stem}.png", depths / f"lab_{k:06d}.png")
+        if (truth := source / "reference" / "depth" / f"{photo.stem}.png").exists():
+            shutil.copyfile(truth, depths / f"lab_{k:06d}.png")
     bag = bags.write_bag(folder / "lab.bag", sorted(rows, key=lambda row: row[0]))
     return ["--bags", bag, "--set", f"score.depth_images={depths}", "--set", f"score.depth_units_per_m={units_per_m}"]

@@ -32,7 +32,6 @@ from pipeline.images.image_files import RUN_IMAGES
 from pipeline.orientation._rig_checks import fit_boresight, fits_other_lens, is_y_up
 from pipeline.orientation.oriented_tables import OrientedTables
 from pipeline.readers.files import find_logs
-from pipeline.readers.photos.camera_intrinsics import CameraCalibration
 from pipeline.readers.photos.photo_records import PhotoRecord, read_photo
 from stages.runs.settings import IngestConfig
 
@@ -41,7 +40,7 @@ Images = Sequence[tuple[PhotoRecord, LogStamp]]
 
 def check_lenses(context: Context, sources: Sequence[LogSource], images: Images) -> tuple[list[LogSource], Images]:
     """Gives the images of each bag the lens that fits them: that of raw images, or that of rectified ones."""
-    revised, changed = list(sources), dict[str, CameraCalibration | None]()
+    revised, changed = list(sources), dict[str, PhotoRecord]()
     for number, source in enumerate(sources):
         log, rig = source.streams.log, source.rig
         named = next((one for one in log.cameras if source.images and one.frame == source.images.frame), None)
@@ -51,14 +50,17 @@ def check_lenses(context: Context, sources: Sequence[LogSource], images: Images)
         files = [context.output_path("images") / record.location.removeprefix(RUN_IMAGES) for record, _ in own]
         if own and fits_other_lens(files, _find_poses(source.streams, own), named.camera, named.other.camera):
             lens = find_calibration(replace(log, cameras=(named.other,)), "")
-            changed |= {
-                one.location: read_photo(str(file), lens).camera for (one, _), file in zip(own, files, strict=True)
-            }
+            for (record, _), file in zip(own, files, strict=True):
+                again = read_photo(str(file), lens)
+                others = (note for note in record.notes if not (record.camera and note == record.camera.note))
+                changed[record.location] = replace(
+                    record, camera=again.camera, notes=(*dict.fromkeys([*others, *again.notes]),)
+                )
             revised[number] = replace(source, rig=rig.with_value("lens", named.other.stream, RigOrigin.PHOTOS))
             context.warn(
                 f"{log.location}: the images fit {named.other.stream}, whether their topic is called rectified or not"
             )
-    return revised, [(replace(one, camera=changed.get(one.location, one.camera)), stamp) for one, stamp in images]
+    return revised, [(changed.get(one.location, one), stamp) for one, stamp in images]
 
 
 def check_up_axes(context: Context, sources: Sequence[LogSource], images: Images) -> list[LogSource]:

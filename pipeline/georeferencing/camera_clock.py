@@ -398,8 +398,9 @@ def _match_by_events(
         return photo_s * (1.0 + fit.drift) + fit.offset_s + tick_s / 2.0
 
     inside = np.count_nonzero((predict_s(best) > event_s[0] - 1.0) & (predict_s(best) < event_s[-1] + 1.0))
-    # A few events fit many offsets by chance.
-    if best.matched < max(FEWEST_MATCHES, _LEAST_SHARE * (inside if len(fits) == 1 else min(count, len(event_s)))):
+    # A few events fit many offsets by chance, and rough ones even more.
+    expected = inside if len(fits) == 1 and not is_rough else min(count, len(event_s))
+    if best.matched < max(FEWEST_MATCHES, _LEAST_SHARE * expected):
         return f"at best {best.matched} of {count} photos match an event of {events.stream}"
     far = streams.clock is not None and abs(best.offset_s + between_s) > ANY_ZONE_S
     if far and best.matched < max(_FAR_MATCHES, _LEAST_SHARE * min(count, len(event_s))):

@@ -64,7 +64,8 @@ class TestClocks:
             time = found.records[k].time
             assert time is not None
             at_ns = (time - datetime(1970, 1, 1, tzinfo=UTC)) / timedelta(microseconds=1) * 1000
-            assert abs(at_ns - int(line.utc_from_log(events.time_ns[kept[k : k + 1]])[0])) < 2e6
+            # A flag is no trigger, so it is averaged with the camera's time, which is up to half a second off.
+            assert abs(at_ns - int(line.utc_from_log(events.time_ns[kept[k : k + 1]])[0])) < 0.3e9
         assert all(record.problem for k, record in enumerate(found.records) if k not in placed)
         assert found.clocks[0]["offset_s"] == pytest.approx(-18_000.4, abs=0.6)
 

@@ -115,8 +115,12 @@ def test_each_hint_of_a_refusal_works(small_run, tmp_path, settings, found, hint
 def test_longer_baselines_and_a_camera_file_cure_the_parts_that_they_are_named_for(small_run, tmp_path, key):
     folder, file = copied(small_run, tmp_path / "run"), tmp_path / "lens.json"
     lens = {name: getattr(SMALL, name) for name in ("width", "height", "fx", "fy", "cx", "cy")}
-    file.write_text(json.dumps(lens | {"dist_coeffs": SMALL.distortion}))
-    cause, remedy = ([], file) if key == "ingest.camera" else ([f"--set={key}=[3, 6]"], "[3, 16]")
+    lens["dist_coeffs"] = SMALL.distortion
+    file.write_text(json.dumps(lens))
+    rough = tmp_path / "rough.json"
+    rough.write_text(json.dumps(lens | {"sigma_focal": 0.1, "sigma_centre_px": 30, "sigma_distortion_px": 30}))
+    poor, remedy = (rough, file) if key == "ingest.camera" else ("[3, 6]", "[3, 16]")
+    cause = [f"--set={key}={poor}"]
     assert run(folder, *cause).returncode == 0
     kept = pd.read_parquet(folder / "depths").query("kept and method == 'epitransfer'")
     limit = f"--set=depth.max_relative_sigma={0.99 * (kept.sigma_own_m / kept.depth_m).min()}"

@@ -286,3 +286,14 @@ def test_fuzz_dji_records(tmp_path: Path, server: KeyServer, version: int) -> No
     dji_record.fetch_keys(location)
     outcomes = survives(dji_record.read, Path(location).read_bytes(), Path(location), mutations_wanted())
     assert outcomes["partial"] > outcomes["refused"]
+
+
+@pytest.mark.parametrize("version", [12, 13])
+def test_a_record_that_is_encrypted_or_of_another_day_does_not_stop_tagged_photos(tmp_path, version):
+    location = write(tmp_path, flight(), version)
+    for second in (4, 6):
+        exif = exif_block(taken=f"2023:01:01 08:12:0{second}")
+        write_photo(tmp_path / f"{second}.jpg", exif=exif, colour=(second,) * 3)
+    done = ingest(tmp_path, logs=location)
+    assert [row["usable"] for row in done.rows("frames")] == [True, True]
+    assert any(location in text for text in done.warnings)

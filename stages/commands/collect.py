@@ -133,7 +133,7 @@ def _convert(flight: _RunPoints, crs: CRS | str | None) -> PointDataset:
     try:
         return convert_run_points(flight.folder, points, crs)
     except UsageError as error:
-        hint = _OTHER_CRS if isinstance(crs, CRS) else error.hint
+        hint = _OTHER_CRS if isinstance(crs, CRS) else "leave out --crs, or give a projected CRS that covers the site"
         raise MissingInformationError("E-COLLECT-04", error.message, hint=hint) from error
 
 

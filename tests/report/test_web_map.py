@@ -311,7 +311,7 @@ def test_the_report_is_one_file_with_the_same_tools(sparse, tmp_path, size):
                 assert tab.value(f"document.querySelector('{part}').getBoundingClientRect().bottom") < size[1]
         tab.value("document.querySelector('.web-map').scrollIntoView({behavior: 'instant'})")
         page.look_at((*(centre - 15.0), *(centre + 15.0)))
-        check_point_and_line(page, sparse / "surface.tif", centre, is_exact=False)
+        check_point_and_line(page, sparse / "surface.tif", centre, sparse / "run/report/map/shaded_surface_values.tif")
         check_outline(page, sparse / "run", centre, tmp_path / "outlines.geojson", has_other=False)
         page.press("point")
         page.choose("layer", "Overlap")
@@ -426,15 +426,21 @@ def test_the_tiles_of_an_overview_fill_the_extent_of_the_orthophoto(sparse, tmp_
         assert [box["x"], box["y"], box["width"], box["height"]] == pytest.approx([*expected, *size], abs=1.5)
 
 
-def check_point_and_line(page, surface, centre, *, is_exact=True):
+def check_point_and_line(page, surface, centre, preview=None):
     page.press("point")
     page.click(centre)
     assert page.numbers("x, y") == pytest.approx(centre, abs=0.2)
     with rasterio.open(surface) as file:
         height, sigma, *_ = next(file.sample([page.numbers("x, y")]))
-    assert page.numbers("Height")[0] == pytest.approx(height, abs=0.006 if is_exact else 0.3)
+    if preview:
+        # It has other cells, and one of them may hold a single point.
+        around = centre + np.mgrid[-4:5:2, -4:5:2].reshape(2, -1).T
+        with rasterio.open(preview) as own, rasterio.open(surface) as file:
+            assert np.median(np.abs(np.subtract([*own.sample(around, 1)], [*file.sample(around, 1)]))) < 0.1
+            (height,) = next(own.sample([page.numbers("x, y")], 1))
+    assert page.numbers("Height")[0] == pytest.approx(height, abs=0.006)
     whole = np.hypot(*page.numbers("Its own"), *page.numbers("Shared"))
-    assert whole == pytest.approx(sigma, abs=0.01 if is_exact else 0.1)
+    assert whole == pytest.approx(sigma, abs=0.1 if preview else 0.01)
 
     line = centre + np.array([(-12.0, 0.0), (0.0, 9.0), (11.0, -3.0)])
     page.press("line")

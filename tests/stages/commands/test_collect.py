@@ -183,3 +183,12 @@ def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(above_takeoff, tmp_
     flights = pd.read_parquet(dataset / "flights.parquet")
     assert flights.bytes.tolist() == [(dataset / name).stat().st_size for name in flights.file]
     assert flights.shape_error_m.count() == 1
+
+
+def test_a_run_without_points_is_named_after_the_others_are_written(small_run, tmp_path):
+    unfinished = copied(small_run, tmp_path / "unfinished")
+    shutil.rmtree(unfinished / "points")
+    done = epitransfer("collect", unfinished, small_run, "--to", tmp_path / "all")
+    assert done.returncode == 4
+    assert str(unfinished) in done.stderr
+    assert len(pd.read_parquet(tmp_path / "all/points")) == len(pd.read_parquet(small_run / "points"))

@@ -173,7 +173,7 @@ class PointDataset:
                 "the run has no points",
                 where=str(folder),
                 expected="a GeoParquet dataset",
-                hint="run: epitransfer fuse RUN",
+                hint="finish the run: epitransfer run --out RUN",
             )
         self.rows = 0
         boxes: list[list[float]] = []

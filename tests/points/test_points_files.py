@@ -191,7 +191,7 @@ class TestDataset:
             tile_table(columns, "t_0_0")
 
     def test_no_dataset(self, tmp_path: Path) -> None:
-        with pytest.raises(InputError, match="epitransfer fuse"):
+        with pytest.raises(InputError, match="epitransfer run --out"):
             PointDataset(tmp_path / "points")
 
     def test_damaged_files_are_named(self, tmp_path: Path) -> None:

@@ -202,3 +202,11 @@ def test_no_crown_stands_on_the_lawn_behind_the_rim_of_a_thin_flight(tmp_path: P
     is_plant = np.isin(things, [k for k, one in enumerate(site.solids) if isinstance(one, Plant)])
     # It is 0.41 to 0.45, by the sparse points that happen to seed the search.
     assert np.mean(np.abs(errors[is_plant]) < 2.0) > 0.4
+
+
+def test_a_filled_wood_does_not_count_as_covered_by_sparse_points(tmp_path: Path) -> None:
+    xy = np.random.default_rng(0).uniform(-50.0, 50.0, (10_000, 2))
+    xy = xy[np.abs(xy).max(axis=1) > 30.0]
+    surface = Surface.build(write_heights(tmp_path / "points", xy, 0.01 * xy[:, 0]), Work(scratch=tmp_path))
+    site = shapely.box(*(CORNER - 50.0), *(CORNER + 50.0))
+    assert surface.measure_cover(site) == pytest.approx(1.0 - 0.6**2, abs=0.06)

@@ -6,7 +6,7 @@ import math
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -25,9 +25,6 @@ from pipeline.readers.flight_log import (
     Nanoseconds,
 )
 from pipeline.readers.gnss_fixes import infer_fix_type
-
-if TYPE_CHECKING:
-    pass
 
 
 def _first_field(message: Any, *names: str) -> Any:

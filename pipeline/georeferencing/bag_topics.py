@@ -95,8 +95,8 @@ def select_topics(
         narrowed = replace(log, positions=positions, attitudes=attitudes)
         # Without an IMU, the attitudes are those of poses that know where north is.
         aimed = [poses for poses in log.poses if poses.parent.lower() in EARTH_FRAMES]
-        aimed = [poses for poses in aimed if not _NO_MEASUREMENT.search(poses.stream.lower())]
-        if not attitudes and (topic := _choose_local_poses(log, aimed, frame, at_ns, notes)):
+        is_measured = any(not _NO_MEASUREMENT.search(one.stream.lower()) for one in aimed if ">" not in one.stream)
+        if is_measured and not attitudes and (topic := _choose_local_poses(log, aimed, frame, at_ns, notes)):
             others = {poses.stream for poses in log.poses if not poses.stream.startswith("/tf ")} - {topic}
             narrowed = replace(narrowed, poses=tuple(poses for poses in log.poses if poses.stream not in others))
     elif local is None:

@@ -56,6 +56,7 @@ from pipeline.georeferencing.control_points import load_surveyed_points, with_ex
 from pipeline.matching.networks.weights import find_matcher_weights
 from pipeline.points.geoparquet import PointDataset
 from pipeline.readers.files import DEPTH_IMAGE_SUFFIXES, find_files
+from pipeline.readers.flight_log import MM_PER_M
 from pipeline.refinement.control.limits import LEVEL_PER_VERTICAL
 from pipeline.refinement.control.registration import USUAL_LIDAR_M
 from stages.runs.loading import load_flight
@@ -82,7 +83,6 @@ _BEHIND_IMAGES, _BEHIND_SCANS = 0.5, 0.05
 _SHIFT_SHARE = 0.25
 # A shard holds all points within range of its frames.
 _DENSE_PER_TILE = 100_000
-_MM_PER_M = 1000.0
 
 
 def run(config: ScoreConfig, context: Context) -> str:
@@ -220,7 +220,7 @@ def _load_reference(
     if config.depth_images is not None:
         return load_depth_images(context, config.depth_images, config.depth_units_per_m, range_m), None
     if config.lidar is None and context.facts_of(IngestFacts).depth_images:
-        return load_depth_images(context, str(context.input_path("sweeps") / "depth"), _MM_PER_M, range_m), None
+        return load_depth_images(context, str(context.input_path("sweeps") / "depth"), MM_PER_M, range_m), None
     margin_m = float(np.hypot(*shift.translation_m[:2])) if shift else _SHIFT_SHARE * range_m * config.find_shift
     return load_lidar_reference(
         context, config.lidar, config.lidar_height_datum, views, range_m, margin_m, config.lidar_crs,

@@ -48,7 +48,8 @@ def measure_off_side(pixels: Floats, depth_m: Floats, sigma_m: Floats, off_surfa
     places = np.column_stack([pixels[first], inverse])
     tree = cKDTree(places[:, :2], balanced_tree=False)
     # Most lie on one plane with all neighbours.
-    off, rough = np.zeros(len(first)), np.flatnonzero(off_surface[first] > 0.5 * _OPTIONS.off_side[0])
+    off = np.zeros(len(first))
+    rough = np.flatnonzero(off_surface[first] > 0.5 * _OPTIONS.off_side[0])
     for start in range(0, len(rough), _BLOCK):
         rows = rough[start : start + _BLOCK]
         near = np.asarray(tree.query(places[rows, :2], min(_OPTIONS.surroundings, len(first)))[1])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,14 +12,12 @@ import numpy as np
 from pipeline.geometry.arrays import Bytes, Floats, Ints
 from pipeline.georeferencing._reference_topics import decode_depths, find_registration
 from pipeline.georeferencing.log_sources import LogSource
-from pipeline.readers.bags._decoders import MALFORMED_MESSAGE_ERRORS
 from pipeline.readers.bags._video_packets import find_codec
 from pipeline.readers.bags.bag_sensor_data import (
-    UnknownEncodingError,
     decode_pixels,
     encode_image_message,
     read_image_messages,
-    unsupported_images_error,
+    skip_damaged_image,
 )
 from pipeline.readers.flight_log import MM_PER_M, NS_PER_MS, ImageStream, nearest_index
 from pipeline.readers.photos.image_decoding import decode_image, encode_png
@@ -56,16 +53,13 @@ def write_bag_images(
     waiting: dict[int, Any] = {}
     for topic, time_ns, message in read_image_messages(log.location, wanted, source.more, only_ns):
         number = wanted[topic][time_ns]
-        with suppress(*MALFORMED_MESSAGE_ERRORS):
-            try:
-                if topic != stream.stream:
-                    waiting = dict([*waiting.items()][-_MOST_WAITING:]) | {number: message}
-                elif accepts and not accepts(number, _decode_grey(message)):
-                    written[number] = None
-                else:
-                    written[number] = _write_image(files[number], message)
-            except UnknownEncodingError as error:
-                raise unsupported_images_error(f"{log.location} {topic}", str(error), error.expected) from error
+        with skip_damaged_image(f"{log.location} {topic}"):
+            if topic != stream.stream:
+                waiting = dict([*waiting.items()][-_MOST_WAITING:]) | {number: message}
+            elif accepts and not accepts(number, _decode_grey(message)):
+                written[number] = None
+            else:
+                written[number] = _write_image(files[number], message)
             if register and depth_folder and written.get(number) and number in waiting:
                 _write_depths(depth_folder / files[number].name, register(decode_depths(waiting.pop(number))))
     return written

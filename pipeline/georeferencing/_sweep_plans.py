@@ -124,10 +124,8 @@ def place_sweeps(plan: SweepPlan, bags: Sequence[str], flight: Flight, delay_s: 
             rates = np.append(logged.rotation @ flight.turn_rad_s[name], logged.offsets.velocity_m_s)
             logged = replace(logged, **asdict(logged.perturb(delay_s * rates)))
         turn = refined.rotation @ logged.rotation.T
-        rotation[rows], position_m[rows] = (
-            turn @ rotation[rows],
-            (position_m[rows] - logged.centre) @ turn.T + refined.centre,
-        )
+        rotation[rows] = turn @ rotation[rows]
+        position_m[rows] = (position_m[rows] - logged.centre) @ turn.T + refined.centre
     path = LocalPoseStream(
         plan.topic, plan.path_ns, position_m, quaternion_from_rotation(rotation), "", "", "body", "flu"
     )

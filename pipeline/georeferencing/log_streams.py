@@ -41,7 +41,7 @@ from pipeline.readers.flight_log import (
     nearest_index,
     segment_numbers,
 )
-from pipeline.readers.gps_time import LEAP_SECONDS_VALID_UNTIL
+from pipeline.readers.gps_time import LEAP_SECONDS_VALID_UNTIL, ZONE_STEP_S
 
 # Shortest span over which drift can be separated from noise.
 _FIT_DRIFT_SPAN_S = 120.0
@@ -52,8 +52,6 @@ _LEAST_TOLERANCE_S = 0.02
 # Of the delay that even the earliest of late anchors have.
 _LATE_SIGMA_S = 0.1
 _ANCHOR_SIGMA_S = 0.001
-# Time zones differ by multiples of this.
-_ZONE_S = 900
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +184,8 @@ class LogStreams:
         """The same in UTC, if the log has a local time that needs about this offset."""
         if self.clock is None or not self.log.time_base.is_local:
             return self
-        clock = replace(self.clock, offset_ns=self.clock.offset_ns + round(offset_s / _ZONE_S) * _ZONE_S * NS_PER_S)
+        zone_s = round(offset_s / ZONE_STEP_S) * ZONE_STEP_S
+        clock = replace(self.clock, offset_ns=self.clock.offset_ns + zone_s * NS_PER_S)
         return replace(self, clock=clock, log=replace(self.log, time_base=replace(self.log.time_base, is_local=False)))
 
     def with_y_up(self) -> LogStreams:

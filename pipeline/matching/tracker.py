@@ -179,7 +179,8 @@ class Tracker:
         fits, inlier = found.fits, found.fit.inlier
         if self.relief and ref.fine_corners and len(found) >= _count_needed(ref):
             further = pair.search_relief(found, ref.fine_corners, self.relief)
-            fits, inlier = fits.join(further), np.append(inlier, np.ones(len(further.ref_px), np.bool_))
+            fits = fits.join(further)
+            inlier = np.append(inlier, np.ones(len(further.ref_px), np.bool_))
         return Matches(fits.ref_px, fits.src_px, fits.covariance, fits.correlation, inlier)
 
     def is_lost(self, ref: TrackedPhoto, found: Matches) -> bool:

@@ -28,7 +28,8 @@ _CLEARLY_LIKELIER = 3.0
 
 def fits_other_lens(files: Sequence[Path], poses: CameraPose, named: Camera, other: Camera) -> bool:
     """Whether neighbouring photos clearly fit the other lens better. Their logged poses are NaN where unknown."""
-    pairs, ratios = list(pairwise(range(len(files)))), []
+    pairs = list(pairwise(range(len(files))))
+    ratios = []
     for ref, src in pairs[:: 1 + len(pairs) // _PAIRS]:
         pixels = _match(files[ref], files[src], named)
         ref_from_src = poses.rotation[ref].T @ poses.rotation[src]

@@ -89,7 +89,8 @@ def _find_copies(folder: Path, photos: Sequence[Path]) -> list[Path]:
     of_folder = Counter[Path]()
     for path, size in sizes.items():
         of_folder[path.parent] += size
-    by_name, by_size = Counter(path.stem.lower() for path in sizes), Counter(sizes.values())
+    by_name = Counter(path.stem.lower() for path in sizes)
+    by_size = Counter(sizes.values())
     originals: dict[object, Path] = {}
     copies = []
     # Of equal folders, that of the card.

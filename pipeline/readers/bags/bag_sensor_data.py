@@ -215,12 +215,13 @@ def read_images(
     JPEG and PNG are copied unchanged; raw images become PNG. Damaged images are skipped. `more` is as in `open_bag`.
     """
     for _, time_ns, message in read_image_messages(location, {stream: times_ns}, more):
-        with _skip_damaged(f"{location} {stream}"):
+        with skip_damaged_image(f"{location} {stream}"):
             yield time_ns, *encode_image_message(message)
 
 
 @contextmanager
-def _skip_damaged(where: str) -> Iterator[None]:
+def skip_damaged_image(where: str) -> Iterator[None]:
+    """Leaves the block at a malformed message. An unknown encoding is an error."""
     try:
         yield
     except UnknownEncodingError as error:

@@ -223,7 +223,8 @@ def _find_columns(
     columns, factors = {}, {}
     plain = [plain_name(name) for name, _ in header]
     for quantity, names in dialect.columns.items():
-        wanted, units = set(map(plain_name, names.split())), _UNITS.get(quantity, _ANGLES)
+        wanted = set(map(plain_name, names.split()))
+        units = _UNITS.get(quantity, _ANGLES)
         here = [(unit in {"", "360"}, index) for index, (_, unit) in enumerate(header) if plain[index] in wanted]
         usable = [(bare, index) for bare, index in here if header[index][1] in units or quantity in _FLAGS]
         if here and quantity in {"date", "day"}:

@@ -51,7 +51,7 @@ help:
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
 	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit"
-	@echo "make bench-rules             turn each rule off in turn, and write what it earns into docs/rules.md"
+	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
 	@echo "make results                 write the tables of docs/results/"
@@ -83,9 +83,10 @@ $(QUICK) $(READY): $(INSTALLED)
 example/workflow.toml: | $(CORE)
 	$(BIN)/epitransfer example example
 
+# The second command prints the summary of the first, with the true errors in it.
 example: example/workflow.toml
-	$(BIN)/epitransfer run example/workflow.toml --out runs/example --strict --jobs $(JOBS)
-	$(BIN)/python -m benchmarks.simulated.example_truth example runs/example --verdict
+	$(BIN)/epitransfer run example/workflow.toml --out runs/example --strict --jobs $(JOBS) >/dev/null
+	@$(BIN)/python -m benchmarks.simulated.example_truth example runs/example --verdict
 
 run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
@@ -243,9 +244,9 @@ wheels: $(CORE)
 	$(BIN)/python -m benchmarks.support.wheels
 
 pictures: $(READY)
-	$(MAKE) data FLIGHTS=sheffield
-	$(BIN)/epitransfer run workflows/sheffield.toml --dense --out runs/sheffield --jobs $(JOBS)
-	$(BIN)/python docs/pictures.py runs/sheffield docs
+	$(MAKE) data FLIGHTS=kitti
+	$(BIN)/epitransfer run workflows/kitti.toml --to fuse --out runs/kitti --jobs $(JOBS)
+	$(BIN)/python docs/pictures.py runs/kitti flights/kitti docs/method.jpg
 
 room/workflow.toml: | $(READY)
 	$(BIN)/epitransfer example room --indoor

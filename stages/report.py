@@ -16,7 +16,6 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.run_folder import ORTHOPHOTO_FILE
 from pipeline.engine.stage import Context
 from pipeline.readers.files import is_url
-from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.letterhead import load_letterhead
 from pipeline.report.overlays import check_overlays, load_overlays
 from pipeline.report.run_data import RunData
@@ -63,10 +62,8 @@ def run(config: ReportConfig, context: Context) -> str:
         context.warn("the overlays are not drawn, because the report has no map from above")
     if opening.gaps:
         issues = sorted([*opening.gaps.list_issues(), *found["distrust"]], key=lambda issue: issue.rank != "serious")
-        context.record_facts(ReportFacts(missing_share=opening.gaps.orthophoto_share))
-        answer = describe_accuracy(records | {"report": {"facts": context.recorded_facts}})
         judgement = opening.gaps.add_to(found["judgement"])
-        found |= {"gaps": opening.gaps, "distrust": issues, "answer": answer, "judgement": judgement}
+        found |= {"gaps": opening.gaps, "distrust": issues, "judgement": judgement}
     (folder / "index.html").write_text(render_page(found, [opening, *sections], letterhead), encoding="utf-8")
     if not all(is_url(image.location) or Path(image.location).exists() for image in run_data.images.values()):
         _keep_page_with_photos(context)

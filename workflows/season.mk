@@ -61,7 +61,8 @@ all: | season.toml
 	            code=$$?; test $$code -lt 128 || exit $$code; state="failed with exit code $$code"; failed=$$((failed + 1)); }; \
 	    fi; \
 	    status=$$(epitransfer status "runs/$$name" 2>/dev/null); \
-	    summary=$$(printf '%s\n' "$$status" | grep '^Verdict: '); \
+	    summary=$$(printf '%s\n' "$$status" | sed -n '/^Verdict: /,/^$$/p' | grep -e '^Verdict: ' -e '^  ' | \
+	        sed 's/^  *//; /   .*   /{s/   */: /; s/   */, /; s/$$/./;}' | paste -s -d ' ' - | tr -s ' '); \
 	    problem=$$(printf '%s\n' "$$status" | sed -n 's/^\([a-z]*\)  *failed  */\1: /p' | head -1); \
 	    verdict=$$(printf %s "$$summary" | sed 's/^Verdict: \([a-z]*\).*/\1/'); \
 	    report="runs/$$name/report/index.html"; test -f "$$report" || report=; \

@@ -35,7 +35,8 @@ from pipeline.engine.findings import can_judge_shape
 from pipeline.engine.run_folder import RunFolder
 from pipeline.geometry.arrays import SIGMA_PER_MAD
 from pipeline.points.geoparquet import PointDataset
-from tests.support.truth.error_parts import fit_similarity
+from pipeline.report._accuracy_table import ROWS
+from tests.support.truth.error_parts import fit_similarity, remove_shared
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,12 +111,14 @@ def _measure_truth(folder: Path, run: Path) -> dict[str, float]:
     places[:, :2] = np.transpose(to_map.transform(*places.T[:2]))
     xyz = points[["x", "y", "z"]].to_numpy()[depths > 0.0]
     off_m = xyz - places[depths > 0.0]
+    left_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2]
     return true | {
         "within": true["within_m"],
         "horizontal": true["horizontal_m"],
         "vertical": float(np.hypot(true["up_m"], true["within_m"])),
         "height_shift": true["up_m"],
-        "shape": SIGMA_PER_MAD * np.median(np.abs(fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2])),
+        "shape": SIGMA_PER_MAD * np.median(np.abs(left_m)),
+        "local": SIGMA_PER_MAD * np.median(np.abs(remove_shared(xyz, left_m))),
         "worst": np.quantile(np.abs(off_m[:, 2] - np.median(off_m[:, 2])), 0.95),
     }
 
@@ -123,7 +126,7 @@ def _measure_truth(folder: Path, run: Path) -> dict[str, float]:
 def _list_stated(run: RunFolder) -> dict[str, Any]:
     """Value and sigma of each figure; None if it is not stated."""
     score, assessed = run.facts.score, assess(run.facts).to_json()
-    figures = {key: assessed[key] for key in ("horizontal", "vertical", "within", "shape", "worst", "height_shift")}
+    figures = {key: assessed[key] for key in (*ROWS, "worst", "height_shift")}
     registered = require(score.registration).to_json()
     figures |= {key: registered[key] for key in ("east_m", "north_m", "up_m", "turn_deg", "tilt_deg", "scale_percent")}
     figures["height_zero_m"] = score.height_zero and score.height_zero.to_json()

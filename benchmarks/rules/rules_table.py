@@ -1,7 +1,4 @@
-"""Turns each rule off in turn, prints all figures, and writes the tables of docs/rules.md.
-
-With --rule, the other rows stay as they are.
-"""
+"""Turns each rule off in turn, and prints all figures. OUT/SUITE.md gets the table of what each rule earns."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ import inspect
 import re
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from importlib import import_module
 from pathlib import Path
@@ -26,7 +23,7 @@ from benchmarks.rules.suite import Figures, Suite, Trial  # noqa: E402
 from pipeline.engine.rules import list_rules, turn_off  # noqa: E402
 
 SUITES = ("orientation", "adjustment", "dense", "classes")
-MANUAL = Path(__file__).resolve().parents[2] / "docs" / "rules.md"
+_HEADING = "| rule | what it does | limit set on | with it → without it |\n|---|---|---|---|"
 
 
 def load_suite(name: str) -> Suite:
@@ -78,19 +75,6 @@ def measure_rules(pool: Executor, suite: Suite, rules: Sequence[str], out: Path)
     return rows
 
 
-def write_table(manual: Path, name: str, rules: Sequence[str], rows: Mapping[str, str]) -> None:
-    """Writes a row for each rule between the two marks of a suite; one that is not in `rows` keeps its row."""
-    start, end = f"<!-- rules of {name}: written by make bench-rules -->", f"<!-- end of the rules of {name} -->"
-    before, found, rest = manual.read_text(encoding="utf-8").partition(start)
-    if not found or end not in rest:
-        raise SystemExit(f"{manual} lacks the line {end if found else start}")
-    old, _, after = rest.partition(end)
-    rows = {line.split("`")[1]: line for line in old.splitlines() if line.startswith("| `")} | {**rows}
-    heading = "| rule | what it does | limit set on | with it → without it |\n|---|---|---|---|"
-    table = [heading, *(rows[rule] for rule in rules if rule in rows)]
-    manual.write_text("\n".join([before + start, "", *table, "", end + after]), encoding="utf-8")
-
-
 def main() -> None:
     """Runs the suites one after the other."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -99,20 +83,22 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=1, help="cases at a time; default: 1")
     parser.add_argument("--out", type=Path, default=Path("runs/rules"), help="default: runs/rules")
     parser.add_argument("--keep", action="store_true", help="reuse the earlier stages that the last call left in OUT")
-    parser.add_argument("--manual", type=Path, default=MANUAL, help="the file with the tables")
     options = parser.parse_args()
     if unknown := sorted({*options.suites} - {*SUITES}):
         parser.error(f"unknown suite {unknown[0]}")
     suites = {name: load_suite(name) for name in options.suites or SUITES}
     if unknown := sorted({*(options.rule or ())}.difference(*(suite.evidence for suite in suites.values()))):
         parser.error(f"unknown rule {unknown[0]}")
+    options.out.mkdir(parents=True, exist_ok=True)
     with ProcessPoolExecutor(options.jobs) as pool:
         for name, suite in suites.items():
             if not options.keep:
                 shutil.rmtree(options.out / name, ignore_errors=True)
             rules = [rule for rule in list_rules(suite.options) if rule in (options.rule or [rule])]
             rows = measure_rules(pool, suite, rules, options.out.resolve() / name)
-            write_table(options.manual, name, [*list_rules(suite.options)], rows)
+            table = "\n".join([_HEADING, *rows.values(), ""])
+            print(table)
+            (options.out / f"{name}.md").write_text(table, encoding="utf-8")
 
 
 if __name__ == "__main__":

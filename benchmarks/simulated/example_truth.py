@@ -3,7 +3,7 @@
 usage: python -m benchmarks.simulated.example_truth EXAMPLE RUN [--verdict]
 
 EXAMPLE is a folder that `epitransfer example` made, RUN a run of its workflow with all four methods.
---verdict prints a few sentences instead of the table.
+--verdict prints the summary of the run instead, with the true errors beside the stated ones.
 """
 
 from __future__ import annotations
@@ -13,13 +13,22 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet as pq
 
+from pipeline.engine._rounding import format_metres
+from pipeline.engine.assessment import assess
+from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
+from pipeline.engine.terminal import align_columns, show
 from pipeline.evaluation.metrics import DELTA_BASE
 from pipeline.flight import selected_pairs
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
+from pipeline.report._accuracy_table import ROWS, tabulate_accuracy
+from stages.commands._summary import suggest_next, summarize_run
+from tests.support.truth.error_parts import fit_similarity, remove_shared
 from tests.support.truth.flight_truth import LEGS, FlightTruth, configured
 from tests.support.truth.true_depths import MAX_RANGE_M, NAMES, Scored, clipped, scored
+from tests.support.truth.true_points import find_true_places
 
 # Methods whose kept pixels are the ones that all are compared on.
 COMMON = ("epitransfer", "dlt")
@@ -69,17 +78,28 @@ def main(example: Path, run: Path) -> None:
     print(f"Unmasked depths, and those on the same pixels, are clipped to {MAX_RANGE_M:g} m.")
 
 
+def _measure_true_errors(example: Path, run: Path) -> dict[str, float]:
+    """The figures of the table of accuracy, from the true place of each point."""
+    true_m = find_true_places(example, run)
+    known = np.isfinite(true_m[:, 0])
+    xyz = np.column_stack(pq.read_table(run / "points", columns=["x", "y", "z"]).columns)[known]
+    off_m = xyz - true_m[known]
+    shift_m = np.median(off_m[:, 2])
+    shape_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2]
+    heights = {"within": off_m[:, 2] - shift_m, "shape": shape_m, "local": remove_shared(xyz, shape_m)}
+    sigmas = {name: SIGMA_PER_MAD * np.median(np.abs(errors_m)) for name, errors_m in heights.items()}
+    return sigmas | {"horizontal": np.median(np.hypot(*off_m.T[:2])), "vertical": np.hypot(shift_m, sigmas["within"])}
+
+
 def print_verdict(example: Path, run: Path) -> None:
-    """Prints how good the kept depths are, and which file to open."""
-    found = scored(run, FlightTruth.of(example), selected_pairs(read_table(run / "pairs.parquet", "pairs")))
-    kept = found.kept["epitransfer"]
-    ratio = found.depth["epitransfer"][kept] / found.truth[kept]
-    scale = np.median(ratio)
-    own = np.abs(ratio / scale - 1.0)
-    print(f"\nAgainst the exact truth, {kept.sum():,} depths have a median error of {np.median(abs(ratio - 1.0)):.2%}.")
-    print(f"They share a scale error of {scale - 1.0:+.2%}. Without it, the median error is {np.median(own):.2%},")
-    print(f"and {np.mean(own > 0.02):.1%} are wrong by more than 2%.")
-    print(f"Open {run / 'report' / 'index.html'}")
+    """Prints the summary of the run, with the true errors as a further column of its table."""
+    folder = RunFolder(run)
+    true = _measure_true_errors(example, run)
+    table = tabulate_accuracy(folder.facts, assess(folder.facts))
+    column = ["true", *(format_metres(true[name]) for name in ROWS)]
+    wider = [(*row, cell) for row, cell in zip(table, column, strict=True)]
+    text = summarize_run(folder, suggest_next(folder, folder.manifest["stages"], has_exports=False))
+    show("\n" + text.replace("\n".join(align_columns(table)), "\n".join(align_columns(wider))))
 
 
 if __name__ == "__main__":

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from pipeline.engine._rounding import format_bound, format_estimate, format_metres
 from pipeline.engine.facts import (
-    OWN_SWEEPS,
     CheckpointErrors,
     Estimate,
     MapAccuracy,
@@ -25,7 +25,6 @@ from pipeline.engine.findings import (
     describe_small_score,
     find_loose_placement,
 )
-from pipeline.engine.progress import format_length, pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
 
 
@@ -46,10 +45,12 @@ class ErrorFigure:
     sigma: float | None = None  # of the value itself, where it is known; without the error of the reference
 
     def __str__(self) -> str:
-        """The size; with the sigma, if that reaches its first digit."""
+        """The size; with the sigma if that reaches its first digit, and as a bound if it is not significant."""
         size = abs(self.value)
-        is_rough = self.sigma and 10.0 * self.sigma > size
-        return format_length(size) + (f" ± {format_length(require(self.sigma))}" if is_rough else "")
+        if not self.sigma or 10.0 * self.sigma < size:
+            return format_metres(size)
+        bound = format_bound(size, self.sigma)
+        return f"under {bound} m" if bound else f"{format_estimate(size, self.sigma)} m"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +75,8 @@ class Assessment:
     has_unit: bool = True  # whether the lengths are metres
     remarks: tuple[QualityIssue, ...] = ()  # the findings that leave the verdict as it is
     shape: ErrorFigure | None = None  # of a height, without the shift, turn, tilt and scale of the whole map
+    local: ErrorFigure | None = None  # of a height, against the points around it
+    predicted: Mapping[str, ErrorFigure] = field(default_factory=dict, hash=False)  # also of what was measured
 
     def to_json(self) -> dict[str, Any]:
         """The JSON object."""
@@ -88,12 +91,6 @@ class Assessment:
             **{f"{name}_source": str(one.source) if one else "" for name, one in figures.items()},
         }
 
-    def describe_source(self, figure: ErrorFigure) -> str:
-        """Whether one of the figures was measured, and how."""
-        if figure.source is Evidence.CHECKPOINTS:
-            return f"measured at {pluralize(self.checkpoints, 'checkpoint')}"
-        return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"
-
 
 _Figures = dict[str, ErrorFigure]
 
@@ -106,7 +103,8 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
     found = Assessment(has_unit=facts.ingest.has_unit, remarks=tuple(_list_remarks(facts)))
     if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
         return found
-    predicted = _predict(facts, facts.fuse.accuracy)
+    found = replace(found, predicted=_predict(facts, facts.fuse.accuracy))
+    predicted = _predict(facts, facts.fuse.accuracy, _measure_scatter(facts))
     figures: dict[str, Any] = predicted | _measure_by_reference(facts, predicted)
     if checked := max(
         filter(None, (facts.score.checkpoints, facts.refine.checkpoints)), key=lambda one: one.n, default=None
@@ -141,12 +139,12 @@ def has_place(facts: RunFacts) -> bool:
     return loose is None or loose.by is PlacedBy.POSITIONS
 
 
-def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
+def _predict(facts: RunFacts, expected: MapAccuracy, scatter: float | None = None) -> _Figures:
     values = {"within": expected.within_m, "shape": expected.shape_m, "worst": expected.worst_m}
+    values["local"] = expected.local_m
     if has_place(facts):
         values["horizontal"] = expected.horizontal_m
         if facts.refine.is_tied or facts.ingest.height_datum != "unknown":
-            scatter = _measure_scatter(facts)
             values["vertical"] = math.hypot(expected.shared_m, expected.within_m if scatter is None else scatter)
     return {name: ErrorFigure(value, Evidence.PREDICTION) for name, value in values.items() if value is not None}
 
@@ -161,8 +159,7 @@ def _measure_by_reference(facts: RunFacts, predicted: _Figures) -> _Figures:
     figures: _Figures = {}
     if describe_small_score(facts) or not score.heights:
         return figures
-    # Sweeps of the same flight share the shift of its poses.
-    is_independent = score.lidar != OWN_SWEEPS
+    is_independent = not score.is_on_board
     level = registered.horizontal_m if registered and is_independent else None
     if level and not _only_confirms(level, predicted.get("horizontal")):
         figures["horizontal"] = ErrorFigure(level.value, Evidence.REFERENCE, level.sigma)
@@ -171,6 +168,8 @@ def _measure_by_reference(facts: RunFacts, predicted: _Figures) -> _Figures:
     figures["within"] = ErrorFigure(scatter, Evidence.REFERENCE)
     if registered and registered.without_datum_m is not None:
         figures["shape"] = ErrorFigure(registered.without_datum_m, Evidence.REFERENCE)
+    if registered and registered.local_m is not None:
+        figures["local"] = ErrorFigure(registered.local_m, Evidence.REFERENCE)
     if not is_independent or score.height_zero:
         return figures
     shift = ErrorFigure(require(score.heights).shift_m + score.height_removed_m, Evidence.REFERENCE)

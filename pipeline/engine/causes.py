@@ -6,9 +6,9 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
+from pipeline.engine._rounding import format_metres
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import Cause, Contradiction
-from pipeline.engine.progress import format_length
 
 OF_SINGLE_POINTS = frozenset({Cause.ONE_POINT, Cause.SAME_HEIGHT})
 """The causes that lie in the rows of a list, and not in its CRS."""
@@ -32,7 +32,7 @@ def describe_contradictions(found: Iterable[Contradiction]) -> str:
 
     def describe(one: Contradiction) -> str:
         east, north, up = one.moved_m
-        size, way = format_length(math.hypot(*one.moved_m)), "higher" if up > 0.0 else "lower"
+        size, way = format_metres(math.hypot(*one.moved_m)), "higher" if up > 0.0 else "lower"
         return _WORDS[one.cause].format(east=east, north=north, size=size, way=way, ratio=one.ratio, name=one.name)
 
     return "; ".join(map(describe, found))

@@ -717,7 +717,8 @@ class MapRegistration(Facts):
     # Robust sigmas of the heights without the shift, and without the whole similarity; None without ground or roofs.
     without_shift_m: float | None = None
     without_datum_m: float | None = None
-    noise_m: float | None = None  # of the reference, which both include
+    local_m: float | None = None  # the same against the neighbouring points, on ground and roofs
+    noise_m: float | None = None  # of the reference, which they include
     problem: str | None = None  # why the map is not registered
 
     @property
@@ -762,6 +763,11 @@ class ScoreFacts(StageFacts):
     height_gap_cause: str | None = None  # why they were raised, if one does
     unused_inputs: Sequence[UnusedInputs] = ()  # in the folders of the tiles; in no key of a later stage
 
+    @property
+    def is_on_board(self) -> bool:
+        """Whether the poses of the flight place the reference, so that it shares the shift of the map."""
+        return self.lidar == OWN_SWEEPS or (self.lidar is None and self.depth_images is not None)
+
 
 _MEASURED_ERRORS = (
     "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",
@@ -784,7 +790,7 @@ class ReportFacts(StageFacts):
     stage = "report"
 
     photos_missing: bool | None = None
-    missing_share: float | None = None  # of the site in its preview, which stands in for a missing orthophoto
+    missing_share: float | None = None  # of the site in its preview; only earlier versions recorded it
 
 
 class RunFacts(Facts):
@@ -814,8 +820,6 @@ class RunFacts(Facts):
         for stage in PRODUCTS:
             if replaced_inputs(finished, stage):
                 del facts[stage]
-        if replaced_inputs(finished, "report"):
-            facts["report"] = {key: one for key, one in facts["report"].items() if key != "missing_share"}
         scored = (records.get("score") or {}).get("parts", {}).get("depths")
         present = (records.get("depth") or {}).get("outputs", {}).get("depths", {}).get("sha256")
         if scored and present and scored != present:

@@ -9,6 +9,7 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine import remarks
+from pipeline.engine._rounding import format_metres
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import (
     NO_FIT,
@@ -23,7 +24,7 @@ from pipeline.engine.facts import (
     require,
 )
 from pipeline.engine.lengths import NO_UNIT, UNIT_REMEDY
-from pipeline.engine.progress import format_length, list_first, pluralize
+from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
 from pipeline.engine.remarks import Remark
 
@@ -138,7 +139,7 @@ def _noisy_positions(facts: RunFacts) -> str | None:
     scale_sigma = loose.scale_sigma if by_lengths is None else by_lengths
     if max(scale_sigma, math.radians(loose.tilt_sigma_deg)) <= _USUAL_PLACEMENT:
         return None
-    off = f"are about {format_length(math.hypot(*loose.noise_m))} off, and " if loose.noise_m else ""
+    off = f"are about {format_metres(math.hypot(*loose.noise_m))} off, and " if loose.noise_m else ""
     helped = "" if loose.is_tilt_logged else "; the cameras and the scene help to level it"
     return (
         f"they {off}leave the size of the map uncertain by {100.0 * scale_sigma:.1f} % and its tilt by "
@@ -168,7 +169,7 @@ def _separate_parts(facts: RunFacts) -> str | None:
     if parts[0] - hinged >= _LEAST_JOINED_SHARE * sum(parts):
         return None
     found = [f"{sum(parts[1:])} photos are not joined to the largest part"] if parts[1:] else []
-    found += [f"the joint of {pluralize(hinged, 'photo')} is a single pair"] if hinged else []
+    found += [f"a single pair holds {pluralize(hinged, 'photo')}"] if hinged else []
     return f"{' and '.join(found)}, so the map may have steps"
 
 
@@ -178,7 +179,7 @@ def describe_flight_shift(shift: FlightShift) -> str:
     cause = "a base station with other coordinates" if shift.has_rtk else "another take-off point, or poor GNSS"
     return (
         f"the positions of the flight with {shift.photos[1]} are shifted against those with {shift.photos[0]}, by "
-        f"{format_length(math.hypot(east_m, north_m))} horizontally and {up_m:+.2f} m in height. The likely cause is "
+        f"{format_metres(math.hypot(east_m, north_m))} horizontally and {up_m:+.2f} m in height. The likely cause is "
         f"{cause}"
     )
 
@@ -258,7 +259,7 @@ def _uncertain_focal_length(facts: RunFacts) -> str | None:
     if (share := facts.depth.scale_sigma) and expected and (level_m := expected.horizontal_m):
         effect = f"Heights, slopes and volumes may be off by {100.0 * share:.0f} % (one sigma)"
         if level_m < _KEPT_PLAN * share * _distance_m(facts):
-            effect += f". Horizontal positions hardly depend on it: they are accurate to {format_length(level_m)}"
+            effect += f". Horizontal positions hardly depend on it: they are accurate to {format_metres(level_m)}"
     for focal in facts.refine.focal_lengths:
         if min(focal.sigma, focal.prior_sigma) > _GUESSED_FOCAL:
             return f"it rests on a guess, and the photos determine it only to {focal.sigma:.0f} %. {effect}"
@@ -288,7 +289,7 @@ def _small_sigmas(facts: RunFacts) -> str | None:
     if found and found.without_datum_m and expected and expected.shape_m:
         sigma_m = math.hypot(expected.shape_m, found.noise_m or 0.0)
         if found.without_datum_m > DOUBTFUL_SIGMAS * sigma_m:
-            measured, predicted = map(format_length, (found.without_datum_m, expected.shape_m))
+            measured, predicted = map(format_metres, (found.without_datum_m, expected.shape_m))
             return f"the shape is {measured} off (predicted: {predicted})"
     if (share := facts.score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
         return None
@@ -347,12 +348,12 @@ def _misplaced(facts: RunFacts) -> str | None:
     # Several parts may add up.
     if is_off(found.horizontal_m, level_m, across_m):
         off_m = require(found.horizontal_m).value
-        texts.append(f"{format_length(off_m)} off horizontally (predicted: {format_length(require(level_m))})")
+        texts.append(f"{format_metres(off_m)} off horizontally (predicted: {format_metres(require(level_m))})")
     for name, text in describe_parameters(found).items():
         moved, predicted_m, of_reference_m = parts[name]
         if is_off(moved, predicted_m, of_reference_m):
-            effect = "" if name in SHIFTS else f", which moves a typical point by {format_length(require(moved).value)}"
-            texts.append(f"{text}{effect} (predicted: {format_length(require(predicted_m))})")
+            effect = "" if name in SHIFTS else f", which moves a typical point by {format_metres(require(moved).value)}"
+            texts.append(f"{text}{effect} (predicted: {format_metres(require(predicted_m))})")
     return f"it is {'; and '.join(texts)}" if texts else None
 
 
@@ -394,7 +395,7 @@ def _control_points(facts: RunFacts, *, unusable: bool = False) -> str | None:
             describe_contradictions([one]) + ", and is left out" * (one.name in control.rejected) for one in single
         ]
     if (noise_m := _find_survey_noise(facts)) and not unusable:
-        level, up = map(format_length, noise_m)
+        level, up = map(format_metres, noise_m)
         found.append(f"most are far worse than stated, so they count as {level} off horizontally and {up} in height")
     return "; ".join(found) or None
 
@@ -442,7 +443,7 @@ def _reference_shift(facts: RunFacts) -> str | None:
         return f"{where} is {100.0 * abs(check.scale):.2f} % too {'large' if check.scale > 0.0 else 'small'}"
     for off_m, sigma_m in zip(check.shift_m, check.shift_sigma_m, strict=True):
         if abs(off_m) > max(WRONG_SIGMAS * sigma_m, MARK_ERROR * _distance_m(facts)):
-            return f"{where} lies {format_length(math.hypot(*check.shift_m))} beside the reference"
+            return f"{where} lies {format_metres(math.hypot(*check.shift_m))} beside the reference"
     return None
 
 
@@ -453,7 +454,7 @@ def _reference(facts: RunFacts) -> str | None:
         return f"{100.0 * fit.changed_share:.0f} % of the ground and roofs differ from the map"
     # Earlier versions did not compare the bend with the sigmas of the map.
     if fit and fit.contradictions is None and distance_m and fit.bend_m > _LARGE_ERROR * distance_m:
-        return f"it tilts or domes the map by {format_length(fit.bend_m)}"
+        return f"it tilts or domes the map by {format_metres(fit.bend_m)}"
     return None
 
 
@@ -479,7 +480,7 @@ def _checkpoints(facts: RunFacts, *, unusable: bool = False) -> str | None:
 
 
 def _list_points(off: Sequence[tuple[float, str]], far: Sequence[str]) -> str:
-    names = [f"{name} ({format_length(size_m)} off)" for size_m, name in off]
+    names = [f"{name} ({format_metres(size_m)} off)" for size_m, name in off]
     names += [f"{name} (its marks are far off)" for name in far if all(name != other for _, other in off)]
     return list_first(names, _MOST_NAMES)
 
@@ -642,6 +643,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         remedy="Add photos that overlap it, or leave out the points with a large sigma_shape_m.",
         caution=remarks.find_loose_piece,
     ),
+    Remark.OVERRULED: Finding(note=remarks.find_overruled),
     Remark.NOISE: Finding(note=remarks.find_noisy_groups),
     Remark.UNCHECKED: Finding(caution=remarks.find_no_check),
     Remark.CHECKPOINTS: Finding(caution=remarks.find_few_checkpoints),

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from pipeline.engine.facts import OWN_SWEEPS, ObservationKind, RunFacts
-from pipeline.engine.progress import format_length, list_first, pluralize
+from pipeline.engine._rounding import format_metres
+from pipeline.engine.facts import ObservationKind, RunFacts
+from pipeline.engine.progress import list_first, pluralize
 
 ASPRS_MIN_CHECKPOINTS = 30
 _MOST_NAMES = 5
@@ -23,6 +24,7 @@ class Remark(StrEnum):
     HEIGHT = "height above ground"
     LOOSE = "loose piece"
     NOISE = "noisier than stated"
+    OVERRULED = "overruled"
 
 
 def find_loose_piece(facts: RunFacts) -> str | None:
@@ -31,8 +33,16 @@ def find_loose_piece(facts: RunFacts) -> str | None:
         return None
     return (
         f"A piece of the map is loose: the ground of {list_first(loose.photos, _MOST_NAMES)} may be "
-        f"{format_length(loose.sigma_m)} off against the rest (one sigma; {100.0 * loose.share:.1f} % of the points)."
+        f"{format_metres(loose.sigma_m)} off against the rest (one sigma; {100.0 * loose.share:.1f} % of the points)."
     )
+
+
+def find_overruled(facts: RunFacts) -> str | None:
+    """What the orientation replaced, and what lost its weight in the adjustment."""
+    replaced = facts.ingest.overruled_poses
+    lenses = [phrase for phrase in facts.ingest.overruled if phrase not in replaced.describe()]
+    phrases = [*replaced.join(facts.refine.overruled_poses).describe(), *lenses]
+    return f"The photos overruled {' and '.join(phrases)}." if phrases else None
 
 
 def find_noisy_groups(facts: RunFacts) -> str | None:
@@ -44,8 +54,8 @@ def find_noisy_groups(facts: RunFacts) -> str | None:
 
 def find_no_check(facts: RunFacts) -> str | None:
     """Why no figure is independent of the flight."""
-    if facts.score.lidar == OWN_SWEEPS:
-        return "The reference is LiDAR from the same flight, so errors of the logged poses do not show."
+    if facts.score.is_on_board:
+        return "The reference is from the same flight, so errors of the logged poses do not show."
     if facts.score or facts.refine.checkpoints:
         return None
     of_bag = " The LiDAR scans of the bag can check them: epitransfer score RUN." if facts.ingest.sweep_points else ""

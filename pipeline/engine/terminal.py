@@ -8,11 +8,13 @@ import shutil
 import sys
 import textwrap
 import threading
+from collections.abc import Iterable, Sequence
 from typing import TextIO
 
 VERBOSE = threading.Event()
 """While it is set, a terminal gets all details too."""
 
+_COLUMNS = 80
 _GREEN, _YELLOW, _RED = 32, 33, 31
 _COLOURS = {
     "Verdict: good": _GREEN,
@@ -25,6 +27,8 @@ _COLOURS = {
 _LABEL = re.compile(r" *(\S+( \S+){0,3}  +)?")
 # A command is copied, so no line break may cut it.
 _COMMAND = re.compile(r"(?<=:) +(?=epitransfer \w)")
+# Neither may one cut a number from its sigma or its unit.
+_IN_FIGURE = re.compile(r"(?<=\d) (?=[±%]|m\b)|(?<=±) ")
 
 
 def is_brief(stream: TextIO | None = None) -> bool:
@@ -44,14 +48,26 @@ def fit_to_terminal(text: str) -> str:
     return "\n".join(_colour(_wrap(line, width)) for line in text.split("\n"))
 
 
+def wrap_lines(lines: Iterable[str]) -> list[str]:
+    """The lines in 80 columns, for a terminal and a file alike."""
+    return [part for line in lines for part in _wrap(line, _COLUMNS).split("\n")]
+
+
+def align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
+    """A table as indented lines."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  " + "   ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
 def _wrap(line: str, width: int) -> str:
     if len(line) <= width:
         return line
     label = _LABEL.match(line)
-    indent = " " * (label.end() if label and 0 < label.end() < width // 2 else 2)
+    indent = " " * (label.end() if label and 0 < label.end() < width // 3 else 2)
     words, *command = _COMMAND.split(line, maxsplit=1)
+    words = _IN_FIGURE.sub("\0", words)
     lines = textwrap.wrap(words, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
-    return "\n".join([*lines, *(f"  {one}" for one in command)])
+    return "\n".join([*lines, *(f"  {one}" for one in command)]).replace("\0", " ")
 
 
 def _colour(line: str) -> str:

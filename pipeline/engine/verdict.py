@@ -17,6 +17,7 @@ from pipeline.engine.progress import say
 _LARGE_LEFT_OUT = 0.1
 _LARGE_WITHOUT_HEIGHT = 0.1
 _LARGE_WITHOUT_PIXEL = 0.01
+_NOTABLE_SHARE = 0.01
 
 
 class Verdict(StrEnum):
@@ -67,6 +68,7 @@ class Gaps:
     without_height: float | None = None  # share of the site; None until a stage has counted it
     without_pixel: float | None = None
     with_points: float | None = None  # share of the site that lies on or between neighbouring points
+    parts: int = 1
 
     @property
     def is_large(self) -> bool:
@@ -81,20 +83,13 @@ class Gaps:
         text = f"{self.left_out} of {self.photos} photos {'is' if self.left_out == 1 else 'are'} left out"
         if not self.left_out:
             text = f"All {self.photos} photos are mapped"
-        if self.without_height is None:
-            return f"{text}."
-        if self.with_points is None:
-            text += f"; {_format_share(self.without_height)} of the site has no height"
-        else:
-            text += f"; {_format_share(self.with_points)} of the site has measured points"
-            text += f", {_format_share(self.without_height)} has no height"
-        if self.without_pixel is not None:
-            text += f", and {_format_share(self.without_pixel)} has no pixel"
+        if self.parts > 1:
+            text += f"; the map has {self.parts} parts"
+        shares = {"measured points": self.with_points, "no height": self.without_height, "no pixel": self.without_pixel}
+        for what, share in shares.items():
+            if share and share >= _NOTABLE_SHARE:
+                text += f"; {100.0 * share:.0f} % of the site has {what}"
         return f"{text}."
-
-
-def _format_share(share: float) -> str:
-    return f"{100.0 * share:.{0 if share >= 0.0995 else 1}f} %"
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,10 +140,11 @@ def judge_run(facts: RunFacts) -> Judgement | None:
 def _find_gaps(facts: RunFacts) -> Gaps | None:
     if facts.depth.mapped is None:
         return None
-    without_pixel = (facts.orthophoto or facts.report).missing_share
+    left_out = facts.depth.photos - facts.depth.mapped
+    parts = len(facts.depth.parts or [0])
     missing, covered = facts.surface.missing_share, facts.surface.covered_share
     with_points = None if missing is None or covered is None else covered * (1.0 - missing)
-    return Gaps(facts.depth.photos, facts.depth.photos - facts.depth.mapped, missing, without_pixel, with_points)
+    return Gaps(facts.depth.photos, left_out, missing, facts.orthophoto.missing_share, with_points, parts)
 
 
 def join_judgements(by_name: Mapping[str, Judgement | None]) -> Judgement | None:

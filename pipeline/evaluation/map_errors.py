@@ -6,17 +6,19 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
+from scipy.spatial import KDTree
 
 from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
 from pipeline.evaluation.metrics import describe_errors
 from pipeline.geometry._datum import height_jacobian
-from pipeline.geometry.arrays import Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
 from pipeline.refinement.control.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
 from pipeline.refinement.control.surface_errors import similarity_terms
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
 # Plain GNSS does about as well, and planes and edges are found no farther away.
 _DETERMINED_SHARE = 0.02
+_NEIGHBOURS = 16  # the noise of their median adds 5 % to that of a point
 _DEG_PER_RAD, _PERCENT = math.degrees(1.0), 100.0
 
 
@@ -71,6 +73,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
         ),
         without_shift_m=describe_errors(found.shape_m + by_datum_m)["sigma_m"],
         without_datum_m=describe_errors(found.shape_m)["sigma_m"],
+        local_m=_measure_local_error(found),
         noise_m=found.noise_m or None,
         problem=None,
     )
@@ -79,6 +82,15 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
 def leave_unregistered(problem: str) -> MapRegistration:
     """The record of a map of which nothing is determined, with all of its keys."""
     return MapRegistration.of(dict.fromkeys(MapRegistration.model_fields) | {"problem": problem})
+
+
+def _measure_local_error(found: Registration) -> float | None:
+    """The robust sigma of the heights on ground and roofs, without what neighbouring points share."""
+    if len(found.level_m) <= _NEIGHBOURS:
+        return None
+    near = np.asarray(KDTree(found.level_m).query(found.level_m, _NEIGHBOURS + 1)[1])[:, 1:]
+    own_m = found.heights_left_m - np.median(found.heights_left_m[near], axis=1)
+    return SIGMA_PER_MAD * float(np.median(np.abs(own_m)))
 
 
 def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequence[int]) -> Estimate:

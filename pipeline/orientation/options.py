@@ -1,4 +1,4 @@
-"""The rules of the orientation. They are no settings for users; docs/rules.md shows what each earns."""
+"""The rules of the orientation. They are no settings for users; `make bench-rules` shows what each earns."""
 
 from __future__ import annotations
 

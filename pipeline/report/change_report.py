@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from pyproj import CRS
 
+from pipeline.engine._rounding import format_estimate
 from pipeline.engine.assessment import QualityIssue
 from pipeline.engine.verdict import Judgement
 from pipeline.geodesy.units import unit_symbols
@@ -64,7 +65,7 @@ def name_runs(before: Path, after: Path) -> tuple[str, str]:
 
 def _volume_card(found: Mapping[str, Any], kind: str) -> Card:
     volume, sigma = found[f"{kind}_m3"], found[f"{kind}_sigma_m3"]
-    return Card(f"{format_number(volume)} m³", kind, f"± {format_number(sigma, 2)} m³ (one sigma)")
+    return Card(f"{format_estimate(volume, sigma)} m³", kind, "± is one sigma")
 
 
 def _area_table(changes: SurfaceChanges, unit: str) -> ReportTable:
@@ -76,7 +77,7 @@ def _area_table(changes: SurfaceChanges, unit: str) -> ReportTable:
             f"{area.y:.1f}",
             format_number(area.area_m2),
             format_signed(area.change_m),
-            f"{area.volume_m3:+.1f} ± {area.sigma_m3:.1f}" + ("" if area.confirmed else " (unconfirmed)"),
+            format_estimate(area.volume_m3, area.sigma_m3) + ("" if area.confirmed else " (unconfirmed)"),
         )
         for number, area in enumerate(areas[:MOST_AREAS], 1)
     )

@@ -193,7 +193,7 @@ def build_map_layers(
 def _count_gaps(
     run: RunData, model: Surface, photo: MapLayer | None, area: shapely.Geometry | None, unit_m: float
 ) -> MapGaps:
-    """What the stages have counted. Only an area and a preview are counted here."""
+    """What the stages have counted. Only an area is counted here."""
     facts = run.recorded
     if area is None and run.surface and facts.surface.missing_share is not None:
         heights = Coverage.of(facts.surface)
@@ -203,7 +203,7 @@ def _count_gaps(
     if area is None and run.orthophoto:
         without_pixel = facts.orthophoto.missing_share
     # In the picture, a tinted hole looks like a place that was seen.
-    elif photo and not (run.orthophoto and run.setting("orthophoto", "fill_holes")):
+    elif photo and run.orthophoto and not run.setting("orthophoto", "fill_holes"):
         drawn = require(photo.picture)[..., 3] > 0
         in_site = require(model.site).covers(photo.grid)
         without_pixel = Coverage.count(drawn, drawn, in_site, cells_inside(photo.grid, area)).missing_share

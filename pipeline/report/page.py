@@ -12,6 +12,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from jinja2.utils import htmlsafe_json_dumps
 from markupsafe import Markup
 
+from pipeline.engine._rounding import format_estimate
 from pipeline.engine.facts import RunFacts, require
 from pipeline.engine.lengths import label_lengths
 from pipeline.engine.verdict import Judgement
@@ -163,7 +164,7 @@ def control_table(control: Mapping[str, Any] | None) -> ReportTable | None:
         for name, one in (*control["by_point"].items(), ("All", control))
     ]
     shift = ", ".join(
-        f"{axis} {format_signed(t)} ± {format_number(s)} m"
+        f"{axis} {format_estimate(t, s)} m"
         for axis, t, s in zip(("east", "north", "up"), control["translation_m"], control["sigma_m"], strict=True)
     )
     head = ("Control point", "Photos", "RMS before shift (px)", "RMS after shift (px)")
@@ -459,7 +460,7 @@ def render_page(numbers: dict[str, Any], parts: Sequence[Section], letterhead: L
     content: dict[str, Any] = {
         "overview": build_overview(numbers, next((part.area_m2 for part in parts if part.opens_page), None)),
         "judgement": numbers.get("judgement"),
-        "answer": numbers["answer"],
+        "answer": "",
         "headline": summary.headline(numbers),
         "panels": (
             ("Flight", [*summary.flight_lines(numbers)]),
@@ -481,8 +482,6 @@ def render(
     **content: Any,
 ) -> str:
     """The HTML of a page, from what its template needs. The verdict gets a box of its own, above the answer."""
-    if judgement and content.get("answer"):
-        content["answer"] = content["answer"].removeprefix(judgement.describe()).strip()
     has_map = any(section.tools for section in content["sections"])
     # Safe: the files of Leaflet, and ours.
     map_style, map_script = map(Markup, join_scripts() if has_map else ("", ""))

@@ -23,7 +23,7 @@ class MapGaps:
 
     cell_m: float
     surface: Coverage
-    orthophoto_share: float | None  # that is missing; None without the photos
+    orthophoto_share: float | None  # that is missing; None without the stage `orthophoto`
     is_whole: bool = True  # False for an area
 
     def __str__(self) -> str:

@@ -90,6 +90,13 @@
   ..rows.map(((name, value)) => (text(fill: soft, name), value)).flatten(),
 )
 
+#let accuracy(rows) = if rows.len() > 0 {
+  table(
+    columns: (42mm, 30mm, 1fr), inset: (x: 0pt, y: 3pt), stroke: (_, y) => (bottom: 0.5pt + if y == 0 { soft } else { rule }),
+    table.header(..rows.first().map(strong)), ..rows.slice(1).flatten(),
+  )
+}
+
 #let numbers(one) = {
   set text(size: 8.5pt)
   table(
@@ -115,11 +122,10 @@
     let colour = verdict-colours.at(overview.verdict)
     block(width: 100%, inset: (x: 4mm, y: 3mm), fill: colour.lighten(90%), stroke: (left: 3pt + colour))[
       #text(11pt, colour, weight: "bold")[Verdict: #overview.verdict.] #overview.meaning #overview.doubts.join(" ")
-      #if overview.gaps != "" [#linebreak() #overview.gaps]
     ]
   },
   layout(space => {
-    let facts = pad(top: 1mm, lines(overview.lines))
+    let facts = pad(top: 1mm, stack(spacing: 1mm, accuracy(overview.table), lines(overview.lines)))
     let left = space.height - measure(facts, width: space.width).height - 3mm
     left -= measure(small(report.maps.first().caption), width: space.width - 30mm).height
     site-map(report.maps.first(), (width: space.width, height: left))

@@ -5,18 +5,19 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import pyarrow.compute as pc
 
-from pipeline.engine.assessment import Assessment, assess
+from pipeline.engine.assessment import assess
 from pipeline.engine.facts import MapRegistration, TileState
 from pipeline.engine.findings import FINDINGS, Doubt
 from pipeline.engine.progress import format_duration, format_length, pluralize
 from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
-from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic
+from pipeline.report._accuracy_table import Row, list_notes, tabulate_accuracy
+from pipeline.report.accuracy_statement import describe_accuracy
 from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
 from pipeline.report.run_data import (
@@ -55,13 +56,15 @@ class Overview:
     meaning: str
     doubts: tuple[str, ...]
     lines: tuple[Line, ...]
-    gaps: str = ""  # what the map lacks; it stands beside the verdict
+    gaps: str = ""  # what the map lacks
+    table: tuple[Row, ...] = ()  # of accuracy, with its head
 
 
 def build_overview(numbers: Numbers, area_m2: float | None = None) -> Overview:
     """The overview from `report_numbers`. `area_m2` is that of the map; default: the area with points."""
     lines = tuple(_overview_lines(numbers, area_m2 or numbers["came_out"]["points"]["area_m2"]))
-    return summarize_verdict(numbers.get("judgement"), lines)
+    overview = summarize_verdict(numbers.get("judgement"), lines)
+    return overview if overview.verdict is Verdict.UNUSABLE else replace(overview, table=numbers.get("table", ()))
 
 
 def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> Overview:
@@ -78,10 +81,13 @@ def summarize_verdict(judgement: Judgement | None, lines: tuple[Line, ...]) -> O
 
 def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
     flown, dense = numbers["flown"], numbers["came_out"].get("dense")
-    mapped = flown["usable"] if flown.get("mapped") is None else flown["mapped"]
-    yield "Area", f"{format_area(area_m2)}, from {mapped} of {flown['frames']} photos"
-    if gaps := numbers.get("gaps"):
-        yield "Coverage", str(gaps)
+    if (judgement := numbers.get("judgement")) and judgement.gaps:
+        yield "Coverage", str(judgement.gaps)
+    if is_unusable(judgement):
+        yield "Accuracy", "None is stated, because the map is unusable."
+    else:
+        yield from numbers.get("accuracy", ())
+    yield "Area", format_area(area_m2)
     if flown["date"]:
         yield "Flown on", flown["date"]
     if gsd_m := flown["gsd_m"]["median"]:
@@ -89,10 +95,6 @@ def _overview_lines(numbers: Numbers, area_m2: float) -> Iterator[Line]:
         yield "Resolution (GSD)", f"{format_length(gsd_m)} per pixel of a photo{heights}"
     if flown["crs"]:
         yield "Coordinate system", flown["crs"]
-    if is_unusable(numbers.get("judgement")):
-        yield "Accuracy", "None is stated, because the map is unusable."
-    else:
-        yield from numbers.get("accuracy", ())
 
 
 def headline(numbers: Numbers) -> list[Card]:
@@ -106,9 +108,6 @@ def headline(numbers: Numbers) -> list[Card]:
     ]
     if unusable:
         return [*cards, Card("none", "accuracy", "the map is unusable")]
-    found = numbers.get("assessment", Assessment())
-    for what, figure in (("horizontal error", found.horizontal), ("vertical error", found.vertical)):
-        cards.append(Card(str(figure), what, found.describe_source(figure)) if figure else Card("unknown", what))
     if good is None:
         return cards
     own = good["methods"][good["calibration"]["method"]]["all"]
@@ -173,15 +172,18 @@ def output_lines(numbers: Numbers) -> Iterator[Line]:
         yield "Depths", f"{depths['kept']:,} of {depths['n']:,} kept ({kept}), {method_label(method)}"
     density = format_number(points["per_m2"], 2)
     yield "Points", f"{points['n']:,} over {format_area(points['area_m2'])}, {density} per m²"
+    if gaps := numbers.get("gaps"):
+        yield "Surface", str(gaps)
     if dense := came.get("dense"):
         yield "Dense points", f"{dense['points']:,}, {dense['spacing_m']:.2g} m apart, from {dense['maps']} depth maps"
 
 
 def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
-    """The panel "Accuracy": the depths against the reference. The errors of the points stand above it."""
+    """The panel "Accuracy": what the table leaves out, and the depths against the reference."""
     if is_unusable(numbers.get("judgement")):
         yield "None", "The map is unusable, so no accuracy is stated."
         return
+    yield from numbers.get("details", ())
     if (good := numbers["how_good"]) is None:
         yield "Depths", "They were not compared with a reference."
         return
@@ -278,12 +280,15 @@ def report_numbers(run: RunData, title: str | None = None) -> dict[str, Any]:
     if "dense" in run.records:
         came_out["dense"] = run.recorded.dense.to_json()
     good = run.metrics and {**run.metrics, "untrained": untrained_methods(run)}
+    assessment = assess(run.recorded, delivered_checkpoints(run))
+    notes = [*list_notes(run.recorded, assessment)]
     found = {
         "title": title or default_title(run), "flown": flown | quantiles, "came_out": came_out, "how_good": good,
         "checkpoints": delivered_checkpoints(run), "judgement": run.judgement,
         "has_unit": run.recorded.ingest.has_unit, "has_place": run.has_place,
-        "assessment": assess(run.recorded, delivered_checkpoints(run)),
-        "accuracy": describe_accuracy_by_topic(run.recorded, delivered_checkpoints(run)),
+        "assessment": assessment, "table": tabulate_accuracy(run.recorded, assessment),
+        "accuracy": [(one.label, one.text) for one in notes if not one.is_detail],
+        "details": [(one.label, one.text) for one in notes if one.is_detail],
     }  # fmt: skip
     return {**found, "answer": describe_accuracy(run.records), "distrust": find_issues(run, found)}
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from pipeline.engine._rounding import format_estimate
 from pipeline.engine.verdict import Judgement
 from pipeline.engine.work import Work
 from pipeline.measuring.changes import SurfaceChanges
@@ -46,7 +47,9 @@ def write_change_site(
     later = write_flight(after, folder, work, verdict, "later_", limits)
     later |= {"name": second, "shift": shift, "bend": _fit_bend(changes)}
     added, removed = (
-        f"{found[f'{kind}_m3']:,.1f}" + f" ± {found[f'{kind}_sigma_m3']:,.1f}" * site["has_sigmas"]
+        format_estimate(found[f"{kind}_m3"], found[f"{kind}_sigma_m3"])
+        if site["has_sigmas"]
+        else f"{found[f'{kind}_m3']:,.0f}"
         for kind in ("added", "removed")
     )
     summary = f"Added {added} m³, removed {removed} m³."

@@ -14,6 +14,7 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.contours import Contours
 from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.surface import Surface
+from pipeline.report._accuracy_table import ROWS
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
@@ -34,6 +35,8 @@ from pipeline.report.web_pages import (
     write_scripts,
 )
 from pipeline.report.web_photos import write_photos
+
+_WAYS = ("horizontal", "vertical")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +79,14 @@ def write_pages(
     printed = PrintedReport.compose(run, options, verdict, work)
     printed.write(folder / "report.pdf")
     numbers, overview = printed.numbers, printed.overview
-    accuracy = overview.lines[-1:] if is_unusable(verdict) else list(numbers["accuracy"])[:1]
+    # The whole table opens with a click.
+    figures = {} if is_unusable(verdict) else {way: getattr(numbers["assessment"], way) for way in _WAYS}
+    errors = [f"{ROWS[way]}: {figure} ({figure.source})." for way, figure in figures.items() if figure]
     site = site | {
         "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
         "marks": list_surveyed(run),
         "overlays": [one.describe() for one in run.overlays],
-        "summary": " ".join(filter(None, (overview.gaps, *(f"{name}: {text}" for name, text in accuracy)))),
+        "summary": " ".join(filter(None, (*errors, overview.gaps))),
         "date": numbers["flown"]["date"],
     }
     write_index(folder, site, numbers["title"], options.letterhead, overview)

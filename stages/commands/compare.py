@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from pipeline.engine._rounding import format_estimate
 from pipeline.engine.digests import digest_json
 from pipeline.engine.errors import MissingInformationError, UsageError, quote
 from pipeline.engine.lengths import check_unit
@@ -90,8 +91,8 @@ def write_comparison(
     compared_m2, changed_m2 = float((changes.sigma_m > 0.0).sum() * cell_m2), float(changed.sum() * cell_m2)
     east, north, up = changes.shift_m
     summary = (
-        f"{changed_m2:.0f} of {compared_m2:.0f} m² changed; added {added:.1f} ± {added_sigma:.1f} m³, removed "
-        f"{removed:.1f} ± {removed_sigma:.1f} m³; a shift of the second map by {east:.2f} m east, "
+        f"{changed_m2:.0f} of {compared_m2:.0f} m² changed; added {format_estimate(added, added_sigma)} m³, removed "
+        f"{format_estimate(removed, removed_sigma)} m³; a shift of the second map by {east:.2f} m east, "
         f"{north:.2f} m north and {up:.2f} m up was taken out"
     )
     judgement = judge_agreement(changes, stated_errors(*(run.facts for run in runs)), judge_comparison(before, after))

@@ -11,15 +11,16 @@ from typing import Annotated, Any
 
 import typer
 
-from pipeline.engine.assessment import assess, would_gain_by_tie
+from pipeline.engine.assessment import assess
 from pipeline.engine.config import WHOLE_SECTION, Sections, absolute_paths, load_workflow, parse_overrides
 from pipeline.engine.errors import UsageError, quote
 from pipeline.engine.machine import choose_jobs
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.run_folder import RunFolder
-from pipeline.engine.terminal import is_brief, show
-from pipeline.engine.verdict import Judgement, gap_fields, is_unusable, refuse_unusable, verdict_fields
-from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
+from pipeline.engine.terminal import VERBOSE, is_brief, show
+from pipeline.engine.verdict import Judgement, gap_fields, refuse_unusable, verdict_fields
+from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands._summary import log_reasons, suggest_next, summarize_run
 from stages.commands.export import add_exports, check_export_crs, check_exports
 from stages.commands.export_requests import Export
 from stages.commands.json_output import format_json
@@ -57,7 +58,7 @@ Bags = Annotated[list[str] | None, typer.Option(help="Bag with images and poses;
 Videos = Annotated[list[str] | None, typer.Option(help="DJI video with its .SRT file in the same folder; repeatable.")]
 CameraFile = Annotated[str | None, typer.Option(help="Camera calibration file (YAML) for all images.")]
 
-# The last line of a run shows the results of these stages.
+# With --verbose, a run repeats the results of these stages.
 _SUMMARY_STAGES = ("score", "report")
 
 
@@ -116,41 +117,15 @@ def run(
     else:
         lines = [records[name]["summary"] for name in _SUMMARY_STAGES if name in records]
         lines = lines or [record["summary"] for record in records.values()][-1:]
-        if not is_brief():
+        if VERBOSE.is_set() or not (answer or is_brief()):
             show(f"{folder.root}: {'; '.join(lines)}")
         for export in exports:
             show(f"{export.path}: {export.summary}")
         if answer:
-            lines = describe_accuracy_in_lines(folder.manifest["stages"], is_brief=is_brief())
-            show("\n".join(["", *lines, *_suggest_next(folder, records, has_exports=bool(exports))]))
+            log_reasons(folder)
+            show(summarize_run(folder, suggest_next(folder, records, has_exports=bool(exports))))
     if strict:
         refuse_unusable(judgement, folder.root)
-
-
-def _suggest_next(folder: RunFolder, records: Mapping[str, Any], *, has_exports: bool) -> list[str]:
-    """The last lines of a run that has a map."""
-    run, lines = quote(folder.root), [""]
-    if sys.stdout.isatty():
-        lines.append(f"The {'sparse ' * ('dense' in records)}points are in {folder.output_path('points')}")
-    if "report" in records:
-        lines.append(f"Open {folder.output_path('report') / 'index.html'}")
-    else:
-        lines.append(f"For the report: epitransfer report {run}")
-    if "score" in records and would_gain_by_tie(folder.facts):
-        tiles = stored_sections(folder)["score"]["lidar"]
-        tiles = [tiles] if isinstance(tiles, str) else tiles
-        how = (
-            f"--reference {quote(tiles[0])}"
-            if len(tiles) == 1
-            else f"--set {quote(f'refine.reference={json.dumps(tiles)}')}"
-        )
-        lines.append(f"To put the map on the LiDAR: epitransfer run --out {run} {how}")
-    if not has_exports and not is_unusable(folder.judgement):
-        product = " --product dense" if "dense" in records else ""
-        lines.append(f"For the points: epitransfer export {run}{product} --to points.laz")
-        if folder.facts.ingest.has_unit and not is_brief():
-            lines.append(f"For a map to send: epitransfer export {run} --product webmap --to site")
-    return lines
 
 
 def judge_finished_run(folder: RunFolder, records: Mapping[str, Any]) -> Judgement | None:
@@ -395,7 +370,8 @@ def _run_stage(
     elif not is_brief():
         show(records[name]["summary"])
     if folder.judgement and (folder.judgement, assess(folder.facts)) != before:
-        show("\n".join(describe_accuracy_in_lines(folder.manifest["stages"], is_brief=True)), sys.stderr)
+        log_reasons(folder)
+        show(summarize_run(folder), sys.stderr)
 
 
 def _stage_result(folder: RunFolder, name: str, record: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections import defaultdict
 from pathlib import Path
 from typing import Annotated, Any
@@ -17,7 +16,8 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.terminal import is_brief, show
 from pipeline.engine.verdict import gap_fields, verdict_fields
 from pipeline.engine.versions import installed_versions, list_used_libraries
-from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
+from pipeline.report.accuracy_statement import describe_accuracy
+from stages.commands._summary import suggest_next, summarize_run
 from stages.commands.export import list_due_exports
 from stages.commands.json_output import format_json
 from stages.runs.archived_runs import describe_earlier_points
@@ -86,9 +86,10 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
         typer.echo(format_json({"run": str(folder.root), **written, **judged, **found, "other_libraries": others}))
         return
     if answer:
-        # Scripts read one paragraph.
-        lines = describe_accuracy_in_lines(records, is_brief=is_brief()) if sys.stdout.isatty() else [answer]
-        show("\n".join([*lines, ""]))
+        sections = configuration.sections
+        is_done = all(row["status"] == "fresh" for name, row in rows.items() if name in sections)
+        footer = suggest_next(folder, sections, has_exports="export" in sections) if is_done else []
+        show(f"{summarize_run(folder, footer)}\n")
     show("\n".join(_list_stages(rows)))
     if "fuse" in records and records["fuse"]["version"] < STAGES["fuse"].version:
         show(f"\nexport, volume and report use the results as they are: {records['fuse']['summary']}")

@@ -191,7 +191,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        21,
+        22,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -217,7 +217,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        26,
+        27,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -7,13 +7,15 @@ import re
 import numpy as np
 import pytest
 
+from pipeline.engine._rounding import format_bound, format_estimate, format_metres
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import NO_FIT, OWN_SWEEPS, RunFacts
 from pipeline.engine.terminal import fit_to_terminal
-from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_by_topic, describe_accuracy_in_lines
+from pipeline.engine.verdict import judge_run
+from pipeline.report.accuracy_statement import describe_accuracy, describe_accuracy_in_lines
 from tests.support.manual import DOCS
 
-_WORDS = {"horizontal": "horizontally", "vertical": "vertically", "within": "within the map ", "worst": "or more"}
+_ROWS = {"horizontal": "Place, horizontal", "vertical": "Place, vertical", "within": "Shape, with tilt"}
 
 
 def draw_run(rng):
@@ -52,21 +54,67 @@ def test_every_layout_states_each_figure_once_with_its_source():
         records, true = draw_run(rng)
         facts = RunFacts.from_records(records)
         numbers = json.loads(json.dumps(assess(facts).to_json()))
-        assert {name: (numbers[name]["value"], numbers[name]["source"]) for name in _WORDS if numbers[name]} == true
+        stated = {name: numbers[name] for name in (*_ROWS, "worst")}
+        assert {name: (one["value"], one["source"]) for name, one in stated.items() if one} == true
         columns = assess(facts).to_columns()
         for name in ("horizontal", "vertical", "within"):
             assert (columns[f"{name}_error_m"], columns[f"{name}_source"]) == true.get(name, (None, ""))
-        for text in (
-            describe_accuracy(records),
-            " ".join(describe_accuracy_in_lines(records)),
-            " ".join(text for _, text in describe_accuracy_by_topic(facts, None)),
-        ):
-            for name, words in _WORDS.items():
-                said = re.findall(rf"([\d.]+) (c?)m (?:± \S+ c?m )?{words}[^(]*\((.*?)\)", text)
-                assert len(said) == (name in true), text
-                for number, centi, source in said:
-                    assert float(number) / (100 if centi else 1) == pytest.approx(true[name][0], rel=0.05)
-                    assert true[name][1][:7] in source
+        lines = describe_accuracy_in_lines(records, is_brief=True)
+        for name, label in _ROWS.items():
+            ((_, _, predicted, measured),) = (re.split("  +", line) for line in lines if label in line)
+            assert f"{label}: {measured} (predicted: {predicted})." in describe_accuracy(records)
+            value, source = true.get(name, (None, "prediction"))
+            assert (measured == "not measured") == (source == "prediction")
+            assert ("5 checkpoints" in measured) == (source == "checkpoints")
+            number = (predicted if source == "prediction" else measured).split()[0]
+            assert number == (f"{value:.{len(number.partition('.')[2])}f}" if value else "unknown")
+
+
+def test_a_summary_fits_one_screen_and_names_every_reason():
+    rng = np.random.default_rng(0)
+    counts = set()
+    for _ in range(200):
+        records = draw_run(rng)[0]
+        parts = rng.integers(2, 30, rng.integers(1, 4)).tolist()
+        depth = {"photos": 90, "mapped": sum(parts), "parts": parts, "beside_share": rng.random(), "distance_m": 50.0}
+        records["depth"] = {"facts": depth}
+        records["ingest"]["facts"]["overruled"] = ["the focal length of a camera"] * rng.integers(9)
+        lines = describe_accuracy_in_lines(records, is_brief=True, footer=["next"] * 4)
+        assert len(lines) <= 20
+        assert max(map(len, lines)) <= 80
+        reasons = judge_run(RunFacts.from_records(records)).reasons
+        text = " ".join(" ".join(lines).split())
+        assert all(one.doubt in text.lower() for one in reasons)
+        assert all(part in text for part in (reasons[0].sentence, "Coverage"))
+        counts.add(len(reasons))
+    assert max(counts) >= 5
+
+
+@pytest.mark.parametrize(
+    ("value", "sigma", "text", "bound"),
+    [
+        (37.5, 0.0039, "37.500 ± 0.004", None),
+        (0.534, 0.114, "0.53 ± 0.11", None),
+        (2742.3, 312.4, "2700 ± 300", None),
+        (1.4871, 0.0002, "1.487 ± 0.001", None),
+        (-0.00035, 0.0092, "0.000 ± 0.009", "0.019"),
+        (0.075, 0.21, "0.1 ± 0.2", "0.5"),
+    ],
+)
+def test_no_digit_goes_beyond_the_sigma(value, sigma, text, bound):
+    assert (format_estimate(value, sigma), format_bound(value, sigma)) == (text, bound)
+
+
+def test_lengths_have_one_unit_and_two_digits():
+    texts = [format_metres(one) for one in (0.0002, 0.0081, 0.0996, 0.456, 1.0, 12.3, 345.6)]
+    assert texts == ["0.001 m", "0.008 m", "0.10 m", "0.46 m", "1.0 m", "12 m", "350 m"]
+
+
+def test_depth_images_do_not_measure_the_place():
+    score = {"heights": {"sigma_m": 0.04, "shift_m": 0.002}, "depth_images": {"frames": 9}}
+    fuse = {"accuracy": {"shared_m": 1.8, "within_m": 0.1, "worst_share": 0.0}}
+    found = assess(RunFacts.of({"fuse": fuse, "score": score}))
+    assert (found.vertical.source, found.within.source, found.height_shift) == ("prediction", "reference", None)
 
 
 @pytest.mark.parametrize(("count", "rmse_m", "source"), [(1, 0.02, "reference"), (200, 1.4, "checkpoints")])
@@ -92,16 +140,19 @@ def test_a_terminal_of_any_width_gets_whole_words_and_commands(monkeypatch, widt
 def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("NO_COLOR", "1")
-    registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.001}}
+    registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.002}}
+    registration |= {"without_datum_m": 0.024, "local_m": 0.018}
     registration |= {"east_m": {"value": 0.52, "sigma": 0.04}, "north_m": {"value": -0.31, "sigma": 0.04}}
     facts = {
         "refine": {"frames_refined": 26},
         "depth": {"photos": 26, "mapped": 26, "parts": [26], "beside_share": 1.0},
         "fuse": {"accuracy": {"horizontal_m": 1.7, "shared_m": 1.8, "within_m": 0.1, "worst_share": 0.022}},
         "score": {"heights": {"sigma_m": 0.042}, "registration": registration},
-        "surface": {"missing_share": 0.0},
-        "report": {"missing_share": 0.003},
+        "surface": {"missing_share": 0.0, "covered_share": 0.93},
+        # Earlier versions counted the holes of their preview, which is no product.
+        "report": {"missing_share": 0.12},
     }
+    facts["fuse"]["accuracy"] |= {"shape_m": 0.03, "local_m": 0.02}
     lines = describe_accuracy_in_lines({stage: {"facts": its} for stage, its in facts.items()}, is_brief=True)
     assert fit_to_terminal("\n".join(lines)) + "\n```" in (DOCS / "accuracy.md").read_text("utf-8")
 
@@ -117,4 +168,4 @@ def test_the_gaps_are_those_of_the_orthophoto_whatever_its_tinted_picture_shows(
         }
         records = draw_run(rng)[0] | {stage: {"facts": its} for stage, its in facts.items()}
         for text in (describe_accuracy(records), " ".join(describe_accuracy_in_lines(records, is_brief=True))):
-            assert f" {100 * unseen:.0f} % has no pixel" in text
+            assert f" {100 * unseen:.0f} % of the site has no pixel" in text

@@ -189,7 +189,7 @@ def test_rules(changes: dict[str, Any], verdict: str, doubts: list[str]) -> None
     assert [reason.partition(":")[0] for reason in fields["verdict_reasons"]] == doubts
     told = describe_accuracy(_records(**changes))
     assert told.startswith(f"Verdict: {verdict}.")
-    assert ("accurate to" in told) == ("worst 5 %" in told) == (verdict != "unusable")
+    assert ("Shape" in told) == ("worst 5 %" in told) == (verdict != "unusable")
 
 
 def test_every_doubt_has_a_row_with_a_condition() -> None:
@@ -203,7 +203,7 @@ def test_no_verdict_before_fuse() -> None:
 
 def test_only_the_control_points_that_do_not_fit_are_named() -> None:
     (reason,) = _judge(refine=_control(0.0, 0.72, 0.0, 0.0, rejected=["P9"])).reasons
-    assert reason.text.startswith("P1 (72 cm off), P9 (its marks are far off).")
+    assert reason.text.startswith("P1 (0.72 m off), P9 (its marks are far off).")
 
 
 def test_a_score_of_earlier_depths_does_not_count() -> None:
@@ -224,11 +224,11 @@ def test_a_loose_map_says_how_loose_and_names_no_reference() -> None:
     text = describe_accuracy(_records(ingest=_NOISY))
     assert all(words in text for words in ("35 m off", "14.0 %", "3.8 degrees"))
     # The sigmas of such a map include its size and its tilt.
-    assert "Apart from" not in text
+    assert "with tilt: not measured (predicted: 0." in text
     assert "refine.reference" not in text
 
 
 def test_a_predicted_worst_case_never_follows_a_larger_measured_error():
     error_m = 1.5 * _GOOD["fuse"]["accuracy"]["worst_m"]
     told = describe_accuracy(_records(score={"heights": {"sigma_m": error_m}}))
-    assert ("measured against the reference" in told, "worst 5 %" in told) == (True, False)
+    assert ("with tilt: not measured" in told, "worst 5 %" in told) == (False, False)

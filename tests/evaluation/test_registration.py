@@ -135,6 +135,8 @@ def test_a_moved_reference_changes_only_the_shift_and_a_dome_only_the_shape(grou
     other_m, other = measure_beside_laser(returns, points + np.outer(dome_m - dome_m.mean(), (0.0, 0.0, 1.0)))
     assert other_m == pytest.approx(shift_m, abs=0.07)
     assert other.without_datum_m == pytest.approx(np.hypot(dome_m.std(), found.without_datum_m), rel=0.25)
+    assert other.local_m == pytest.approx(found.local_m, rel=0.25)
+    assert NOISE_M < found.local_m < np.hypot(NOISE_M, found.noise_m) * 1.1
 
 
 def test_a_laser_that_sees_through_crowns_gives_the_shift_and_the_noise_of_the_ground():

@@ -38,4 +38,4 @@ def test_loose_ground_is_named_but_noisy_ground_is_not(tmp_path, local_m, is_loo
     found = summarize_errors(points)
     assert (found.shared_m, found.shape_m) == pytest.approx((2.0, np.median(columns["sigma_shape_m"])))
     told = find_loose_piece(RunFacts(fuse=FuseFacts(accuracy=found))) or ""
-    assert ("the ground of DJI_0007 may be 70 cm off" in told) == is_loose
+    assert ("the ground of DJI_0007 may be 0.70 m off" in told) == is_loose

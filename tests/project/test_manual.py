@@ -29,7 +29,7 @@ def test_the_python_page_runs_as_a_script(small_flight: Path, tmp_path: Path) ->
     assert "VerdictWarning: Verdict: check." in warning
     accuracy, points, error = done.stdout.splitlines()
     assert accuracy.startswith("Verdict: check.")
-    assert "6 of 6 photos are mapped" in accuracy
+    assert "All 6 photos are mapped" in accuracy
     assert 500 < int(points.split()[0]) <= len(laspy.read(tmp_path / "points.laz").points)
     assert error.startswith("E-RUN-04")
 

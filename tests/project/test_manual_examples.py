@@ -32,6 +32,7 @@ def folder(small_flight: Path, build_once: BuildOnce, commands: Path, tmp_path: 
     """A user's folder without runs, whose Makefile finds everything installed; and a finished run."""
     built = build_once("manual", lambda folder: write_user_folder(small_flight, folder))
     own = shutil.copytree(built, tmp_path / "user", ignore=shutil.ignore_patterns("mine"))
+    (own / "example").symlink_to(small_flight)
     shutil.copy(PROJECT / "Makefile", own)
     shutil.copytree(PROJECT / "workflows", own / "workflows")
     program = own / ".venv" / "bin" / "epitransfer"

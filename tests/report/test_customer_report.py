@@ -63,13 +63,13 @@ def test_every_doubt_is_told_without_settings(numbers, doubt):
     overview = build_overview(numbers | {"judgement": judgement})
     assert len(overview.doubts[0].split()) > 5
     assert not re.search(OPERATOR_WORDS, str(overview))
-    assert {"Area", "Resolution (GSD)", "Coordinate system", "Accuracy"} <= dict(overview.lines).keys()
-    assert dict(overview.lines)["Accuracy"] in numbers["answer"]
+    assert {"Area", "Resolution (GSD)", "Coordinate system", "Shift"} <= dict(overview.lines).keys()
+    assert all(cell in numbers["answer"] for cell in overview.table[1])
 
 
 def test_a_prediction_is_called_one(small_run):
-    lines = dict(build_overview(report_numbers(gathered(small_run, "score", "scores"))).lines)
-    assert "predictions" in lines["Independent check"]
+    table = build_overview(report_numbers(gathered(small_run, "score", "scores"))).table
+    assert [row[2] for row in table] == ["measured"] + ["not measured"] * 5
 
 
 @pytest.mark.slow

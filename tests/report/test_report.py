@@ -471,7 +471,7 @@ def test_headline_and_comparison(whole: RunData) -> None:
     cards = {card.what: card.value for card in headline(found)}
     assert cards["photos mapped"] == "6 / 6"
     assert cards["mean relative depth error (AbsRel)"] == "2.0 %"
-    assert (cards["horizontal error"], cards["vertical error"]) == ("2 cm", "3 cm ± 0.34 cm")
+    assert [row[2].partition(" at ")[0] for row in found["table"][1:3]] == ["0.020 m", "0.030 ± 0.003 m"]
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
     assert "ZoeDepth" not in lines
@@ -534,21 +534,21 @@ def test_a_map_whose_place_is_uncertain_gets_advice(shared_m: float, control: in
     refined = {"control_points": {"points": control}} if control else {}
     answer = describe_accuracy({"fuse": {"facts": {"accuracy": expected}}, "refine": {"facts": refined}})
     assert ("set refine.control_points" in answer) == told
-    assert ("40 cm vertically (predicted)" in answer) == (shared_m == 0.4)
+    assert ("vertical: not measured (predicted: 0.40 m)" in answer) == (shared_m == 0.4)
 
 
 @pytest.mark.parametrize(
     ("check", "said"),
     [
         ({"control": {"size": 0.2}, "factor": 1.04}, None),
-        ({"control": {"size": 0.2}, "factor": 1.5}, "Control points are 0.20 m off when left out, more than predicted"),
+        ({"control": {"size": 0.2}, "factor": 1.5}, "Results differ more than predicted"),
         ({"heights": {"size": 0.2}, "factor": 1.5}, "Results differ more than predicted"),
     ],
 )
 def test_the_answer_says_why_the_sigmas_grew(check: dict[str, Any], said: str | None) -> None:
     answer = describe_accuracy(_mapped([69], self_check=check))
     ending = f"{said}, so the sigmas of the poses are 1.5 times larger."
-    assert answer.endswith(ending) == bool(said)
+    assert (ending in answer) == bool(said)
     assert ("times larger" in answer) == bool(said)
 
 
@@ -602,25 +602,25 @@ def test_the_answer_has_the_horizontal_error_of_a_typical_point(small_run: Path)
     sigma_m = np.concatenate([np.hypot(table["sigma_x_m"], table["sigma_y_m"]) for table in tables])
     assert told_m == pytest.approx(np.median(sigma_m), rel=1e-6)
     facts = {"accuracy": {**EXPECTED["fuse"]["facts"]["accuracy"], "horizontal_m": 1.234}}
-    assert "off by 1.2 m horizontally" in describe_accuracy({"fuse": {"facts": facts}})
+    assert "horizontal: not measured (predicted: 1.2 m)" in describe_accuracy({"fuse": {"facts": facts}})
 
 
 def test_the_answer_comes_from_the_flight_itself_or_from_a_reference() -> None:
     assert describe_accuracy({}) == ""
     told = describe_accuracy(EXPECTED)
-    assert "39 cm vertically (predicted). Heights are typically accurate to 0.81 cm within the map" in told
-    assert "5.6 % of the points are uncertain" in told
+    assert "(predicted: 0.39 m). Shape, with tilt: not measured (predicted: 0.008 m)" in told
+    assert "5.6 % of the sparse points are uncertain" in told
     tied = {**EXPECTED, "refine": {"facts": {"control_points": {"points": 3}}}}
     assert "control_points" not in describe_accuracy(tied)
     checked = {**EXPECTED, "refine": {"facts": {"checkpoints": {"n": 3, "rmse_v_m": 0.07, "rmse_h_m": 0.11}}}}
-    assert "7 cm ± 2.9 cm vertically (measured at 3 checkpoints)" in describe_accuracy(checked)
+    assert "vertical: 0.07 ± 0.03 m at 3 checkpoints" in describe_accuracy(checked)
     assert "set refine.control_points" in describe_accuracy(checked)
     measured = {
         **EXPECTED,
         "score": {"facts": {"heights": {"shift_m": -1.234, "sigma_m": 0.05, "wrong_share": 0.0004}}},
     }
     told = describe_accuracy(measured)
-    assert "5 cm within the map (measured against the reference)." in told
+    assert "with tilt: 0.050 m (predicted: 0.008 m)." in told
     assert "1.2 m too low" in told
     assert "Less than 0.1 % of the heights are off by more than 1 m" in told
 
@@ -632,7 +632,7 @@ def test_errors_against_a_shifted_reference_say_so(whole: RunData, is_shifted: b
     shift = {"without_control": good if is_shifted else None, "control_points": {"translation_m": [0.0, 0.0, 1.6]}}
     found |= {"how_good": good | shift, "checkpoints": None}
     texts = [card.detail for card in headline(found)[2:]]
-    assert ["without the map's shift" in text for text in texts] == [False] * 2 + [is_shifted] * 2
+    assert ["without the map's shift" in text for text in texts] == [is_shifted] * 2
 
 
 def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
@@ -641,13 +641,12 @@ def _mapped(parts: list[int], **refine: Any) -> dict[str, Any]:
     return {**EXPECTED, "depth": {"facts": depth}, "refine": {"facts": facts}}
 
 
-def test_the_answer_begins_with_verdict_photos_parts_and_what_was_overruled() -> None:
+def test_the_answer_has_verdict_photos_parts_and_what_was_overruled() -> None:
     overruled = ["the logged attitudes of 20 photos", "the focal length of A"]
-    assert describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}}).startswith(
-        "Verdict: good. The map is as accurate as it states, but it has large gaps. "
-        "54 of 69 photos are mapped, in 2 separate parts of 49 and 5 photos. The photos overruled the "
-        "logged attitudes of 20 photos and the focal length of A; the map uses the corrected values. A point"
-    )
+    told = describe_accuracy({**_mapped([49, 5]), "ingest": {"facts": {"overruled": overruled}}})
+    assert told.startswith("Verdict: good. The map is as accurate as it states, but it has large gaps.")
+    assert "15 of 69 photos are left out; the map has 2 parts." in told
+    assert "The photos overruled the logged attitudes of 20 photos and the focal length of A." in told
 
 
 def test_the_answer_counts_each_overruled_photo_of_both_stages_once() -> None:
@@ -655,10 +654,10 @@ def test_the_answer_counts_each_overruled_photo_of_both_stages_once() -> None:
     phrases = ["the logged attitude of 2 photos (off by about 25 deg)", "the focal length of A"]
     weightless = {"attitudes_deg": {"b": None, "c": None}, "positions_m": {"d": None}}
     records = _mapped([69], overruled_poses=weightless)
-    assert "overruled the logged attitude of 2 photos and the logged position of d;" in describe_accuracy(records)
+    assert "overruled the logged attitude of 2 photos and the logged position of d." in describe_accuracy(records)
     assert (
-        "The photos overruled the logged attitude of 3 photos (2 of them off by about 25 deg), the logged position of "
-        "d and the focal length of A;"
+        "The photos overruled the logged attitude of 3 photos (2 of them off by about 25 deg) and the logged position "
+        "of d and the focal length of A."
     ) in describe_accuracy({**records, "ingest": {"facts": {"overruled": phrases, "overruled_poses": replaced}}})
 
 

@@ -307,7 +307,7 @@ def test_the_report_is_one_file_with_the_same_tools(sparse, tmp_path, size):
         assert page.text("h1") == tab.value("document.title") == MARKUP
         assert "gcp01" in page.text(".leaflet-tooltip-pane").splitlines()
         if size == DESKTOP:
-            for part in ("#verdict", "#map", "#overview", ".readout"):
+            for part in ("#verdict", "#map", "#overview", "#accuracy-table", ".readout"):
                 assert tab.value(f"document.querySelector('{part}').getBoundingClientRect().bottom") < size[1]
         tab.value("document.querySelector('.web-map').scrollIntoView({behavior: 'instant'})")
         page.look_at((*(centre - 15.0), *(centre + 15.0)))

@@ -126,7 +126,7 @@ def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
     assert "sparse points<" in page
     assert " dense points, and the cameras" in page
     assert f"{pq.read_table(run / 'dense' / 'points').num_rows:,}, " in page
-    assert "of the sparse points are uncertain" in epitransfer("status", run).stdout
+    assert "of the sparse points are uncertain" in epitransfer("status", run, "--verbose").stdout
 
 
 @pytest.mark.slow

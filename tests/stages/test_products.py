@@ -167,17 +167,19 @@ def test_no_export_goes_into_the_folder_of_a_product(small_run):
 
 
 @pytest.mark.slow
-def test_terminal_pages_and_pdf_have_the_same_line_on_the_gaps(bare_run):
+def test_terminal_pages_and_pdf_have_the_same_table_and_coverage(bare_run):
     files = 'export.files=[{to="site", product="webmap"}, {to="a.tif", product="orthophoto"}, {to="s.tif"}]'
     said = succeed("run", "--out", bare_run, "--set", files, "--jobs", 1).stdout
     gaps, folder = json.loads(succeed("status", bare_run, "--json").stdout)["gaps"], bare_run / "exports"
     printed = " ".join(pypdfium2.PdfDocument(folder / "site/report.pdf")[0].get_textpage().get_text_range().split())
+    table = " ".join(re.search(r"Error \(one sigma.*Single point[^\n]*", said, re.DOTALL)[0].split())
     for text in (
-        said,
+        " ".join(said.split()),
         printed,
         *(one.read_text("utf-8") for one in (folder / "site/index.html", bare_run / "report/index.html")),
     ):
         assert gaps["text"] in text
+        assert table in " ".join(re.sub(r"</?t[a-z]+\b[^<>]*>", " ", text).split())
     # The photos show the whole site. Both rasters have its outline, to a cell, and neither has a hole.
     with rasterio.open(folder / "a.tif") as photo, rasterio.open(folder / "s.tif") as surface:
         has_height = surface.read_masks(1) > 0

@@ -1,7 +1,7 @@
 """The errors of an adjustment: the inverse of its normal equations, and what these equations do not know.
 
 They take the model for true. What it leaves out becomes `ErrorModes`, which are added to every covariance.
-docs/rules.md has the figure that each correction earns.
+`make bench-rules` prints the figure that each correction earns.
 """
 
 from __future__ import annotations

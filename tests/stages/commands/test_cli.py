@@ -212,27 +212,27 @@ def test_missing_inputs_name_the_table_and_the_stage(
 def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, err = spoken(capsys, "status", small_run)
     assert (code, err) == (0, "")
-    answer, empty, *lines = out.splitlines()
-    assert answer.startswith("Verdict: good. ")
-    assert "6 of 6 photos are mapped" in answer
-    assert "within the map (measured against the reference)" in answer
-    assert not empty
+    answer, stages = out.split("\n\n")
+    lines = stages.splitlines()
+    assert answer.startswith("Verdict: good.\n")
+    assert "All 6 photos are mapped" in answer
+    assert re.search(r"\n  Shape +0.\d+ m +0.\d+ m\n", answer)
     assert [line.split()[:2] for line in lines] == [[stage, "fresh"] for stage in ALL_STAGES]
     assert "6 of 6 photos usable" in lines[0]
 
 
 def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "my run")
-    _, verdict, following = epitransfer("run", "--out", run, "--jobs", "1").stdout.split("\n\n")
-    first, *lines = verdict.splitlines()
-    assert first == "Verdict: good."
-    sentences = [re.split(r"  +", line)[-1] for line in lines]
-    assert " ".join([first, *sentences]) == json.loads(epitransfer("status", run, "--json").stdout)["accuracy"]
-    report, tie, command, site = following.splitlines()
-    assert shlex.split(tie.partition("epitransfer")[2])[:4] == ["run", "--out", str(run), "--reference"]
-    assert shlex.split(site.partition("epitransfer")[2]) == ["export", str(run), "--product", "webmap", "--to", "site"]
-    assert Path(report.removeprefix("Open ")).is_file()
-    assert epitransfer(*shlex.split(command.partition("epitransfer")[2]), cwd=tmp_path).returncode == 0
+    said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
+    assert said.startswith("Verdict: good.\n")
+    assert len(said.splitlines()) <= 20
+    assert epitransfer("status", run, cwd=tmp_path).stdout.startswith(said)
+    assert (tmp_path / re.search("Open (.*)", said)[1]).is_file()
+    assert shlex.split(said.partition(" epitransfer ")[2])[:4] == ["run", "--out", "my run", "--reference"]
+    said = epitransfer("run", "--out", run, "--set", "score=none", "--jobs", "1", cwd=tmp_path).stdout
+    assert max(map(len, said.splitlines())) <= 80
+    assert epitransfer(*shlex.split(said.partition(" epitransfer ")[2]), cwd=tmp_path).returncode == 0
+    assert (tmp_path / "points.laz").is_file()
 
 
 def test_a_terminal_gets_the_details_only_on_request(small_run, tmp_path, capsys, monkeypatch):
@@ -243,7 +243,7 @@ def test_a_terminal_gets_the_details_only_on_request(small_run, tmp_path, capsys
     for command in (("run", "--out", run, "--jobs", "1"), ("status", run)):
         verbose, brief = ("".join(spoken(capsys, *command, *more)[1:]) for more in (["--verbose"], []))
         assert ("AbsRel" in verbose, "AbsRel" in brief) == (True, False)
-        assert "A point is typically off by" in brief
+        assert "Place, horizontal" in brief
         assert str(run / "points") in brief if command[0] == "run" else len(brief.split()) <= 200
 
 
@@ -258,8 +258,8 @@ def test_status_tells_what_changed_and_what_waits(
     code, out, err = spoken(capsys, "status", run)
     assert (code, err) == (0, "")
     shown = "".join(line for line in out.splitlines(keepends=True) if " fresh " not in line)
-    # Which sentences follow depends on the figures.
-    compared("status_stale", re.sub(r"\b\d\d? cm within the map.*", "<n> cm within the map. ...", shown))
+    # Which notes follow depends on the figures.
+    compared("status_stale", re.sub(r"(?s)  Place, horizontal.*?\n\n", "  ...\n\n", shown))
     code, out, err = spoken(capsys, "status", run, "--json")
     found = json.loads(out)
     assert found["run"] == str(run)
@@ -300,8 +300,8 @@ def test_results_go_to_stdout_and_the_rest_to_stderr(
     given = ("run", small_flight / "workflow.toml", "--out", run, "--jobs", "1")
     code, out, err = spoken(capsys, *given)
     assert code == 0
-    assert [part.split()[0] for part in out.split("\n\n")] == [f"{run}:", "Verdict:", "Open"]
-    assert out.startswith(f"{run}: AbsRel epitransfer ")
+    assert out.startswith("Verdict: good.")
+    assert ("AbsRel epitransfer " in out, "AbsRel epitransfer " in err) == (False, True)
     assert len(err.splitlines()) == len(STAGES)
     code, out, err = spoken(capsys, *given, "--json", "--from", "depth")
     assert set(json.loads(out)["stages"]) == {"depth", "fuse", "score", "report"}

@@ -23,13 +23,18 @@ def fit_similarity(arms_m, off_m):
     return found, left_m
 
 
+def remove_shared(xyz, errors_m):
+    """The errors (n,) of points (n, 3) without those of their neighbours."""
+    near = KDTree(xyz).query(xyz, _NEIGHBOURS + 1)[1][:, 1:]
+    return errors_m - np.median(errors_m[near], axis=1)
+
+
 def measure_parts(points, off_m, datum):
     """The errors of each part in their stated sigmas. `points` is a data frame in metres; quality 4 is left out."""
     used = np.isfinite(off_m[:, 0]) & (points.quality < 4).to_numpy()
     xyz = points[["x", "y", "z"]].to_numpy()[used]
     found, left_m = fit_similarity(xyz - datum.centre, off_m[used])
-    near = KDTree(xyz).query(xyz, _NEIGHBOURS + 1)[1][:, 1:]
-    own_m = left_m[:, 2] - np.median(left_m[near, 2], axis=1)
+    own_m = remove_shared(xyz, left_m[:, 2])
     in_sigmas = found / np.sqrt(np.diag(datum.covariance))
     return {
         "datum": in_sigmas,

@@ -1,0 +1,38 @@
+"""Numbers as a surveyor writes them: in one unit, and with no digit beyond their sigma."""
+
+from __future__ import annotations
+
+import math
+
+_MOST_DECIMALS = 3  # millimetres
+_LAST_DIGIT = 10.0**-_MOST_DECIMALS
+_SIGNIFICANT_SIGMAS = 2.0
+
+
+def format_metres(length_m: float) -> str:
+    """Two significant digits."""
+    return f"{_round(max(length_m, _LAST_DIGIT), _count_decimals(length_m / 9.95))} m"
+
+
+def format_estimate(value: float, sigma: float) -> str:
+    """Both to the first digit of the sigma; to the second if the first is a 1."""
+    decimals = _count_decimals(sigma / 1.95)
+    return f"{_round(value, decimals)} ± {_round(max(sigma, _LAST_DIGIT), decimals)}" if sigma else f"{value:.3g} ± 0"
+
+
+def format_bound(value: float, sigma: float) -> str | None:
+    """The size that a value does not exceed; None if it differs significantly from zero."""
+    margin = _SIGNIFICANT_SIGMAS * max(sigma, _LAST_DIGIT)
+    if abs(value) > margin:
+        return None
+    decimals = _count_decimals(sigma / 1.95)
+    return _round(math.ceil((abs(value) + margin) * 10.0**decimals) / 10.0**decimals, decimals)
+
+
+def _count_decimals(step: float) -> int:
+    """Those up to the first digit of a number."""
+    return -math.floor(math.log10(max(step, _LAST_DIGIT))) if math.isfinite(step) else 0
+
+
+def _round(value: float, decimals: int) -> str:
+    return f"{round(value, decimals):z.{max(decimals, 0)}f}"

@@ -1,0 +1,133 @@
+"""The table of accuracy and the notes below it, for the terminal, the pages and the PDF."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from pipeline.engine._rounding import format_estimate, format_metres
+from pipeline.engine.assessment import Assessment, Evidence, has_place
+from pipeline.engine.facts import MapRegistration, RunFacts
+from pipeline.engine.findings import can_judge_shape, describe_small_score, find_loose_placement
+from pipeline.engine.progress import list_first, pluralize
+from pipeline.engine.registration_words import describe_parameters
+from pipeline.engine.remarks import find_loose_piece
+
+# An error of the whole map above this many times the one within it is worth some advice.
+MUCH = 3.0
+_NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
+_HEAD = ("Error (one sigma)", "predicted", "measured")
+# By the figures of an `Assessment`. From the second row on, each includes the next.
+ROWS = {
+    "horizontal": "Place, horizontal",
+    "vertical": "Place, vertical",
+    "within": "Shape, with tilt",
+    "shape": "Shape",
+    "local": "Single point",
+}
+Row = tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AccuracyNote:
+    """A line below the table."""
+
+    label: str
+    text: str
+    is_detail: bool = False  # only the operator reads it, and only on request
+
+
+def tabulate_accuracy(facts: RunFacts, found: Assessment) -> tuple[Row, ...]:
+    """The head and the rows; none for a map without figures."""
+    rows = []
+    for name, label in ROWS.items():
+        figure = getattr(found, name)
+        is_measured = figure and figure.source is not Evidence.PREDICTION
+        predicted = found.predicted.get(name) if is_measured else figure
+        measured = str(figure) if is_measured else "not measured"
+        if name == "within" and not has_place(facts):
+            predicted = None  # nothing predicts the tilt of such a map
+        if is_measured and figure.source is Evidence.CHECKPOINTS:
+            measured += f" at {pluralize(found.checkpoints, 'checkpoint')}"
+        rows.append((label, str(predicted or "unknown"), measured))
+    return (_HEAD, *rows) if found.within else ()
+
+
+def list_notes(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
+    """What the table leaves open, the most important first."""
+    if found.within is None:
+        return
+    if datum := " ".join(_describe_datum(facts, found)):
+        yield AccuracyNote("Datum", datum)
+    if shift := _describe_shift(facts, found):
+        yield AccuracyNote("Shift", shift)
+    if loose := find_loose_piece(facts):
+        yield AccuracyNote("Caution", loose)
+    if left := facts.refine.checkpoints_left_out:
+        yield AccuracyNote("Checks", f"Not counted, because far off or marked in too few photos: {list_first(left)}.")
+    yield from _describe_reference(facts)
+    if found.worst:
+        text = f"In the worst 5 % of the map, heights may be off by {found.worst} or more (predicted)."
+        yield AccuracyNote("Worst", text, is_detail=True)
+    if facts.fuse.accuracy and (share := facts.fuse.accuracy.worst_share):
+        text = f"{_percent(share)} of the sparse points are uncertain: leave out those with quality 4."
+        yield AccuracyNote("Quality", text, is_detail=True)
+    if (factor := facts.refine.self_check.factor) >= _NOTABLE_GROWTH:
+        text = f"Results differ more than predicted, so the sigmas of the poses are {factor:.1f} times larger."
+        yield AccuracyNote("Sigmas", text, is_detail=True)
+
+
+def needs_control(facts: RunFacts, found: Assessment) -> bool:
+    """Whether the place is the weak part of a map. For a loose one, the verdict has the remedy."""
+    expected = facts.fuse.accuracy
+    is_free = not (facts.refine.is_tied or find_loose_placement(facts))
+    return bool(is_free and expected and found.within and expected.shared_m > MUCH * found.within.value)
+
+
+def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
+    if not has_place(facts):
+        yield "The map has no place on earth."
+    elif zero := facts.score.height_zero:
+        yield "The height of the whole map could not be checked."
+        yield f"Its zero is at {format_estimate(zero.value, zero.sigma)} m in the reference."
+    elif not found.vertical:
+        yield "Unknown: the whole map may be tens of metres too high or low."
+    elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:
+        yield "Heights count from the take-off point."
+
+
+def _describe_shift(facts: RunFacts, found: Assessment) -> str:
+    registered = facts.score.registration or MapRegistration()
+    if facts.score.is_on_board:
+        return "Not measured: the reference moves with the camera."
+    if describe_small_score(facts):
+        return ""
+    texts = [*describe_parameters(registered, is_brief=True).values()]
+    if (shift := found.height_shift) and not registered.up_m:
+        texts.append(f"{shift} too {'high' if shift.value > 0.0 else 'low'}")
+    sentences = [f"The map is {', '.join(texts)}."] if texts else []
+    if registered and (missing := [axis for axis in ("east", "north") if not getattr(registered, f"{axis}_m")]):
+        sentences.append(f"The reference does not determine the shift {' and '.join(missing)}.")
+    return " ".join(sentences)
+
+
+def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
+    score = facts.score
+    fit = facts.refine.reference
+    if score.scored_share is not None:
+        where = ", in blocks that did not place the map" if fit else ""
+        text = f"{_percent(score.scored_share)} of the points were compared with the reference{where}."
+        yield AccuracyNote("Checks", text)
+    elif fit and fit.check_rmse_m is not None:
+        text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."
+        yield AccuracyNote("Checks", text)
+    if score.registration and score.registration.is_by_crowns:
+        yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
+    elif score.heights and can_judge_shape(facts) and not describe_small_score(facts):
+        where = " on ground and roofs" if score.registration and score.registration.noise_m else ""
+        text = f"{_percent(score.heights.wrong_share)} of the heights{where} are off by more than 1 m within the map."
+        yield AccuracyNote("Outliers", text, is_detail=True)
+
+
+def _percent(share: float) -> str:
+    return "Less than 0.1 %" if share < 0.001 else f"{float(f'{100.0 * share:.2g}'):g} %"

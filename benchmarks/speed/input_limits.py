@@ -64,7 +64,7 @@ def try_sizes(trial: LimitTrial, sizes: Iterable[int]) -> tuple[list[str], bool]
 
 
 def main() -> int:
-    """Prints the table of docs/results/inputs.md."""
+    """Prints a table of time and memory."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("words", nargs="*", help="only inputs with one of these words in their name")
     parser.add_argument("--at-limit", action="store_true", help="also read the largest input that is allowed")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -18,7 +17,7 @@ from pipeline.engine.registration_words import describe_registration
 from pipeline.engine.verdict import Judgement, Verdict, is_unusable
 from pipeline.report._accuracy_table import Row, list_notes, tabulate_accuracy
 from pipeline.report.accuracy_statement import describe_accuracy
-from pipeline.report.figures import MISSING, format_interval, format_number, format_percent, method_label, sort_methods
+from pipeline.report.figures import MISSING, format_number, format_percent, method_label, sort_methods
 from pipeline.report.quality_checks import find_issues
 from pipeline.report.run_data import (
     RunData,
@@ -106,9 +105,7 @@ def headline(numbers: Numbers) -> list[Card]:
         Card(f"{n} / {flown['frames']}", what, f"{format_area(points['area_m2'])} with points"),
         Card(format_number(points["n"]), "sparse points" if "dense" in numbers["came_out"] else "points", density),
     ]
-    if unusable:
-        return [*cards, Card("none", "accuracy", "the map is unusable")]
-    if good is None:
+    if unusable or good is None:
         return cards
     own = good["methods"][good["calibration"]["method"]]["all"]
     relative = MISSING if own["abs_rel"] is None else f"{format_number(100.0 * own['abs_rel'], 2)} %"
@@ -195,15 +192,6 @@ def accuracy_lines(numbers: Numbers) -> Iterator[Line]:
             met += f"; its heights were moved by {removed_m:+.2f} m, to those of the map"
         yield "Reference", f"{kind}, where visible within {truth['max_range_m']:g} m of the camera; {met}"
     yield from _coverage_lines(good)
-    for name in _trained_methods(good):
-        method = good["methods"][name]
-        relative, metres = (
-            format_number(method["common"][key]) + unit + format_interval(find_interval(method, "common", key))
-            for key, unit in (("abs_rel", ""), ("rmse", " m"))
-        )
-        yield method_label(name), f"AbsRel {relative}, RMSE {metres}"
-    if good.get("without_control"):
-        yield "Control points" if good["control_points"] else "Shift", _describe_shift(good)
     yield from _comparison(good)
     if good.get("registration"):
         found, has_datum = MapRegistration.of(good["registration"]), good.get("height_zero_m") is None
@@ -222,20 +210,11 @@ def _coverage_lines(good: Mapping[str, Any]) -> Iterator[Line]:
         yield f"Tiles {state}", ", ".join(names[:_MOST_TILES]) + more + (f": {reason}" if reason else "")
 
 
-def _describe_shift(good: Mapping[str, Any]) -> str:
-    """How its shift changed the reference of the depths."""
-    without = good["without_control"]["methods"][good["calibration"]["method"]]["common"]["abs_rel"]
-    shift, what = (good["control_points"], "control points") if good["control_points"] else (good["found_shift"], "map")
-    return (
-        f"Reference shifted by {format_number(math.hypot(*shift['translation_m']))} m to fit the "
-        f"{what}; AbsRel without this shift: {format_number(without)}"
-    )
-
-
 def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
     """Whether the published method differs significantly from the best other one."""
     own = good["calibration"]["method"]
-    errors = {name: good["methods"][name]["common"] for name in _trained_methods(good)}
+    trained = [name for name in sort_methods(good["methods"]) if name not in good["untrained"]]
+    errors = {name: good["methods"][name]["common"] for name in trained}
     others = [name for name, found in errors.items() if name != own and found["abs_rel"] is not None]
     if own not in errors or errors[own]["abs_rel"] is None or not others:
         return
@@ -249,10 +228,6 @@ def _comparison(good: Mapping[str, Any]) -> Iterator[Line]:
         verdict = "better" if errors[own]["abs_rel"] < errors[rival]["abs_rel"] else "worse"
     names = f"{method_label(own)} compared with {method_label(rival)}"
     yield names, f"{verdict} ({format_number(errors[own]['n'])} common pixels)"
-
-
-def _trained_methods(good: Mapping[str, Any]) -> list[str]:
-    return [name for name in sort_methods(good["methods"]) if name not in good["untrained"]]
 
 
 def find_interval(method: Mapping[str, Any], pixels: str, metric: str) -> Sequence[float] | None:

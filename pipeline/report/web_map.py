@@ -14,7 +14,6 @@ from pipeline.points.geoparquet import PointDataset
 from pipeline.rasters.contours import Contours
 from pipeline.rasters.placed_photos import PlacedPhoto
 from pipeline.rasters.surface import Surface
-from pipeline.report._accuracy_table import ROWS
 from pipeline.report.letterhead import Letterhead
 from pipeline.report.map_layers import MapLayer
 from pipeline.report.page import load_template
@@ -81,7 +80,7 @@ def write_pages(
     numbers, overview = printed.numbers, printed.overview
     # The whole table opens with a click.
     figures = {} if is_unusable(verdict) else {way: getattr(numbers["assessment"], way) for way in _WAYS}
-    errors = [f"{ROWS[way]}: {figure} ({figure.source})." for way, figure in figures.items() if figure]
+    errors = [f"{way.capitalize()} error: {figure} ({figure.source})." for way, figure in figures.items() if figure]
     site = site | {
         "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
         "marks": list_surveyed(run),

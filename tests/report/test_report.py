@@ -474,9 +474,9 @@ def test_headline_and_comparison(whole: RunData) -> None:
     assert [row[2].partition(" at ")[0] for row in found["table"][1:3]] == ["0.020 m", "0.030 ± 0.003 m"]
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
-    assert "ZoeDepth" not in lines
+    assert "ZoeDepth" not in str(lines)
     assert lines["EpiTransfer compared with Triangulation (DLT)"] == "better (1,000 common pixels)"
-    assert "[0.0180, 0.0220]" in lines["EpiTransfer"]
+    assert "[0.0180, 0.0220]" in accuracy_tables(whole.metrics, frozenset())[0].rows[0][1]
 
 
 def sound(n=ASPRS_MIN_CHECKPOINTS):

@@ -89,7 +89,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        31,
+        32,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

@@ -33,7 +33,7 @@ RELEASES = {
     "e237652": Release("0.2.0 (e237652)", {"ingest": 22, "refine": 25, "fuse": 22, "score": 16}),
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
-    "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 31, "fuse": 27, "score": 22}),
+    "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
 }
 
 

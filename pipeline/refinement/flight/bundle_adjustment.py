@@ -24,7 +24,13 @@ from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight._datum_fit import with_datum
 from pipeline.refinement.flight._observation_groups import describe_ties, list_groups, weigh_marks
 from pipeline.refinement.flight._takeoff_steps import TakeoffSteps
-from pipeline.refinement.flight.bundle_problem import FAR_SIGMAS, ROBUST_SCALE, AdjustmentState, BundleProblem
+from pipeline.refinement.flight.bundle_problem import (
+    FAR_SIGMAS,
+    ROBUST_SCALE,
+    ROUGH_GAIN,
+    AdjustmentState,
+    BundleProblem,
+)
 from pipeline.refinement.flight.cross_validation import compare_control, compare_points, leave_out_control
 from pipeline.refinement.flight.error_model import (
     FlightErrors,
@@ -57,8 +63,6 @@ _ROUGH_ROUNDS = 3
 _NOISE_STEPS = 3
 # The weights have settled if no sigma changes by a larger share.
 _SETTLED = 0.1
-# A rough round ends when a step lowers the cost by less than this per frame. The noise of a pose costs about 3.
-_ROUGH_GAIN = 0.3
 # The last round ends when a step lowers the cost by less than this per frame.
 _LAST_GAIN = 0.005
 _LOG_ERRORS = ("yaw", "pitch", "roll", "east", "north", "up")
@@ -221,7 +225,7 @@ def _solve_rounds(
     of_matches: LinearSystem | None = None
     for _ in range(_ROUGH_ROUNDS):
         before = problem
-        of_matches = problem.solve(state, scale, known=of_matches, least_gain=_ROUGH_GAIN * problem.n_frames)
+        of_matches = problem.solve(state, scale, known=of_matches, least_gain=ROUGH_GAIN * problem.n_frames)
         scale = ROBUST_SCALE
         problem = replace(problem, inflation=choose_inflation(problem))
         problem = replace(problem, held=find_open_focal_lengths(problem, state, of_matches))

@@ -47,6 +47,8 @@ _ACROSS_DAMPING = 1e-4
 _ROUNDING = 1e-10
 # The cost jumps by up to this share where the depths of tracks with a wrong match change sides.
 _COST_NOISE = 0.002
+# A smaller gain per frame hardly moves the map: the noise of a pose costs about 3.
+ROUGH_GAIN = 0.3
 # Attitudes that come from the photos are no second measurement. Together they have their stated common sigma, which
 # holds the rotation about a single strip; but at least this one, so that they never bend the shape.
 _LEAST_REPLACED_RAD = np.radians(2.0)
@@ -271,6 +273,7 @@ class BundleProblem:
         # A gain of 0.5 is a step of one sigma of the result, in all unknowns together.
         least_gain = max(least_gain, done * max(1.0, 0.1 * self.n_frames))
         state.converged, state.last_step = False, None
+        promised = np.inf  # by the last whole step
         system = self._system(state, known, widest) if known else self._linearise(state, scales, level)
         for _ in range(_MOST_STEPS):
             following = min(level + 1, narrowest)
@@ -298,7 +301,12 @@ class BundleProblem:
                 _delete_files(trial.tracks, state.tracks)
                 state.last_step = None
             enough = least_gain if gained > 0.0 else max(least_gain, _COST_NOISE * cost)
-            state.converged = level == narrowest and damping <= _LEAST_DAMPING and abs(gain) < enough
+            if level == narrowest and damping <= _LEAST_DAMPING:
+                promised = abs(gain)
+                state.converged = promised < enough
+            elif damping >= _MORE_DAMPING:
+                # No step gets past a jump of the cost. That matters only if much lies beyond it.
+                state.converged = promised < ROUGH_GAIN * self.n_frames
             if state.converged or damping >= _MORE_DAMPING:
                 break
             if gained > 0.0:

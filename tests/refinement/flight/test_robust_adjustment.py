@@ -12,6 +12,7 @@ from pipeline.flight import FirstPose
 from pipeline.geometry.cameras import LensSigmas
 from pipeline.geometry.poses import relative_pose
 from pipeline.geometry.transfer import VirtualView
+from pipeline.refinement.flight.bundle_problem import BundleProblem
 from pipeline.refinement.sparse_cholesky import LinearSystem
 from tests.support.scenes.refinement_scenes import (
     CAMERA,
@@ -87,3 +88,18 @@ def test_steps_that_raise_the_cost_are_taken_back(monkeypatch: pytest.MonkeyPatc
     flight = refined_flight(log, matches_by_pair(truth, pairs, rng, 100))
     assert not flight.converged
     assert all(np.abs(off(flight.frames[name].placed, pose)).max() < 1e-3 for name, pose in log.logged_poses.items())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("gain_per_frame", "is_converged"), [(0.2, True), (3.0, False)])
+def test_a_stall_counts_by_the_gain_that_it_misses(monkeypatch, gain_per_frame, is_converged):
+    rng, truth = np.random.default_rng(3), straight(4)
+    pairs, step = chained(list(truth)), BundleProblem._step
+    log = log_of(logged(truth, Errors.drawn(rng, 4)), pairs)
+
+    def promise(*arguments, **options):
+        return step(*arguments, **options)[0], 1.0, gain_per_frame * len(truth)
+
+    monkeypatch.setattr(BundleProblem, "_step", promise)
+    monkeypatch.setattr(BundleProblem, "_gained", lambda *_: (-1.0, 1.0))
+    assert refined_flight(log, matches_by_pair(truth, pairs, rng, 100)).converged == is_converged

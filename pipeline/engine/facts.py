@@ -717,7 +717,7 @@ class MapRegistration(Facts):
     # Robust sigmas of the heights without the shift, and without the whole similarity; None without ground or roofs.
     without_shift_m: float | None = None
     without_datum_m: float | None = None
-    local_m: float | None = None  # the same against the neighbouring points, on ground and roofs
+    local_m: float | None = None  # the same against the neighbouring points
     noise_m: float | None = None  # of the reference, which they include
     problem: str | None = None  # why the map is not registered
 

@@ -85,11 +85,11 @@ def leave_unregistered(problem: str) -> MapRegistration:
 
 
 def _measure_local_error(found: Registration) -> float | None:
-    """The robust sigma of the heights on ground and roofs, without what neighbouring points share."""
-    if len(found.level_m) <= _NEIGHBOURS:
+    """The robust sigma of the heights, without what neighbouring points share."""
+    if len(found.shape_m) <= _NEIGHBOURS:
         return None
-    near = np.asarray(KDTree(found.level_m).query(found.level_m, _NEIGHBOURS + 1)[1])[:, 1:]
-    own_m = found.heights_left_m - np.median(found.heights_left_m[near], axis=1)
+    near = np.asarray(KDTree(found.around_m).query(found.around_m, _NEIGHBOURS + 1)[1])[:, 1:]
+    own_m = found.shape_m - np.median(found.shape_m[near], axis=1)
     return SIGMA_PER_MAD * float(np.median(np.abs(own_m)))
 
 

@@ -117,6 +117,8 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
     if score.scored_share is not None:
         where = ", in blocks that did not place the map" if fit else ""
         text = f"{_percent(score.scored_share)} of the points were compared with the reference{where}."
+        if score.registration and score.registration.without_datum_m is not None:
+            text += " Those on plants and walls count with their predicted noise."
         yield AccuracyNote("Checks", text)
     elif fit and fit.check_rmse_m is not None:
         text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."

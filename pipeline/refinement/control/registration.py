@@ -87,7 +87,6 @@ class Registration:
     # (p,) heights of all points over ground and roofs of the survey, right or wrong, with the tilt of the map
     over_planes_m: Floats = field(default_factory=lambda: np.zeros(0))
     noise_m: float = 0.0  # of the survey
-    level_m: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (h, 3) the points of `heights_left_m`
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -232,7 +231,6 @@ def _fit_planes(
         rough_left_m=left_m[found.covered & ~found.even & ~found.on_wall],
         over_planes_m=(left_m + height_jacobian(around_m) @ held)[found.over_plane & ~found.on_wall],
         noise_m=surface.sigma_m,
-        level_m=points[is_level],
     )
 
 

@@ -89,7 +89,8 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
         yield "The map has no place on earth."
     elif zero := facts.score.height_zero:
         yield "The height of the whole map could not be checked."
-        yield f"Its zero is at {format_estimate(zero.value, zero.sigma)} m in the reference."
+        by = "crowns" if facts.score.registration and facts.score.registration.is_by_crowns else "ground"
+        yield f"By the {by}, its zero is at {format_estimate(zero.value, zero.sigma)} m in the reference."
     elif not found.vertical:
         yield "Unknown: the whole map may be tens of metres too high or low."
     elif facts.ingest.height_datum == "takeoff" and not facts.refine.is_tied:

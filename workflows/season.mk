@@ -60,9 +60,9 @@ all: | season.toml
 	        { test -d "deliveries/$$name" || state='not asked for'; } || { \
 	            code=$$?; test $$code -lt 128 || exit $$code; state="failed with exit code $$code"; failed=$$((failed + 1)); }; \
 	    fi; \
-	    status=$$(epitransfer status "runs/$$name" 2>/dev/null); \
-	    summary=$$(printf '%s\n' "$$status" | sed -n '/^Verdict: /,/^$$/p' | grep -e '^Verdict: ' -e '^  ' | \
-	        sed 's/^  *//; /   .*   /{s/   */: /; s/   */, /; s/$$/./;}' | paste -s -d ' ' - | tr -s ' '); \
+	    status=$$(epitransfer status "runs/$$name" --verbose 2>/dev/null); \
+	    summary=$$(printf '%s\n' "$$status" | sed -n '/^Verdict: /p; s/^  *//p; /^The .*points are in /q; /^$$/q' | \
+	        sed '/   [^ ].*   /s/$$/./; s/   */: /; s/   */, /' | paste -s -d ' ' -); \
 	    problem=$$(printf '%s\n' "$$status" | sed -n 's/^\([a-z]*\)  *failed  */\1: /p' | head -1); \
 	    verdict=$$(printf %s "$$summary" | sed 's/^Verdict: \([a-z]*\).*/\1/'); \
 	    report="runs/$$name/report/index.html"; test -f "$$report" || report=; \

@@ -21,12 +21,13 @@ _WORDS = {
 
 
 def describe_parameters(found: MapRegistration, *, is_brief: bool = False) -> dict[str, str]:
-    """By each parameter that is determined, a phrase that follows "the map is". A brief list has only the shifts."""
+    """By each parameter that is determined, a phrase that follows "the map is". A brief list bounds only shifts."""
     texts = {}
-    for name in SHIFTS if is_brief else _WORDS:
-        _, positive, negative, within = _WORDS[name]
+    for name, (_, positive, negative, within) in _WORDS.items():
         if one := getattr(found, name):
             bound = format_bound(one.value, one.sigma)
+            if bound and is_brief and name not in SHIFTS:
+                continue
             phrase = positive if one.value > 0.0 else negative
             texts[name] = within.format(bound) if bound else phrase.format(format_estimate(abs(one.value), one.sigma))
     return texts

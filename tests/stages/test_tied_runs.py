@@ -160,9 +160,10 @@ def test_score_verdict_and_report_show_a_turn_of_the_map(run, small_flight, retu
     assert abs(turn["value"] - own_deg - 3.0) < 2.5 * turn["sigma"] < 1.5
     assert metrics["coverage"]["tiles"] == [{"file": "turned.laz", "state": "used", "reason": None}]
     assert re.search(r"Map is off the reference: it is [\d.]+ m off horizontally", done.stdout)
-    assert f"The map is turned anticlockwise by {turn['value']:.3f}" in done.stdout
+    said = re.search(r"turned (\S+) ± \S+ degrees anticlockwise", " ".join(done.stdout.split()))
+    assert float(said[1]) == pytest.approx(turn["value"], abs=0.05)
     page = (run / "report" / "index.html").read_text(encoding="utf-8")
-    assert all(words in page for words in ("Map against the reference", "Tiles used", "horizontal error"))
+    assert all(words in page for words in ("Map against the reference", "Tiles used", "Place, horizontal"))
 
 
 @pytest.mark.slow

@@ -87,7 +87,7 @@ def _print_status(folder: RunFolder, configuration: Configuration, rows: dict[st
         return
     if answer:
         sections = configuration.sections
-        is_done = all(row["status"] == "fresh" for name, row in rows.items() if name in sections)
+        is_done = all(row["status"] == "fresh" for name, row in rows.items() if name in (*sections, "workflow"))
         footer = suggest_next(folder, sections, has_exports="export" in sections) if is_done else []
         show(f"{summarize_run(folder, footer)}\n")
     show("\n".join(_list_stages(rows)))

@@ -17,7 +17,6 @@ MOVED = {
     "pipeline.depth_tables": "pipeline.depth.tables",
     "pipeline.depth_tables:DepthInputs.part": "pipeline.depth.tables:DepthInputs.subset",
     "pipeline.depth_tables:estimate_parts": "pipeline.depth.tables:estimate_shards",
-    "pipeline.engine.assessment:Assessment.describe_source": "pipeline._released.sentences",
     "pipeline.engine.executors:default_jobs": "pipeline.engine.machine",
     "pipeline.engine.executors:usable_cores": "pipeline.engine.machine",
     "pipeline.engine.registration_words:describe_shape": "pipeline._released.sentences",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from pipeline.engine.assessment import Assessment, ErrorFigure, Evidence, assess
+from pipeline.engine.assessment import assess
 from pipeline.engine.facts import MapRegistration, RunFacts
 from pipeline.engine.progress import list_first, pluralize
 from pipeline.engine.registration_words import SHIFTS, describe_parameters
@@ -43,10 +43,3 @@ def describe_shape(found: MapRegistration) -> Iterator[str]:
     """A sentence on turn, tilt and scale, if one is determined."""
     if texts := [text for name, text in describe_parameters(found).items() if name not in SHIFTS]:
         yield f"The map is {', '.join(texts)}."
-
-
-def describe_source(found: Assessment, figure: ErrorFigure) -> str:
-    """Whether one of the figures was measured, and how."""
-    if figure.source is Evidence.CHECKPOINTS:
-        return f"measured at {pluralize(found.checkpoints, 'checkpoint')}"
-    return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"

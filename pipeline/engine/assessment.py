@@ -25,6 +25,7 @@ from pipeline.engine.findings import (
     describe_small_score,
     find_loose_placement,
 )
+from pipeline.engine.progress import pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
 
 
@@ -90,6 +91,12 @@ class Assessment:
             **{f"{name}_error{unit}": one.value if one else None for name, one in figures.items()},
             **{f"{name}_source": str(one.source) if one else "" for name, one in figures.items()},
         }
+
+    def describe_source(self, figure: ErrorFigure) -> str:
+        """Whether one of the figures was measured, and how."""
+        if figure.source is Evidence.CHECKPOINTS:
+            return f"measured at {pluralize(self.checkpoints, 'checkpoint')}"
+        return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"
 
 
 _Figures = dict[str, ErrorFigure]

@@ -35,8 +35,6 @@ from pipeline.report.web_pages import (
 )
 from pipeline.report.web_photos import write_photos
 
-_WAYS = ("horizontal", "vertical")
-
 
 @dataclass(frozen=True, slots=True)
 class WebProducts:
@@ -79,8 +77,9 @@ def write_pages(
     printed.write(folder / "report.pdf")
     numbers, overview = printed.numbers, printed.overview
     # The whole table opens with a click.
-    figures = {} if is_unusable(verdict) else {way: getattr(numbers["assessment"], way) for way in _WAYS}
-    errors = [f"{way.capitalize()} error: {figure} ({figure.source})." for way, figure in figures.items() if figure]
+    found = numbers["assessment"]
+    figures = {} if is_unusable(verdict) else {"Horizontal": found.horizontal, "Vertical": found.vertical}
+    errors = [f"{way} error: {one} ({found.describe_source(one)})." for way, one in figures.items() if one]
     site = site | {
         "outlines": [{"name": one.name, "rings": [ring.tolist() for ring in one.rings]} for one in options.outlines],
         "marks": list_surveyed(run),

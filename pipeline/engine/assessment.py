@@ -176,7 +176,8 @@ def _measure_by_reference(facts: RunFacts, predicted: _Figures) -> _Figures:
     if registered and registered.without_datum_m is not None:
         figures["shape"] = ErrorFigure(registered.without_datum_m, Evidence.REFERENCE)
     if registered and registered.local_m is not None:
-        figures["local"] = ErrorFigure(registered.local_m, Evidence.REFERENCE)
+        # The shape includes it, but the noise of the neighbours may make it seem larger.
+        figures["local"] = ErrorFigure(min(registered.local_m, figures["shape"].value), Evidence.REFERENCE)
     if not is_independent or score.height_zero:
         return figures
     shift = ErrorFigure(require(score.heights).shift_m + score.height_removed_m, Evidence.REFERENCE)

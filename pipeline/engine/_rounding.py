@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import math
 
-_MOST_DECIMALS = 3  # millimetres
-_LAST_DIGIT = 10.0**-_MOST_DECIMALS
+_LAST_DIGIT = 0.001
+_ROUNDS_TO_2 = 1.95
+_ROUNDS_TO_10 = 9.95
 _SIGNIFICANT_SIGMAS = 2.0
 
 
 def format_metres(length_m: float) -> str:
     """Two significant digits."""
-    return f"{_round(max(length_m, _LAST_DIGIT), _count_decimals(length_m / 9.95))} m"
+    return f"{_round(max(length_m, _LAST_DIGIT), _count_decimals(length_m / _ROUNDS_TO_10))} m"
 
 
 def format_estimate(value: float, sigma: float) -> str:
     """Both to the first digit of the sigma; to the second if the first is a 1."""
-    decimals = _count_decimals(sigma / 1.95)
+    decimals = _count_decimals(sigma / _ROUNDS_TO_2)
     return f"{_round(value, decimals)} ± {_round(max(sigma, _LAST_DIGIT), decimals)}" if sigma else f"{value:.3g} ± 0"
 
 
@@ -25,7 +26,7 @@ def format_bound(value: float, sigma: float) -> str | None:
     margin = _SIGNIFICANT_SIGMAS * max(sigma, _LAST_DIGIT)
     if abs(value) > margin:
         return None
-    decimals = _count_decimals(sigma / 1.95)
+    decimals = _count_decimals(sigma / _ROUNDS_TO_2)
     return _round(math.ceil((abs(value) + margin) * 10.0**decimals) / 10.0**decimals, decimals)
 
 

@@ -11,7 +11,7 @@ from pipeline.engine.lengths import label_lengths
 from pipeline.engine.manifests import replaced_inputs
 from pipeline.engine.remarks import find_overruled
 from pipeline.engine.terminal import align_columns, wrap_lines
-from pipeline.engine.verdict import Judgement, Verdict, judge_run
+from pipeline.engine.verdict import Judgement, is_unusable, judge_run
 from pipeline.report._accuracy_table import AccuracyNote, Row, list_notes, needs_control, tabulate_accuracy
 
 _Records = Mapping[str, Mapping[str, Any]]
@@ -25,7 +25,7 @@ def describe_accuracy(records: _Records) -> str:
     judgement, table, notes = _compose(records)
     if judgement is None:
         return ""
-    meaning = [] if judgement.verdict is Verdict.UNUSABLE else [judgement.meaning]
+    meaning = [] if is_unusable(judgement) else [judgement.meaning]
     rows = [f"{name}: {measured} (predicted: {predicted})." for name, predicted, measured in table[1:]]
     return " ".join([judgement.describe(), *meaning, *rows, *(f"{one.label}: {one.text}" for one in notes)])
 

@@ -151,7 +151,7 @@ bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.speed.kernels
 	$(BIN)/python -m benchmarks.simulated.match_errors example
 
-# Needs tools/flight_over_tile.py of the shared folder. OPTIONS='--sites town --tie' runs some, tied to their tiles.
+# OPTIONS='--sites town --tie' runs some, tied to their tiles.
 bench-tiles: $(READY)
 	$(call claim,runs/tiles)
 	$(MAKE) data FLIGHTS=sites

@@ -9,32 +9,27 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
 from itertools import product
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import laspy
 import numpy as np
 import pandas as pd
-from pyproj import Transformer
 from scipy.spatial import KDTree
 from threadpoolctl import threadpool_limits
 
 from benchmarks.flights.flight_data import CACHE
+from benchmarks.flights.flight_over_tile import TileFlight, measure_errors, trace_points, write_flight
 from benchmarks.rules.suite import run_command
-from benchmarks.support.photo_sets import shared_folder
 from pipeline.engine.assessment import assess
 from pipeline.engine.facts import require
 from pipeline.engine.findings import can_judge_shape
 from pipeline.engine.run_folder import RunFolder
 from pipeline.geometry.arrays import SIGMA_PER_MAD
-from pipeline.points.geoparquet import PointDataset
 from pipeline.report._accuracy_table import ROWS
 from tests.support.truth.error_parts import fit_similarity, remove_shared
 
@@ -61,11 +56,6 @@ _CHANGES = ("none", "crowns 1 m lower", "1 return per m2", "crowns thinned, no c
 _SHIFTS = ("east_m", "north_m", "height_zero_m")
 
 
-def _load_tool() -> ModuleType:
-    sys.path.append(str(require(shared_folder()) / "tools"))
-    return import_module("flight_over_tile")
-
-
 def _change_tile(path: Path, change: str, unit_m: float, rng: np.random.Generator) -> None:
     tile = laspy.read(path)
     xyz, classes = tile.xyz * unit_m, np.asarray(tile.classification)
@@ -89,28 +79,27 @@ def _change_tile(path: Path, change: str, unit_m: float, rng: np.random.Generato
 
 def _fly(folder: Path, name: str, pattern: str, draw: int) -> None:
     site, rng = _SITES[name], np.random.default_rng([list(_SITES).index(name), pattern == "line", draw])
-    _load_tool().make(
-        argparse.Namespace(
-            tiles=sorted((CACHE / "sites").glob(site.files)), out=folder, crs=site.crs, at=site.at, strip=None,
-            pattern=pattern, photos=12, height=site.line_height_m if pattern == "line" else site.height_m,
-            heading=site.heading_deg, offset=rng.normal(0.0, 1.5, 2), focal_percent=rng.normal(0.0, 1.5),
-            seed=rng.integers(1000),
-        )
-    )  # fmt: skip
+    flight = TileFlight(
+        tiles=sorted((CACHE / "sites").glob(site.files)),
+        crs=site.crs,
+        at=site.at,
+        pattern=pattern,
+        height_m=site.line_height_m if pattern == "line" else site.height_m,
+        heading_deg=site.heading_deg,
+        offset_m=tuple(rng.normal(0.0, 1.5, 2)),
+        focal_percent=rng.normal(0.0, 1.5),
+        seed=rng.integers(1000),
+    )
+    write_flight(flight, folder)
     for path in sorted((folder / "tiles").iterdir()):
         _change_tile(path, _CHANGES[draw % len(_CHANGES)], site.unit_m, rng)
 
 
 def _measure_truth(folder: Path, run: Path) -> dict[str, float]:
-    tool, points = _load_tool(), pd.read_parquet(run / "points")
-    true, truth = tool.measure(folder, run)["true"], dict(np.load(folder / "truth.npz"))
-    places, depths = np.zeros((len(points), 3)), np.zeros(len(points))
-    for name, rows in points.groupby("frame_id").indices.items():
-        places[rows], depths[rows] = tool.look(truth, int(name[-4:]) - 1, *points[["u", "v"]].to_numpy(float)[rows].T)
-    to_map = Transformer.from_crs(str(truth["local"]), PointDataset(run / "points").crs.to_2d(), always_xy=True)
-    places[:, :2] = np.transpose(to_map.transform(*places.T[:2]))
-    xyz = points[["x", "y", "z"]].to_numpy()[depths > 0.0]
-    off_m = xyz - places[depths > 0.0]
+    points = trace_points(folder, run)
+    true = measure_errors(points)
+    xyz = points.xyz_m
+    off_m = points.errors_m
     left_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2]
     return true | {
         "within": true["within_m"],

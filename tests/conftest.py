@@ -94,7 +94,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     for reason, names in sorted(files.items()):
         terminalreporter.write_line(f"skipped {len(names)}: {reason} ({', '.join(sorted(set(names)))})")
     if _NO_REAL_DATA in files:
-        terminalreporter.write_line("`make test-data` downloads the real data (160 MB) into ../shared")
+        terminalreporter.write_line("`make test-data` downloads the real data (160 MB)")
 
 
 _running: list[pytest.Item] = []

@@ -1,8 +1,7 @@
-"""The real photo sets in $EPITRANSFER_SHARED or ../shared, and a way to run them."""
+"""The real photo sets of `make test-data`, and a way to run them."""
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import numpy as np
 
 from pipeline.geometry.rotations import quaternion_from_rotation
+from tests.support import real_data
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -33,7 +33,7 @@ max_view_angle_deg = 30.0
 
 def shared_folder() -> Path | None:
     """The folder of real photo sets, where there is one."""
-    folder = Path(os.environ.get("EPITRANSFER_SHARED") or PROJECT.parent / "shared")
+    folder = real_data.shared_folder()
     return folder if (folder / "data").is_dir() else None
 
 

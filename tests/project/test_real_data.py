@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import real_data
 from tests.support.flights import tree
 from tests.support.real_data import RealSet, download, real_sets
 
@@ -29,6 +30,21 @@ def test_a_download_that_stopped_continues_and_then_appears(tmp_path: Path) -> N
     source.rename(tmp_path / "second")
     download(sets, data, tmp_path.as_uri())
     assert tree(data) == {"a": None, "a/1.bin": b"\0log\r\n", "b": None, "b/1.bin": b"\0log\r\n", "b/rows.csv": b"1"}
+
+
+@pytest.mark.parametrize("has_shared", [False, True])
+def test_downloads_leave_the_clone_only_for_a_shared_folder_that_exists(tmp_path, monkeypatch, has_shared) -> None:
+    clone = tmp_path / "clone"
+    clone.mkdir()
+    if has_shared:
+        (tmp_path / "shared").mkdir()
+    monkeypatch.delenv("EPITRANSFER_SHARED", raising=False)
+    monkeypatch.setattr(real_data, "PROJECT", clone)
+    monkeypatch.setattr(real_data, "real_sets", list)
+    real_data.main()
+    real_data.main()
+    assert (clone / "downloads/data").is_dir()
+    assert (tmp_path / "shared/data").exists() == has_shared
 
 
 @pytest.mark.real

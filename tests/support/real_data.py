@@ -11,6 +11,7 @@ from pathlib import Path
 from unittest import SkipTest
 
 PROJECT = Path(__file__).resolve().parents[2]
+_DOWNLOADS = "downloads"
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,11 @@ def real_sets() -> list[RealSet]:
 
 
 def shared_folder() -> Path:
-    return Path(os.environ.get("EPITRANSFER_SHARED") or PROJECT.parent / "shared")
+    """The folder with real data: $EPITRANSFER_SHARED, or ../shared if that exists, or one in the clone."""
+    if named := os.environ.get("EPITRANSFER_SHARED"):
+        return Path(named)
+    beside = PROJECT.parent / "shared"
+    return beside if beside.is_dir() else PROJECT / _DOWNLOADS
 
 
 def optional(path: Path) -> Path:
@@ -76,6 +81,9 @@ def main() -> None:
             download(real_sets(), data)
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.stderr.decode(errors='replace')}The download stopped. `make test-data` continues it.")
+    # The files in workflows/ know only the folder in the clone.
+    if not os.path.lexists(PROJECT / _DOWNLOADS):
+        (PROJECT / _DOWNLOADS).symlink_to(data.parent.resolve())
     sys.stdout.write(f"the real data is in {data}\n")
 
 

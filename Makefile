@@ -11,6 +11,7 @@ PYTEST = -m pytest -n $(JOBS) --dist worksteal
 REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
 	solar tower lund halt monstree kitchen berlin
 SLOW := slow or real
+HEAVY := costly or large
 COMPILE = $(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
 # File names go to the shell through the environment. So they may contain spaces, quotes and $.
 override WORKFLOW := $(value WORKFLOW)
@@ -22,19 +23,20 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-products cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
 	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
-	@echo "make test-slow               run the other tests: the slow ones, and those with real data or large packages"
+	@echo "make test-slow               run the costly and slow tests, and those with real data or large packages"
+	@echo "make test-products           run the slow tests of the products (CHANGED=1 for those that changed since the last release)"
 	@echo "make cases                   run the checks in ../shared/cases, if it exists (CASES='files flights/px4' for some)"
 	@echo "make test-narrow             run all tests without the AVX instructions of numba, NumPy and OpenCV"
 	@echo "make test-data               download the real photos, logs and tiles that some tests read"
 	@echo "make test-windows            map and export a flight with Windows' Python, under Wine"
-	@echo "make coverage                list the share of lines that the quick tests reach (ALL=1 for all tests)"
+	@echo "make coverage                list the share of lines that the quick and costly tests reach (ALL=1 for all tests)"
 	@echo "make lint                    check style, types and imports"
 	@echo "make fuzz                    test every reader with 10,000 damaged files, and every property with new cases"
 	@echo "make bench                   compare the depth kernel with OpenCV, and the matchers with the truth"
@@ -101,7 +103,7 @@ data: $(CORE)
 	$(BIN)/python -m benchmarks.flights.flight_data $(FLIGHTS) $${CLONES:+"--clones=$$CLONES"}
 
 # COVERAGE=1 also measures the share of lines that the tests reach, and fails below that in pyproject.toml.
-# It includes the quick tests that need large packages, such as PyTorch.
+# It includes the costly tests, and the quick ones that need large packages, such as PyTorch.
 test: $(if $(COVERAGE),$(READY),$(QUICK))
 	$(COMPILE)
 ifdef COVERAGE
@@ -110,13 +112,17 @@ ifdef COVERAGE
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered
 else
-	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or large)'
+	$(BIN)/python $(PYTEST) -m 'not ($(SLOW) or $(HEAVY))'
 endif
 
 # COVERAGE=1 leaves out what `make test COVERAGE=1` has run.
 test-slow: $(READY)
 	$(COMPILE)
-	$(BIN)/python $(PYTEST) -m '$(SLOW)$(if $(COVERAGE),, or large)'
+	$(BIN)/python $(PYTEST) -m '($(SLOW)$(if $(COVERAGE),, or $(HEAVY))) and not product'
+
+test-products: $(READY)
+	$(COMPILE)
+	$(BIN)/python $(PYTEST) -m product $(if $(CHANGED),--changed-products)
 
 cases: $(READY)
 	$(COMPILE)

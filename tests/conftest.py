@@ -22,7 +22,7 @@ executors.limit_threads()
 machine.usable_cores = lambda: 1
 multiprocessing.set_forkserver_preload(["tests.support.preloaded"])
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.cpu_times"]
+pytest_plugins = ["tests.support.cpu_times", "tests.support.product_tier"]
 
 from filelock import FileLock
 from hypothesis import settings
@@ -142,7 +142,7 @@ def shared() -> Path:
 def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
     """Gives a folder by its name. The first of the parallel test processes builds it, and the others wait.
 
-    `.ci/run` names a new folder in EPITRANSFER_BUILT, so that its second tier takes what the first has built.
+    `.ci/run` names a new folder in EPITRANSFER_BUILT, so that its later tiers take what the first has built.
     """
     base = tmp_path_factory.getbasetemp()
     own = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "built"

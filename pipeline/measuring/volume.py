@@ -349,7 +349,8 @@ def _measure_step(site: _Site) -> float:
     if not len(shape_m := site.shape_m[np.isfinite(site.shape_m[:, 0])]):
         return 0.0
     firm_m = np.quantile(shape_m[:, 0], _PIECE_SHARE)
-    loose_m = np.quantile(np.sqrt(shape_m[:, 0] ** 2 - shape_m[:, 1] ** 2), 1.0 - _PIECE_SHARE)
+    shared_m2 = np.maximum(shape_m[:, 0] ** 2 - shape_m[:, 1] ** 2, 0.0)
+    loose_m = np.quantile(np.sqrt(shared_m2), 1.0 - _PIECE_SHARE)
     return float(loose_m) if loose_m > _LOOSE * firm_m else 0.0
 
 

@@ -275,7 +275,7 @@ class TestGeoPackage:
         crs = output_transform("auto", SITE, datum).crs
         write_points(tmp_path / "points", synthetic_columns(30), crs)
         export_points(PointDataset(tmp_path / "points"), tmp_path / "p.gpkg")
-        found = geopandas.read_file(tmp_path / "p.gpkg").crs
+        found = geopandas.read_file(tmp_path / "p.gpkg", layer="points").crs
         assert found.is_projected
         assert len(found.axis_info) == 3
         assert ("take-off" in found.name) == (datum == "takeoff")

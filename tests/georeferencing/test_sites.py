@@ -143,7 +143,7 @@ def test_a_flight_anywhere_becomes_points_and_exports(
         assert latitude.max() - 1e-8 < north < latitude.max() + 0.001
     for suffix in SUFFIXES:
         assert export_points(PointDataset(run / "points"), tmp_path / f"points{suffix}") == len(table)
-    assert CRS(geopandas.read_file(tmp_path / "points.gpkg").crs).sub_crs_list[0].to_epsg() == code
+    assert CRS(geopandas.read_file(tmp_path / "points.gpkg", layer="points").crs).sub_crs_list[0].to_epsg() == code
 
 
 # --- the product, as other programs open it ---

@@ -74,6 +74,7 @@ def run_command(line: str, folder: Path, finished: Path) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
+# Depth maps and photos have no place on a map.
 @pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_the_examples_of_a_page_work(page: Path, folder: tuple[Path, Path]) -> None:

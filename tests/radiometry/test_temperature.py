@@ -42,6 +42,7 @@ def test_flir_counts_in_every_packing(file, order, packing):
     np.testing.assert_allclose(found, GROUND, atol=0.03)
 
 
+# A photo has no place on a map.
 @pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
 def test_gdal_reads_the_test_files_alike(file):
     file.write_bytes(flir_jpeg(flir_counts(GROUND), order=">", conditions=(0.9, 7.0, 250.0, 280.0, 290.0, 1.0, 0.5)))
@@ -154,7 +155,7 @@ def small_tiff(path):
 
 
 @pytest.mark.fuzz
-@pytest.mark.filterwarnings("ignore::UserWarning:PIL")
+@pytest.mark.filterwarnings("ignore::UserWarning:PIL")  # it notices the damage too
 @pytest.mark.parametrize(
     "write",
     [

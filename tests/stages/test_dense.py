@@ -22,6 +22,7 @@ from stages import dense as dense_stage
 from stages.commands.api import open_run
 from tests.support.flights import SMALL, change_manifest, copied, epitransfer, outputs, run_flight
 
+# A depth map has no place on a map.
 pytestmark = pytest.mark.filterwarnings("ignore::rasterio.errors.NotGeoreferencedWarning")
 SIZE = ("--set", "dense.max_image_px=320")
 

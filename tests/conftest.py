@@ -33,7 +33,7 @@ from tests.support.flights import BuildOnce, add_products, run_flight, write_sma
 from tests.support.real_data import shared_folder
 from tests.support.scenes.survey_photos import survey_poses, write_survey
 from tests.support.servers.fork_server import forked_commands
-from tests.support.shared_stages import watched_stages
+from tests.support.shared_stages import shared_stages, watched_stages
 
 # The tests start the program many times: it should not be compiled each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -161,9 +161,15 @@ def build_once(tmp_path_factory: pytest.TempPathFactory) -> BuildOnce:
     return built
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _watch_stages() -> Iterator[None]:
+    with watched_stages():
+        yield
+
+
 @pytest.fixture(autouse=True)
-def _stages(request: pytest.FixtureRequest, build_once: BuildOnce) -> Iterator[None]:
-    with watched_stages(build_once if request.node.get_closest_marker("shares_stages") else None):
+def _share_stages(request: pytest.FixtureRequest, build_once: BuildOnce) -> Iterator[None]:
+    with shared_stages(build_once if request.node.get_closest_marker("shares_stages") else None):
         yield
 
 

@@ -10,6 +10,7 @@ import stages.depth
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.runner import PERFORMANCE_FIELDS
 from tests.support.flights import copied, epitransfer, outputs
+from tests.support.shared_stages import shared_stages
 
 pytestmark = pytest.mark.slow
 
@@ -25,6 +26,27 @@ def test_a_shared_stage_is_computed_once_for_each_setting(small_run, tmp_path):
             found.append((outputs(run), {key: record[key] for key in record.keys() - PERFORMANCE_FIELDS}))
     assert computed.call_count == 2
     assert found[0] == found[1] != found[2]
+
+
+def count_computed_depths(run):
+    with mock.patch.object(stages.depth, "run", wraps=stages.depth.run) as computed:
+        epitransfer("depth", run, "--set=depth.max_range_m=41.5").check_returncode()
+    return computed.call_count
+
+
+@pytest.fixture(scope="module")
+def sharing_run(small_run, build_once, tmp_path_factory):
+    run = copied(small_run, tmp_path_factory.mktemp("sharing") / "run")
+    with shared_stages(build_once):
+        count_computed_depths(run)
+    return run
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(0, marks=pytest.mark.shares_stages)])
+def test_only_a_marked_test_takes_a_stage_from_the_fixture_of_a_module(sharing_run, small_run, tmp_path, count):
+    run = copied(small_run, tmp_path / "run")
+    assert count_computed_depths(run) == count
+    assert outputs(run) == outputs(sharing_run)
 
 
 @pytest.mark.parametrize("words", [("schema", "frames"), ("status", "nowhere")])

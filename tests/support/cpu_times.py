@@ -1,4 +1,4 @@
-"""A plugin of pytest that prints where the CPU time went: to which tests, fixtures and stages."""
+"""A plugin of pytest that prints where the CPU time went: to which folders, tests, fixtures and stages."""
 
 import os
 import time
@@ -76,6 +76,8 @@ def pytest_runtest_makereport(item, call):
     report = yield
     if call.when == "teardown":
         record("tests", item.nodeid.partition("[")[0], _clock.lap())
+        total_s = sum(seconds for kind, _, seconds in _unreported if kind in {"tests", "fixtures"})
+        record("folders", os.path.relpath(item.path.parent, item.config.rootpath), total_s)
         report.cpu_times = _unreported.copy()
         _unreported.clear()
     return report

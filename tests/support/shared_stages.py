@@ -16,27 +16,33 @@ from tests.support import cpu_times
 
 # Their results name the folders of one test.
 _NEVER_SHARED = ("ingest", "report")
+_store = None  # `build_once`, while stages are shared
 
 
 @contextmanager
-def watched_stages(build_once=None):
-    """With `build_once`, the stages in this process are shared. The engine still checks, commits and records them."""
+def watched_stages():
+    """Times the stages in this process, and lets `shared_stages` reach them."""
     run_stage = plan.run_stage
 
     def run_watched(stage, *arguments):
-        is_shared = build_once and stage.name not in _NEVER_SHARED
-        run = partial(_share, build_once, stage) if is_shared else partial(_compute, stage)
+        is_shared = _store and stage.name not in _NEVER_SHARED
+        run = partial(_share, _store, stage) if is_shared else partial(_compute, stage)
         return run_stage(replace(stage, run=run), *arguments)
 
     with mock.patch.object(plan, "run_stage", run_watched):
         yield
 
 
+def shared_stages(build_once):
+    """Shares the stages of a `with` block, in a fixture of any scope. The engine still checks and records them."""
+    return mock.patch(f"{__name__}._store", build_once)
+
+
 def _compute(stage, config, context):
     began_s = time.thread_time()
     summary = stage.run(config, context)
     name = f"{stage.name} {digest_json(context.key_parts)[:8]}"
-    cpu_times.record("stages by their keys, within the tests", name, time.thread_time() - began_s)
+    cpu_times.record("stages by their keys, within tests and fixtures", name, time.thread_time() - began_s)
     return summary
 
 

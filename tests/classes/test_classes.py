@@ -44,6 +44,7 @@ def find_row(table, plan):
     return row
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("code", [1, 2, 4, 5, 6, 7, 18])
 def test_each_class_is_found_and_holds_little_else(site, code):
     true, found = compare_classes(*site)
@@ -101,6 +102,7 @@ def test_gdal_reads_the_footprints_also_if_there_are_none(site, tmp_path, rows):
     assert all(shapely.is_closed(lines))
 
 
+@pytest.mark.costly
 def test_the_rasters_have_the_heights_and_the_classes_of_the_things(site, tmp_path):
     points, classes = site
     surface = Surface.build(points, work := Work())
@@ -117,6 +119,7 @@ def test_the_rasters_have_the_heights_and_the_classes_of_the_things(site, tmp_pa
         assert set(file.read(1, masked=True).compressed()) <= set(classes.read(classes.grid).ravel())
 
 
+@pytest.mark.costly
 def test_the_edges_of_tiles_change_nothing(site, tmp_path, monkeypatch):
     points, whole = site
     monkeypatch.setattr(class_map, "_TILE_CELLS", 130)
@@ -150,6 +153,7 @@ def test_grey_photos_still_tell_trees_from_houses(tmp_path):
     assert min(np.mean(found[true == code] == code) for code in (2, 5, 6)) > 0.9
 
 
+@pytest.mark.costly
 def test_only_evidence_makes_a_plant(tmp_path):
     """A rough white roof, turf on a terrace and a façade stand where the village has open ground."""
     xyz, colours, true = village.make_village()

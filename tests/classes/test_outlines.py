@@ -41,6 +41,7 @@ def test_ragged_walls_become_straight(name, turn_deg):
     assert straight.hausdorff_distance(plan) < 0.5
 
 
+@pytest.mark.costly
 @settings(max_examples=40)
 @given(st.integers(0, 1000), st.floats(1.0, 8.0))
 def test_any_blot_gives_a_valid_polygon_near_it(seed, blur):

@@ -48,6 +48,7 @@ def draw_run(rng):
     return {stage: {"facts": its} for stage, its in facts.items()}, true
 
 
+@pytest.mark.costly
 def test_every_layout_states_each_figure_once_with_its_source():
     rng = np.random.default_rng(0)
     for _ in range(200):
@@ -70,6 +71,7 @@ def test_every_layout_states_each_figure_once_with_its_source():
             assert number == (f"{value:.{len(number.partition('.')[2])}f}" if value else "unknown")
 
 
+@pytest.mark.costly
 def test_a_summary_fits_one_screen_and_names_every_reason():
     rng = np.random.default_rng(0)
     counts = set()

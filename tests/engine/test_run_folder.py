@@ -145,6 +145,7 @@ def test_zeros_in_a_table_are_found_and_written_again(tmp_path: Path) -> None:
     assert content(folder.output_path("matches")) == good
 
 
+@pytest.mark.costly
 def test_a_damaged_input_names_the_command_that_writes_it_again(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     table = run / "pairs.parquet"

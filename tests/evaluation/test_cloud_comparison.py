@@ -174,6 +174,7 @@ class TestCompleteness:
 
 
 class TestShards:
+    @pytest.mark.costly
     @settings(max_examples=20)
     @given(seed=st.integers(0, 2**32 - 1), shards=st.integers(1, 5))
     def test_parts_add_up_to_the_whole(self, seed: int, shards: int) -> None:
@@ -477,6 +478,7 @@ class TestShardsOfDistances:
             mine = p[(cube == centre).all(axis=1)]
             assert np.linalg.norm(mine - (centre + 0.5) * CORE_SPACING_M, axis=1).min() == pytest.approx(off)
 
+    @pytest.mark.costly
     @settings(max_examples=10)
     @given(seed=st.integers(0, 2**32 - 1), shards=st.integers(1, 4))
     def test_parts_are_the_whole(self, seed: int, shards: int) -> None:

@@ -43,6 +43,7 @@ def score(folder, lidar):
     return scores(context), context.warnings, line
 
 
+@pytest.mark.costly
 def test_each_file_is_used_outside_the_map_or_unusable_with_a_reason(tmp_path):
     tiles = tmp_path / "tiles"
     west = write_ground(tiles / "west.laz", -50.0, 0.0)

@@ -46,6 +46,7 @@ def assert_right(found, planted=PLANTED):
         assert abs(getattr(found, name).value - planted[name]) < 2.5 * getattr(found, name).sigma, name
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("ground", [town, pytest.param(hills, marks=slow)])
 def test_planted_errors_are_found_by_roof_edges_and_by_slopes(ground):
     found, moved_m = register(ground)
@@ -58,6 +59,7 @@ def test_planted_errors_are_found_by_roof_edges_and_by_slopes(ground):
     assert (found.remaining.walls.n > 50) == (ground is town)
 
 
+@pytest.mark.costly
 def test_the_sigma_of_the_height_is_near_that_of_a_mean():
     """The map has 1200 points in 144 patches. Each point and each patch has an error of its own."""
     found, _ = register(hills)
@@ -122,6 +124,7 @@ def list_shape_figures(found):
     return [found.without_shift_m, found.without_datum_m, found.remaining.heights.sigma_m, found.noise_m]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("ground", [hills, pytest.param(town, marks=slow)])
 def test_a_moved_reference_changes_only_the_shift_and_a_dome_only_the_shape(ground):
     rng = np.random.default_rng(2)
@@ -139,6 +142,7 @@ def test_a_moved_reference_changes_only_the_shift_and_a_dome_only_the_shape(grou
     assert NOISE_M < found.local_m < np.hypot(NOISE_M, found.noise_m) * 1.1
 
 
+@pytest.mark.costly
 def test_a_laser_that_sees_through_crowns_gives_the_shift_and_the_noise_of_the_ground():
     rng = np.random.default_rng(3)
     trunks = KDTree(rng.uniform(-50.0, 50.0, (150, 2)))

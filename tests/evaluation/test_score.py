@@ -182,6 +182,7 @@ def test_a_tile_elsewhere_is_told_with_both_boxes(tmp_path: Path) -> None:
     assert error.value.exit_code == 5
 
 
+@pytest.mark.costly
 def test_a_wrong_geoid_is_found_and_left_out_of_the_scores(tmp_path: Path) -> None:
     context = make_context(tmp_path)
     context.settings["ingest.geoid"] = UNDULATION_M + 200.0

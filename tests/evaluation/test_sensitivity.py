@@ -314,6 +314,7 @@ def told(run: Path) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.costly
 def test_the_stage_beside_scores(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     done = epitransfer("sensitivity", run, "--jobs", 2, *FEW)

@@ -395,6 +395,7 @@ class TestEveryFormat:
         assert caught.value.exit_code == 3
 
 
+@pytest.mark.costly
 def test_command_says_what_it_wrote(points: Path, tmp_path: Path) -> None:
     app = typer.Typer()
     app.command()(command)
@@ -452,6 +453,7 @@ class TestFilesInTheWay:
         assert "E-EXPORT-06" in done.stderr
         assert sorted(run.rglob("*")) == before
 
+    @pytest.mark.costly
     def test_beside_the_runs_own_files_there_is_room(self, points: Path) -> None:
         target = points.parent / "for_the_client.laz"
         assert epitransfer("export", points.parent, "--to", target).returncode == 0

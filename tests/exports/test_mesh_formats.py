@@ -95,12 +95,14 @@ def test_other_units_and_axes(tmp_path, name):
     check_georeference(path := write(model, tmp_path / "a.glb"), extras_of(path), model, 1)
 
 
+@pytest.mark.costly
 def test_obj(model, tmp_path):
     path = write(model, tmp_path / "a.obj")
     lines = (line[2:].split(": ", 1) for line in path.read_text("utf-8").splitlines() if line.startswith("# "))
     check_georeference(path, {key: json.loads(value) for key, value in lines}, model, 2)
 
 
+@pytest.mark.costly
 def test_3d_tiles_lie_on_the_globe_in_their_boxes(model, tmp_path, capsys):
     tileset = json.loads(write(model, tmp_path / "Süd 1.json").read_bytes())
     assert (tileset["asset"]["version"], tileset["extras"]["verdict"], capsys.readouterr().err) == ("1.1", "check", "")
@@ -151,6 +153,7 @@ def test_the_command_writes_the_same_bytes_with_any_number_of_jobs(small_run, tm
     assert "invalid --crs" in epitransfer("export", run, "--to", tmp_path / "a.json", "--crs", "EPSG:32617").stderr
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("stem", ["North pit", "-s #2", "Süd 1.5", "Карьер", "a\tb\\c"])
 def test_strict_readers_find_materials_and_textures(model, tmp_path, stem):
     """In the format, white space separates names, # begins a comment, and - an option."""

@@ -104,6 +104,7 @@ def test_both_sides_of_the_180th_meridian(tmp_path):
     assert "Süd &lt;b&gt; &amp; ]]&gt;" in kml.findtext(".//{*}description")
 
 
+@pytest.mark.costly
 def test_a_road_needs_few_tiles(tmp_path):
     transform = site("auto", 45.0, 9.0)
     grid, values = grid_of(transform, 0.1, 10, 4000), np.full((3, 10, 4000), 200, np.uint8)

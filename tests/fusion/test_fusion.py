@@ -87,6 +87,7 @@ def test_fused_points_are_as_far_off_as_they_say(seen: str) -> None:
     assert np.mean(square) == pytest.approx(3.0, abs=3.0 * np.sqrt(6.0 / draws))
 
 
+@pytest.mark.costly
 def test_a_disagreement_that_no_pose_explains_is_in_both_sigmas() -> None:
     exact = Flight(CHAIN, covariance=1e-12 * np.eye(30))
     observed = exact.observed()

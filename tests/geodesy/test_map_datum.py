@@ -242,6 +242,7 @@ def test_heights_are_as_logged_until_control_points_give_them_a_datum(
     assert epitransfer(*export).returncode == 0
 
 
+@pytest.mark.costly
 def test_points_change_their_crs_without_the_record_of_ingest(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "run")
     manifest = json.loads((run / "manifest.json").read_text())

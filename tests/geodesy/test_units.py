@@ -109,6 +109,7 @@ def keyed_crs(keys: dict[int, int], stated: str | None = None) -> CRS:
     return CRS(tile_crs(header, Path("a.las"), stated).to_wkt())
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("keys", "stated", "x_unit", "z"),
     [
@@ -141,6 +142,7 @@ def test_the_decoder_sets_no_memory_limit_on_macos(monkeypatch: pytest.MonkeyPat
     assert lidar_decoding._run_with_memory_limit(abs, -1) == 1
 
 
+@pytest.mark.costly
 def test_compare_warns_of_both_runs_if_they_are_stale(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     checked = []
     monkeypatch.setattr("stages.runs.results.warn_if_stale", lambda folder, *_: checked.append(folder.root.name))

@@ -146,6 +146,7 @@ def test_the_choice_of_a_topic_is_named(tmp_path: Path, rival: list[Row], said: 
     assert any(said in line for line in advise(describe(file)))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("rival", "setting", "right"),
     [

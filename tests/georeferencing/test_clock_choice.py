@@ -159,6 +159,7 @@ class TestOneFlight:
         sigmas_m = [record.timing.position_m[1] for record in found.records if record.timing]
         assert np.flatnonzero(np.array(sigmas_m) > 0.1).tolist() == apart
 
+    @pytest.mark.costly
     def test_a_trigger_without_feedback_gets_the_measured_delay(self) -> None:
         streams = events(shots()[5:]), events(shots() - 0.2, "TRIG", feedback=False)
         assert_at(placed(photos(np.floor(shots()), 37.0), log(exposures=streams)), true_m(shots()))

@@ -253,6 +253,7 @@ class TestPlaces:
         assert isinstance(fit, TrackOffset)
         assert fit.offset_s == pytest.approx(0.0, abs=0.2)
 
+    @pytest.mark.costly
     def test_a_flight_that_mostly_hovers(self) -> None:
         rng = np.random.default_rng(5)
         time_s = np.arange(0.0, 300.0, 0.2)

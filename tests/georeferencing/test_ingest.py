@@ -288,6 +288,7 @@ def test_photos_behind_a_url(tmp_path: Path) -> None:
     assert {photo: photo.stat().st_mtime_ns for photo in tmp_path.iterdir()} == photos
 
 
+@pytest.mark.costly
 def test_inspect(tmp_path: Path) -> None:
     marks(flight(tmp_path))
     (tmp_path / "DJI_0004.JPG").touch()

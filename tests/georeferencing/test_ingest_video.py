@@ -251,6 +251,7 @@ def test_two_videos_of_one_card(video: Path, film: bytes, tmp_path: Path) -> Non
     check_place(rows[14], 12.7, RTK_M, RTK_DEG + 1e-6)
 
 
+@pytest.mark.costly
 def test_subtitles_named_as_a_log_too_are_read_once(video: Path, tmp_path: Path) -> None:
     srt = subtitles(video, rtk_cue, 1.0)
     found = ingest(tmp_path, videos=str(video), logs=str(srt))
@@ -320,6 +321,7 @@ def test_a_mount_and_the_vehicle_of_a_flight_table(video: Path, tmp_path: Path) 
         assert (row["yaw_deg"], row["pitch_deg"]) == pytest.approx((at[0], at[1] - 10.0), abs=0.1)
 
 
+@pytest.mark.costly
 def test_a_flight_table_of_another_day(video: Path, tmp_path: Path) -> None:
     """The rows say what was tried; nothing is guessed."""
     subtitles(video, air_cue, 0.1)

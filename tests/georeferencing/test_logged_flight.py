@@ -84,6 +84,7 @@ def test_the_attitude_of_a_log_does_not_get_the_sigmas_of_the_tags(
     assert min(row["sigma_roll_deg"] for row in found.rows("frames")) >= 1.0
 
 
+@pytest.mark.costly
 def test_three_logs_of_one_flight_are_no_rivals(logs: dict[str, Path], small_flight: Path) -> None:
     names = [str(logs[kind]) for kind in ("tlog", "ulg", "bin")]
     found = ingest(small_flight / "bare", logs=names, camera=str(small_flight / "camera.yaml"))

@@ -143,6 +143,7 @@ def turning_flight(folder: Path, gimbal: dict[str, str], headings: list[float], 
     return folder
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("gimbal", [ZERO, GIMBAL], ids=["all zero", "constant"])
 @pytest.mark.parametrize("tagged", [True, False], ids=["heading in the tags", "heading from the positions"])
 def test_a_constant_attitude_of_a_turning_drone_is_refused(

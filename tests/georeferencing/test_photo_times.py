@@ -39,6 +39,7 @@ def gimbal_log(*, utc: bool = True) -> FlightLog:
     return replace(log(utc=utc, attitudes=(attitudes("gimbal", pitch_deg=-60.0),)), location="gimbal.tlog")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("stated_s", [None, SLOW_S + 0.4])
 @pytest.mark.parametrize(
     ("logs", "mount"),
@@ -60,6 +61,7 @@ def test_the_offset_of_the_user_is_added_once(source: FlightLog, mount: Mount) -
     assert seconds(found) == pytest.approx(shots(), abs=1e-3)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("first_utc", "second_utc", "stated_s"), [(True, True, SLOW_S), (True, False, SLOW_S), (False, True, None)]
 )

@@ -65,6 +65,7 @@ def test_drawn_combinations(tmp_path, seed):
         np.testing.assert_equal(sources.ingest(tags, some[::-1], **options), (off_m, sigmas_m, warnings))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("tags", "files", "has_arm"),
     [

@@ -57,6 +57,7 @@ def measure(flight, streams, boot_ns=0):
     return centre_m - flight.poses[1], found.sigma_horizontal_m, found.sigma_vertical_m
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("kind", FORMATS)
 @pytest.mark.parametrize(("receivers", "in_use"), [((RTK,), 0), ((PLAIN, RTK), 1), ((RTK, PLAIN), 0)])
 def test_rtk_fixes_place_the_photos(flight, recording, tmp_path, kind, receivers, in_use):

@@ -65,6 +65,7 @@ def test_order_of_trust(tmp_path: Path, best: float, name: str) -> None:
     assert not found.warnings
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("with_marks", [False, True])
 def test_events_at_equal_intervals(tmp_path: Path, with_marks: bool) -> None:
     flight(tmp_path)
@@ -94,6 +95,7 @@ def test_swapped_columns_are_refused(tmp_path: Path) -> None:
         ingest(flight(tmp_path), logs=listed(tmp_path, "image,longitude_deg,latitude_deg,ellipsoidal_m"))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", ["DJI_20240601081203_{:04}_MS_G", "DJI_{:03}0", "DJI_20240601081203_{:04}_V_point7"])
 def test_marks_by_the_names_of_several_drones(tmp_path: Path, name: str) -> None:
     marks(flight(tmp_path, name=name))
@@ -133,6 +135,7 @@ def test_accuracy_and_datums_in_camera_tags(tmp_path: Path, vertical: str, heigh
     assert found.known["origin"]["datum"] == "EPSG:6318"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("kind", "stated", "step_m"),
     [("GpsFusionAlt", "auto", 0), ("GpsFusionAlt", "takeoff", -6), ("", "auto", -6), ("", "unknown", 0)],

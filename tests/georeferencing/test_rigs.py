@@ -162,6 +162,7 @@ def check_camera(streams):
     assert found.centre_m[0] == pytest.approx(true[:3, 3] - (0.0 if streams.local else body(1.0)[:3, 3]), abs=1e-3)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("suffix", [".bag", ".db3", ".mcap"])
 def test_each_role_of_a_drawn_rig_is_right_whatever_else_the_bag_has(tmp_path, suffix):
     rng = np.random.default_rng(list(suffix.encode()))

@@ -85,6 +85,7 @@ def test_the_data_track_of_newer_drones_is_named(tmp_path: Path) -> None:
         ingest(tmp_path)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("beside", [None, (0.0, 12.0), (0.0, 6.0)])
 def test_subtitles_inside_the_video(tmp_path: Path, beside: tuple[float, float] | None) -> None:
     video = film(tmp_path / "DJI_0001.MP4", 6.0, 12.0, inside=PATH.cue)

@@ -25,6 +25,7 @@ def with_marks(scene, points, photos=2):
     return replace(scene.survey, marks=tuple(marks))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_place", [False, True])
 def test_three_marked_points_find_the_others(scene, has_place):
     survey = with_marks(scene, (0, 2, 4), 3)
@@ -39,6 +40,7 @@ def test_three_marked_points_find_the_others(scene, has_place):
     assert max(error for some in errors.values() for error in some) < 1.0
 
 
+@pytest.mark.costly
 def test_a_mirrored_survey_places_nothing(scene, capsys):
     survey = with_marks(scene, (0, 2, 4))
     points = tuple(replace(one, xyz=(1e6 - one.xyz[0], *one.xyz[1:])) for one in survey.points)
@@ -47,6 +49,7 @@ def test_a_mirrored_survey_places_nothing(scene, capsys):
     assert "do not lie as surveyed" in capsys.readouterr().err
 
 
+@pytest.mark.costly
 def test_a_list_keeps_the_points_without_marks(scene, tmp_path):
     survey = with_marks(scene, (0, 1))
     survey = replace(survey, points=tuple(replace(one, sigma_horizontal_m=0.5) for one in survey.points))

@@ -129,6 +129,7 @@ def test_a_site_grid_of_another_place_is_refused(scene):
         mark_survey(survey, scene.site, Work())
 
 
+@pytest.mark.costly
 def test_points_far_from_the_map_name_the_cause(scene):
     with pytest.raises(MissingInformationError, match="--crs local"):
         mark_survey(replace(in_site_grid(scene), crs=None), scene.site, Work())

@@ -453,6 +453,7 @@ def test_pixels_are_as_stored_whatever_the_orientation_tag(tmp_path: Path) -> No
     assert read_grey(tmp_path / "a.jpg").shape == (40, 60)
 
 
+@pytest.mark.costly
 def test_a_dark_photo_gets_contrast_and_others_stay_as_they_are(tmp_path: Path) -> None:
     usual = texture(np.random.default_rng(3), 640, 480)
     dark = (25 + usual // 16).astype(np.uint8)

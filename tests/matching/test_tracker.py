@@ -73,6 +73,7 @@ def test_half_the_spacing_gives_four_times_the_matches() -> None:
     assert 3.0 < narrow / wide < 5.0
 
 
+@pytest.mark.costly
 def test_the_covariance_is_that_of_the_errors() -> None:
     of = photos()
     found = matched(of)

@@ -151,6 +151,7 @@ def write_floor(path: Path, spoil: Callable[[Floats], Floats], unit: str = "") -
     return path
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("spoil", "cause"),
     [

@@ -27,6 +27,7 @@ def changes(tmp_path_factory: pytest.TempPathFactory) -> SurfaceChanges:
     return compare_surfaces(flown(folder / "a", 1), flown(folder / "b", 2, later=True))
 
 
+@pytest.mark.costly
 def test_the_shift_between_the_maps_is_no_change(changes: SurfaceChanges) -> None:
     np.testing.assert_allclose(changes.shift_m, (0.4, -0.3, 0.25), atol=0.08)
     rows, columns = np.indices(changes.change_m.shape)
@@ -38,6 +39,7 @@ def test_the_shift_between_the_maps_is_no_change(changes: SurfaceChanges) -> Non
     assert changed[near].sum() > 30
 
 
+@pytest.mark.costly
 def test_volumes_of_changes(changes: SurfaceChanges) -> None:
     for sign, true in ((1, 100.0), (-1, 66.8)):
         volume, sigma = changes.volume((changes.labels > 0) & (sign * changes.change_m > 0.0))
@@ -81,6 +83,7 @@ def test_sparse_houses_stay_and_a_large_shift_is_named(tmp_path: Path, shift_m, 
     assert judgement is None if cause is None else (judgement.verdict, cause in judgement.describe()) == ("check", True)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("change", "verdict", "words"),
     [
@@ -94,6 +97,7 @@ def test_ground_that_does_not_fit_is_named(tmp_path: Path, change, verdict: str,
     assert (judgement.verdict, words in judgement.describe()) == (verdict, True)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_loose", [False, True])
 def test_a_loose_part_of_a_map_is_no_change(tmp_path: Path, *, is_loose: bool) -> None:
     corner = np.all(_XY[1] > 30.0, axis=1)
@@ -102,6 +106,7 @@ def test_a_loose_part_of_a_map_is_no_change(tmp_path: Path, *, is_loose: bool) -
     assert sum(area.volume_m3 for area in found.areas) == pytest.approx(0.0 if is_loose else 800.0, abs=80.0)
 
 
+@pytest.mark.costly
 def test_wide_slopes_show_a_shift_of_several_cells(tmp_path: Path) -> None:
     def flight(number: int, shift_m: tuple[float, ...]) -> PointDataset:
         noise = np.random.default_rng(number).normal(0.0, 0.03, len(_XY[0]))
@@ -159,6 +164,7 @@ def test_the_command_says_that_the_flights_disagree(tmp_path: Path) -> None:
     assert ("Flights disagree: after the shift" in page, "±" in page) == (True, False)
 
 
+@pytest.mark.costly
 def test_maps_of_other_places_are_refused(tmp_path: Path) -> None:
     with pytest.raises(EmptyResultError, match="E-COMPARE-01"):
         compare_surfaces(flown(tmp_path / "a", 1), flown(tmp_path / "b", 2, east_m=500.0))

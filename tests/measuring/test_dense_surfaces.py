@@ -34,6 +34,7 @@ def test_more_points_in_a_cell_do_not_make_it_more_accurate(tmp_path: Path) -> N
     assert 0.7 < np.nanstd(cells.height_m / np.hypot(cells.sigma_local_m, cells.sigma_common_m)) < 1.1
 
 
+@pytest.mark.costly
 def test_each_point_is_in_one_tile_of_the_surface(tmp_path: Path) -> None:
     xy = np.random.default_rng(0).integers(0, (2500, 20), (5000, 2)) * 0.25
     write_surface(write_heights(tmp_path / "points", xy, 0.5 * xy[:, 0]), tmp_path / "s.tif", 0.25)

@@ -36,6 +36,7 @@ def test_a_pile_and_a_pit(tmp_path: Path) -> None:
     assert scaled[0].sigma_m3 == pytest.approx(0.03 * true[0], rel=0.1)
 
 
+@pytest.mark.costly
 def test_a_volume_at_a_loose_piece_allows_for_its_step(tmp_path: Path) -> None:
     outlines = placed_areas(areas(tmp_path / "piles.geojson", ring(-15.0, 9.5), ring(15.0, 9.5)), COMPOUND)
     firm, loose = measure_all(site(tmp_path, 0, loose_m=0.7), outlines, ScaleErrors(0.0, 0.0))

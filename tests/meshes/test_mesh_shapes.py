@@ -80,6 +80,7 @@ def test_a_bridge_has_walls_and_open_space_below_it(tiled):
     assert np.count_nonzero(is_wall) * area_m2 == pytest.approx(24.0, rel=0.2)
 
 
+@pytest.mark.costly
 def test_tiles_leave_no_crack_and_do_not_change_the_shape(tiled, bridge, tmp_path):
     assert len(tiled.tiles) > 8
     assert len({tile.key[3] for tile in tiled.tiles}) > 1
@@ -110,6 +111,7 @@ def test_what_no_photo_shows_is_counted(tiled):
     assert not any(part.is_grey for tile in tiled.tiles for part in tile.parts())
 
 
+@pytest.mark.costly
 def test_each_level_fits_its_neighbours_and_keeps_shape_and_colours(tiled):
     root = build_levels(tiled.tiles, tiled.site.voxel_m, 32 * tiled.site.voxel_m, tiled.texel_m, Work())
     assert root.key[0] >= 2
@@ -162,6 +164,7 @@ def test_two_photos_of_a_wall_need_no_ground(tmp_path):
     assert np.quantile(np.abs(sample(mesh)[:, 1]), 0.9) < 0.05
 
 
+@pytest.mark.costly
 def test_without_depth_maps_the_mesh_follows_the_surface(bridge, tmp_path):
     model = build(replace(bridge, depth_maps={}), tmp_path)
     x, y, z = sample(whole(model.tiles)).T
@@ -182,6 +185,7 @@ def test_masked_pixels_give_no_colour(bridge, tmp_path):
     assert max(decode_texture(part)[..., 0].max() for tile in model.tiles for part in tile.parts()) < 190
 
 
+@pytest.mark.costly
 def test_an_area_cuts_the_mesh(bridge, tmp_path):
     area = shapely.Point(8.0, 0.0).buffer(6.0).difference(shapely.box(7.0, 3.0, 9.0, 5.0))
     mesh = whole(build(replace(bridge, points=select_area(bridge.points, area, 5.0)), tmp_path, 0.25).tiles)
@@ -201,6 +205,7 @@ def test_one_file_of_a_large_site_gets_less_detail(tiled, bridge, tmp_path, monk
     assert model.texel_m > 2.0 * tiled.texel_m
 
 
+@pytest.mark.costly
 def test_cells_that_are_too_large_or_too_small(bridge, tmp_path):
     with pytest.raises(EmptyResultError, match="E-EXPORT-72"):
         build(bridge, tmp_path, 500.0)

@@ -49,12 +49,14 @@ def orient_pair(seed, monkeypatch, wrong_deg=0.0):
     return orient(Work(), log)
 
 
+@pytest.mark.costly
 @pytest.mark.fuzz
 def test_exact_poses_stay_whichever_way_the_cameras_look(monkeypatch):
     seeds = range(min(fuzzing.mutations_wanted(8), 200))
     assert [seed for seed in seeds if orient_pair(seed, monkeypatch).flight.first_poses] == []
 
 
+@pytest.mark.costly
 def test_a_pose_that_only_claims_to_be_exact_is_replaced_with_the_evidence(monkeypatch):
     found = orient_pair(1, monkeypatch, wrong_deg=30.0)
     (warning,) = warn_of_accurate_poses(found, judge_log(found))

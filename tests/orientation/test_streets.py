@@ -33,6 +33,7 @@ def orient(photos, truth):
     return numbers.tolist(), off_m, np.degrees(np.arccos(turn.as_matrix()[2, 2]))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("tag", [6, pytest.param(3, marks=pytest.mark.slow), pytest.param(8, marks=pytest.mark.slow)])
 def test_tags_and_vertical_edges_stand_a_camera_up_that_is_held_askew(tag, tmp_path):
     truth = walk_along(STEP_M * np.arange(5), roll_deg=15.0)

@@ -25,6 +25,7 @@ def align(video: Path) -> LogSource:
     return align_videos(Work(), sources)[0]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("first_s", "last_s", "speed", "said"),
     [(4.3, 19.3, 1.0, "starts at"), pytest.param(0, 22, 2.0, "2 times", marks=pytest.mark.slow)],

@@ -146,6 +146,7 @@ class TestDataset:
         assert column["bbox"][0] == stored["x"].to_numpy().min()
         assert column["bbox"][5] == stored["z"].to_numpy().max()
 
+    @pytest.mark.costly
     def test_files_of_earlier_versions_with_parquets_geometry_type(self, largest: Path, tmp_path: Path) -> None:
         plain = pq.read_table(largest)
         kind = geoarrow.types.wkb(crs=COMPOUND).to_pyarrow()

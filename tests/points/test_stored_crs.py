@@ -30,6 +30,7 @@ def read_geo(path):
     return json.loads(pq.read_metadata(path).metadata[b"geo"])
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "name", [name if name == "ellipsoidal" else pytest.param(name, marks=pytest.mark.slow) for name in SYSTEMS]
 )
@@ -50,6 +51,7 @@ def test_geopandas_saves_the_points_with_their_heights(tmp_path, name):
         assert saved.crs.axis_info[2].unit_name == crs.axis_info[2].unit_name
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("code", "place"), [(6346, (7e5, 4.15e6, 100.0)), (6595, (1.15e7, 3.7e6, 300.0))])
 def test_proj_takes_the_stored_heights_as_ellipsoidal(tmp_path, code, place):
     """The shift from NAD83(2011) to the ITRF changes such a height by more than a metre."""

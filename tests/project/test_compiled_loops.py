@@ -159,6 +159,7 @@ def arrays_in(value):
     return [] if value is None else [np.asarray(value, float)]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("work", [match, refine_and_fuse, search_densely, use_lenses, render, mesh, rasters])
 def test_python_gives_the_results_of_the_compiled_loops(work, monkeypatch):
     # Loops that call others can be compiled only before these are replaced.

@@ -109,6 +109,7 @@ def test_a_panel_corrects_a_sun_sensor(tmp_path):
     assert worst_errors(values, truth).max() < 0.03
 
 
+@pytest.mark.costly
 def test_without_a_sun_sensor_photos_are_evened_out_and_the_index_is_doubted(tmp_path, capsys):
     (found,), truth, summary = export(tmp_path, rig.write_card(tmp_path, NO_SUN), index=Index.NDVI)
     assert "from radiance in W/m2/sr/nm; photos are evened out" in summary
@@ -154,6 +155,7 @@ def test_an_exposure_without_a_band_is_left_out(tmp_path, capsys):
     assert "leaves out 1 exposure without all bands" in capsys.readouterr().err
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("tags", "lenses", "code"),
     [

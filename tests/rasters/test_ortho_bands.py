@@ -119,6 +119,7 @@ def dji(factor: float) -> dict[int, Any]:
     return {tiff.XMP: xmp_packet(tags), tiff.ISO: 100}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("tags", "black"),
     [

@@ -91,6 +91,7 @@ def test_faults_of_close_points_put_no_tower_on_the_ground(tmp_path: Path, fault
     assert error[distance < -0.7].max() < 60.0
 
 
+@pytest.mark.costly
 def test_a_lane_that_no_photo_sees_shows_no_wall(tmp_path: Path) -> None:
     town = town_of(tmp_path, lambda _: np.indices(photo().shape[:2], np.float32)[1])
     xy = np.mgrid[0.05:40:0.2, 0.05:20:0.2].reshape(2, -1).T
@@ -102,6 +103,7 @@ def test_a_lane_that_no_photo_sees_shows_no_wall(tmp_path: Path) -> None:
     assert np.isfinite(found[(np.abs(xy - (27.0, 5.0)) < (1.0, 2.0)).all(axis=1)]).all()
 
 
+@pytest.mark.costly
 def test_the_file_is_cloud_optimised_with_overviews_and_a_mask(tmp_path: Path) -> None:
     with rasterio.open(town_of(tmp_path).write(0.05)) as file:
         assert file.tags(ns="IMAGE_STRUCTURE")["LAYOUT"] == "COG"
@@ -188,6 +190,7 @@ def test_a_rim_that_is_seen_at_a_flat_angle_is_left_out(tmp_path: Path) -> None:
     assert east == pytest.approx(69.0, abs=10.0)
 
 
+@pytest.mark.costly
 def test_a_wide_bay_without_points_is_shown(tmp_path: Path) -> None:
     xy = np.mgrid[0.1:40:0.4, 0.1:30:0.4].reshape(2, -1).T
     xy = xy[(np.abs(xy[:, 0] - 20.0) > 14.0) | (xy[:, 1] < 5.0)]
@@ -209,12 +212,14 @@ def test_tiles_leave_no_seams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         assert np.sum(np.abs(values[borders] - values[borders - 1]) > 5.0) < 5
 
 
+@pytest.mark.costly
 def test_sigma_is_that_of_the_points_and_pixels_and_grows_at_walls(tmp_path: Path) -> None:
     xy, sigma = read(town_of(tmp_path).write(0.05).with_suffix(".sigma.tif"))
     assert np.median(sigma[tower_distance(xy) > 3.0], axis=0) == pytest.approx([np.hypot(0.05, 0.09), 0.09], rel=0.1)
     assert np.median(sigma[np.abs(tower_distance(xy)) < 0.5]) > 0.3
 
 
+@pytest.mark.costly
 def test_photos_of_another_kind_are_left_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     town = town_of(tmp_path)
     images = {**town.flight.images, "0_0": store_photo(tmp_path / "warm.png", photo()[..., 0].astype(np.uint16))}
@@ -222,6 +227,7 @@ def test_photos_of_another_kind_are_left_out(tmp_path: Path, capsys: pytest.Capt
     assert "leaves out 1 photo" in capsys.readouterr().err
 
 
+@pytest.mark.costly
 def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
     town = town_of(tmp_path)
     with pytest.raises(UsageError, match="too large"):

@@ -54,6 +54,7 @@ def jump(k, celsius):
     return flir_jpeg(flir_counts(celsius + 6.0 * (k == 5)))
 
 
+@pytest.mark.costly
 def test_a_jump_is_removed_and_reported(tmp_path, capsys):
     summary, errors, _ = write(tmp_path, jump)
     assert np.nanquantile(np.abs(errors), 0.9) < 0.4
@@ -61,6 +62,7 @@ def test_a_jump_is_removed_and_reported(tmp_path, capsys):
     assert "evened out to their median" in capsys.readouterr().err
 
 
+@pytest.mark.costly
 def test_without_the_correction_drift_is_reported_and_stays_in_the_map(tmp_path, capsys):
     summary, errors, xy = write(tmp_path, jump, correct_drift=False)
     assert "not corrected" in summary
@@ -93,6 +95,7 @@ def test_drift_jumps_and_falloff_vanish_and_hot_spots_stay(tmp_path, camera):
     assert np.abs(of_spots).max() < 0.7
 
 
+@pytest.mark.costly
 def test_a_photo_without_counts_is_left_out(tmp_path, capsys):
     summary, errors, _ = write(
         tmp_path, lambda k, celsius: flir_jpeg(flir_counts(celsius)) if k else picture_of(celsius)

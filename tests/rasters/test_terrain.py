@@ -175,6 +175,7 @@ def test_contours_lie_on_the_ground(terrain: TerrainModel, tmp_path: Path, name:
         assert {*lines.label[lines.is_index]} >= {"105 m", "110 m"}
 
 
+@pytest.mark.costly
 def test_intervals_that_do_not_suit(terrain: TerrainModel, capsys: pytest.CaptureFixture[str]) -> None:
     for interval, warns in ((None, False), (ContourInterval(0.1), True)):
         trace_contours(terrain, interval, None, Work())

@@ -53,6 +53,7 @@ def test_a_plain_roof_is_filled_at_its_height(surface: Surface) -> None:
     np.testing.assert_allclose(roof.height_m, 4.0, atol=0.1)
 
 
+@pytest.mark.costly
 def test_drawn_depths_do_not_count_as_maps_that_agree(tmp_path: Path) -> None:
     points = write_heights(tmp_path / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
     write_local_sigma(tmp_path / "drawn.png", np.full((CAMERA.height, CAMERA.width), np.inf, np.float32))
@@ -71,6 +72,7 @@ def test_two_sigma_reach_the_top_of_an_unseen_tree_but_not_far_above(surface: Su
     np.testing.assert_allclose(lawn.sigma_m, NOISE_M, rtol=0.01)
 
 
+@pytest.mark.costly
 def test_a_tree_with_texture_but_no_match_gets_a_crown(tmp_path: Path) -> None:
     points = write_heights(tmp_path / "points", SEEN, 0.01 * SEEN[:, 0], 1.0)
     surface = Surface.build(points, Work(scratch=tmp_path), maps=write_park_maps(tmp_path))
@@ -110,6 +112,7 @@ def test_chance_points_near_the_horizon_raise_no_crown_from_the_sea(points_m, is
     assert np.isfinite(crown_m).any() == is_tree
 
 
+@pytest.mark.costly
 def test_volumes_allow_for_the_tree(surface: Surface) -> None:
     discs = [shapely.Point(CORNER + at).buffer(4.0) for at in (TREE, (0.0, 6.0))]
     areas = [Area("", (shapely.get_coordinates(one),)) for one in discs]

@@ -43,6 +43,7 @@ def test_what_is_found(tmp_path: Path) -> None:
         find_videos([str(tmp_path)])
 
 
+@pytest.mark.costly
 def test_a_folder_with_a_broken_log_gives_the_others(small_flight: Path, tmp_path: Path) -> None:
     (tmp_path / "flight.BIN").write_bytes((small_flight / "logs" / "flight.BIN").read_bytes())
     (tmp_path / "broken.tlog").write_bytes(b"")

@@ -49,6 +49,7 @@ def test_the_features_of_a_point_have_one_track_across_files_and_shards(tmp_path
     assert np.all(np.bincount(middle.track) == 4)
 
 
+@pytest.mark.costly
 def test_fuse_links_no_pixel_again(small_run, tmp_path, monkeypatch):
     monkeypatch.setattr(point_tracks, "find_tracks", None)
     run = copied(small_run, tmp_path / "run")

@@ -306,6 +306,7 @@ def test_facts_and_words(every: dict[str, Refined]) -> None:
 # --- parts and processes ---
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("mode", ["pair", "flight"])
 def test_two_processes_write_the_same(every: dict[str, Refined], parts: Path, small_run: Path, mode: str) -> None:
     with preloaded_workers(), ProcessExecutor(2) as executor:
@@ -339,6 +340,7 @@ def thinned(matches: pa.Table, pair_id: str, count: int) -> pa.Table:
     return matches.take(pa.array(np.sort(kept)))
 
 
+@pytest.mark.costly
 def test_a_pair_that_is_not_refined_keeps_the_log_and_tells_why(
     every: dict[str, Refined], small_run: Path, tmp_path: Path
 ) -> None:

@@ -29,6 +29,7 @@ def solved(drawn, second_half_m):
     return problem, state
 
 
+@pytest.mark.costly
 def test_halves_show_a_second_half_that_was_logged_too_high(drawn):
     problem, state = solved(drawn, 0.0)
     assert "halves in height" not in describe_growth(facts(compare_halves(problem, state)))

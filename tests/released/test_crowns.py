@@ -6,6 +6,7 @@ from importlib import import_module
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from pipeline.engine.work import Work
 from pipeline.rasters.grid import Grid, Relief
@@ -17,6 +18,7 @@ LAWN = np.zeros(GRID.shape, np.float32)
 AWAY_M = np.linalg.norm(np.dstack(np.meshgrid(*GRID.centres())) - CORNER - TREE, axis=2)
 
 
+@pytest.mark.costly
 def test_the_crown_is_estimated(tmp_path: Path) -> None:
     maps = write_park_maps(tmp_path)
     height, sigma = import_module("pipeline.rasters.crowns").estimate_crowns(Relief(GRID, LAWN), maps, 1.0, Work())
@@ -26,6 +28,7 @@ def test_the_crown_is_estimated(tmp_path: Path) -> None:
     assert lowest_ray[AWAY_M < 1.0].min() > 6.0
 
 
+@pytest.mark.costly
 def test_the_silhouettes_carve_a_hull_that_passes_its_check(tmp_path: Path) -> None:
     names = ("crown_options", "silhouettes", "visual_hull", "crown_checks")
     limits, silhouettes, hulls, checks = (import_module(f"pipeline.rasters.{name}") for name in names)

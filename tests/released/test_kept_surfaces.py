@@ -15,6 +15,7 @@ XY = np.mgrid[-15.9:16:0.2, -11.9:12:0.2].reshape(2, -1).T
 PLACE = Grid.covering(np.tile(CORNER + np.array([5.0, 0.0]), 2), 0.2)
 
 
+@pytest.mark.costly
 def test_a_surface_is_computed_once_and_survives_its_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     points, calls = write_heights(tmp_path / "points", XY[::7], XY[::7, 0]), []
     for name in ("_compute_tile", "build_overview"):

@@ -46,6 +46,7 @@ GROUND = np.random.default_rng(0).uniform((-15.0, -15.0, 0.0), (20.0, 15.0, 0.0)
 IN_REF, IN_SRC = ((GROUND - pose.centre) @ DOWN for pose in (REF, SRC))
 
 
+@pytest.mark.costly
 def test_the_released_functions_still_orient_and_check_photos(survey: tuple[Path, Trajectory]) -> None:
     root, context = str(survey[0]), Recorder()
     records = [read_photo(str(photo)) for photo in sorted(survey[0].iterdir())]
@@ -128,6 +129,7 @@ def test_samples_and_the_homography_find_the_error_of_a_logged_pose() -> None:
     assert compose_errors(error, -error) == pytest.approx(np.zeros(6), abs=1e-12)
 
 
+@pytest.mark.costly
 def test_the_second_pass_links_a_photo_that_is_left_over(survey):
     root, context = str(survey[0]), Recorder()
     records = [read_photo(str(photo)) for photo in sorted(survey[0].iterdir())[:3]]

@@ -83,6 +83,7 @@ def test_the_heights_of_the_tools_are_within_their_sigmas(small_run, small_fligh
     assert 0.9 < np.median(sigmas) / np.median(pq.read_table(small_run / "points")["sigma_z_m"]) < 1.5
 
 
+@pytest.mark.costly
 def test_the_tools_have_a_height_at_every_point_on_the_map_and_none_far_from_all(small_run):
     surface = find_surface(build_map_layers(gathered(small_run)))
     table = pq.read_table(small_run / "points", columns=["x", "y"])
@@ -108,6 +109,7 @@ def test_the_pdf_draws_checkpoints_and_ends_with_the_lens(small_run, small_fligh
     assert " ".join(others).index("Appendix: Lens") > " ".join(others).index("Heights of the surface")
 
 
+@pytest.mark.costly
 def test_the_pdf_has_the_users_texts_and_volumes_at_their_place(small_run, tmp_path):
     run, (x, y) = copied(small_run, tmp_path / "run"), middle_of(small_run)
     piles = write_squares(tmp_path / "piles.json", {"#pile *1*": (x - 4, y - 3, x + 4, y + 3)})

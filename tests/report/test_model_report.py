@@ -29,6 +29,7 @@ def report(request, small_run, tmp_path_factory):
     return run / "report" / "index.html"
 
 
+@pytest.mark.costly
 def test_it_opens_with_the_model_as_the_photos_see_it(report):
     page = report.read_text("utf-8")
     figures = re.findall(r'<figure id="(.*?)"', page)

@@ -148,6 +148,7 @@ def test_a_bad_overlay_stops_a_run_before_its_stages(small_flight, tmp_path):
     assert not (tmp_path / "run" / "pairs.parquet").exists()
 
 
+@pytest.mark.costly
 def test_only_the_report_is_stale_with_an_overlay(small_run, tmp_path, kerb):
     run, plan = copied(small_run, tmp_path / "run"), write_dxf_lines(tmp_path / "a.dxf", {"kerb": kerb})
     assert "report.overlays" not in json.loads((run / "manifest.json").read_text())["stages"]["report"]["parts"]

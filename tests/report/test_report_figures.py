@@ -290,6 +290,7 @@ def test_without_photos_the_map_opens_on_the_surface(run: RunData, tmp_path: Pat
     assert build_map_layers(lost)[0].name == "shaded surface"
 
 
+@pytest.mark.costly
 def test_a_photo_without_depths_is_marked_as_left_out(run: RunData, tmp_path: Path) -> None:
     assert "photos left out" not in [trace["name"] for trace in map_figures.flight_figure(run).traces]
     name, depths = run.poses.column("frame_id")[0].as_py(), pq.read_table(run.paths["depths"])
@@ -422,6 +423,7 @@ def test_depths_are_painted_at_their_pixels_and_nowhere_else(run: RunData) -> No
     assert np.median(warm[depth > bar["cmax"] - third]) < -40
 
 
+@pytest.mark.costly
 def test_errors_are_coloured_by_their_sign(run: RunData, tmp_path: Path) -> None:
     for sign, colder in ((1.0, 0), (-1.0, 2)):
         folder = _scores_with(run, tmp_path / f"{sign}", lambda r, sign=sign: r * (1.0 + 0.1 * sign))

@@ -55,6 +55,7 @@ def rows(folder):
     return pd.read_parquet(folder / "points.parquet")
 
 
+@pytest.mark.costly
 def test_the_files_hold_each_row_of_the_export_once(folder, rows):
     cloud = read_cloud(folder / "site")
     same = find_rows(rows, cloud[XYZ])
@@ -68,6 +69,7 @@ def test_the_files_hold_each_row_of_the_export_once(folder, rows):
     assert "deck.gl" in (folder / "site" / "files" / "web_licences.txt").read_text(encoding="utf-8")
 
 
+@pytest.mark.costly
 def test_distances_to_the_lidar_are_the_true_errors_of_the_heights(small_flight, folder):
     points, true = list_true_points(small_flight, folder / "run")
     cloud = find_rows(read_cloud(folder / "site"), points[XYZ])

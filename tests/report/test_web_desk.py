@@ -66,6 +66,7 @@ def read_band(desk, name):
         return file.read(1, masked=True).astype(float).filled(np.nan)
 
 
+@pytest.mark.costly
 def test_the_photos_are_upright_and_have_no_tags(desk):
     photos = json.loads(read_script(desk / "site", "photos"))
     assert [one["name"] for one in photos] == sorted(file.name for file in (desk / "photos").iterdir())
@@ -81,6 +82,7 @@ def test_the_photos_are_upright_and_have_no_tags(desk):
             assert "xmp" not in sent.info
 
 
+@pytest.mark.costly
 def test_the_run_and_the_export_name_what_an_overlay_leaves_out(desk):
     for log in ("run.log", "export.log"):
         assert (desk / log).read_text("utf-8").count("warning: overlay road.dxf: left out other objects: 1 TEXT") == 1
@@ -90,6 +92,7 @@ def test_the_run_and_the_export_name_what_an_overlay_leaves_out(desk):
         assert "<img src=x" not in page.read_text("utf-8")
 
 
+@pytest.mark.costly
 def test_the_vari_is_that_of_the_orthophoto_and_grey_ground_is_not_green(desk):
     with rasterio.open(desk / "Orthophoto.tif") as photo, rasterio.open(desk / "VARI.tif") as index:
         red, green, blue = photo.read((1, 2, 3)).astype(float)
@@ -110,6 +113,7 @@ def test_the_vari_is_that_of_the_orthophoto_and_grey_ground_is_not_green(desk):
     assert "Uncalibrated" in layer["caption"]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("name", "tolerance"), [("Above ground", 1.5), ("VARI", 0.03)])
 def test_the_colours_of_a_layer_are_the_values_of_its_export(desk, name, tolerance):
     shares = (0.2, 0.5, 0.93)
@@ -117,6 +121,7 @@ def test_the_colours_of_a_layer_are_the_values_of_its_export(desk, name, toleran
     np.testing.assert_allclose(shown, np.nanquantile(read_band(desk, name), shares), atol=tolerance)
 
 
+@pytest.mark.costly
 def test_contours_have_round_levels_in_both_units(desk):
     site = read_site(desk / "site")
     for entry, unit, in_feet in ((site["contours"], "ft", 1.0), (site["other_contours"], "m", 1.0 / FOOT_M)):
@@ -129,6 +134,7 @@ def test_contours_have_round_levels_in_both_units(desk):
         assert np.nanmedian(np.abs(off)) < 0.5
 
 
+@pytest.mark.costly
 def test_a_cut_map_has_no_pixel_of_a_photo_and_no_line_from_outside(desk, tmp_path):
     run, site = copied(desk / "run", tmp_path / "run"), tmp_path / "site"
     area = shapely.Point(CENTRE).buffer(95.0) - shapely.box(*(CENTRE + 30.0), *(CENTRE + 200.0))

@@ -35,6 +35,7 @@ def test_the_list_leads_to_each_map_and_its_pdf(season):
     assert f"Verdict: {read_site(season / 'out' / NAME / 'site')['verdict']}." in page
 
 
+@pytest.mark.costly
 def test_no_file_of_the_user_is_replaced(season):
     out, before = season / "out", tree(season / "out")
     assert "up to date" in sites(season / NAME, to=out).stdout

@@ -93,6 +93,7 @@ def dense_in_feet(small_run, build_once):
     return build_once("dense_web_map", lambda folder: build(small_run, folder, in_feet, dense))
 
 
+@pytest.mark.costly
 def test_the_deepest_tiles_are_the_pixels_of_the_geotiff(sparse, tmp_path):
     run = copied(sparse / "run", tmp_path / "run")
     succeed("export", run, "--product", "orthophoto", "--to", tmp_path / "a.tif", "--jobs", 1)
@@ -111,6 +112,7 @@ def test_the_deepest_tiles_are_the_pixels_of_the_geotiff(sparse, tmp_path):
     assert steps[0].std() / steps[1].std() == pytest.approx(1.0, abs=0.05)
 
 
+@pytest.mark.costly
 def test_the_site_has_its_pdf_and_the_licences(sparse):
     assert sorted(one.name for one in (sparse / "site").iterdir()) == ["files", "index.html", "report.pdf"]
     assert "Apache License" in (sparse / "site" / "files" / "model-viewer-LICENSE").read_text()
@@ -525,6 +527,7 @@ def test_volumes_are_those_of_the_command(request, tmp_path, name, unit_m, place
         assert "too few points" in page.measure(shapely.box(0.0, 0.0, 9.0, 9.0), "plane")["problem"]
 
 
+@pytest.mark.costly
 @in_browser
 def test_the_shadow_of_a_wall_counts_as_in_the_command(sparse, tmp_path):
     """The wall stands beyond the ground around the outline, and its shadow reaches into the outline."""

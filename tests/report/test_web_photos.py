@@ -111,6 +111,7 @@ def test_a_map_whose_area_no_photo_shows_has_no_photos(tmp_path, surface, capsys
     assert "has no photos" in capsys.readouterr().err
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("eye", [(-22.0, 3.0, 40.0), (-30.0, 9.0, 15.0)], ids=["above", "lower than the tower"])
 def test_a_tower_before_the_area_is_masked_and_a_wall_in_it_is_not(eye):
     grid = Grid(-50.0, 50.0, 0.25, 400, 400)

@@ -107,6 +107,7 @@ def test_libraries_read_the_written_flight(recording: SimulatedLog, bag: Path, m
     assert messages[0].message.log_time == recording.utc_ns(recording.position_s)[0]
 
 
+@pytest.mark.costly
 def test_written_flights_are_the_same_bytes(recording: SimulatedLog, bag: Path, mcap: Path, tmp_path: Path) -> None:
     write_foxglove(recording, CAMERA, tmp_path / "again.mcap")
     write_ros2(recording, CAMERA, tmp_path / "flight")

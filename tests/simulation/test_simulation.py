@@ -338,6 +338,7 @@ def test_the_true_lens_and_shutter_are_beside_the_poses(made: Path, tmp_path: Pa
     assert (facts["lens_in_files"], facts["readout_s"]) == (facts["lens"], 0.0)
 
 
+@pytest.mark.costly
 def test_depth_maps_are_the_truth_to_a_part_in_five_thousand(made: Path, site: Site) -> None:
     rng = np.random.default_rng(3)
     pixels = np.column_stack([rng.integers(0, SMALL.width, 3000), rng.integers(0, SMALL.height, 3000)])
@@ -380,6 +381,7 @@ def test_matches_fit_the_true_poses(made: Path, frame: int) -> None:
     assert np.mean(residual < 2.0) > 0.9
 
 
+@pytest.mark.costly
 def test_tiles_lie_on_the_surfaces(made: Path, site: Site) -> None:
     clouds = [laspy.read(path) for path in sorted((made / "lidar").glob("*.laz"))]
     assert len(clouds) == 2
@@ -414,6 +416,7 @@ def test_tiles_lie_on_the_surfaces(made: Path, site: Site) -> None:
     assert 200 < np.sum(~roofs.any(axis=0)) < 0.3 * len(houses), "walls have returns too, but not most"
 
 
+@pytest.mark.costly
 def test_control_points_agree_with_the_true_poses(made: Path) -> None:
     header, *lines = (made / "gcp_list.txt").read_text().splitlines()
     assert header == "EPSG:32617"
@@ -431,6 +434,7 @@ def test_control_points_agree_with_the_true_poses(made: Path) -> None:
         assert name.startswith("gcp")
 
 
+@pytest.mark.costly
 def test_the_workflow_names_what_is_there(made: Path) -> None:
     workflow = tomllib.loads((made / "workflow.toml").read_text())
     assert list(workflow) == ["ingest", "pair", "match", "refine", "depth", "fuse", "score", "report"]

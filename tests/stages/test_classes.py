@@ -50,6 +50,7 @@ def expected(small_run, tmp_path_factory):
     return read_classes(export(small_run, tmp_path_factory.mktemp("classes") / "all.las"))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "suffix", [".laz", pytest.param(".copc.laz", marks=pytest.mark.slow), ".parquet", ".gpkg", ".csv", ".ply"]
 )
@@ -59,11 +60,13 @@ def test_every_format_has_the_same_classes_and_heights(small_run, expected, tmp_
     np.testing.assert_allclose(found[:, np.lexsort(found)], expected[:, np.lexsort(expected)], atol=1e-4)
 
 
+@pytest.mark.costly
 def test_classes_select_points_and_stay_the_same_in_another_crs(small_run, expected, tmp_path):
     found = read_classes(export(small_run, tmp_path / "a.parquet", "--classes", "6, 2", "--crs", "EPSG:2284+6360"))
     np.testing.assert_allclose(found, expected[:, np.isin(expected[0], (2, 6))], atol=1e-3)
 
 
+@pytest.mark.costly
 def test_the_points_of_the_terrain_are_those_of_class_2(small_run, tmp_path):
     ground = export(small_run, tmp_path / "a.laz", "--product", "terrain")
     assert ground.read_bytes() == export(small_run, tmp_path / "b.laz", "--classes", 2).read_bytes()
@@ -94,6 +97,7 @@ def test_classes_that_cannot_be_selected(small_run, tmp_path, name, classes, cod
     assert (done.returncode, text in done.stderr, (tmp_path / name).exists()) == (code, True, False)
 
 
+@pytest.mark.costly
 def test_the_heights_are_the_surface_minus_the_terrain_and_the_footprints_stand_on_roofs(small_run, tmp_path):
     layers = {}
     fields = pyogrio.read_dataframe(export(small_run, tmp_path / "a.gpkg", "--product", "buildings"))
@@ -107,6 +111,7 @@ def test_the_heights_are_the_surface_minus_the_terrain_and_the_footprints_stand_
     assert np.all((layers["heights"] > 2.0) & (layers["heights"] < fields["top_m"] + 0.5))
 
 
+@pytest.mark.costly
 def test_ground_within_the_outlines_of_water_is_water(small_run, tmp_path):
     run = copied(small_run, tmp_path / "run")
     dry = laspy.read(export(run, tmp_path / "dry.las"))
@@ -121,6 +126,7 @@ def test_ground_within_the_outlines_of_water_is_water(small_run, tmp_path):
     assert "E-CLASSES-01" in epitransfer("export", run, "--to", tmp_path / "none.las").stderr
 
 
+@pytest.mark.costly
 def test_score_gives_errors_by_class_and_with_the_section_a_confusion_matrix(small_run, tmp_path):
     run = copied(small_run, tmp_path / "run")
     before = json.loads((run / "scores/metrics.json").read_text())["by_class"]

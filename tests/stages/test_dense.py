@@ -38,6 +38,7 @@ def dense_run(small_run, build_once):
     return build_once("dense_stage", lambda folder: run_dense(copied(small_run, folder)))
 
 
+@pytest.mark.costly
 def test_every_photo_has_a_map_that_fits_the_truth(dense_run, small_flight):
     for photo in (small_flight / "photos").iterdir():
         with rasterio.open(dense_run / "dense" / "depth" / f"{photo.stem}.tif") as file:
@@ -76,6 +77,7 @@ def test_a_whole_run_decodes_no_photo_for_its_maps_and_removes_the_copies(small_
     assert not list(tmp_path.rglob("*.npy"))
 
 
+@pytest.mark.costly
 def test_a_run_gives_the_map_of_a_photo(dense_run):
     run = open_run(dense_run)
     with rasterio.open(dense_run / "dense" / "depth" / "DJI_0002.tif") as file:
@@ -95,6 +97,7 @@ def test_the_stage_follows_its_options(dense_run, small_run, tmp_path, monkeypat
     assert fewer < 0.9 * usual
 
 
+@pytest.mark.costly
 def test_dense_points_have_the_places_colours_and_shared_errors_of_sparse_ones(dense_run):
     sparse, dense = (pq.read_table(dense_run / name) for name in ("points", "dense/points"))
     assert PointDataset(dense_run / "dense" / "points").crs == PointDataset(dense_run / "points").crs
@@ -106,6 +109,7 @@ def test_dense_points_have_the_places_colours_and_shared_errors_of_sparse_ones(d
     assert np.median(ours[:, 3:] / theirs[:, 3:], axis=0) == pytest.approx(1.0, abs=0.1)
 
 
+@pytest.mark.costly
 def test_each_place_comes_from_one_photo(dense_run):
     points = pq.read_table(dense_run / "dense" / "points")
     xyz, pixel_m = coordinates(points), points["depth_m"].to_numpy() / SMALL.resize(320, 240).focal_px
@@ -120,6 +124,7 @@ def test_a_run_beside_the_photos_adds_no_photos(dense_run, small_flight, tmp_pat
     assert find_images(str(folder)) == photos
 
 
+@pytest.mark.costly
 def test_the_report_of_a_dense_run_names_the_sparse_points(dense_run, tmp_path):
     run = copied(dense_run, tmp_path / "run")
     assert epitransfer("report", run).returncode == 0
@@ -207,6 +212,7 @@ def test_a_tile_in_many_pieces_has_the_same_points_in_the_same_order(dense_run, 
     assert len(pieces) < 1.005 * len(whole)
 
 
+@pytest.mark.costly
 def test_score_adds_maps_and_dense_points(dense_run, small_run, tmp_path):
     run = copied(dense_run, tmp_path / "run")
     assert "depth maps: AbsRel" in epitransfer("score", run).stdout

@@ -51,6 +51,7 @@ def test_no_text_has_metres_or_a_place(run):
         assert not METRES.findall(text)
 
 
+@pytest.mark.costly
 def test_files_claim_no_metres(run, tmp_path):
     for name in ("a.laz", "a.gpkg", "a.ply", "a.glb", "a.yaml"):
         done = epitransfer("export", run, "--to", tmp_path / name, "--jobs", 1)
@@ -66,6 +67,7 @@ def test_files_claim_no_metres(run, tmp_path):
         assert b"metre" not in path.read_bytes()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "words",
     [
@@ -92,6 +94,7 @@ def test_what_needs_metres_is_refused(run, tmp_path, words):
     assert tree(here) == before
 
 
+@pytest.mark.costly
 def test_marks_writes_the_photos_to_browse(run, small_flight, tmp_path):
     (tmp_path / "survey.csv").write_text("a,1000.0,5000.0,100.0\nb,1020.0,5010.0,100.5\n")
     words = "marks", run, "--points", tmp_path / "survey.csv", "--out", tmp_path / "marks", "--jobs", 1

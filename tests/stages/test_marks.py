@@ -7,6 +7,7 @@ from pipeline.readers.text.control_points import load_control_points
 from tests.support.flights import change_manifest, copied, epitransfer, tree
 
 
+@pytest.mark.costly
 def test_a_list_keeps_its_marks_and_is_never_overwritten(small_flight, small_run, tmp_path):
     listed, out = small_flight / "gcp_list.txt", tmp_path / "marks"
     done = epitransfer("marks", small_run, "--points", listed, "--out", out, "--json")
@@ -35,6 +36,7 @@ def test_python_writes_what_the_command_writes(small_flight, small_run, tmp_path
     assert tree(tmp_path / "a") == tree(tmp_path / "b")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("crs", "code", "error"),
     [((), 4, "E-MARKS-04"), (("--crs", "EPSG:32617"), 3, "E-MARKS-05"), (("--crs", "?"), 2, "--crs")],

@@ -129,6 +129,7 @@ def test_degrees_feet_and_geocentric_lists_place_the_cameras(
     assert np.abs(SITE.frame.enu_from_geodetic(*places.T) - survey[1].centre_in_enu_m).max() < 1.0
 
 
+@pytest.mark.costly
 def test_a_flight_with_a_log_is_not_ingested_again_and_a_wrong_length_does_not_change_it(
     survey: tuple[Path, Trajectory], tmp_path: Path
 ) -> None:
@@ -183,6 +184,7 @@ def test_known_lengths_give_metres(bare: Path, survey: tuple[Path, Trajectory], 
     assert abs(require(facts.refine.distances).lengths[0].error_m) < 0.01
 
 
+@pytest.mark.costly
 def test_rough_points_get_the_noise_that_they_show_and_do_not_bend_the_map(bare: Path, tmp_path: Path) -> None:
     errors_m = np.random.default_rng(4).normal(0.0, 2.0, GRID_M.shape)
     listed = write_gcp_list(tmp_path / "gcp_list.txt", COMPOUND_CRS, POINTS, GRID_M + errors_m)
@@ -217,6 +219,7 @@ def test_points_in_a_row_leave_the_tilt_to_the_cameras_and_say_so(bare: Path, tm
     assert height_error_m(enu_from_grid(values[:, :3])) < 2.0 * np.median(values[:, 3]) < 5.0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("photos", ["bare", "noisy"])
 def test_a_site_grid_gives_its_coordinates(photos: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     listed = write_gcp_list(tmp_path / "gcp_list.txt", SITE_GRID, CHECKED, TRUE_M @ SITE_FROM_ENU.T + SITE_SHIFT_M)

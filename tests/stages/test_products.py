@@ -67,6 +67,7 @@ def area(small_run, tmp_path):
         return write_outline(tmp_path / "area.geojson", shapely.box(*file.bounds).centroid.buffer(10.0))
 
 
+@pytest.mark.costly
 def test_exports_of_finished_products_decode_no_photo_and_compute_nothing(small_run, area, tmp_path, monkeypatch):
     for module, name in (
         (reading, "read_file"),
@@ -193,6 +194,7 @@ def test_terminal_pages_and_pdf_have_the_same_table_and_coverage(bare_run):
     assert gaps["without_pixel"] == gaps["without_height"] == 0.0
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("deleted", ["products", "products/surface", ".epitransfer/cache"])
 def test_what_the_manual_lets_you_delete_comes_back_the_same(small_run, tmp_path, deleted):
     run = copied(small_run, tmp_path / "copy")

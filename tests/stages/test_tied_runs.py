@@ -224,6 +224,7 @@ def test_a_file_in_the_site_grid_of_an_earlier_flight_keeps_its_coordinates(tmp_
     assert in_map_grid(stored, elsewhere) == stored
 
 
+@pytest.mark.costly
 def test_swapped_axes_of_a_reference_are_named(run, returns, tmp_path):
     done = again(run, f"refine.reference={write_tile(tmp_path / 'swapped.laz', returns[::50, [1, 0, 2]])}")
     assert done.returncode == 5

@@ -52,6 +52,7 @@ def count_maps(views, plans, ground, roughness):
     return counts
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("step_m", "count"), [(30.0, 8), (15.0, 10)])
 def test_the_maps_of_a_place_do_not_grow_with_the_overlap(step_m, count):
     views, plans = plan_grid(step_m, count)

@@ -111,7 +111,7 @@ def _parse_version(pyproject: str) -> str:
 
 
 def _list_changes(project: Path, release: str) -> list[str]:
-    """The files that differ, committed or not. The mark `costly` does not count: no slow test has it."""
+    """The files that differ, committed or not. The mark `costly` does not count: it changes no slow test."""
     rows = _git(project, "diff", "--numstat", "--no-renames", "-I", "@pytest.mark.costly$", release, "--")
     new_files = _git(project, "ls-files", "--others", "--exclude-standard")
     return [row.split("\t")[-1] for row in rows.splitlines()] + new_files.splitlines()

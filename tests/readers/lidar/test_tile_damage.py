@@ -128,6 +128,7 @@ def _abort(item: int) -> int:
     return os.getpid()
 
 
+@pytest.mark.costly
 def test_a_decoder_that_crashes_is_told_and_started_again(tmp_path: Path) -> None:
     first = run_decoder_in_subprocess(_abort, 0, tmp_path)
     assert first == run_decoder_in_subprocess(_abort, 0, tmp_path) != os.getpid()

@@ -66,6 +66,7 @@ def test_a_table_in_falling_order_has_one_boot(tmp_path: Path) -> None:
     assert len(log.poses[0].time_ns) == 20
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("wanted", [[0], [1], [0, 1]])
 def test_photos_get_the_poses_of_their_boot(tmp_path: Path, wanted: list[int]) -> None:
     link, shots = Link(), [(11, 14, 19, 21, 28, 30, 36), (12, 18, 20, 23, 31, 35)]

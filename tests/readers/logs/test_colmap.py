@@ -206,6 +206,7 @@ def test_a_lying_count_ends(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.costly
 @pytest.mark.fuzz
 @pytest.mark.parametrize("file", ["images.bin", "cameras.bin", "images.txt", "cameras.txt"])
 def test_fuzz_a_model(tmp_path: Path, file: str) -> None:

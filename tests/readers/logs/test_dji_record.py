@@ -191,6 +191,7 @@ def test_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> N
         read_log(write(tmp_path, flight()))
 
 
+@pytest.mark.costly
 def test_photos_get_their_poses_from_a_folder_of_records(tmp_path: Path) -> None:
     (tmp_path / "notes.txt").write_text("windy")
     assert [write(tmp_path, flight())] == find_logs(str(tmp_path / "*.txt"))
@@ -232,6 +233,7 @@ def test_keys_are_fetched_only_when_asked_and_then_kept(
     assert len(server.asked) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("key", "answer", "code", "questions"),
     [

@@ -407,6 +407,7 @@ def test_fuzz_a_real_log(shared: Path, tmp_path: Path, capsys: pytest.CaptureFix
     assert capsys.readouterr().out.count("\n") == 2
 
 
+@pytest.mark.costly
 @pytest.mark.fuzz
 def test_fuzz_a_written_log(written: Path, tmp_path: Path) -> None:
     outcomes = survives(read, written.read_bytes()[:20_000], tmp_path / "flight.ulg", mutations_wanted())

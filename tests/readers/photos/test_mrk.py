@@ -46,6 +46,7 @@ def test_a_damaged_line_is_named(found: str, instead: str) -> None:
         read_marks(f"{LINE}\n{LINE.replace(found, instead)}\n".encode(), "flight.MRK")
 
 
+@pytest.mark.costly
 @given(st.one_of(st.binary(max_size=300), st.text(max_size=200).map(lambda text: (LINE + text).encode())))
 def test_any_bytes(data: bytes) -> None:
     with contextlib.suppress(InputError):

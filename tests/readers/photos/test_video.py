@@ -94,6 +94,7 @@ def test_what_is_no_video(tmp_path: Path, video: Path) -> None:
         frame_times(str(tmp_path / "missing.mp4"))
 
 
+@pytest.mark.costly
 def test_a_damaged_video_gives_what_it_can(tmp_path: Path, video: Path) -> None:
     """Frames are left out or shown damaged, never another's time; nothing but an InputError escapes."""
     data = bytearray(video.read_bytes())

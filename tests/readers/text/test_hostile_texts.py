@@ -68,6 +68,7 @@ def _workflow(name: str) -> Any:
     return resolve_configuration([(name, load_workflow(Path(name), CONFIG_MODELS))], CONFIG_MODELS)
 
 
+@pytest.mark.costly
 @pytest.mark.fuzz
 @pytest.mark.parametrize(
     ("name", "text", "read"),

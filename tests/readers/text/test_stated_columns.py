@@ -83,6 +83,7 @@ def test_sensefly_geoinfo(tmp_path: Path) -> None:
     assert same_attitude(log, read(tmp_path, "image,lat,lon,nadir_yaw,nadir_pitch,nadir_roll\na,46.5,6.5,130,5,-3"))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("text", "unused"),
     [

@@ -637,6 +637,7 @@ def test_control_points_need_a_flight() -> None:
     assert RefineConfig(mode="flight", control_points="gcp_list.txt").control_sigma_m == 0.02
 
 
+@pytest.mark.costly
 def test_a_run_with_control_points(small_flight: Path, small_run: Path, tmp_path: Path) -> None:
     run, gcp = copied(small_run, tmp_path / "run"), tmp_path / "gcp_list.txt"
     shutil.copy(small_flight / "gcp_list.txt", gcp)

@@ -238,6 +238,7 @@ def test_the_surface_keeps_the_height_of_small_hills():
     assert abs(np.polyfit(waves(points[:, :2]), above_m, 1)[0]) < 0.005
 
 
+@pytest.mark.costly
 def test_flat_ground_levels_a_map_but_leaves_its_position_to_the_log():
     found, off_m, sigma_m = tied(flat, offset_m=(1.5, -1.0, -30.0), climb_m=1.5)
     assert np.abs(off_m[:, 2]).max() < 0.15

@@ -51,6 +51,7 @@ def test_a_rough_survey_may_be_as_far_off_as_it_is_from_the_log():
     assert not survey(3, 0.02, (0.0, 0.0, 6.0))[0].shared_m.any()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("has_log", [True, pytest.param(False, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     ("kind", "words"),

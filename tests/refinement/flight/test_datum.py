@@ -32,6 +32,7 @@ def split_densely(ground, errors):
     return of_datum @ whole @ of_datum.T, np.sqrt(np.sum(of_shape @ whole * of_shape, axis=1))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("is_adjusted", [True, False])
 def test_the_parts_are_those_of_the_dense_covariance(monkeypatch, is_adjusted):
     monkeypatch.setattr(_datum_fit, "_LOOSE", 1e3)

@@ -43,6 +43,7 @@ def adjust(poses, options=DEFAULT_OPTIONS):
     return flight, off_m, np.array([flight.errors.between(name, name)[3:, 3:] for name in TRUTH])
 
 
+@pytest.mark.costly
 def test_along_one_strip_a_delay_is_a_shift_and_stays_in_the_sigmas():
     _, off_m, covariance = adjust(log_with_rtk(VELOCITY, DELAY_S))
     assert np.mean(off_m @ FORWARD) == pytest.approx(-2.5 * DELAY_S, abs=0.02)
@@ -50,6 +51,7 @@ def test_along_one_strip_a_delay_is_a_shift_and_stays_in_the_sigmas():
     assert np.sqrt(RIGHT @ covariance @ RIGHT).max() < 0.05
 
 
+@pytest.mark.costly
 def test_changes_of_the_logged_speed_show_the_delay():
     velocity = VELOCITY * np.resize([0.3, 1.7], FRAMES)[:, None]
     flight, off_m, covariance = adjust(log_with_rtk(velocity, 0.1))
@@ -64,6 +66,7 @@ def test_a_delay_moves_opposite_strips_opposite_ways():
     assert FORWARD @ common_covariance(one, back)[3:, 3:] @ FORWARD == pytest.approx(expected_m2)
 
 
+@pytest.mark.costly
 def test_jitter_leaves_the_positions_their_accuracy_across_the_strip():
     poses = log_with_rtk(VELOCITY, np.random.default_rng(2).normal(0.0, 0.3, FRAMES), jitter_s=0.3)
     _, off_m, covariance = adjust(poses)
@@ -82,6 +85,7 @@ def test_the_steps_of_a_long_log_show_its_jitter():
     assert measure_steps(errors_m[:24], velocity[:24], 30) is None
 
 
+@pytest.mark.costly
 def test_frames_that_have_lost_the_rtk_fix_do_not_pull_the_others():
     poses = log_with_rtk(VELOCITY, 0.0)
     for name in list(poses)[-5:]:
@@ -90,6 +94,7 @@ def test_frames_that_have_lost_the_rtk_fix_do_not_pull_the_others():
     assert np.abs(adjust(poses)[1] @ RIGHT).max() < 0.08
 
 
+@pytest.mark.costly
 def test_the_noise_of_a_log_does_not_vanish():
     """Its residuals are smaller than the weight of the matches lets expect, so each round would ask for less."""
     poses = scenes.logged(TRUTH, scenes.Errors.none(FRAMES))

@@ -22,6 +22,7 @@ def test_one_in_a_thousand_sound_groups_fails():
     assert 50 < sum(measure_excess(factor, 40) > LIMIT for factor in factors) < 130
 
 
+@pytest.mark.costly
 def test_each_group_shows_its_noise():
     network = Network.draw(0, photos=8, own=PoseSigmas(np.array([0.4, 0.4, 0.053]), OWN.gimbal_rad))
     log = replace(network.log, logged_poses={k: replace(one, own=OWN) for k, one in network.log.logged_poses.items()})
@@ -49,6 +50,7 @@ def fly_twice(network, step_m, first=4):
     return replace(log, logged_poses=log.logged_poses | poses, time_ns=log.time_ns | times)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("step_m", "first"), [(-12.0, 4), pytest.param(5.0, 3, marks=pytest.mark.slow)])
 def test_heights_count_from_the_first_takeoff(step_m, first):
     network = Network.draw(1)
@@ -60,6 +62,7 @@ def test_heights_count_from_the_first_takeoff(step_m, first):
     assert np.abs(network.map_ground(stepped).off_m - network.map_ground(level).off_m).max() < 0.3
 
 
+@pytest.mark.costly
 def test_a_moved_base_does_not_tilt_the_map_and_is_in_its_sigma():
     network, step_m = Network.draw(2, **RTK), np.array([1.0, -0.5, 1.7])
     flight = network.adjust(fly_twice(network, step_m))

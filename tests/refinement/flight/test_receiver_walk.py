@@ -65,6 +65,7 @@ def test_a_jump_of_the_last_third_leaves_the_map_as_it_is(tracks, jump_m):
     assert np.ptp(centres(flight) - TRUE_M, axis=0).max() < 0.1
 
 
+@pytest.mark.costly
 def test_a_strip_without_attitudes_keeps_the_roll_of_its_first_poses_with_their_sigma(tracks):
     stated = PoseSigmas(COMMON.position_m, np.full(3, 3.0 * DEG))
     errors_m = 3.0 * RECEIVERS["walks"](np.random.default_rng(0), N)

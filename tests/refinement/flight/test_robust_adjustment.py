@@ -33,6 +33,7 @@ from tests.support.scenes.refinement_scenes import (
 )
 
 
+@pytest.mark.costly
 def test_a_pair_that_only_agrees_with_itself_gives_no_depth() -> None:
     rng, truth = np.random.default_rng(0), straight(8, "sideways")
     pairs = chained(list(truth), 3)

@@ -511,6 +511,7 @@ def test_points_behind_the_cameras(way: str) -> None:
     assert_refused(replace(it, matched=mirrored), "of the matches behind the cameras")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("seed", range(2))
 def test_matches_made_at_random_agree_with_no_pose(way: str, seed: int) -> None:
@@ -643,6 +644,7 @@ def test_a_third_of_the_matches_on_one_moving_thing(way: str, step_m: tuple[floa
     assert not confidently_wrong(scenes, 0.9)
 
 
+@pytest.mark.costly
 def test_half_of_the_matches_on_three_moving_things() -> None:
     moved = cars(0.5, (2.0, 2.0, 0.0), (-3.0, 1.0, 0.0), (0.0, 6.0, 0.0))
     assert not confidently_wrong([scene(seed, "sideways", count=300, moved=moved) for seed in range(10)], 0.6)

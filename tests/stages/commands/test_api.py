@@ -48,6 +48,7 @@ def test_points_by_box_and_quality(small_run: Path) -> None:
     assert run.points(bbox=(0, 0, 1, 1)).shape == (0, run.points().num_columns)
 
 
+@pytest.mark.costly
 def test_results_are_those_of_the_commands(small_run: Path, tmp_path: Path) -> None:
     run = epitransfer.open_run(small_run)
     assert run.accuracy == json.loads(flights.epitransfer("status", small_run, "--json").stdout)["accuracy"]
@@ -58,6 +59,7 @@ def test_results_are_those_of_the_commands(small_run: Path, tmp_path: Path) -> N
     assert run.compare(run, tmp_path / "changes")["changed_m2"] == 0.0
 
 
+@pytest.mark.costly
 def test_only_results_that_are_out_of_date_warn(small_run: Path, tmp_path: Path, recwarn) -> None:
     out = flights.copied(small_run, tmp_path / "run")
     run = epitransfer.run(out=out, last="pair", settings={"depth.max_range_m": np.float32(60)})

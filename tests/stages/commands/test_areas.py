@@ -117,6 +117,7 @@ def test_contours_end_at_the_outline(small_run: Path, plot: shapely.Polygon, are
     assert shapely.has_z(part).all()
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("name", "options", "code"),
     [
@@ -141,6 +142,7 @@ def test_bad_options(
     assert not list(tmp_path.glob("a.*"))
 
 
+@pytest.mark.costly
 def test_volumes_in_files(small_run: Path, plot: shapely.Polygon, tmp_path: Path) -> None:
     far = shapely.transform(plot, lambda xy: xy + 2000.0)
     piles = write_outlines(tmp_path / "piles.geojson", **{"=pile": plot, "far": far})

@@ -182,6 +182,7 @@ def test_a_photo_that_is_gone_after_ingest(small_flight: Path, tmp_path: Path, s
     assert spoken(*run_of(photos, run, "--to", "match"))[0] == 0, "the whole command reads the folder anew"
 
 
+@pytest.mark.costly
 def test_a_damaged_tile_is_named(
     small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
 ) -> None:
@@ -234,6 +235,7 @@ def mounted(place: Path, options: str) -> Iterator[Path]:
         subprocess.run(["umount", "-l", str(place)], check=True)
 
 
+@pytest.mark.costly
 def test_a_read_only_run_folder(
     small_flight: Path, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]
 ) -> None:
@@ -345,6 +347,7 @@ SOURCES = ("ingest.photos", "ingest.logs", "ingest.bags", "ingest.videos", "inge
            "score.lidar", "score.control_points")  # fmt: skip
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("key", SOURCES)
 def test_a_name_that_is_too_long_for_any_file(
     key: str, small_run: Path, tmp_path: Path, spoken: Callable[..., Spoken]

@@ -221,6 +221,7 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
     assert "6 of 6 photos usable" in lines[0]
 
 
+@pytest.mark.costly
 def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "my run")
     said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
@@ -235,6 +236,7 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     assert (tmp_path / "points.laz").is_file()
 
 
+@pytest.mark.costly
 def test_a_terminal_gets_the_details_only_on_request(small_run, tmp_path, capsys, monkeypatch):
     run = copied(small_run, tmp_path / "run")
     monkeypatch.setenv("COLUMNS", "80")
@@ -272,6 +274,7 @@ def test_status_tells_what_changed_and_what_waits(
     assert found["stages"]["score"]["status"] == "missing"
 
 
+@pytest.mark.costly
 def test_status_tells_what_failed_until_it_is_mended(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -293,6 +296,7 @@ def test_status_tells_what_failed_until_it_is_mended(
 # --- stdout and stderr, exit codes ---
 
 
+@pytest.mark.costly
 def test_results_go_to_stdout_and_the_rest_to_stderr(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -311,6 +315,7 @@ def test_results_go_to_stdout_and_the_rest_to_stderr(
     assert "up to date" in err
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -440,6 +445,7 @@ def test_what_the_data_do_not_say_the_user_must(
     assert "--set ingest.height_datum=" in err
 
 
+@pytest.mark.costly
 def test_too_many_failures_are_told_after_the_work_is_done(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

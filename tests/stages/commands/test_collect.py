@@ -42,6 +42,7 @@ def collect(to, *words):
     return done
 
 
+@pytest.mark.costly
 def test_points_and_exports_say_where_they_come_from(small_run, small_flight, tmp_path):
     text = pq.read_schema(next((small_run / "points").iterdir())).metadata[b"epitransfer"].decode()
     label = json.loads(text)
@@ -63,6 +64,7 @@ def test_points_and_exports_say_where_they_come_from(small_run, small_flight, tm
         assert raster.tags()["within_source"] in {"prediction", "reference"}
 
 
+@pytest.mark.costly
 def test_flights_get_one_crs_and_a_valid_catalogue(runs, tmp_path):
     assert "may be one flight" in collect(tmp_path, *runs).stderr
     points, own = geopandas.read_parquet(tmp_path / "points"), geopandas.read_parquet(runs[0] / "points")
@@ -82,6 +84,7 @@ def test_flights_get_one_crs_and_a_valid_catalogue(runs, tmp_path):
         JsonSchemaSTACValidator().validate_core(one.to_dict(include_self_link=False), one.STAC_OBJECT_TYPE, "1.1.0")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("number", [0, 1])
 def test_an_id_stays_text(runs, tmp_path, number):
     collect(tmp_path, runs[number])
@@ -90,6 +93,7 @@ def test_an_id_stays_text(runs, tmp_path, number):
     assert duckdb.read_parquet(f"{tmp_path}/points/*/*").select("flight_id").distinct().fetchall() == [(expected,)]
 
 
+@pytest.mark.costly
 def test_adding_replacing_and_removing_leave_the_others_alone(runs, tmp_path):
     collect(dataset := tmp_path / "dataset", runs[0])
     (first,) = dataset.glob("points/*/*")
@@ -143,6 +147,7 @@ def test_status_names_other_libraries(small_run, tmp_path):
     assert "numpy==1.0.0" in epitransfer("status", run, "--libraries").stdout.splitlines()
 
 
+@pytest.mark.costly
 def test_a_flight_far_from_the_zone_is_named(runs, tmp_path):
     """A CRS without an EPSG code has no area of use."""
     far = "+proj=tmerc +lon_0=-100 +datum=WGS84 +type=crs"
@@ -159,6 +164,7 @@ def above_takeoff(small_run, build_once):
     return build_once("flight above take-off", build) / "run"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("files_before_kill", [0, 1, 2, 3])
 def test_a_dataset_of_0_4_takes_a_flight_and_survives_a_kill(above_takeoff, tmp_path, monkeypatch, files_before_kill):
     shutil.unpack_archive(Path(__file__).parents[2] / "data" / "dataset_0_4.tar.gz", tmp_path, filter="data")

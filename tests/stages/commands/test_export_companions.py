@@ -119,6 +119,7 @@ def test_a_run_that_cannot_keep_the_record_is_still_exported(run: Path, out: Pat
     assert names(out) == {"a.csv", "a.prj", "a.verdict.json"}
 
 
+@pytest.mark.costly
 def test_a_crs_that_another_file_uses_stays(run: Path, out: Path) -> None:
     for name in ("a.csv", "a.dxf"):
         export(run, out / name)

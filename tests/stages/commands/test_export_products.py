@@ -21,6 +21,7 @@ from pipeline.rasters.ground_view import shows_ground
 from tests.support.flights import copied, epitransfer
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("name", "options", "code"),
     [
@@ -60,6 +61,7 @@ def test_cameras_that_look_up_show_no_ground(small_run: Path) -> None:
     assert not shows_ground(replace(flight, refined_poses=turned), points)
 
 
+@pytest.mark.costly
 def test_model_and_surface_in_the_next_zone(small_run: Path, tmp_path: Path) -> None:
     for name in ("m.colmap", "s.tif"):
         done = epitransfer(

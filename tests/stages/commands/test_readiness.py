@@ -59,6 +59,7 @@ def test_a_list_of_positions(tmp_path: Path, prefix: str, start: str) -> None:
     assert advice(write_photos(tmp_path / "photos", [None] * 3, None), tmp_path / "a.csv")[-1].startswith(start)
 
 
+@pytest.mark.costly
 def test_the_log_of_another_flight(small_flight: Path, tmp_path: Path) -> None:
     (line,) = advice(write_photos(tmp_path, [None] * 3, None), small_flight / "logs" / "flight.BIN")
     assert line.startswith("not ready:")

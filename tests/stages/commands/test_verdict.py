@@ -82,6 +82,7 @@ def test_every_export_says_and_stores_it(unusable: Path, tmp_path: Path, name: s
         assert pyogrio.read_info(tmp_path / name, force_feature_count=True)["features"] > 0
 
 
+@pytest.mark.costly
 def test_a_strict_export_refuses_only_an_unusable_map(small_run: Path, unusable: Path, tmp_path: Path) -> None:
     to = tmp_path / "a.ply"
     done = epitransfer("export", unusable, "--to", to, "--strict")

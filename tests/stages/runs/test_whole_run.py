@@ -231,6 +231,7 @@ def test_a_lost_output_is_made_again_alone(
     assert outputs(run) == outputs(small_run)
 
 
+@pytest.mark.costly
 def test_another_photo_changes_all_that_follows(
     small_flight: Path, small_run: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -302,6 +303,7 @@ def rows_in(path: Path) -> int:
     return int(pq.read_metadata(path).num_rows)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("kind", ["copc.laz", "laz", "las", "ply", "gpkg", "csv", "parquet"])
 def test_every_export_opens_with_all_points(
     small_run: Path, tmp_path: Path, kind: str, capsys: pytest.CaptureFixture[str]

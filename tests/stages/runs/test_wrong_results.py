@@ -99,6 +99,7 @@ def test_a_run_of_today_gets_no_advice(small_run):
     assert not re.search(r"\bagain\b", epitransfer("status", small_run).stdout)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("release", "settings", "maps", "applies"),
     [

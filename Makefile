@@ -249,10 +249,8 @@ docs: $(READY)
 wheels: $(CORE)
 	$(BIN)/python -m benchmarks.support.wheels
 
-pictures: $(READY)
-	$(MAKE) data FLIGHTS=kitti
-	$(BIN)/epitransfer run workflows/kitti.toml --to fuse --out runs/kitti --jobs $(JOBS)
-	$(BIN)/python docs/pictures.py runs/kitti flights/kitti docs/method.jpg
+pictures: $(QUICK) example
+	$(BIN)/python -m docs.pictures example runs/example docs/method.jpg
 
 room/workflow.toml: | $(READY)
 	$(BIN)/epitransfer example room --indoor

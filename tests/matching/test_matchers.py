@@ -104,6 +104,7 @@ class MatcherSuite:
         folder = str(optional(request.getfixturevalue("shared") / "weights")) if self.weights else None
         return MatcherOptions(self.name, self.max_image_px, 2000, weights=find_matcher_weights(self.name, folder))
 
+    @pytest.mark.costly
     def test_matches_are_many_and_right(self, setting: MatcherOptions) -> None:
         found, (of, _) = found_by(setting), photos()
         error = np.linalg.norm(of.errors(found.ref_px, found.src_px), axis=1)[found.inlier]

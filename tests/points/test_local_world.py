@@ -150,7 +150,7 @@ def test_every_format_takes_it(points: Path, tmp_path: Path, suffix: str) -> Non
         crs, z = las.header.parse_crs(), np.asarray(las.z)
         assert las.header.vlrs.get("WktCoordinateSystemVlr")[0].string.startswith('COMPD_CS["local frame",LOCAL_CS[')
     elif suffix == ".gpkg":
-        frame = geopandas.read_file(path)
+        frame = geopandas.read_file(path, layer="points")
         crs, z = frame.crs, frame.geometry.z.to_numpy()
         with sqlite3.connect(path) as database:
             query = "SELECT definition_12_063 FROM gpkg_spatial_ref_sys WHERE srs_id = 100000"

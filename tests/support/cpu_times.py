@@ -58,7 +58,7 @@ def pytest_addoption(parser):
 
 
 def pytest_collection_finish():
-    record("fixtures", "imports and collection", _clock.lap())
+    record("starts", "imports and collection", _clock.lap())
 
 
 @pytest.hookimpl(wrapper=True)

@@ -158,7 +158,7 @@ bench: $(READY) example/workflow.toml
 	$(BIN)/python -m benchmarks.simulated.match_errors example
 
 # OPTIONS='--sites town --tie' runs some, tied to their tiles.
-bench-tiles: $(READY)
+bench-tiles: $(QUICK)
 	$(call claim,runs/tiles)
 	$(MAKE) data FLIGHTS=sites
 	$(BIN)/python -m benchmarks.flights.tiles_table "$${OUT:-runs/tiles}" --jobs $(JOBS) $(OPTIONS)

@@ -13,7 +13,6 @@ import numpy as np
 import pandas as pd
 from matplotlib import pyplot as plt
 from matplotlib.axes import Axes
-from matplotlib.collections import LineCollection
 from matplotlib.colorbar import Colorbar
 from matplotlib.colors import LogNorm, Normalize
 from PIL import Image
@@ -21,7 +20,8 @@ from PIL import Image
 from pipeline.simulation.flight import FORWARD
 from tests.support.truth.flight_truth import FlightTruth
 
-_LINES = 150
+_MATCHES = 150
+_LINES = 14
 
 
 def _choose_pair(run: Path, truth: FlightTruth) -> pd.Series:
@@ -66,20 +66,23 @@ def main(example: Path, run: Path, picture: Path) -> None:
     mpl.use("Agg")
     mpl.rc("font", size=13)
     figure, ((first, second), (third, fourth)) = plt.subplots(2, 2, figsize=(13, 11), layout="constrained")
-    _draw_photo(first, ref, "A rendered photo: matches lie on lines through the epipole (+)")
-    ends = matches.sample(_LINES, random_state=0)[["ref_u", "ref_v", "src_u", "src_v"]].to_numpy().reshape(-1, 2, 2)
-    first.add_collection(LineCollection(list(ends), colors="yellow", linewidths=1.2))
-    first.plot(pair.epipole_u, pair.epipole_v, "+", color="red", markersize=24, markeredgewidth=3)
+    _draw_photo(first, ref, "A rendered photo: matches, epipolar lines, epipole (+)")
+    sample = matches.sample(_MATCHES, random_state=0)
+    epipole = pair.epipole_u, pair.epipole_v
+    for pixel in sample[["ref_u", "ref_v"]].to_numpy()[:_LINES]:
+        first.axline(epipole, pixel, color="white", linewidth=0.7, zorder=1)
+    first.scatter(sample.ref_u, sample.ref_v, 10, "yellow", zorder=2)
+    first.plot(*epipole, "+", color="red", markersize=24, markeredgewidth=3)
     _draw_photo(second, src, f"The other photo of the pair, {pair.baseline_m:.1f} m away")
-    second.scatter(*ends[:, 1].T, 10, "yellow")
+    second.scatter(sample.src_u, sample.src_v, 10, "yellow")
     _draw_photo(third, ref, f"{len(depths):,} depths by epipolar transfer", is_pale=True)
-    bar = _draw_values(third, depths, "depth_m", LogNorm(5.0, 80.0), "turbo_r")
-    bar.set_ticks([5, 10, 20, 40, 80], labels=["5 m", "10", "20", "40", "80 m"])
+    bar = _draw_values(third, depths, "depth_m", LogNorm(25.0, 100.0), "turbo_r")
+    bar.set_ticks([25, 35, 50, 70, 100], labels=["25 m", "35", "50", "70", "100 m"])
     bar.minorticks_off()
-    title = f"Against the truth: median error {compared.error.abs().median():.1f} %, at {len(compared):,} of them"
+    title = f"Against the truth: median error {compared.error.abs().median():.1f} %"
     _draw_photo(fourth, ref, title, is_pale=True)
-    bar = _draw_values(fourth, compared, "error", Normalize(-10.0, 10.0), "RdBu_r")
-    bar.set_ticks([-10, 0, 10], labels=["10 % too near", "0", "10 % too far"])
+    bar = _draw_values(fourth, compared, "error", Normalize(-2.0, 2.0), "RdBu_r")
+    bar.set_ticks([-2, 0, 2], labels=["2 % too near", "0", "2 % too far"])
     figure.savefig(picture, dpi=110, pil_kwargs={"quality": 85})
     print(picture)
 

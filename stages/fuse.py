@@ -13,7 +13,7 @@ from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import distinct_texts, parquet_files
 from pipeline.flight import pair_poses_from_table
-from pipeline.fusion._error_parts import label_datum, summarize_errors
+from pipeline.fusion._error_parts import label_datum, predict_depth_error, summarize_errors
 from pipeline.fusion.flight_fusion import FusionFolders, fuse_depths
 from pipeline.fusion.map_accuracy import summarize_accuracy
 from pipeline.fusion.observations import FusionInputs
@@ -66,13 +66,14 @@ def run(config: FuseConfig, context: Context) -> str:
         accuracy = summarize_errors(PointDataset(folders.points))
     else:
         accuracy = MapAccuracy.of(summarize_accuracy(spread, flight.pose_covariances, folders.points))
+    depth = predict_depth_error(context.input_path("depths"), scene.method)
     facts = FuseFacts(
         map_datum=mapped.map_datum,
         crs=transform.crs.name,
         heights=transform.height_note,
         conversion=Conversion.of(record_conversion(transform)) if isinstance(transform, CrsTransform) else None,
         tile_m=limits.tile_m,
-        accuracy=accuracy,
+        accuracy=accuracy.model_copy(update={"depth": depth}),
         **asdict(counts),
     )
     context.record_facts(facts)

@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 
+from pipeline.engine._references import DEPTH_IMAGES, SWEEPS
 from pipeline.engine.errors import EmptyResultError, run_checks
 from pipeline.engine.facts import (
     BaselineModel,
@@ -22,6 +23,7 @@ from pipeline.engine.facts import (
 from pipeline.engine.lengths import check_unit
 from pipeline.engine.run_folder import DENSE_DEPTH, DENSE_POINTS
 from pipeline.engine.stage import Context
+from pipeline.evaluation._ray_errors import RayErrors, find_mounting_covariance, measure_from_above, measure_on_rig
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.class_scores import summarize_classes
@@ -72,7 +74,7 @@ from stages.runs.score_inputs import (
     read_tiles,
     resolve_range,
 )
-from stages.runs.score_registration import RegisteredMap, join_heights, register_run
+from stages.runs.score_registration import RegisteredMap, join_heights, load_predicted_parts, register_run
 from stages.runs.settings import ScoreConfig
 
 # Frames in one shard share the index of an aerial survey. Slow frames get small shards, so that progress is shown.
@@ -111,14 +113,12 @@ def run(config: ScoreConfig, context: Context) -> str:
     if isinstance(reference, LidarReference) and tiles:
         heights |= join_heights(context, registered, reference, tiles, views, shift)
         reference = reference.raised(heights.height_removed_m)
-    height_sigma_m = require(registered.above_m).sigma if heights.height_removed_m else None
     if config.find_shift:
         shift = registered.find_shift()
         sigma = np.sqrt(np.diag(shift.covariance))
         at_control["found_shift"] = {"translation_m": shift.translation_m.tolist(), "sigma_m": sigma.tolist()}
         shift = replace(shift, translation_m=shift.translation_m - (0.0, 0.0, heights.height_removed_m))
-    job = replace(_scoring_job(config, context, reference, tiles, shift), height_sigma_m=height_sigma_m)
-    job = replace(job, registered=registered.find_own_shift(heights.height_removed_m))
+    job = _align_job(_scoring_job(config, context, reference, tiles, shift), registered, heights, views)
     shard = _size_shards(config, tiles, len(views))
     found = score_run(context, job, views, folder, shard)
     n_matches, n_visible, n_scored = (
@@ -128,6 +128,7 @@ def run(config: ScoreConfig, context: Context) -> str:
     if not n_scored:
         raise _no_reference_error(config, reference, n_matches, n_visible)
     _warn_if_behind(context, reference, share_behind(found[0].frames))
+    along_rays = _measure_depths(job, found, registered)
     metrics = {
         **run_metrics(job, found[0]),
         "registered": _list_registered(job, found),
@@ -143,6 +144,7 @@ def run(config: ScoreConfig, context: Context) -> str:
             **({"held_out_block_m": job.held_out_block_m} if job.held_out_block_m else {}),
         },
         "registration": require(heights.registration).to_json(),
+        "along_rays": along_rays.to_json(),
         "height_zero_m": heights.height_zero.value if heights.height_zero else None,
         "height_zero_sigma_m": heights.height_zero.sigma if heights.height_zero else None,
         **at_control,
@@ -166,7 +168,7 @@ def run(config: ScoreConfig, context: Context) -> str:
         facts |= ScoreFacts(
             checkpoints=CheckpointErrors.of({key: checked[key] for key in CheckpointErrors.model_fields})
         )
-    context.record_facts(facts | heights)
+    context.record_facts(facts | heights | along_rays)
     context.record_item_counts(len(views), 0)
     summary = summarize_scores(metrics) + _describe_alignment(metrics, heights)
     if has_dense_points(context.folder.root) and context.input_path("dense").exists():
@@ -176,6 +178,37 @@ def run(config: ScoreConfig, context: Context) -> str:
     finest = metrics.get("dense", metrics)
     summary += summarize_classes((finest["registered"] or finest)["by_class"])
     return f"{summary}; {summarize_coverage(metrics['coverage'])}{_describe_reference(job)}"
+
+
+def _align_job(
+    job: ScoringJob, registered: RegisteredMap, heights: ScoreFacts, views: Sequence[FrameView]
+) -> ScoringJob:
+    """The job with what the registration takes out of the errors, and with the means to take it out of the sigmas."""
+    # Without a fit, the sigma of the height is the scatter of the very errors that are tested.
+    height_sigma_m = require(registered.above_m).sigma if registered.fit else 0.0
+    return replace(
+        job,
+        height_sigma_m=height_sigma_m if heights.height_removed_m else None,
+        registered=registered.find_own_shift(heights.height_removed_m),
+        parts=load_predicted_parts(job.cloud, views),
+        middle_m=registered.fit.middle_m if registered.fit else None,
+        shared_depth_sigma=heights.shared_depth_sigma or 0.0,
+    )
+
+
+def _measure_depths(job: ScoringJob, found: Sequence[Scores], registered: RegisteredMap) -> ScoreFacts:
+    """The errors along the rays, as far as the reference shows them."""
+    rays = [RayErrors.join([require(frame.rays) for frame in scores.frames]) for scores in found]
+    delivered = rays[bool(job.shift)]
+    if isinstance(job.reference, DepthImages):
+        return measure_on_rig(delivered, require(DEPTH_IMAGES.mounting))
+    if job.reference.per_photo or job.mounting_covariance is not None:
+        return measure_on_rig(delivered, require(SWEEPS.mounting))
+    if not job.reference.from_above:
+        return ScoreFacts(depth=delivered.check())
+    if registered.errors.without_datum_m is None:
+        return ScoreFacts()
+    return measure_from_above(delivered if job.height_sigma_m is None else None, rays[-1])
 
 
 def _list_registered(job: ScoringJob, found: Sequence[Scores]) -> dict[str, Any] | None:
@@ -188,7 +221,8 @@ def _list_registered(job: ScoringJob, found: Sequence[Scores]) -> dict[str, Any]
 
 def _measure_heights(delivered: Scores, moved: Scores, registered: RegisteredMap) -> HeightErrors:
     """The shift is that of the delivered map. The other figures leave it out, on all three axes."""
-    if not (shifted := height_accuracy(delivered.frames)):
+    has_no_ground = registered.fit and registered.errors.without_shift_m is None
+    if has_no_ground or not (shifted := height_accuracy(delivered.frames)):
         return HeightErrors()
     errors = shifted | height_accuracy(moved.frames) | {"shift_m": shifted["shift_m"]}
     if registered.fit and len(above_m := registered.fit.over_planes_m):
@@ -286,7 +320,9 @@ def _score_dense(context: Context, job: ScoringJob, shard: int) -> dict[str, Any
         cloud = replace(cloud, points=replace(index, classify=cloud.points.classify))
     job = replace(job, samples=MapSampleSource(maps), baselines=BaselineOptions.resolve((), None, "cpu"), cloud=cloud)
     mapped = {path.relative_to(maps).as_posix().removesuffix(".tif") for path in maps.rglob("*.tif")}
-    found = score_run(context, job, load_frame_views(context, mapped), context.scratch, shard)
+    views = load_frame_views(context, mapped)
+    job = replace(job, parts=load_predicted_parts(cloud, views))
+    found = score_run(context, job, views, context.scratch, shard)
     metrics, *unshifted = (run_metrics(job, scores) for scores in found[: 1 + bool(job.shift)])
     metrics["registered"] = _list_registered(job, found)
     for one in filter(None, (metrics, metrics["registered"], *unshifted)):
@@ -316,6 +352,7 @@ def _scoring_job(
     if isinstance(reference, DepthImages):
         pairs = [(pair.ref, pair.src) for pair in load_flight(context, "pairs").pairs.values()]
         accuracy = measure_accuracy(reference, load_frame_views(context, set(reference.images)), pairs)
+    is_placed_by_poses = tiles is not None and config.lidar is None
     return ScoringJob(
         reference,
         load_dense_samples(context, config.dense_matcher) if dense else load_match_samples(context),
@@ -326,6 +363,7 @@ def _scoring_job(
         load_cloud_scoring(context, tiles, reference.max_range_m, config.lidar_sigma_m),
         accuracy.with_stated(config.registration_sigma_px, config.lidar_sigma_m),
         _find_held_out_block(context, tiles),
+        mounting_covariance=find_mounting_covariance(require(SWEEPS.mounting)) if is_placed_by_poses else None,
     )
 
 

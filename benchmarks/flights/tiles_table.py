@@ -98,16 +98,19 @@ def _fly(folder: Path, name: str, pattern: str, draw: int) -> None:
 def _measure_truth(folder: Path, run: Path) -> dict[str, float]:
     points = trace_points(folder, run)
     true = measure_errors(points)
-    xyz = points.xyz_m
     off_m = points.errors_m
-    left_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2]
+    hard = points.xyz_m[points.is_hard]
+    left_m = fit_similarity(hard - hard.mean(axis=0), off_m[points.is_hard])[1][:, 2]
+    depth_errors = points.table["depth_m"].to_numpy() / points.true_depths_m - 1.0
     return true | {
-        "within": true["within_m"],
+        "scale": abs(true["scale_percent"]) / 100.0,
+        "depth": np.quantile(np.abs(depth_errors), 0.683),
+        "within": true["within_hard_m"],
         "horizontal": true["horizontal_m"],
-        "vertical": float(np.hypot(true["up_m"], true["within_m"])),
+        "vertical": float(np.hypot(true["up_m"], true["within_hard_m"])),
         "height_shift": true["up_m"],
         "shape": SIGMA_PER_MAD * np.median(np.abs(left_m)),
-        "local": SIGMA_PER_MAD * np.median(np.abs(remove_shared(xyz, left_m))),
+        "local": SIGMA_PER_MAD * np.median(np.abs(remove_shared(hard, left_m))),
         "worst": np.quantile(np.abs(off_m[:, 2] - np.median(off_m[:, 2])), 0.95),
     }
 
@@ -144,8 +147,9 @@ def _run_case(out: Path, flag: str, case: tuple[str, str, int]) -> tuple[str, di
         cells.append(
             f"{key} {value}{' (predicted)' * bool(one and one.get('source') == 'prediction')} / {true[key]:.3f}"
         )
-    within = stated["within"]
+    within = stated["within"] if stated["within"] and stated["within"]["source"] == "reference" else None
     row |= {
+        "within measured": bool(within),
         "within right": bool(within and abs(within["value"] - true["within"]) < 0.25 * true["within"] + site.noise_m),
         "shift found": bool(stated["east_m"] and stated["north_m"]),
         "in 3 sigmas": all(

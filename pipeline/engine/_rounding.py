@@ -15,6 +15,11 @@ def format_metres(length_m: float) -> str:
     return f"{_round(max(length_m, _LAST_DIGIT), _count_decimals(length_m / _ROUNDS_TO_10))} m"
 
 
+def format_share(share: float) -> str:
+    """In percent, with two significant digits."""
+    return format_metres(100.0 * share).replace("m", "%")
+
+
 def format_estimate(value: float, sigma: float) -> str:
     """Both to the first digit of the sigma; to the second if the first is a 1."""
     decimals = _count_decimals(sigma / _ROUNDS_TO_2)

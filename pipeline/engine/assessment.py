@@ -6,24 +6,28 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
+from functools import partial
+from statistics import fmean
 from typing import Any
 
-from pipeline.engine._rounding import format_bound, format_estimate, format_metres
+from pipeline.engine._references import CHECKPOINTS, Quantity, ReferenceKind, find_reference_kind
+from pipeline.engine._rounding import format_bound, format_estimate, format_metres, format_share
 from pipeline.engine.facts import (
     CheckpointErrors,
-    Estimate,
     MapAccuracy,
+    MapRegistration,
     PlacedBy,
     RunFacts,
     ScoreFacts,
-    require,
 )
 from pipeline.engine.findings import (
     DOUBTFUL_SIGMAS,
     FINDINGS,
+    LEAST_SCORED,
     can_judge_shape,
     describe_small_score,
     find_loose_placement,
+    has_known_focal_length,
 )
 from pipeline.engine.progress import pluralize
 from pipeline.engine.verdict import is_unusable, judge_run
@@ -39,19 +43,24 @@ class Evidence(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ErrorFigure:
-    """A length, in the unit of the map."""
+    """A length in the unit of the map, or a share."""
 
     value: float
     source: Evidence
     sigma: float | None = None  # of the value itself, where it is known; without the error of the reference
+    is_share: bool = False
+    coverage: float | None = None  # the share of the points, or of the matches, at which a reference measured it
 
     def __str__(self) -> str:
         """The size; with the sigma if that reaches its first digit, and as a bound if it is not significant."""
         size = abs(self.value)
         if not self.sigma or 10.0 * self.sigma < size:
-            return format_metres(size)
-        bound = format_bound(size, self.sigma)
-        return f"under {bound} m" if bound else f"{format_estimate(size, self.sigma)} m"
+            return format_share(size) if self.is_share else format_metres(size)
+        factor, unit = (100.0, "%") if self.is_share else (1.0, "m")
+        # An RMSE is never zero, however few checkpoints give it.
+        if self.source is not Evidence.CHECKPOINTS and (bound := format_bound(factor * size, factor * self.sigma)):
+            return f"under {bound} {unit}"
+        return f"{format_estimate(factor * size, factor * self.sigma)} {unit}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +87,10 @@ class Assessment:
     shape: ErrorFigure | None = None  # of a height, without the shift, turn, tilt and scale of the whole map
     local: ErrorFigure | None = None  # of a height, against the points around it
     predicted: Mapping[str, ErrorFigure] = field(default_factory=dict, hash=False)  # also of what was measured
+    scale: ErrorFigure | None = None  # of the whole map, as a share
+    depth: ErrorFigure | None = None  # along its ray, as a share
+    relative_depth: ErrorFigure | None = None  # the same without what all depths share; only measured
+    measured: Mapping[str, ErrorFigure] = field(default_factory=dict, hash=False)  # also those too rough to lead
 
     def to_json(self) -> dict[str, Any]:
         """The JSON object."""
@@ -96,6 +109,8 @@ class Assessment:
         """Whether one of the figures was measured, and how."""
         if figure.source is Evidence.CHECKPOINTS:
             return f"measured at {pluralize(self.checkpoints, 'checkpoint')}"
+        if figure.coverage is not None and figure.coverage < LEAST_SCORED:
+            return f"measured against the reference on {format_share(figure.coverage)} of the map"
         return "measured against the reference" if figure.source is Evidence.REFERENCE else "predicted"
 
 
@@ -110,17 +125,20 @@ def assess(facts: RunFacts, checkpoints: Mapping[str, Any] | None = None) -> Ass
     found = Assessment(has_unit=facts.ingest.has_unit, remarks=tuple(_list_remarks(facts)))
     if facts.fuse.accuracy is None or is_unusable(judge_run(facts)):
         return found
-    found = replace(found, predicted=_predict(facts, facts.fuse.accuracy))
-    predicted = _predict(facts, facts.fuse.accuracy, _measure_scatter(facts))
-    figures: dict[str, Any] = predicted | _measure_by_reference(facts, predicted)
+    predicted = _predict(facts, facts.fuse.accuracy)
+    measured = _measure_by_reference(facts)
     if checked := max(
         filter(None, (facts.score.checkpoints, facts.refine.checkpoints)), key=lambda one: one.n, default=None
     ):
-        figures |= _measure_by_checkpoints(checked, figures, facts.score.reference_sigma_m) | {"checkpoints": checked.n}
+        rivals = {} if describe_small_score(facts) else measured
+        measured |= _measure_by_checkpoints(checked, rivals, facts.score.reference_sigma_m)
+        found = replace(found, checkpoints=checked.n)
+    leading = {name: figure for name, figure in measured.items() if not _only_confirms(figure, predicted.get(name))}
+    figures: dict[str, Any] = predicted | leading
     if "worst" in figures and figures["worst"].value < figures["within"].value:
         # A larger typical error has refuted this prediction.
         del figures["worst"]
-    return replace(found, **figures)
+    return replace(found, predicted=predicted, measured=measured, **figures)
 
 
 def _list_remarks(facts: RunFacts) -> Iterator[QualityIssue]:
@@ -132,8 +150,10 @@ def _list_remarks(facts: RunFacts) -> Iterator[QualityIssue]:
 
 def would_gain_by_tie(facts: RunFacts) -> bool:
     """Whether the tiles of the score would place the map much better, or give its heights a zero."""
+    if facts.refine.is_tied or not find_reference_kind(facts.score).can_tie:
+        return False
     found = facts.score.registration
-    if facts.refine.is_tied or not found or found.without_datum_m is None or describe_small_score(facts):
+    if not found or found.without_datum_m is None or describe_small_score(facts):
         return False
     shifts = zip((found.horizontal_m, found.up_m), facts.score.reference_sigma_m, strict=True)
     is_off = any(one and abs(one.value) > DOUBTFUL_SIGMAS * math.hypot(one.sigma, sigma_m) for one, sigma_m in shifts)
@@ -146,61 +166,101 @@ def has_place(facts: RunFacts) -> bool:
     return loose is None or loose.by is PlacedBy.POSITIONS
 
 
-def _predict(facts: RunFacts, expected: MapAccuracy, scatter: float | None = None) -> _Figures:
+def _predict(facts: RunFacts, expected: MapAccuracy) -> _Figures:
     values = {"within": expected.within_m, "shape": expected.shape_m, "worst": expected.worst_m}
     values["local"] = expected.local_m
     if has_place(facts):
         values["horizontal"] = expected.horizontal_m
         if facts.refine.is_tied or facts.ingest.height_datum != "unknown":
-            values["vertical"] = math.hypot(expected.shared_m, expected.within_m if scatter is None else scatter)
-    return {name: ErrorFigure(value, Evidence.PREDICTION) for name, value in values.items() if value is not None}
+            values["vertical"] = math.hypot(expected.shared_m, expected.within_m)
+    # A map without a unit has no scale that could be wrong.
+    shares = {"scale": expected.scale, "depth": expected.depth} if facts.ingest.has_unit else {}
+    return {
+        name: ErrorFigure(value, Evidence.PREDICTION, is_share=name in shares)
+        for name, value in (values | shares).items()
+        if value is not None
+    }
 
 
-def _measure_scatter(facts: RunFacts) -> float | None:
-    heights = facts.score.heights
-    return heights.sigma_m if heights and can_judge_shape(facts) and not describe_small_score(facts) else None
+def _measure_by_reference(facts: RunFacts) -> _Figures:
+    """What the score found, as far as its kind of reference can show it."""
+    figures = _measure_plan(facts.score) | _measure_heights(facts) | _measure_depths(facts)
+    return _select_shown(figures, find_reference_kind(facts.score))
 
 
-def _measure_by_reference(facts: RunFacts, predicted: _Figures) -> _Figures:
-    score, registered = facts.score, facts.score.registration
-    figures: _Figures = {}
-    if describe_small_score(facts) or not score.heights:
+def _select_shown(figures: _Figures, kind: ReferenceKind) -> _Figures:
+    return {name: figure for name, figure in figures.items() if Quantity(name) in kind.shows}
+
+
+def _measure_plan(score: ScoreFacts) -> _Figures:
+    registered = score.registration or MapRegistration()
+    measure = partial(ErrorFigure, source=Evidence.REFERENCE, coverage=score.scored_share)
+    figures = {}
+    if level := registered.horizontal_m:
+        figures["horizontal"] = measure(level.value, sigma=level.sigma)
+    if scale := registered.scale_percent:
+        figures["scale"] = measure(abs(scale.value) / 100.0, sigma=scale.sigma / 100.0, is_share=True)
+    return figures
+
+
+def _measure_heights(facts: RunFacts) -> _Figures:
+    score = facts.score
+    registered = score.registration or MapRegistration()
+    measure = partial(ErrorFigure, source=Evidence.REFERENCE, coverage=registered.measured_share or score.scored_share)
+    figures = {}
+    if (shape_m := registered.without_datum_m) is not None:
+        figures["shape"] = measure(shape_m)
+        if registered.local_m is not None:
+            # The shape includes it, but the noise of the neighbours may make it seem larger.
+            figures["local"] = measure(min(registered.local_m, shape_m))
+    if not (score.heights and can_judge_shape(facts)):
         return figures
-    is_independent = not score.is_on_board
-    level = registered.horizontal_m if registered and is_independent else None
-    if level and not _only_confirms(level, predicted.get("horizontal")):
-        figures["horizontal"] = ErrorFigure(level.value, Evidence.REFERENCE, level.sigma)
-    if (scatter := _measure_scatter(facts)) is None:
+    figures["within"] = measure(score.heights.sigma_m)
+    if score.height_zero:
         return figures
-    figures["within"] = ErrorFigure(scatter, Evidence.REFERENCE)
-    if registered and registered.without_datum_m is not None:
-        figures["shape"] = ErrorFigure(registered.without_datum_m, Evidence.REFERENCE)
-    if registered and registered.local_m is not None:
-        # The shape includes it, but the noise of the neighbours may make it seem larger.
-        figures["local"] = ErrorFigure(min(registered.local_m, figures["shape"].value), Evidence.REFERENCE)
-    if not is_independent or score.height_zero:
-        return figures
-    shift = ErrorFigure(require(score.heights).shift_m + score.height_removed_m, Evidence.REFERENCE)
-    if registered and (up := registered.up_m):
-        shift = ErrorFigure(up.value, Evidence.REFERENCE, up.sigma)
-    return figures | {"height_shift": shift, "vertical": replace(shift, value=math.hypot(shift.value, scatter))}
+    shift = measure(score.heights.shift_m + score.height_removed_m)
+    if up := registered.up_m:
+        shift = measure(up.value, sigma=up.sigma)
+    vertical = replace(shift, value=math.hypot(shift.value, score.heights.sigma_m))
+    return figures | {"height_shift": shift, "vertical": vertical}
 
 
-def _only_confirms(measured: Estimate, predicted: ErrorFigure | None) -> bool:
-    """Whether a measurement is too rough to show an error as small as the predicted one, and shows none."""
-    return predicted is not None and max(predicted.value, measured.value / 2.0) < measured.sigma
+def _measure_depths(facts: RunFacts) -> _Figures:
+    score = facts.score
+    coverage = score.matches_with_reference / score.matches if score.matches else None
+    measure = partial(ErrorFigure, source=Evidence.REFERENCE, is_share=True, coverage=coverage)
+    checks = {"depth": score.depth, "relative_depth": score.relative_depth}
+    figures = {name: measure(check.measured) for name, check in checks.items() if check}
+    if score.depth_scale and has_known_focal_length(facts):
+        figures["scale"] = measure(abs(score.depth_scale.value), sigma=score.depth_scale.sigma)
+    return figures
+
+
+def _only_confirms(measured: ErrorFigure, predicted: ErrorFigure | None) -> bool:
+    """Whether a reference is too rough to show an error as small as the predicted one, and shows none."""
+    if predicted is None or measured.source is not Evidence.REFERENCE:
+        return False
+    return max(predicted.value, measured.value / 2.0) < (measured.sigma or 0.0)
+
+
+def _measure_rmse(checked: CheckpointErrors) -> tuple[float, float]:
+    """Horizontal and vertical, without the stated sigma of the survey, which the RMSE of ASPRS adds."""
+    if not checked.points:
+        return checked.rmse_h_m, checked.rmse_v_m
+    east, north, up = (fmean(point.error_m[axis] ** 2 for point in checked.points) for axis in range(3))
+    return math.sqrt(east + north), math.sqrt(up)
 
 
 def _measure_by_checkpoints(checked: CheckpointErrors, others: _Figures, reference_m: Sequence[float]) -> _Figures:
     """Their RMSE, unless the reference gives a figure more precisely; `reference_m` are the sigmas of its place."""
     figures = {}
-    rows = ("horizontal", checked.rmse_h_m, 2, reference_m[0]), ("vertical", checked.rmse_v_m, 1, reference_m[1])
+    rmse_h_m, rmse_v_m = _measure_rmse(checked)
+    rows = ("horizontal", rmse_h_m, 2, reference_m[0]), ("vertical", rmse_v_m, 1, reference_m[1])
     for name, rmse_m, axes, of_reference_m in rows:
         share = 1.0 / math.sqrt(2.0 * axes * checked.n)
         other = others.get(name)
         # A few checkpoints may be right by chance, so the larger figure gives their sigma.
-        is_rival = other is not None and other.source is Evidence.REFERENCE
-        if other and is_rival and math.hypot(other.sigma or 0.0, of_reference_m) < share * max(rmse_m, other.value):
+        if other and math.hypot(other.sigma or 0.0, of_reference_m) < share * max(rmse_m, other.value):
             continue
         figures[name] = ErrorFigure(rmse_m, Evidence.CHECKPOINTS, share * rmse_m)
-    return figures
+    return _select_shown(figures, CHECKPOINTS)

@@ -574,6 +574,8 @@ class MapAccuracy(Facts):
     horizontal_m: float | None = None
     worst_share: float
     loose: LoosePiece | None = None
+    scale: float | None = None  # as a share
+    depth: float | None = None  # of the median depth along its ray, as a share
 
 
 class FuseFacts(PointFacts):
@@ -690,6 +692,17 @@ class ErrorSpread(Facts):
     rms_m: float | None = None
 
 
+class ErrorCheck(Facts):
+    """Measured errors beside the sigmas of the same points; see `check_errors`. Both lack the same parts."""
+
+    n: int
+    measured: float  # one sigma, with the error of the reference
+    predicted: float  # the median sigma of the map
+    of_reference: float  # that of the reference
+    within_1_sigma: float  # the share of the errors within both together
+    within_2_sigma: float
+
+
 class RemainingErrors(Facts):
     """The distances of a registered map from the reference."""
 
@@ -714,11 +727,15 @@ class MapRegistration(Facts):
     by_scale_m: Estimate | None = None
     middle_m: Sequence[float] | None = None  # ENU
     remaining: RemainingErrors | None = None
-    # Robust sigmas of the heights without the shift, and without the whole similarity; None without ground or roofs.
+    # Robust sigmas of ground and roofs without the shift, and without the whole similarity; None with too few points.
     without_shift_m: float | None = None
     without_datum_m: float | None = None
     local_m: float | None = None  # the same against the neighbouring points
-    noise_m: float | None = None  # of the reference, which they include
+    noise_m: float | None = None  # the sigma that the fit gives the heights of the reference
+    measured_share: float | None = None  # of the map's points: those on ground and roofs that were compared
+    dome_m: Estimate | None = None  # the middle of these above their rim; negative for a bowl
+    shape_check: ErrorCheck | None = None
+    local_check: ErrorCheck | None = None
     problem: str | None = None  # why the map is not registered
 
     @property
@@ -743,6 +760,8 @@ class ScoreFacts(StageFacts):
     lidar_tiles: dict[str, int] | None = None
     lidar_heights: Sequence[str] = ()
     scan_per_photo: bool = False
+    is_aerial: bool = True  # False for LiDAR in the frame of the poses
+    has_rasters: bool = False
     depth_images: dict[str, Any] | None = None
     correspondence: str | None = None
     baselines: dict[str, BaselineModel] | None = None
@@ -752,6 +771,9 @@ class ScoreFacts(StageFacts):
     frames_that_see_no_truth: Sequence[str] = ()
     heights: HeightErrors | None = None
     within_2_sigma: float | None = None  # the share of the errors of the depths
+    depth: ErrorCheck | None = None  # along the rays, as shares
+    relative_depth: ErrorCheck | None = None  # the same without what all depths share
+    depth_scale: Estimate | None = None  # the share by which all depths are too long
     registration: MapRegistration | None = None
     checkpoints: CheckpointErrors | None = None  # of the points as delivered
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical
@@ -766,12 +788,14 @@ class ScoreFacts(StageFacts):
     @property
     def is_on_board(self) -> bool:
         """Whether the poses of the flight place the reference, so that it shares the shift of the map."""
-        return self.lidar == OWN_SWEEPS or (self.lidar is None and self.depth_images is not None)
+        return self.lidar == OWN_SWEEPS or self.scan_per_photo or (self.lidar is None and self.depth_images is not None)
 
 
 _MEASURED_ERRORS = (
     "heights", "within_2_sigma", "registration", "checkpoints", "scored_share", "height_zero", "height_gap_cause",
+    "depth", "relative_depth", "depth_scale",
 )  # fmt: skip
+_SCORE_WITH_DRAWS = 22  # this version of the stage gave plants and walls random errors of their predicted size
 NO_FIT = "too little of the ground and roofs fits the reference"
 OWN_SWEEPS, NAMED_TILES = "the run's own sweeps", "tiles named"
 
@@ -791,6 +815,16 @@ class ReportFacts(StageFacts):
 
     photos_missing: bool | None = None
     missing_share: float | None = None  # of the site in its preview; only earlier versions recorded it
+
+
+def _drop_draws(score: Json) -> Json:
+    """The facts of an earlier score without the figures that were not purely measured."""
+    registration = score.get("registration") or {}
+    if registration.get("without_datum_m") is None:
+        return score
+    shape_m = registration["remaining"]["heights"]["sigma_m"]
+    measured = {"without_shift_m": None, "without_datum_m": shape_m, "local_m": None}
+    return {**score, "heights": None, "registration": registration | measured}
 
 
 class RunFacts(Facts):
@@ -824,6 +858,8 @@ class RunFacts(Facts):
         present = (records.get("depth") or {}).get("outputs", {}).get("depths", {}).get("sha256")
         if scored and present and scored != present:
             facts["score"] = {key: one for key, one in facts["score"].items() if key not in _MEASURED_ERRORS}
+        if finished.get("score", {}).get("version") == _SCORE_WITH_DRAWS:
+            facts["score"] = _drop_draws(facts["score"])
         return cls.of(facts)
 
     @property

@@ -9,13 +9,15 @@ from enum import StrEnum
 from statistics import median
 
 from pipeline.engine import remarks
-from pipeline.engine._rounding import format_metres
+from pipeline.engine._references import CHECKPOINTS, Quantity, find_reference_kind
+from pipeline.engine._rounding import format_metres, format_share
 from pipeline.engine.causes import OF_SINGLE_POINTS, describe_contradictions
 from pipeline.engine.facts import (
     NO_FIT,
     ControlFit,
     Estimate,
     FlightShift,
+    MapRegistration,
     ModelPlacement,
     ObservationKind,
     PlacedBy,
@@ -52,8 +54,11 @@ MARK_ERROR = 0.001  # of the distance, about three pixels; the marks of surveyed
 _WRONG_SURVEY_ERROR = 0.01  # of the distance; a map with smaller errors still serves many purposes
 _MOST_FAR_CHECKPOINTS = 0.2  # a few that are far off are mistakes in the list; a larger share may be the truth
 _LEAST_WITHIN_TWO_SIGMAS = 0.9045  # of the errors against a reference: 95 %, less what one flight's sample explains
+# Of the errors of one part: with fewer, they are over twice their sigmas. One flight has only one tilt and one dome, so
+# it need not reach 95 %.
+_LEAST_OF_PART = 0.683
 _MOST_CHANGED = 0.3  # of the ground and roofs may differ from a reference that holds the map
-_LEAST_SCORED = 0.5  # of the points; a smaller part does not stand for the map
+LEAST_SCORED = 0.5  # of the points; a smaller part does not stand for the map
 _HELD_OUT = 0.25  # of a map that is tied to a reference; only this part can be scored
 _MOST_NAMES = 8  # more would not be read, and the metadata of some formats are short
 
@@ -241,8 +246,15 @@ def _is_shape_measured(facts: RunFacts) -> bool:
 
 def can_judge_shape(facts: RunFacts) -> bool:
     """Whether the differences to the reference are errors of the map's shape: no unknown shift, and not only crowns."""
+    if Quantity.WITHIN not in find_reference_kind(facts.score).shows:
+        return False
     found = facts.score.registration
     return found is None or not (found.problem == NO_FIT or found.is_by_crowns)
+
+
+def has_known_focal_length(facts: RunFacts) -> bool:
+    """Whether the scale of the depths is that of the map. A wrong focal length changes only the depths."""
+    return all(focal.determined or focal.prior_sigma <= _CALIBRATED_FOCAL for focal in facts.refine.focal_lengths)
 
 
 def _is_known_rig(facts: RunFacts) -> bool:
@@ -278,20 +290,48 @@ def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
     if not measured and expected and expected.local_m and _uncertain_focal_length(facts):
         # The rest is a stretch of a good shape, which that reason names.
         error_m = expected.local_m
+    if facts.score.is_on_board and facts.score.heights:
+        # Such a reference shows a part of the error, so it can only raise the figure.
+        error_m = max(error_m, facts.score.heights.sigma_m)
     found = f"heights {verb} off by more than {100.0 * share:g} % of their distance from the camera"
     return found if distance_m and error_m > share * distance_m else None
 
 
 def _small_sigmas(facts: RunFacts) -> str | None:
-    if not can_judge_shape(facts):
+    found = _find_failed_part(facts) or _find_failed_depths(facts)
+    return found and f"{found}. Check {find_reference_kind(facts.score).to_check}"
+
+
+def _find_failed_part(facts: RunFacts) -> str | None:
+    """Each part has its own test, since a large sigma of one would hide the errors of another."""
+    score = facts.score
+    registered = score.registration or MapRegistration()
+    parts = (
+        ("the shape is", registered.shape_check, format_metres),
+        ("single points are", registered.local_check, format_metres),
+        ("relative depths are", score.relative_depth, format_share),
+    )
+    for subject, check, write in parts:
+        if check and check.within_2_sigma < _LEAST_OF_PART:
+            return (
+                f"{subject} off by over two sigmas at {100.0 * (1.0 - check.within_2_sigma):.0f} % of the measured "
+                f"places (sigma: {write(check.predicted)})"
+            )
+    # Earlier versions have only the prediction of the whole map.
+    shape_m = facts.fuse.accuracy.shape_m if facts.fuse.accuracy else None
+    if registered.shape_check is None and registered.without_datum_m and shape_m:
+        sigma_m = math.hypot(shape_m, registered.noise_m or 0.0)
+        if registered.without_datum_m > DOUBTFUL_SIGMAS * sigma_m:
+            return f"the shape is {format_metres(registered.without_datum_m)} off (predicted: {format_metres(shape_m)})"
+    return None
+
+
+def _find_failed_depths(facts: RunFacts) -> str | None:
+    """All errors together, where no registration has told their parts apart."""
+    score = facts.score
+    if not (score.is_on_board or can_judge_shape(facts)) or (score.registration and score.registration.shape_check):
         return None
-    found, expected = facts.score.registration, facts.fuse.accuracy
-    if found and found.without_datum_m and expected and expected.shape_m:
-        sigma_m = math.hypot(expected.shape_m, found.noise_m or 0.0)
-        if found.without_datum_m > DOUBTFUL_SIGMAS * sigma_m:
-            measured, predicted = map(format_metres, (found.without_datum_m, expected.shape_m))
-            return f"the shape is {measured} off (predicted: {predicted})"
-    if (share := facts.score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
+    if (share := score.within_2_sigma) is None or share >= _LEAST_WITHIN_TWO_SIGMAS:
         return None
     return f"only {100.0 * share:.0f} % of the errors against the reference are within two sigmas (expected: 95 %)"
 
@@ -300,7 +340,7 @@ def describe_small_score(facts: RunFacts) -> str | None:
     """Why the score is no check of the whole map; None if it is one."""
     scored, without = facts.score.scored_share, facts.score.no_reference_share
     possible = _HELD_OUT if facts.refine.reference else 1.0
-    if scored is None or scored >= _LEAST_SCORED * possible:
+    if scored is None or scored >= LEAST_SCORED * possible:
         return None
     found = f"only {100.0 * scored:.1f} % of the points were compared"
     if without is None:
@@ -335,11 +375,13 @@ def _misplaced(facts: RunFacts) -> str | None:
 
     level_m = expected.horizontal_m
     across_m, up_m = facts.score.reference_sigma_m
+    # The tilt and the shape of a map also lift a part of it.
+    height_m = math.hypot(expected.shared_m, expected.within_m) if describe_small_score(facts) else expected.shared_m
     # How far each moves the points, what was predicted for that, and what the reference adds.
     parts = {
         "east_m": (found.east_m, level_m, across_m),
         "north_m": (found.north_m, level_m, across_m),
-        "up_m": (None if facts.score.height_gap_cause else found.up_m, expected.shared_m, up_m),
+        "up_m": (None if facts.score.height_gap_cause else found.up_m, height_m, up_m),
         "turn_deg": (found.by_turn_m, level_m, 0.0),
         "tilt_deg": (found.by_tilt_m, expected.within_m, 0.0),
         "scale_percent": (found.by_scale_m, level_m, 0.0),
@@ -536,7 +578,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     ),
     Doubt.CHECKPOINTS: Finding(
         "At some checkpoints, the map is much further off than predicted.",
-        "Check their marks, coordinates and datum. If these are right, the map is wrong: add control points.",
+        f"Check {CHECKPOINTS.to_check}. If these are right, the map is wrong: add control points.",
         _checkpoints,
         lambda facts: _checkpoints(facts, unusable=True),
     ),
@@ -635,8 +677,7 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
     ),
     Doubt.SIGMAS: Finding(
         "The measured errors are larger than the predicted ones.",
-        "Check the CRS, the height datum and the date of score.lidar. If these are right, rely on the measured errors, "
-        "not on the sigmas.",
+        "If the reference is right, rely on the measured errors, not on the sigmas.",
         _small_sigmas,
     ),
     Remark.LOOSE: Finding(

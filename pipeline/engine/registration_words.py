@@ -9,6 +9,7 @@ from pipeline.engine.facts import MapRegistration
 
 SHIFTS = ("east_m", "north_m", "up_m")
 """The parameters that are lengths."""
+_DOME_SIGMAS = 4.0  # its sigma comes from few sectors, so chance often reaches three
 # The name of each parameter, and its phrases for a positive value, a negative one, and a bound.
 _WORDS = {
     "east_m": ("shift east", "{} m too far east", "{} m too far west", "within {} m east or west"),
@@ -31,6 +32,17 @@ def describe_parameters(found: MapRegistration, *, is_brief: bool = False) -> di
             phrase = positive if one.value > 0.0 else negative
             texts[name] = within.format(bound) if bound else phrase.format(format_estimate(abs(one.value), one.sigma))
     return texts
+
+
+def describe_doming(found: MapRegistration) -> str | None:
+    """A sentence on a dome or a bowl that is significant, and stands out of the scatter of the heights."""
+    dome = found.dome_m
+    if dome is None or abs(dome.value) < max(_DOME_SIGMAS * dome.sigma, found.without_datum_m or 0.0):
+        return None
+    form, side = ("dome", "above") if dome.value > 0.0 else ("bowl", "below")
+    return (
+        f"Against the reference, the map is a {form}: its middle lies {format_metres(abs(dome.value))} {side} its rim."
+    )
 
 
 def describe_registration(found: MapRegistration, *, has_datum: bool = True) -> Iterator[str]:

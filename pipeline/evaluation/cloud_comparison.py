@@ -181,13 +181,17 @@ class PointCloud:
     frame_id: AnyArray | None = None  # (n,) frame with the best view of each fused point; None for LiDAR returns
     labels: AnyArray | None = None  # (n, 2) the class of each fused point, and 1 if it is green
     sigma_local_m: Floats | None = None  # (n,) of the height of each fused point, without what neighbours share
+    sigma_shape_m: Floats | None = None  # (n,) the same without only the datum; NaN for earlier versions
 
     def select(self, rows: AnyArray) -> PointCloud:
         """Some of the points."""
         frame_id = None if self.frame_id is None else self.frame_id[rows]
         labels = None if self.labels is None else self.labels[rows]
         local_m = None if self.sigma_local_m is None else self.sigma_local_m[rows]
-        return PointCloud(self.p_in_enu_m[rows], self.covariance[rows], self.correlated, frame_id, labels, local_m)
+        shape_m = None if self.sigma_shape_m is None else self.sigma_shape_m[rows]
+        return PointCloud(
+            self.p_in_enu_m[rows], self.covariance[rows], self.correlated, frame_id, labels, local_m, shape_m
+        )
 
     def best_seen_from(self, frame_id: str, centre_in_enu_m: Floats, max_range_m: float) -> Bools:
         """(n,) whether a frame has the best view of a point, and its camera is within the range."""
@@ -478,7 +482,8 @@ class FusedPointIndex:
             with table_errors(self.files[i], "points"):
                 dataset = open_dataset(self.files[i])
                 # Earlier versions lack some of them.
-                described = [name for name in ("quality", *CLASS_COLUMNS) if name in dataset.schema.names]
+                wanted = ("quality", "sigma_shape_m", *CLASS_COLUMNS)
+                described = [name for name in wanted if name in dataset.schema.names]
                 scan = dataset.scanner(["x", "y", "z", *COVARIANCE, "frame_id", *described], filter=inside)
                 batches = [batch.take(np.arange(0, len(batch), self.step)) for batch in scan.to_batches()]
                 table = pa.Table.from_batches(batches, scan.projected_schema)
@@ -486,12 +491,13 @@ class FusedPointIndex:
                 is_green = measure_greenness(table) > CLASS_OPTIONS.least_greenness
                 labels = np.column_stack([self.classify(table)[0], is_green])
                 local_m = numpy_column(table, "sigma_local_m" if "sigma_local_m" in described else "sigma_z_m")
-                points.append((*_in_enu(table, transform), labels, local_m))
+                shape_m = numpy_column(table, "sigma_shape_m") if "sigma_shape_m" in described else np.nan * local_m
+                points.append((*_in_enu(table, transform), labels, local_m, shape_m))
         if not points:
             return PointCloud(np.zeros((0, 3)), np.zeros((0, 3, 3)), True, np.zeros(0, object))
-        p, covariance, names, labels, local_m = (np.concatenate(part) for part in zip(*points, strict=True))
+        p, covariance, names, labels, local_m, shape_m = (np.concatenate(part) for part in zip(*points, strict=True))
         close = np.asarray(cKDTree(centres_in_enu_m[:, :2]).query(p[:, :2])[0]) <= reach_m
-        return PointCloud(p, covariance, True, names, labels, local_m).select(close)
+        return PointCloud(p, covariance, True, names, labels, local_m, shape_m).select(close)
 
 
 def _in_enu(table: pa.Table, transform: FrameTransform) -> tuple[Floats, Floats, AnyArray]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from pathlib import Path
 
@@ -40,6 +40,14 @@ class DepthSamples:
     depth_m: Floats  # (n, m) depths; NaN for none
     sigma_m: Floats  # (n, m) predicted sigmas; NaN for none
     kept: Bools  # (n, m) whether the method keeps the depth
+    # (n, m) parts of the sigmas: without the scale that all depths share, and that of the pixels; NaN if unknown
+    own_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))
+    pixel_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))
+
+    def __post_init__(self) -> None:
+        for name in ("own_sigma_m", "pixel_sigma_m"):
+            if getattr(self, name).ndim == 1:
+                object.__setattr__(self, name, np.full(self.sigma_m.shape, np.nan))
 
     @staticmethod
     def empty(methods: tuple[str, ...]) -> DepthSamples:
@@ -57,13 +65,22 @@ class DepthSamples:
 
     def with_methods(self, names: tuple[str, ...], depth_m: Floats) -> DepthSamples:
         """The same samples with depths (n, m) of m further methods, which have no sigma and keep every depth."""
+        unknown = np.full(depth_m.shape, np.nan)
         return replace(
             self,
             methods=(*self.methods, *names),
             depth_m=np.concatenate([self.depth_m, depth_m], axis=1),
-            sigma_m=np.concatenate([self.sigma_m, np.full(depth_m.shape, np.nan)], axis=1),
+            sigma_m=np.hstack([self.sigma_m, unknown]),
+            own_sigma_m=np.hstack([self.own_sigma_m, unknown]),
+            pixel_sigma_m=np.hstack([self.pixel_sigma_m, unknown]),
             kept=np.concatenate([self.kept, has_depth(depth_m, np.ones(depth_m.shape, np.bool_))], axis=1),
         )
+
+    def with_own_sigmas(self, shared_sigma: float) -> DepthSamples:
+        """Derives the unknown `own_sigma_m` from the sigma of the scale that all depths share."""
+        with np.errstate(invalid="ignore", over="ignore"):
+            derived_m = np.fmax(np.sqrt(self.sigma_m**2 - (shared_sigma * self.depth_m) ** 2), self.pixel_sigma_m)
+        return replace(self, own_sigma_m=np.where(np.isnan(self.own_sigma_m), derived_m, self.own_sigma_m))
 
     def for_frame(self, frame: FrameView, seen: FrameReference) -> DepthSamples:
         """The samples of one frame."""
@@ -75,6 +92,7 @@ class DepthSamples:
         return DepthSamples(self.methods, *(getattr(self, name)[rows] for name in _PER_MATCH))
 
 
+_SIGMA_PARTS = ("sigma_own_m", "sigma_pixel_m")  # columns that earlier versions lack
 _PER_MATCH = tuple(field.name for field in fields(DepthSamples) if field.name != "methods")
 
 
@@ -97,6 +115,8 @@ def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
     row = np.lexsort((column, match, pair)).reshape(-1, len(methods))
 
     def values(name: str) -> Floats:
+        if name in _SIGMA_PARTS and name not in depths.column_names:
+            return np.full(row.shape, np.nan)
         return np.asarray(depths[name].to_numpy(), np.float64)[row]
 
     pixels = np.stack([values("u"), values("v")], axis=-1)
@@ -112,6 +132,7 @@ def align_methods(depths: pa.Table, methods: tuple[str, ...]) -> DepthSamples:
         depth,
         values("sigma_depth_m"),
         has_depth(depth, np.asarray(depths["kept"].to_numpy(), np.bool_)[row]),
+        *map(values, _SIGMA_PARTS),
     )
 
 
@@ -137,7 +158,9 @@ class MatchSampleSource:
         """Reads the samples of some frames."""
         ids = pa.array([frame.frame_id for frame in frames])
         with table_errors(self.depths, "depths"):
-            rows = open_dataset(self.depths).to_table(columns=_COLUMNS, filter=pc.field("frame_id").isin(ids))
+            dataset = open_dataset(self.depths)
+            parts = [name for name in _SIGMA_PARTS if name in dataset.schema.names]
+            rows = dataset.to_table(columns=[*_COLUMNS, *parts], filter=pc.field("frame_id").isin(ids))
         return align_methods(rows, self.methods)
 
 
@@ -254,7 +277,8 @@ class DenseSampleSource:
         kept = has_depth(depth, good & np.stack([one.kept for one in by_method], axis=1))
         pair_id, frame_id = (np.full(len(found), name, object) for name in (pair.pair_id, pair.ref))
         parallax = np.degrees(by_method[0].parallax_rad)
-        return DepthSamples(self.methods, pair_id, frame_id, found.ref_px, parallax, depth, sigma, kept)
+        samples = DepthSamples(self.methods, pair_id, frame_id, found.ref_px, parallax, depth, sigma, kept)
+        return replace(samples, pixel_sigma_m=np.column_stack([one.pixel_sigma_m for one in by_method]))
 
     @cached_property
     def _lenses(self) -> dict[str, SeenLens]:

@@ -9,10 +9,21 @@ import numpy as np
 from scipy.spatial import KDTree
 
 from pipeline.engine.facts import Estimate, MapRegistration, RemainingErrors
+from pipeline.evaluation._doming import measure_dome
+from pipeline.evaluation._error_checks import FEWEST_ERRORS, check_errors
 from pipeline.evaluation.metrics import describe_errors
-from pipeline.geometry._datum import height_jacobian
-from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
-from pipeline.refinement.control.registration import ABOUT_EAST, ABOUT_NORTH, EAST, NORTH, SCALE, TURN, UP, Registration
+from pipeline.geometry.arrays import Floats
+from pipeline.refinement.control.registration import (
+    ABOUT_EAST,
+    ABOUT_NORTH,
+    EAST,
+    NORTH,
+    SCALE,
+    TURN,
+    UP,
+    USUAL_LIDAR_M,
+    Registration,
+)
 from pipeline.refinement.control.surface_errors import similarity_terms
 
 # A parameter is determined if its sigma moves the points by less than this share of the distance of the scene.
@@ -50,8 +61,7 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
     if is_known[tilts].all():
         tilt = Estimate(value=_DEG_PER_RAD * math.hypot(*value[tilts]), sigma=_DEG_PER_RAD * math.hypot(*sigma[tilts]))
         high_side_deg = math.degrees(math.atan2(-value[ABOUT_NORTH], value[ABOUT_EAST])) % 360.0
-    by_datum_m = height_jacobian(found.around_m[: len(found.shape_m)]) @ (found.similarity * is_known)
-    return MapRegistration(
+    return _measure_shape(found) | MapRegistration(
         east_m=estimate(EAST),
         north_m=estimate(NORTH),
         up_m=estimate(UP),
@@ -71,9 +81,6 @@ def measure_map_errors(found: Registration, distance_m: float, grid_from_enu: Fl
                 "rough": describe_errors(found.rough_left_m),
             }
         ),
-        without_shift_m=describe_errors(found.shape_m + by_datum_m)["sigma_m"],
-        without_datum_m=describe_errors(found.shape_m)["sigma_m"],
-        local_m=_measure_local_error(found),
         noise_m=found.noise_m or None,
         problem=None,
     )
@@ -84,13 +91,39 @@ def leave_unregistered(problem: str) -> MapRegistration:
     return MapRegistration.of(dict.fromkeys(MapRegistration.model_fields) | {"problem": problem})
 
 
-def _measure_local_error(found: Registration) -> float | None:
-    """The robust sigma of the heights, without what neighbouring points share."""
-    if len(found.shape_m) <= _NEIGHBOURS:
-        return None
-    near = np.asarray(KDTree(found.around_m).query(found.around_m, _NEIGHBOURS + 1)[1])[:, 1:]
-    own_m = found.shape_m - np.median(found.shape_m[near], axis=1)
-    return SIGMA_PER_MAD * float(np.median(np.abs(own_m)))
+def check_map_sigmas(found: Registration, shape_m: Floats, local_m: Floats, stated_m: float | None) -> MapRegistration:
+    """Tests the predicted sigmas (n,) of the registered points where they are measured; `stated_m` is the survey's."""
+    rows = found.measured_rows
+    if len(rows) < FEWEST_ERRORS:
+        return MapRegistration()
+    noise_m = np.maximum(found.survey_sigma_m, stated_m or 0.0)
+    # The strips of a survey have errors that no scatter shows. Neighbours share them, so they belong to the shape.
+    with_strips_m = np.maximum(noise_m, stated_m or USUAL_LIDAR_M)
+    return MapRegistration(
+        shape_check=check_errors(found.shape_m, shape_m[rows], with_strips_m),
+        local_check=check_errors(_list_local_errors(found), local_m[rows], noise_m),
+    )
+
+
+def _measure_shape(found: Registration) -> MapRegistration:
+    """The figures of the points on ground and roofs; all are None if these are too few."""
+    names = "without_shift_m", "without_datum_m", "local_m", "dome_m", "shape_check", "local_check"
+    unknown = MapRegistration.of(dict.fromkeys(names))
+    if len(found.measured_rows) < FEWEST_ERRORS:
+        return unknown
+    return unknown | MapRegistration(
+        without_shift_m=describe_errors(found.within_m)["sigma_m"],
+        without_datum_m=describe_errors(found.shape_m)["sigma_m"],
+        local_m=describe_errors(_list_local_errors(found))["sigma_m"],
+        dome_m=measure_dome(found.around_m[found.measured_rows], found.shape_m),
+    )
+
+
+def _list_local_errors(found: Registration) -> Floats:
+    """(m,) the errors of the measured heights, without what neighbouring points share."""
+    points = found.around_m[found.measured_rows]
+    near = np.asarray(KDTree(points).query(points, _NEIGHBOURS + 1)[1])[:, 1:]
+    return np.asarray(found.shape_m - np.median(found.shape_m[near], axis=1))
 
 
 def _measure_movement(found: Registration, parameters: Sequence[int], axes: Sequence[int]) -> Estimate:

@@ -15,10 +15,12 @@ import pyarrow.parquet as pq
 from scipy.linalg import block_diag
 
 from pipeline.engine.work import Work
+from pipeline.evaluation._ray_errors import RayErrors
+from pipeline.evaluation._relative_errors import PredictedParts
 from pipeline.evaluation.baseline_models import BaselineOptions
 from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.class_scores import class_metrics, sample_class_errors
-from pipeline.evaluation.cloud_comparison import CloudScoring, CloudSums, RandomSample, m3c2_metrics
+from pipeline.evaluation.cloud_comparison import CloudScoring, CloudSums, PointCloud, RandomSample, m3c2_metrics
 from pipeline.evaluation.depth_samples import DenseSampleSource, DepthSamples, MapSampleSource, MatchSampleSource
 from pipeline.evaluation.lidar_depth import ReferenceDepths
 from pipeline.evaluation.metrics import (
@@ -89,6 +91,7 @@ class FrameScore:
     n_behind: int = 0  # number of gross errors of the published method that lie behind the reference
     # (h, 3) some relative sigmas of the reference: scatter, pose and total
     reference_shares: Floats = field(default_factory=lambda: np.zeros((0, 3)))
+    rays: RayErrors | None = None  # of some depths of the published method
 
     @staticmethod
     def of(frame_id: str, scored: ScoredPixels, max_range_m: float, n_matches: int, n_visible: int) -> FrameScore:
@@ -214,11 +217,29 @@ class MapShift:
     covariance: Floats  # (3, 3)
     is_placed: bool  # whether it is determined in the plan; otherwise the poses keep their horizontal errors
 
+    @property
+    def removed_covariance(self) -> Floats:
+        """(3, 3), or (1, 1) of the height if only that is determined."""
+        return self.covariance if self.is_placed else self.covariance[2:, 2:]
+
     def undo(self, view: FrameView) -> FrameView:
         """The frame without this shift."""
-        kept = 3 if self.is_placed else 5
-        covariance = block_diag(view.covariance[:kept, :kept], self.covariance[kept - 3 :, kept - 3 :])
-        return replace(view, pose=replace(view.pose, centre=view.pose.centre - self.shift_m), covariance=covariance)
+        moved = replace(view, pose=replace(view.pose, centre=view.pose.centre - self.shift_m))
+        return _replace_position_error(moved, self.removed_covariance)
+
+
+def _replace_position_error(view: FrameView, covariance: Floats) -> FrameView:
+    """The frame with this covariance (k, k) of the last k axes of its position."""
+    kept = len(view.covariance) - len(covariance)
+    return replace(view, covariance=block_diag(view.covariance[:kept, :kept], covariance))
+
+
+@dataclass(frozen=True, slots=True)
+class _RemovedShift:
+    """What a score has taken out of its errors."""
+
+    parts: PredictedParts | None  # the prediction without it; None without points
+    moved_m: Floats  # (3,) by which the frames were moved back
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,6 +257,10 @@ class ScoringJob:
     held_out_block_m: float | None = None  # if a reference has tied the map: only its unused blocks are scored
     height_sigma_m: float | None = None  # of the height of the reference, if it was moved to that of the map
     registered: MapShift | None = None
+    parts: PredictedParts | None = None
+    middle_m: Floats | None = None  # (3,) where the registration gives the shift; by default the centre of the datum
+    shared_depth_sigma: float = 0.0  # predicted, of the scale of all depths
+    mounting_covariance: Floats | None = None  # (6, 6) replaces that of the poses, if these place the reference too
 
     @property
     def methods(self) -> tuple[str, ...]:
@@ -259,41 +284,56 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
 
     The scores of the `registered` map come last.
     """
+    if job.mounting_covariance is not None:
+        views = [replace(view, covariance=job.mounting_covariance) for view in views]
+    without_height = None
     if job.height_sigma_m is not None:
-        views = [
-            replace(view, covariance=block_diag(view.covariance[:5, :5], [job.height_sigma_m**2])) for view in views
-        ]
-    near, samples = job.reference.near_frames(views), job.samples.for_frames(views)
+        of_height = np.array([[job.height_sigma_m**2]])
+        views = [_replace_position_error(view, of_height) for view in views]
+        without_height = _remove_shift(job, of_height, job.middle_m)
+    near = job.reference.near_frames(views)
     points = job.cloud.near_frames(views) if job.cloud else None
-    # The networks are slow, and their result does not depend on the shift.
-    maps = _depth_maps(job, views)
+    shard = _FrameShard(job, job.samples.for_frames(views), points, _depth_maps(job, views))
+    delivered = shard.score(near, views, without_height, job.registered)
+    # Depth images move with their camera, so control points cannot shift them.
+    if job.shift is None or isinstance(near, DepthImages):
+        return delivered
+    # The shift removes the position error that all frames share, which is by far the larger part.
+    shifted = [_replace_position_error(view, job.shift.covariance) for view in views]
+    middle_m = job.shift.control_m.mean(axis=0) if len(job.shift.control_m) else job.middle_m
+    removed = _remove_shift(job, job.shift.covariance, middle_m)
+    return [*shard.score(near.shifted(job.shift.translation_m), shifted, removed), *delivered]
 
-    def score_depths(
-        views: Sequence[FrameView], seen: Sequence[FrameReference], mine: Sequence[DepthSamples], *, has_table: bool
-    ) -> Scores:
-        frames, tables = [], []
-        for view, reference, own, depth_maps in zip(views, seen, mine, maps, strict=True):
-            scored = _scored_pixels(job, view, reference, own, depth_maps)
-            frames.append(
-                FrameScore.of(view.frame_id, scored, job.max_range_m, len(own.pixels), len(reference.depth_m))
-            )
-            if has_table:
-                tables.append(_table(scored))
-        return Scores(frames, [], [], pa.concat_tables(tables) if has_table else None)
+
+@dataclass(frozen=True, slots=True)
+class _FrameShard:
+    """What the scores of some frames share, wherever the reference is placed."""
+
+    job: ScoringJob
+    samples: DepthSamples | DenseSampleSource | MapSampleSource
+    points: PointCloud | None
+    maps: list[dict[str, Singles]]  # of the baselines, by frame
 
     def score(
+        self,
         near: NearbyReturns | DepthImages,
         views: Sequence[FrameView],
-        shift_covariance: Floats | None = None,
+        removed: _RemovedShift | None,
         registered: MapShift | None = None,
     ) -> list[Scores]:
+        """Against one place of the reference; then those of the `registered` map."""
+        job = self.job
         seen = [near.seen_by(view) for view in views]
-        mine = [samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
-        out = score_depths(views, seen, mine, has_table=True)
-        if not (job.cloud and points and isinstance(near, NearbyReturns)):
+        mine = [self.samples.for_frame(view, reference) for view, reference in zip(views, seen, strict=True)]
+        out = self._score_depths(views, seen, mine, removed, has_table=True)
+        if not (job.cloud and self.points and isinstance(near, NearbyReturns)):
             return [out]
+        parts = removed.parts if removed else None
+        if job.mounting_covariance is not None and job.parts:
+            parts = job.parts.on_rig(views[len(views) // 2].pose.centre, job.mounting_covariance)
+        points = parts.predict_cloud(self.points) if parts else self.points
         returns = [one for one in seen if isinstance(one, FrameReturns)]
-        cloud, m3c2 = job.cloud.score(points, near, returns, shift_covariance, job.held_out_block_m)
+        cloud, m3c2 = job.cloud.score(points, near, returns, None, job.held_out_block_m)
         out.cloud.append(cloud)
         out.m3c2.extend([m3c2] if m3c2 else [])
         own = points.select(job.cloud.find_own(points, returns, job.held_out_block_m))
@@ -302,18 +342,68 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
             return [out]
         # The map moves, so that the returns keep their indexes.
         moved = [replace(one, frame=registered.undo(one.frame)) for one in returns]
-        without = score_depths([one.frame for one in moved], moved, mine, has_table=False)
+        removed = replace(_remove_shift(job, registered.removed_covariance, job.middle_m), moved_m=registered.shift_m)
+        without = self._score_depths([one.frame for one in moved], moved, mine, removed, has_table=False)
         own = replace(own, p_in_enu_m=own.p_in_enu_m - registered.shift_m)
         without.by_class.extend(filter(None, [sample_class_errors(own, near)]))
         return [out, without]
 
-    delivered = score(near, views, registered=job.registered)
-    # Depth images move with their camera, so control points cannot shift them.
-    if job.shift is None or isinstance(near, DepthImages):
-        return delivered
-    # The shift removes the position error that all frames share, which is by far the larger part.
-    shifted = [replace(view, covariance=block_diag(view.covariance[:3, :3], job.shift.covariance)) for view in views]
-    return [*score(near.shifted(job.shift.translation_m), shifted, job.shift.covariance), *delivered]
+    def _score_depths(
+        self,
+        views: Sequence[FrameView],
+        seen: Sequence[FrameReference],
+        mine: Sequence[DepthSamples],
+        removed: _RemovedShift | None,
+        *,
+        has_table: bool,
+    ) -> Scores:
+        frames = []
+        tables = []
+        for view, reference, own, depth_maps in zip(views, seen, mine, self.maps, strict=True):
+            scored = _scored_pixels(self.job, view, reference, own, depth_maps)
+            if removed:
+                scored = _reduce_sigmas(scored, view, removed)
+            frame = FrameScore.of(view.frame_id, scored, self.job.max_range_m, len(own.pixels), len(reference.depth_m))
+            frames.append(replace(frame, rays=_sample_rays(scored, view)))
+            if has_table:
+                tables.append(_table(scored))
+        return Scores(frames, [], [], pa.concat_tables(tables) if has_table else None)
+
+
+def _remove_shift(job: ScoringJob, covariance: Floats, middle_m: Floats | None) -> _RemovedShift:
+    if job.parts is None:
+        return _RemovedShift(None, np.zeros(3))
+    centre = job.parts.datum.centre if middle_m is None else middle_m
+    return _RemovedShift(job.parts.without_shift(centre, covariance), np.zeros(3))
+
+
+def _reduce_sigmas(scored: ScoredPixels, view: FrameView, removed: _RemovedShift) -> ScoredPixels:
+    """The pixels with sigmas that lack the shift, as their errors do. Much of it is the error that all depths share."""
+    samples = scored.samples
+    if removed.parts is None:
+        return replace(scored, samples=replace(samples, sigma_m=samples.own_sigma_m))
+    places = view.pose.centre + removed.moved_m + scored.reference.depth_m[:, None] * scored.rays_in_enu
+    normals = scored.reference.planes(view.camera, samples.pixels) @ view.pose.rotation.T
+    shape_m, datum_m = removed.parts.predict_depths(places, scored.rays_in_enu, normals, samples.pixel_sigma_m.T)
+    sigma_m = np.where(np.isfinite(samples.sigma_m), shape_m.T, np.nan)
+    return replace(scored, samples=replace(samples, sigma_m=sigma_m), pose_sigma_m=datum_m)
+
+
+def _sample_rays(scored: ScoredPixels, view: FrameView) -> RayErrors:
+    rows = np.flatnonzero(scored.samples.kept[:, 0])
+    rows = rows[:: 1 + len(rows) // _HEIGHTS_PER_FRAME]
+    samples = scored.samples.select(rows)
+    true_m = scored.reference.depth_m[rows]
+    planes = scored.reference.select(rows).planes(view.camera, samples.pixels)
+    in_cam = true_m[:, None] * view.camera.rays(samples.pixels)
+    return RayErrors(
+        error=samples.depth_m[:, 0] / true_m - 1.0,
+        sigma=samples.sigma_m[:, 0] / true_m,
+        own_sigma=samples.own_sigma_m[:, 0] / true_m,
+        pose_sigma=scored.pose_sigma_m[rows] / true_m,
+        reference_sigma=np.hypot(scored.reference.spread_m, scored.own_sigma_m)[rows] / true_m,
+        by_mounting=np.hstack([np.cross(in_cam, planes), planes]),
+    )
 
 
 def _depth_maps(job: ScoringJob, views: Sequence[FrameView]) -> list[dict[str, Singles]]:
@@ -337,7 +427,8 @@ def _scored_pixels(
             np.nan_to_num(view.pose.centre + in_cam @ view.pose.rotation.T), job.held_out_block_m
         )
     has = np.flatnonzero(valid)
-    samples, reference = mine.select(has), reference.select(has)
+    samples = mine.select(has).with_own_sigmas(job.shared_depth_sigma)
+    reference = reference.select(has)
     if maps:
         from pipeline.evaluation.baselines import sample_bilinear  # noqa: PLC0415 - as above
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from pipeline.engine.facts import LoosePiece, MapAccuracy, require
 from pipeline.engine.flight_label import FlightLabel
+from pipeline.engine.tables import parquet_files, read_columns
 from pipeline.flight import numpy_column
 from pipeline.geodesy.crs import MetricTransform
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.geometry._datum import UP, DatumCovariance, height_jacobian
+from pipeline.geometry._datum import SCALE, UP, DatumCovariance, height_jacobian
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import rows_by_group
 from pipeline.points.geoparquet import PointDataset, coordinates
@@ -20,6 +23,7 @@ from pipeline.points.selection import WORST_QUALITY
 
 _COLUMNS = ("sigma_x_m", "sigma_y_m", "sigma_local_m", "sigma_shape_m", "depth_m", "frame_id")
 _MOST_POINTS = 200_000
+_DEPTH_STEP = 10  # one in so many is enough for a median
 # A tilt moves all points at once. If it is one sigma, this share of them must be within the stated error.
 _ONE_SIGMA = 0.683
 # The share of the points that count as the worst.
@@ -60,7 +64,19 @@ def summarize_errors(points: PointDataset) -> MapAccuracy:
         horizontal_m=float(np.median(np.hypot(east_m, north_m))),
         worst_share=n_worst / points.rows,
         loose=_find_loose_piece(sample, shape_m, local_m, step),
+        scale=float(np.sqrt(datum.covariance[SCALE, SCALE])),
     )
+
+
+def predict_depth_error(depths: Path, method: str) -> float:
+    """The median sigma of the kept depths of a method, as a share."""
+    shares = []
+    for file in parquet_files(depths):
+        table = read_columns(file, ["method", "kept", "depth_m", "sigma_depth_m"])
+        kept = table.filter(pc.field("kept") & (pc.field("method") == method))
+        share = numpy_column(kept, "sigma_depth_m") / numpy_column(kept, "depth_m")
+        shares.append(share[::_DEPTH_STEP].astype(np.float32))
+    return float(np.median(np.concatenate(shares)))
 
 
 def _find_loose_piece(sample: pa.Table, shape_m: Floats, local_m: Floats, step: int) -> LoosePiece | None:

@@ -5,25 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from pipeline.engine._rounding import format_estimate, format_metres
+from pipeline.engine._references import Quantity, find_reference_kind
+from pipeline.engine._rounding import format_estimate, format_metres, format_share
 from pipeline.engine.assessment import Assessment, Evidence, has_place
 from pipeline.engine.facts import MapRegistration, RunFacts
-from pipeline.engine.findings import can_judge_shape, describe_small_score, find_loose_placement
+from pipeline.engine.findings import LEAST_SCORED, can_judge_shape, describe_small_score, find_loose_placement
 from pipeline.engine.progress import list_first, pluralize
-from pipeline.engine.registration_words import describe_parameters
+from pipeline.engine.registration_words import describe_doming, describe_parameters
 from pipeline.engine.remarks import find_loose_piece
 
 # An error of the whole map above this many times the one within it is worth some advice.
 MUCH = 3.0
 _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
 _HEAD = ("Error (one sigma)", "predicted", "measured")
-# By the figures of an `Assessment`. From the second row on, each includes the next.
+# By the figures of an `Assessment`. From the second row to the fifth, each includes the next.
 ROWS = {
     "horizontal": "Place, horizontal",
     "vertical": "Place, vertical",
     "within": "Shape, with tilt",
     "shape": "Shape",
     "local": "Single point",
+    "scale": "Scale",
+    "depth": "Depth on the ray",
 }
 Row = tuple[str, ...]
 
@@ -41,16 +44,26 @@ def tabulate_accuracy(facts: RunFacts, found: Assessment) -> tuple[Row, ...]:
     """The head and the rows; none for a map without figures."""
     rows = []
     for name, label in ROWS.items():
-        figure = getattr(found, name)
-        is_measured = figure and figure.source is not Evidence.PREDICTION
-        predicted = found.predicted.get(name) if is_measured else figure
-        measured = str(figure) if is_measured else "not measured"
+        predicted = found.predicted.get(name)
         if name == "within" and not has_place(facts):
             predicted = None  # nothing predicts the tilt of such a map
-        if is_measured and figure.source is Evidence.CHECKPOINTS:
-            measured += f" at {pluralize(found.checkpoints, 'checkpoint')}"
-        rows.append((label, str(predicted or "unknown"), measured))
+        rows.append((label, str(predicted or "unknown"), _describe_measured(found, name)))
     return (_HEAD, *rows) if found.within else ()
+
+
+def _describe_measured(found: Assessment, name: str) -> str:
+    figure = found.measured.get(name)
+    text = str(figure)
+    if figure is None and name == "depth":
+        figure = found.relative_depth
+        text = f"{figure} (relative)"
+    if figure is None:
+        return "not measured"
+    if figure.source is Evidence.CHECKPOINTS:
+        return f"{text} at {pluralize(found.checkpoints, 'checkpoint')}"
+    if figure.coverage is not None and figure.coverage < LEAST_SCORED:
+        return f"{text} on {format_share(figure.coverage)} of the map"
+    return text
 
 
 def list_notes(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
@@ -61,11 +74,20 @@ def list_notes(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
         yield AccuracyNote("Datum", datum)
     if shift := _describe_shift(facts, found):
         yield AccuracyNote("Shift", shift)
+    if doming := describe_doming(facts.score.registration or MapRegistration()):
+        yield AccuracyNote("Doming", doming)
     if loose := find_loose_piece(facts):
         yield AccuracyNote("Caution", loose)
     if left := facts.refine.checkpoints_left_out:
         yield AccuracyNote("Checks", f"Not counted, because far off or marked in too few photos: {list_first(left)}.")
     yield from _describe_reference(facts)
+    if found.relative_depth and "depth" not in found.measured:
+        yield AccuracyNote("Depth", "Relative: without the error that all depths share.")
+    yield from _describe_sigma_tests(facts)
+    yield from _describe_prediction(facts, found)
+
+
+def _describe_prediction(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
     if found.worst:
         text = f"In the worst 5 % of the map, heights may be off by {found.worst} or more (predicted)."
         yield AccuracyNote("Worst", text, is_detail=True)
@@ -78,9 +100,11 @@ def list_notes(facts: RunFacts, found: Assessment) -> Iterator[AccuracyNote]:
 
 
 def needs_control(facts: RunFacts, found: Assessment) -> bool:
-    """Whether the place is the weak part of a map. For a loose one, the verdict has the remedy."""
+    """Whether the place is the weak part of a map, and no score shows it. A loose map has its own remedy."""
     expected = facts.fuse.accuracy
     is_free = not (facts.refine.is_tied or find_loose_placement(facts))
+    if facts.score and Quantity.VERTICAL in find_reference_kind(facts.score).shows:
+        return False
     return bool(is_free and expected and found.within and expected.shared_m > MUCH * found.within.value)
 
 
@@ -99,14 +123,13 @@ def _describe_datum(facts: RunFacts, found: Assessment) -> Iterator[str]:
 
 def _describe_shift(facts: RunFacts, found: Assessment) -> str:
     registered = facts.score.registration or MapRegistration()
-    if facts.score.is_on_board:
-        return "Not measured: the reference moves with the camera."
-    if describe_small_score(facts):
-        return ""
+    if (kind := find_reference_kind(facts.score)).mounting:
+        return f"The {kind.name} move with the camera: they show no place or shape."
+    subject = "The compared part" if describe_small_score(facts) else "The map"
     texts = [*describe_parameters(registered, is_brief=True).values()]
     if (shift := found.height_shift) and not registered.up_m:
         texts.append(f"{shift} too {'high' if shift.value > 0.0 else 'low'}")
-    sentences = [f"The map is {', '.join(texts)}."] if texts else []
+    sentences = [f"{subject} is {', '.join(texts)}."] if texts else []
     if registered and (missing := [axis for axis in ("east", "north") if not getattr(registered, f"{axis}_m")]):
         sentences.append(f"The reference does not determine the shift {' and '.join(missing)}.")
     return " ".join(sentences)
@@ -118,18 +141,36 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
     if score.scored_share is not None:
         where = ", in blocks that did not place the map" if fit else ""
         text = f"{_percent(score.scored_share)} of the points were compared with the reference{where}."
-        if score.registration and score.registration.without_datum_m is not None:
-            text += " Those on plants and walls count with their predicted noise."
+        if (registered := score.registration) and registered.measured_share and score.heights:
+            text += f" Heights are measured at the {_percent(registered.measured_share)} on ground and roofs."
         yield AccuracyNote("Checks", text)
     elif fit and fit.check_rmse_m is not None:
         text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."
         yield AccuracyNote("Checks", text)
     if score.registration and score.registration.is_by_crowns:
         yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
-    elif score.heights and can_judge_shape(facts) and not describe_small_score(facts):
+    elif score.heights and can_judge_shape(facts):
         where = " on ground and roofs" if score.registration and score.registration.noise_m else ""
-        text = f"{_percent(score.heights.wrong_share)} of the heights{where} are off by more than 1 m within the map."
+        wrong = _percent(score.heights.wrong_share)
+        text = f"{wrong} of the heights{where} are off by more than 1 m within the map."
         yield AccuracyNote("Outliers", text, is_detail=True)
+
+
+def _describe_sigma_tests(facts: RunFacts) -> Iterator[AccuracyNote]:
+    """The table predicts the whole map. These lines have the prediction for the points that were measured."""
+    registered = facts.score.registration or MapRegistration()
+    parts = (
+        ("Shape", registered.shape_check, format_metres),
+        ("Single point", registered.local_check, format_metres),
+        ("Relative depth", facts.score.relative_depth, format_share),
+    )
+    for name, check, write in parts:
+        if check:
+            text = (
+                f"{name}, where measured: sigma {write(check.predicted)}, and {write(check.of_reference)} of the "
+                f"reference. {_percent(check.within_2_sigma)} of the errors are within two sigmas."
+            )
+            yield AccuracyNote("Test", text, is_detail=True)
 
 
 def _percent(share: float) -> str:

@@ -15,7 +15,7 @@ from pipeline.engine.verdict import Judgement, is_unusable, judge_run
 from pipeline.report._accuracy_table import AccuracyNote, Row, list_notes, needs_control, tabulate_accuracy
 
 _Records = Mapping[str, Mapping[str, Any]]
-_MOST_LINES = 20
+_MOST_LINES = 22
 # With points on less of the site, whole woods or roofs are missing.
 _WELL_COVERED = 0.8
 
@@ -69,6 +69,6 @@ def _compose(records: _Records) -> tuple[Judgement | None, tuple[Row, ...], list
         notes.append(AccuracyNote("Log", overruled))
     if found.within and not facts.dense and judgement.gaps and (judgement.gaps.with_points or 1.0) < _WELL_COVERED:
         notes.append(AccuracyNote("Advice", "To measure more of the site, run again with --dense."))
-    if needs_control(facts, found) and not facts.score:
+    if needs_control(facts, found):
         notes.append(AccuracyNote("Advice", "To place the map better, set refine.control_points or --reference."))
     return label_lengths((judgement, tabulate_accuracy(facts, found), notes), has_unit=found.has_unit)

@@ -436,11 +436,19 @@ def build_other_sections(run: RunData) -> list[Section]:
     return [one for one in found if one.tables or one.figures or one.rows or one.folded]
 
 
+def _shifted_checkpoint_table(metrics: Mapping[str, Any]) -> ReportTable | None:
+    """It gets no statement of accuracy, since the delivered map still has its shift."""
+    table = checkpoint_table(metrics.get("checkpoints")) if metrics.get("without_control") else None
+    note = "Each point is compared using the shift of the others (leave-one-out). The delivered map has that shift."
+    return table and replace(table, caption="The same points without the shift of the map", note=note)
+
+
 def _accuracy_section(run: RunData) -> Section:
     metrics, random = run.metrics or {}, untrained_methods(run)
     tables = (
         *(accuracy_tables(metrics, random) if metrics else ()),
-        checkpoint_table(metrics.get("checkpoints") or delivered_checkpoints(run)),
+        checkpoint_table(delivered_checkpoints(run)),
+        _shifted_checkpoint_table(metrics),
         *control_tables(run.recorded),
         *group_tables(run.recorded),
         control_table(metrics.get("control_points")),

@@ -119,6 +119,8 @@ def headline(numbers: Numbers) -> list[Card]:
     cards.append(Card(relative, "mean relative depth error (AbsRel)", detail))
     one, two = (format_percent(good["calibration"][f"within_{k}_sigma"]) for k in (1, 2))
     detail = f"expected 68 % · within two sigmas {two}, expected 95 %{shift}"
+    if shape := (good.get("registration") or {}).get("shape_check"):
+        detail += f" · of the shape alone, {format_percent(shape['within_2_sigma'])} within two"
     return [*cards, Card(one, "of errors within one sigma", detail)]
 
 

@@ -110,7 +110,7 @@ _STAGES = (
     ),
     Stage(
         "fuse",
-        27,
+        28,
         settings.FuseConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "relative_poses", "pairs", "depths", "images",
          "features"),
@@ -191,7 +191,7 @@ _STAGES = (
     ),
     Stage(
         "score",
-        22,
+        23,
         settings.ScoreConfig,
         ("frames", "refined_cameras", "poses", "pose_covariances", "pairs", "relative_poses", "depths", "points",
          "dense", "images", "sweeps"),
@@ -217,7 +217,7 @@ _STAGES = (
     ),
     Stage(
         "report",
-        27,
+        28,
         settings.ReportConfig,
         ("frames", "refined_cameras", "poses", "pairs", "relative_poses", "matches", "depths", "images", "points",
          "dense", PRODUCTS["surface"], "scores", "sensitivity"),

@@ -178,6 +178,8 @@ def load_lidar_reference(
         lidar_tiles={"given": len(survey.tiles), "used": len(near.tiles)},
         lidar_heights=sorted({transform.height_note for transform in near.transforms().values()}),
         scan_per_photo=reference.per_photo,
+        is_aerial=near.from_above,
+        has_rasters=any(tile.is_raster for tile in near.tiles),
     )
     context.record_facts(facts)
     return reference, near

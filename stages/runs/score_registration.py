@@ -9,12 +9,14 @@ import numpy as np
 
 from pipeline.engine.errors import UsageError
 from pipeline.engine.facts import NO_FIT, Estimate, MapRegistration, ScoreFacts, require
+from pipeline.engine.findings import LEAST_SCORED
 from pipeline.engine.stage import Context
+from pipeline.evaluation._relative_errors import PredictedParts
 from pipeline.evaluation.checkpoints import ReferenceShift, shift_reference
-from pipeline.evaluation.cloud_comparison import FusedPointIndex
+from pipeline.evaluation.cloud_comparison import CloudScoring, FusedPointIndex
 from pipeline.evaluation.height_gap import explain_gap, hides_errors
 from pipeline.evaluation.lidar_store import LidarSurvey
-from pipeline.evaluation.map_errors import leave_unregistered, measure_map_errors
+from pipeline.evaluation.map_errors import check_map_sigmas, leave_unregistered, measure_map_errors
 from pipeline.evaluation.reference import DepthImages, FrameView, LidarReference
 from pipeline.evaluation.scoring import MapShift
 from pipeline.geodesy.crs import CrsTransform, MetricTransform, output_transform
@@ -79,8 +81,9 @@ def register_run(
         return RegisteredMap(leave_unregistered(_NO_POINTS), above_m=rough)
     centre_of = {view.frame_id: view.pose.centre for view in views}
     centres = np.array([*centre_of.values()])
+    n_points = PointDataset(folder).rows
     # A quarter of the blocks is held out.
-    step = 1 + PointDataset(folder).rows // (_MOST_POINTS * (4 if held_out_block_m else 1))
+    step = 1 + n_points // (_MOST_POINTS * (4 if held_out_block_m else 1))
     index = replace(FusedPointIndex.from_folder(folder, survey), step=step)
     cloud = index.near_cameras(centres, reference.max_range_m)
     nowhere = np.full(3, np.nan)
@@ -99,15 +102,38 @@ def register_run(
     returns[:, UP] -= rough.value
     surface = ReferenceSurface(returns, None, distance_m, sigma_m or 0.0, is_laser=True)
     # The covariances of the points are mostly what they share, which is the similarity.
-    own = find_own_covariances(sights[is_used], require(cloud.sigma_local_m)[is_used])
-    if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own)) is None:
+    own = find_own_covariances(sights, require(cloud.sigma_local_m))
+    if (fit := register_map(surface, cloud.p_in_enu_m[is_used], own[is_used])) is None:
         return unfit
+    is_covered = is_used & surface.covers(cloud.p_in_enu_m - fit.shift_m)
+    # A small part does not show the shift in the middle of the whole map, so it gets its own.
+    is_part = is_covered.sum() < LEAST_SCORED * is_used.sum()
+    if is_part and (of_part := register_map(surface, cloud.p_in_enu_m[is_covered], own[is_covered])):
+        fit = of_part
+        is_used = is_covered
     above_m, above_sigma_m = fit.measure_height()
     above = Estimate(value=above_m, sigma=above_sigma_m)
     grid_from_enu = MetricTransform(index.survey.transform(index.crs_wkt)).jacobian(fit.middle_m)[:2, :2]
-    return RegisteredMap(
-        measure_map_errors(fit, distance_m, grid_from_enu), unfit.points, fit, surface.spacing_m, above
-    )
+    used = cloud.select(is_used)
+    errors = measure_map_errors(fit, distance_m, grid_from_enu)
+    errors |= check_map_sigmas(fit, require(used.sigma_shape_m), require(used.sigma_local_m), sigma_m)
+    errors |= MapRegistration(measured_share=min(step * len(fit.measured_rows) / n_points, 1.0))
+    return RegisteredMap(errors, unfit.points, fit, surface.spacing_m, above)
+
+
+def load_predicted_parts(cloud: CloudScoring | None, views: Sequence[FrameView]) -> PredictedParts | None:
+    """What the scored points predict; None without points, or if they have no datum."""
+    if cloud is None or not views:
+        return None
+    index = cloud.points
+    dataset = PointDataset(index.files[0].parent)
+    if dataset.datum is None:
+        return None
+    transform = index.survey.transform(index.crs_wkt)
+    centre = transform.enu_from_crs(dataset.datum.centre)
+    enu_from_crs = np.linalg.inv(MetricTransform(transform).jacobian(centre))
+    sample = replace(cloud, points=replace(index, step=1 + dataset.rows // _MOST_POINTS)).near_frames(views)
+    return PredictedParts.of(sample, dataset.datum.convert(centre, enu_from_crs))
 
 
 def _measure_rough_height(reference: LidarReference, views: Sequence[FrameView]) -> Estimate | None:

@@ -75,6 +75,8 @@ class SurfaceComparison:
     slope_sigma: Floats = field(default_factory=lambda: np.zeros(0))
     # (n,) whether the survey has ground or a roof there, whatever the map shows
     over_plane: Bools = field(default_factory=lambda: np.zeros(0, np.bool_))
+    # (n,) sigma of the survey's height there, by the scatter of its returns
+    survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))
 
     @property
     def on_wall(self) -> Bools:
@@ -139,7 +141,7 @@ class ReferenceSurface:
         planes = fit_heights(near[:, :N_NEAR])
         surface_m = self._find_heights(points[:, :2], near[:, :_CURVED], planes)
         above_m, covered = points[:, 2] - surface_m, reach_m < self._reach_m
-        even = covered & (planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST)
+        even = covered & self._is_smooth(planes)
         relief_m, slope, slope_sigma = self._find_relief(points, planes, fit_heights(near), even)
         upward = np.column_stack([-slope, np.ones(len(points))])
         own_m2 = np.einsum("ni,nij,nj->n", upward, covariance, upward) + planes.scatter**2 / _INDEPENDENT
@@ -163,12 +165,33 @@ class ReferenceSurface:
         same = (np.abs(off_m) < of_one_m) & (np.abs(middle_m) < of_middle_m)
         noise_m = points[:, 2] - trend_m - relief_m
         found = SurfaceComparison(above_m, upward, trend_m, sigma_m, covered, even, even & same, factor, noise_m, none)
-        found = replace(found, slope_sigma=slope_sigma, over_plane=over_plane)
+        survey_sigma_m = planes.scatter / np.sqrt(_INDEPENDENT)
+        found = replace(found, slope_sigma=slope_sigma, over_plane=over_plane, survey_sigma_m=survey_sigma_m)
         levelled = points - np.outer(trend_m, (0.0, 0.0, 1.0))
         self._add_walls(found, levelled, covariance, loose_m)
         self._add_edges(found, levelled, covariance, near)
         found.slope_sigma[found.on_wall] = _TILT
         return found
+
+    def rescale_covariances(self, points: Floats, covariance: Floats) -> Floats:
+        """The covariances (n, 3, 3) of points (n, 3), times the variance factor that they show over ground and roofs.
+
+        Only their scatter among neighbours counts, so the points need not be in their exact place.
+        """
+        near, covered = self.find_neighbours(points, N_NEAR)
+        planes = fit_heights(near)
+        used = covered & self._is_smooth(planes) & (covariance[:, 2, 2] > 0.0)
+        if used.sum() < FEWEST_POINTS:
+            return covariance
+        xy = points[:, :2]
+        differences = np.column_stack([xy, points[:, 2] - planes.height_at(xy)])[used]
+        neighbours = cKDTree(xy[used]).query(xy[used], N_NEAR)[1]
+        stated_m = np.sqrt(covariance[used, 2, 2][neighbours].mean(axis=1))
+        return covariance * measure_noise(fit_heights(differences[neighbours]).scatter / stated_m) ** 2
+
+    def _is_smooth(self, planes: HeightPlanes) -> Bools:
+        """(n,) whether planes through returns are ground or roofs."""
+        return np.asarray((planes.scatter < OUTLIER_SIGMAS * self._noise_m) & (np.hypot(*planes.slope.T) < _STEEPEST))
 
     def _add_walls(self, found: SurfaceComparison, points: Floats, covariance: Floats, loose_m: float) -> None:
         """Rewrites the rows of points on walls that the survey has too. Among flat roofs, only these fix x and y."""

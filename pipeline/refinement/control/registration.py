@@ -12,7 +12,7 @@ from scipy.linalg import eigh
 from scipy.spatial.transform import Rotation
 
 from pipeline.geometry._datum import height_jacobian
-from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Bools, Floats, Ints
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
 from pipeline.refinement.control._form_fit import GROWTH_M, FormFit, fit_forms
 from pipeline.refinement.control.limits import (
@@ -81,12 +81,15 @@ class Registration:
     heights_left_m: Floats  # (h,) of the points on ground and roofs, above the survey
     walls_left_m: Floats  # (w,) of the points on walls, before those of the survey
     fits: bool = True  # whether enough of the map lies on the survey to trust these figures
-    # (n,) errors of all heights without the similarity; see `_list_shape_errors`. Empty if only crowns were compared
+    # (m,) errors of the heights of `measured_rows` without the similarity. Empty if only crowns were compared
     shape_m: Floats = field(default_factory=lambda: np.zeros(0))
     rough_left_m: Floats = field(default_factory=lambda: np.zeros(0))  # (r,) of the points on plants and at edges
     # (p,) heights of all points over ground and roofs of the survey, right or wrong, with the tilt of the map
     over_planes_m: Floats = field(default_factory=lambda: np.zeros(0))
     noise_m: float = 0.0  # of the survey
+    measured_rows: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (m,) the points that it can judge
+    within_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) as `shape_m`, without only the shift
+    survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) of its heights under them
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -103,23 +106,32 @@ def find_own_covariances(sights: Floats, sigma_local_m: Floats) -> Floats:
 
 
 def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
-    """Registers points (n, 3), whose own errors have covariances (n, 3, 3); None if they do not fit the surface."""
-    found = fit_map(surface, points, covariance)
+    """Registers points (n, 3); None if they do not fit the surface.
+
+    The covariances (n, 3, 3) of their own errors are only relative weights, so no result depends on their size.
+    """
+    found = fit_map(surface, points, covariance, estimates_noise=True)
     return found if found and found.fits else None
 
 
 def fit_map(
-    surface: ReferenceSurface, points: Floats, covariance: Floats, *, is_placed: bool = False
+    surface: ReferenceSurface,
+    points: Floats,
+    covariance: Floats,
+    *,
+    is_placed: bool = False,
+    estimates_noise: bool = False,
 ) -> Registration | None:
     """As `register_map`, but with the best similarity even if it fits badly. A map that `is_placed` needs no search."""
     if len(points) < FEWEST_POINTS:
         return None
     start = np.zeros((2, N_SIMILARITY)) if is_placed else _search_place(surface, points, is_wide=True)
-    found = _fit_from(start, surface, points, covariance)
+    found = _fit_from(start, surface, points, covariance, estimates_noise=estimates_noise)
     # Rows of trees or panels also fit far away, but give no unique place.
     is_unique = found and found.fits and np.diag(found.shift_covariance).max() < surface.step_m**2
     if _is_far(start, surface) and not is_unique:
-        return _fit_from(_search_place(surface, points, is_wide=False), surface, points, covariance)
+        start = _search_place(surface, points, is_wide=False)
+        return _fit_from(start, surface, points, covariance, estimates_noise=estimates_noise)
     return found
 
 
@@ -127,7 +139,9 @@ def _is_far(start: Floats, surface: ReferenceSurface) -> bool:
     return bool(np.abs(start[0, :2]).max() > max(SEARCH_M, surface.block_m))
 
 
-def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats) -> Registration | None:
+def _fit_from(
+    start: Floats, surface: ReferenceSurface, points: Floats, covariance: Floats, *, estimates_noise: bool
+) -> Registration | None:
     """`start` is that of `_search_place`."""
     # 1. Find the height.
     middle_m = points.mean(axis=0)
@@ -136,9 +150,12 @@ def _fit_from(start: Floats, surface: ReferenceSurface, points: Floats, covarian
     if len(gaps_m := surface.measure_gaps(middle_m + _undo_similarity(held, around_m))) < FEWEST_POINTS:
         return None
     held[UP] = expected[UP] = np.median(gaps_m)
+    placed = middle_m + _undo_similarity(held, around_m)
+    if estimates_noise:
+        covariance = surface.rescale_covariances(placed, covariance)
 
     # 2. Match all forms.
-    forms = fit_forms(surface, middle_m + _undo_similarity(held, around_m), middle_m - held[:3])
+    forms = fit_forms(surface, placed, middle_m - held[:3])
     if forms is None or forms.likeness < (_FAR_LIKENESS if _is_far(start, surface) else _FORM_LIKENESS):
         return _fit_planes(np.array([held, expected]), surface, points, covariance, None)
     forms = replace(forms, similarity=held + forms.similarity)
@@ -209,13 +226,15 @@ def _fit_planes(
 
     # 5. Free what was held, and add the errors that no number of points averages out.
     similarity, of_similarity = _solve(design, residuals, before, expected, unknown)
-    shape_m = _list_shape_errors(found, left_m, covariance)
-    scatter_m = max(scatter_m, SIGMA_PER_MAD * float(np.median(np.abs(shape_m))))
+    # Where the plants are, the map may be bent more than on its open ground.
+    bend_m = (found.trend_m + left_m - found.above_m)[found.covered & ~found.on_wall]
+    scatter_m = max(scatter_m, SIGMA_PER_MAD * float(np.median(np.abs(bend_m))))
     of_similarity[[EAST, NORTH], [EAST, NORTH]] += (_ASIDE_SHARE * scatter_m) ** 2
     bias_m = scatter_m * np.array([_LIFT_SHARE, _TILT_SHARE, _TILT_SHARE])
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
+    above_m = left_m + height_jacobian(around_m) @ held
     return Registration(
         middle_m=middle_m,
         around_m=around_m,
@@ -227,18 +246,14 @@ def _fit_planes(
         heights_left_m=left_m[is_level],
         walls_left_m=left_m[found.on_wall],
         fits=bool(is_settled and has_height),
-        shape_m=shape_m,
+        shape_m=left_m[is_level] - np.median(left_m[is_level]),
         rough_left_m=left_m[found.covered & ~found.even & ~found.on_wall],
-        over_planes_m=(left_m + height_jacobian(around_m) @ held)[found.over_plane & ~found.on_wall],
+        over_planes_m=above_m[found.over_plane & ~found.on_wall],
         noise_m=surface.sigma_m,
+        measured_rows=np.flatnonzero(is_level),
+        within_m=above_m[is_level] - np.median(above_m[is_level]),
+        survey_sigma_m=found.survey_sigma_m[is_level],
     )
-
-
-def _list_shape_errors(found: SurfaceComparison, left_m: Floats, covariance: Floats) -> Floats:
-    """(n,) as measured on ground and roofs. Other points get the trend of these, and a draw of their own noise."""
-    own_m = np.random.default_rng(0).normal(0.0, np.sqrt(covariance[:, UP, UP]))
-    trend_m = np.where(found.covered & ~found.on_wall, found.trend_m + left_m - found.above_m, 0.0)
-    return np.where(found.even & ~found.on_wall, left_m, trend_m + own_m)
 
 
 def _judge_fit(

@@ -8,7 +8,7 @@ import numpy as np
 
 from pipeline.engine.errors import EmptyResultError, InputError
 from pipeline.engine.facts import ReferenceFit, SimilarityErrors
-from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats, Ints
 from pipeline.refinement.control.datum_shift import measure_gap
 from pipeline.refinement.control.gcp_solver import FEWEST_POINTS as FEWEST_CONTROL_POINTS
 from pipeline.refinement.control.limits import (
@@ -124,7 +124,7 @@ class ReferenceControl:
         tied = problem.ties.seen.frames if problem.ties else np.zeros((0, 2), np.int64)
         held = np.bincount(tied.ravel(), minlength=problem.n_frames) >= FEWEST_CONTROL_POINTS
         is_unused = is_held_out(points, self.surface.block_m)
-        checks_m = found.above_m[fits & ~found.on_wall & is_unused]
+        checks_m = _drop_changes(found.above_m[found.over_plane & ~found.on_wall & is_unused])
         rows = np.flatnonzero((found.unchanged | found.under_edge) & is_unused)
         unused = self._build_ties(problem, state, seen, points, found, rows) if len(rows) >= FEWEST_POINTS else None
         fit = ReferenceFit(
@@ -179,6 +179,13 @@ class ReferenceControl:
                 expected="both at the same place",
                 hint="check the CRS and the height datum of both, or use only one of them",
             )  # fmt: skip
+
+
+def _drop_changes(above_m: Floats) -> Floats:
+    """Height differences (n,) without outliers. Their own scatter sets the limit: a sigma would cap the RMSE."""
+    if not len(above_m):
+        return above_m
+    return above_m[np.abs(above_m) <= OUTLIER_SIGMAS * SIGMA_PER_MAD * np.median(np.abs(above_m))]
 
 
 def _check_similarity(unused: SurfaceTies, problem: BundleProblem, state: AdjustmentState) -> SimilarityErrors:

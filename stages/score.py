@@ -199,7 +199,15 @@ def _align_job(
 def _measure_depths(job: ScoringJob, found: Sequence[Scores], registered: RegisteredMap) -> ScoreFacts:
     """The errors along the rays, as far as the reference shows them."""
     rays = [RayErrors.join([require(frame.rays) for frame in scores.frames]) for scores in found]
-    delivered = rays[bool(job.shift)]
+    smooth = [some.select_smooth() for some in rays]
+    frames = found[-1].frames
+    scored_share = sum(frame.n_scored for frame in frames) / max(sum(frame.n_matches for frame in frames), 1)
+    smooth_share = len(smooth[-1].error) / max(len(rays[-1].error), 1)
+    facts = _check_depths(job, smooth[bool(job.shift)], smooth[-1], registered)
+    return facts | ScoreFacts(measured_depths_share=scored_share * smooth_share)
+
+
+def _check_depths(job: ScoringJob, delivered: RayErrors, moved: RayErrors, registered: RegisteredMap) -> ScoreFacts:
     if isinstance(job.reference, DepthImages):
         return measure_on_rig(delivered, require(DEPTH_IMAGES.mounting))
     if job.reference.per_photo or job.mounting_covariance is not None:
@@ -208,7 +216,7 @@ def _measure_depths(job: ScoringJob, found: Sequence[Scores], registered: Regist
         return ScoreFacts(depth=delivered.check())
     if registered.errors.without_datum_m is None:
         return ScoreFacts()
-    return measure_from_above(delivered if job.height_sigma_m is None else None, rays[-1])
+    return measure_from_above(delivered if job.height_sigma_m is None else None, moved)
 
 
 def _list_registered(job: ScoringJob, found: Sequence[Scores]) -> dict[str, Any] | None:

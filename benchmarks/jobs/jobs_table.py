@@ -15,6 +15,7 @@ from pathlib import Path
 
 from benchmarks.jobs.job_inputs import list_jobs
 from benchmarks.support.measured import measured
+from pipeline.engine.assessment import assess
 from pipeline.engine.facts import Estimate, require
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.verdict import judge_run
@@ -40,6 +41,7 @@ def describe_run(run: Path) -> dict[str, str]:
     facts, records = folder.facts, folder.manifest["stages"]
     metrics = json.loads((run / "scores" / "metrics.json").read_text("utf-8"))
     found, stated = require(facts.score.registration), require(facts.fuse.accuracy)
+    within = assess(facts).measured.get("within")
 
     def beside(error: Estimate | None, stated_m: float | None) -> str:
         return f"{error.value:.2f} ({stated_m:.2f})" if error else "not measured"
@@ -49,7 +51,7 @@ def describe_run(run: Path) -> dict[str, str]:
         "AbsRel": f"{metrics['methods']['epitransfer']['all']['abs_rel']:.4f}",
         "horizontal, m": beside(found.horizontal_m, stated.horizontal_m),
         "vertical, m": beside(found.up_m, stated.shared_m),
-        "within, m": f"{require(facts.score.heights).sigma_m:.2f} ({stated.within_m:.2f})",
+        "within, m": f"{within.value:.2f} ({stated.within_m:.2f})" if within else "not measured",
         "verdict": require(judge_run(facts)).verdict,
         "seconds": ", ".join(f"{name} {records[name]['seconds']:.0f}" for name in STAGES if name in records),
     }

@@ -15,7 +15,7 @@ from pathlib import Path
 import numpy as np
 import pyarrow.parquet as pq
 
-from pipeline.engine._rounding import format_metres
+from pipeline.engine._rounding import format_metres, format_share
 from pipeline.engine.assessment import assess
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
@@ -85,9 +85,13 @@ def _measure_true_errors(example: Path, run: Path) -> dict[str, float]:
     xyz = np.column_stack(pq.read_table(run / "points", columns=["x", "y", "z"]).columns)[known]
     off_m = xyz - true_m[known]
     shift_m = np.median(off_m[:, 2])
-    shape_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)[1][:, 2]
+    similarity, left_m = fit_similarity(xyz - xyz.mean(axis=0), off_m)
+    shape_m = left_m[:, 2]
     heights = {"within": off_m[:, 2] - shift_m, "shape": shape_m, "local": remove_shared(xyz, shape_m)}
     sigmas = {name: SIGMA_PER_MAD * np.median(np.abs(errors_m)) for name, errors_m in heights.items()}
+    depths = scored(run, FlightTruth.of(example), selected_pairs(read_table(run / "pairs.parquet", "pairs")))
+    depth_errors = (depths.depth["epitransfer"] / depths.truth - 1.0)[depths.kept["epitransfer"]]
+    sigmas |= {"scale": abs(similarity[-1]), "depth": np.quantile(np.abs(depth_errors), 0.683)}
     return sigmas | {"horizontal": np.median(np.hypot(*off_m.T[:2])), "vertical": np.hypot(shift_m, sigmas["within"])}
 
 
@@ -96,7 +100,10 @@ def print_verdict(example: Path, run: Path) -> None:
     folder = RunFolder(run)
     true = _measure_true_errors(example, run)
     table = tabulate_accuracy(folder.facts, assess(folder.facts))
-    column = ["true", *(format_metres(true[name]) for name in ROWS)]
+    column = [
+        "true",
+        *(format_share(true[name]) if name in {"scale", "depth"} else format_metres(true[name]) for name in ROWS),
+    ]
     wider = [(*row, cell) for row, cell in zip(table, column, strict=True)]
     text = summarize_run(folder, suggest_next(folder, folder.manifest["stages"], has_exports=False))
     show("\n" + text.replace("\n".join(align_columns(table)), "\n".join(align_columns(wider))))

@@ -227,8 +227,7 @@ def _measure_heights(facts: RunFacts) -> _Figures:
 
 def _measure_depths(facts: RunFacts) -> _Figures:
     score = facts.score
-    coverage = score.matches_with_reference / score.matches if score.matches else None
-    measure = partial(ErrorFigure, source=Evidence.REFERENCE, is_share=True, coverage=coverage)
+    measure = partial(ErrorFigure, source=Evidence.REFERENCE, is_share=True, coverage=score.measured_depths_share)
     checks = {"depth": score.depth, "relative_depth": score.relative_depth}
     figures = {name: measure(check.measured) for name, check in checks.items() if check}
     if score.depth_scale and has_known_focal_length(facts):

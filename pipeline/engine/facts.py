@@ -774,6 +774,7 @@ class ScoreFacts(StageFacts):
     depth: ErrorCheck | None = None  # along the rays, as shares
     relative_depth: ErrorCheck | None = None  # the same without what all depths share
     depth_scale: Estimate | None = None  # the share by which all depths are too long
+    measured_depths_share: float | None = None  # of the matches: those on smooth surfaces, which give these three
     registration: MapRegistration | None = None
     checkpoints: CheckpointErrors | None = None  # of the points as delivered
     reference_sigma_m: Sequence[float] = (0.0, 0.0)  # of the place of the tiles: horizontal and vertical

@@ -298,7 +298,7 @@ def _large_error(facts: RunFacts, share: float, verb: str) -> str | None:
 
 
 def _small_sigmas(facts: RunFacts) -> str | None:
-    found = _find_failed_part(facts) or _find_failed_depths(facts)
+    found = _find_failed_part(facts) or _find_failed_scale(facts) or _find_failed_depths(facts)
     return found and f"{found}. Check {find_reference_kind(facts.score).to_check}"
 
 
@@ -324,6 +324,18 @@ def _find_failed_part(facts: RunFacts) -> str | None:
         if registered.without_datum_m > DOUBTFUL_SIGMAS * sigma_m:
             return f"the shape is {format_metres(registered.without_datum_m)} off (predicted: {format_metres(shape_m)})"
     return None
+
+
+def _find_failed_scale(facts: RunFacts) -> str | None:
+    """The sigma of plain GNSS would hide what a wrong scale does to the places of the points."""
+    percent = (facts.score.registration or MapRegistration()).scale_percent
+    predicted = facts.fuse.accuracy.scale if facts.fuse.accuracy else None
+    if percent is None or predicted is None:
+        return None
+    measured = abs(percent.value) / 100.0
+    if measured <= max(WRONG_SIGMAS * math.hypot(predicted, percent.sigma / 100.0), MARK_ERROR):
+        return None
+    return f"the scale is {format_share(measured)} off (predicted: {format_share(predicted)})"
 
 
 def _find_failed_depths(facts: RunFacts) -> str | None:

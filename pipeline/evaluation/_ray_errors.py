@@ -11,10 +11,13 @@ from pipeline.engine._references import RigMounting
 from pipeline.engine.facts import ErrorCheck, Estimate, ScoreFacts
 from pipeline.evaluation._error_checks import FEWEST_ERRORS, check_errors
 from pipeline.geometry.arrays import Floats
+from pipeline.geometry.planes import measure_noise
 from pipeline.geometry.robust_fit import fit_most, geman_mcclure
+from pipeline.refinement.control.limits import OUTLIER_SIGMAS
 
 # An independent error of half the size adds about a tenth to a sigma.
 _NEGLIGIBLE = 0.5
+_SMOOTH_SHARE = 0.001  # of the depth, about a pixel; a photo shows no smaller roughness
 _ROUNDS = 10
 
 
@@ -26,12 +29,20 @@ class RayErrors(NamedTuple):
     own_sigma: Floats  # (n,) without the scale that all depths share
     pose_sigma: Floats  # (n,) from the pose of the camera against the reference
     reference_sigma: Floats  # (n,)
+    roughness: Floats  # (n,) the scatter of the reference across its local plane
     by_mounting: Floats  # (n, 6) derivatives by a rotation (rad) and a shift (m) of the reference, on the camera's axes
 
     @classmethod
     def join(cls, parts: Sequence[RayErrors]) -> RayErrors:
         """Those of at least one frame."""
         return cls(*map(np.concatenate, zip(*parts, strict=True)))
+
+    def select_smooth(self) -> RayErrors:
+        """Those that the reference can judge: on plants, it has no single depth."""
+        if not len(self.error):
+            return self
+        is_smooth = self.roughness < max(OUTLIER_SIGMAS * measure_noise(self.roughness), _SMOOTH_SHARE)
+        return RayErrors(*(column[is_smooth] for column in self))
 
     def check(self) -> ErrorCheck | None:
         """Against the sigmas of the depths."""

@@ -91,17 +91,28 @@ def leave_unregistered(problem: str) -> MapRegistration:
     return MapRegistration.of(dict.fromkeys(MapRegistration.model_fields) | {"problem": problem})
 
 
-def check_map_sigmas(found: Registration, shape_m: Floats, local_m: Floats, stated_m: float | None) -> MapRegistration:
-    """Tests the predicted sigmas (n,) of the registered points where they are measured; `stated_m` is the survey's."""
+def check_map_sigmas(
+    found: Registration, shape_m: Floats, local_m: Floats, sights: Floats, stated_m: float | None
+) -> MapRegistration:
+    """Tests the predicted sigmas (n,) of the registered points where they are measured.
+
+    `sights` (n, 3) are their rays. `stated_m` is the sigma of the survey, if the user gives one.
+    """
     rows = found.measured_rows
     if len(rows) < FEWEST_ERRORS:
         return MapRegistration()
+    # On a slope, the horizontal part of an error shows in the height too.
+    gain = np.sum(found.upward * sights[rows], axis=1) / sights[rows, UP]
+    local_m2 = (gain * local_m[rows]) ** 2
+    shared_m2 = np.maximum(shape_m[rows] ** 2 - local_m[rows] ** 2, 0.0) * np.sum(found.upward**2, axis=1)
     noise_m = np.maximum(found.survey_sigma_m, stated_m or 0.0)
     # The strips of a survey have errors that no scatter shows. Neighbours share them, so they belong to the shape.
     with_strips_m = np.maximum(noise_m, stated_m or USUAL_LIDAR_M)
     return MapRegistration(
-        shape_check=check_errors(found.shape_m, shape_m[rows], with_strips_m),
-        local_check=check_errors(_list_local_errors(found), local_m[rows], noise_m),
+        shape_check=check_errors(
+            found.shape_m - np.median(found.shape_m), np.sqrt(shared_m2 + local_m2), with_strips_m
+        ),
+        local_check=check_errors(_list_local_errors(found), np.sqrt(local_m2), noise_m),
     )
 
 

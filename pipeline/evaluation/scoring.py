@@ -22,7 +22,7 @@ from pipeline.evaluation.checkpoints import ReferenceShift
 from pipeline.evaluation.class_scores import class_metrics, sample_class_errors
 from pipeline.evaluation.cloud_comparison import CloudScoring, CloudSums, PointCloud, RandomSample, m3c2_metrics
 from pipeline.evaluation.depth_samples import DenseSampleSource, DepthSamples, MapSampleSource, MatchSampleSource
-from pipeline.evaluation.lidar_depth import ReferenceDepths
+from pipeline.evaluation.lidar_depth import NEIGHBOURS, ReferenceDepths
 from pipeline.evaluation.metrics import (
     PARALLAX_EDGES_DEG,
     CalibrationSums,
@@ -396,12 +396,15 @@ def _sample_rays(scored: ScoredPixels, view: FrameView) -> RayErrors:
     true_m = scored.reference.depth_m[rows]
     planes = scored.reference.select(rows).planes(view.camera, samples.pixels)
     in_cam = true_m[:, None] * view.camera.rays(samples.pixels)
+    # On a smooth surface, the plane averages the noise of its returns.
+    of_plane_m = scored.reference.spread_m / np.sqrt(NEIGHBOURS)
     return RayErrors(
         error=samples.depth_m[:, 0] / true_m - 1.0,
         sigma=samples.sigma_m[:, 0] / true_m,
         own_sigma=samples.own_sigma_m[:, 0] / true_m,
         pose_sigma=scored.pose_sigma_m[rows] / true_m,
-        reference_sigma=np.hypot(scored.reference.spread_m, scored.own_sigma_m)[rows] / true_m,
+        reference_sigma=np.hypot(of_plane_m, scored.own_sigma_m)[rows] / true_m,
+        roughness=scored.reference.spread_m[rows] / (true_m**2 * np.linalg.norm(planes, axis=1)),
         by_mounting=np.hstack([np.cross(in_cam, planes), planes]),
     )
 

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.engine.errors import InputError
+from pipeline.engine.facts import ScoreFacts
 from pipeline.engine.manifests import MISSING, PRODUCTS, Records
 from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.tables import read_table
@@ -162,6 +163,18 @@ class RunTraits:
     def is_scored_by_lidar(self) -> bool:
         """The reference of the scores is no set of depth images."""
         return not self._setting("score", "depth_images")
+
+    def is_scored_on_board(self) -> bool:
+        """The reference of the scores moves with the camera."""
+        return ScoreFacts.of(self.records["score"].get("facts", {})).is_on_board
+
+    def is_scored_by_survey(self) -> bool:
+        """The reference of the scores is a survey on earth."""
+        return bool(self._ingested.get("origin")) and not self.is_scored_on_board()
+
+    def is_scored_by_points(self) -> bool:
+        """Surveyed points have shifted the reference of the scores."""
+        return bool(self._setting("score", "control_points"))
 
     def is_beyond_scored_range(self) -> bool:
         """The score had the earlier default of its range, which did not reach the corners of the usual photo."""

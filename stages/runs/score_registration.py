@@ -24,7 +24,7 @@ from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geometry.arrays import SIGMA_PER_MAD, Floats
 from pipeline.points.geoparquet import PointDataset
 from pipeline.refinement.control.reference_surface import FEWEST_POINTS, ReferenceSurface, is_held_out
-from pipeline.refinement.control.registration import UP, Registration, find_own_covariances, register_map
+from pipeline.refinement.control.registration import UP, Registration, find_own_covariances, register_map, register_part
 from stages.runs.loading import load_map_facts
 
 # More points do not register a map any better: their neighbours have the same errors.
@@ -108,7 +108,7 @@ def register_run(
     is_covered = is_used & surface.covers(cloud.p_in_enu_m - fit.shift_m)
     # A small part does not show the shift in the middle of the whole map, so it gets its own.
     is_part = is_covered.sum() < LEAST_SCORED * is_used.sum()
-    if is_part and (of_part := register_map(surface, cloud.p_in_enu_m[is_covered], own[is_covered])):
+    if is_part and (of_part := register_part(fit, surface, cloud.p_in_enu_m[is_covered], own[is_covered])):
         fit = of_part
         is_used = is_covered
     above_m, above_sigma_m = fit.measure_height()
@@ -116,7 +116,7 @@ def register_run(
     grid_from_enu = MetricTransform(index.survey.transform(index.crs_wkt)).jacobian(fit.middle_m)[:2, :2]
     used = cloud.select(is_used)
     errors = measure_map_errors(fit, distance_m, grid_from_enu)
-    errors |= check_map_sigmas(fit, require(used.sigma_shape_m), require(used.sigma_local_m), sigma_m)
+    errors |= check_map_sigmas(fit, require(used.sigma_shape_m), require(used.sigma_local_m), sights[is_used], sigma_m)
     errors |= MapRegistration(measured_share=min(step * len(fit.measured_rows) / n_points, 1.0))
     return RegisteredMap(errors, unfit.points, fit, surface.spacing_m, above)
 
@@ -131,7 +131,7 @@ def load_predicted_parts(cloud: CloudScoring | None, views: Sequence[FrameView])
         return None
     transform = index.survey.transform(index.crs_wkt)
     centre = transform.enu_from_crs(dataset.datum.centre)
-    enu_from_crs = np.linalg.inv(MetricTransform(transform).jacobian(centre))
+    enu_from_crs = np.linalg.inv(MetricTransform(transform).jacobian(centre)).astype(np.float64)
     sample = replace(cloud, points=replace(index, step=1 + dataset.rows // _MOST_POINTS)).near_frames(views)
     return PredictedParts.of(sample, dataset.datum.convert(centre, enu_from_crs))
 

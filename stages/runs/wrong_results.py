@@ -34,6 +34,7 @@ RELEASES = {
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
+    "unreleased": Release("Unreleased", {"ingest": 28, "refine": 32, "fuse": 28, "score": 23}),
 }
 
 
@@ -87,6 +88,22 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "scores against tiles or rasters",
+        "**The measured errors of 0.5.0 held predicted ones for plants and walls, and could be far too small.** Sigmas "
+        "kept a shift that the errors had lost, so a bent or noisy map could be `good`",
+        "unreleased", "score", RunTraits.is_scored_by_survey, is_sure=True,
+    ),
+    WrongResult(
+        "scores against depth images or the sweeps of a bag",
+        "**They claimed to measure the tilt, which they cannot show.** A noisy map could be `good`",
+        "unreleased", "score", RunTraits.is_scored_on_board, is_sure=True,
+    ),
+    WrongResult(
+        "reports with `score.control_points`",
+        "**The RMSE at the checkpoints in the HTML report lacked the shift of the map**",
+        "unreleased", "score", RunTraits.is_scored_by_points, is_sure=True,
+    ),
     WrongResult(
         "scores against airborne LiDAR",
         "**The shift of a map counted as an error within it.** Among houses or trees, that shift and the zero of the "

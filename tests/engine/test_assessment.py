@@ -26,10 +26,10 @@ def draw_run(rng):
     facts = {"ingest": {"height_datum": "egm96" if has_datum else "unknown"}, "fuse": {"accuracy": accuracy}}
     true = {
         "horizontal": (level, "prediction"),
-        "within": (scatter, "reference") if is_scored and not is_unfit else (within, "prediction"),
+        "within": (scatter, "reference") if is_scored and not (is_sweep or is_unfit) else (within, "prediction"),
     }
     if has_datum:
-        true["vertical"] = math.hypot(shared, true["within"][0]), "prediction"
+        true["vertical"] = math.hypot(shared, within), "prediction"
     if worst >= true["within"][0]:
         true["worst"] = worst, "prediction"
     if is_scored:
@@ -82,7 +82,7 @@ def test_a_summary_fits_one_screen_and_names_every_reason():
         records["depth"] = {"facts": depth}
         records["ingest"]["facts"]["overruled"] = ["the focal length of a camera"] * rng.integers(9)
         lines = describe_accuracy_in_lines(records, is_brief=True, footer=["next"] * 4)
-        assert len(lines) <= 20
+        assert len(lines) <= 22
         assert max(map(len, lines)) <= 80
         reasons = judge_run(RunFacts.from_records(records)).reasons
         text = " ".join(" ".join(lines).split())
@@ -112,11 +112,11 @@ def test_lengths_have_one_unit_and_two_digits():
     assert texts == ["0.001 m", "0.008 m", "0.10 m", "0.46 m", "1.0 m", "12 m", "350 m"]
 
 
-def test_depth_images_do_not_measure_the_place():
+def test_depth_images_do_not_measure_the_place_or_the_tilt():
     score = {"heights": {"sigma_m": 0.04, "shift_m": 0.002}, "depth_images": {"frames": 9}}
     fuse = {"accuracy": {"shared_m": 1.8, "within_m": 0.1, "worst_share": 0.0}}
     found = assess(RunFacts.of({"fuse": fuse, "score": score}))
-    assert (found.vertical.source, found.within.source, found.height_shift) == ("prediction", "reference", None)
+    assert (found.vertical.source, found.within.source, found.height_shift) == ("prediction", "prediction", None)
 
 
 @pytest.mark.parametrize(("count", "rmse_m", "source"), [(1, 0.02, "reference"), (200, 1.4, "checkpoints")])
@@ -143,7 +143,7 @@ def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("NO_COLOR", "1")
     registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.002}}
-    registration |= {"without_datum_m": 0.024, "local_m": 0.018}
+    registration |= {"without_datum_m": 0.024, "local_m": 0.018, "scale_percent": {"value": 0.04, "sigma": 0.05}}
     registration |= {"east_m": {"value": 0.52, "sigma": 0.04}, "north_m": {"value": -0.31, "sigma": 0.04}}
     facts = {
         "refine": {"frames_refined": 26},
@@ -154,7 +154,7 @@ def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
         # Earlier versions counted the holes of their preview, which is no product.
         "report": {"missing_share": 0.12},
     }
-    facts["fuse"]["accuracy"] |= {"shape_m": 0.03, "local_m": 0.02}
+    facts["fuse"]["accuracy"] |= {"shape_m": 0.03, "local_m": 0.02, "scale": 0.004, "depth": 0.011}
     lines = describe_accuracy_in_lines({stage: {"facts": its} for stage, its in facts.items()}, is_brief=True)
     assert fit_to_terminal("\n".join(lines)) + "\n```" in (DOCS / "accuracy.md").read_text("utf-8")
 

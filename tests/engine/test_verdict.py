@@ -56,6 +56,12 @@ def _checkpoints(*up_m: float, sigma_m: float = 3.0) -> dict[str, Any]:
     return {"checkpoints": {"n": len(points), "rmse_h_m": 0.0, "rmse_v_m": 1.0, "points": points}}
 
 
+def _scaled(percent):
+    """Both sigmas together are 0.5 %."""
+    registration = {"scale_percent": {"value": percent, "sigma": 0.3}}
+    return {"score": {"registration": registration}, "fuse": {"accuracy": _ACCURACY | {"scale": 0.004}}}
+
+
 def _registered(name: str, value: float, sigma: float = 0.0, moved: str = "") -> dict[str, Any]:
     """An RTK map with one error; `moved` names its effect on the points, which has the same number."""
     found = {key: {"value": value, "sigma": sigma} for key in (name, moved) if key}
@@ -164,6 +170,8 @@ _RIG = {"depth": _STRIP, "refine": _focal(0.0, 0.1, 0.2)}
         (_registered("scale_percent", 0.16, moved="by_scale_m"), "check", ["map is off the reference"]),
         (_registered("tilt_deg", 0.59, moved="by_tilt_m"), "good", []),
         (_registered("tilt_deg", 0.61, moved="by_tilt_m"), "check", ["map is off the reference"]),
+        (_scaled(1.9), "good", []),
+        (_scaled(-2.1), "check", ["sigmas too small"]),
         ({"score": {"within_2_sigma": 0.91}}, "good", []),
         ({"score": {"within_2_sigma": 0.9}}, "check", ["sigmas too small"]),
         ({"refine": _control(0.0, 0.19, 0.0, 0.0)}, "good", []),

@@ -35,6 +35,8 @@ FEWEST_POINTS = 30
 _BLOCK_SHARE = 0.3  # width of a block, as a share of the distance of the scene
 _SPACING_SHARE = 0.01  # spacing of returns that is dense enough, as a share of that distance
 N_NEAR = 12  # neighbours that make a plane, or show whether a place is rough or has changed
+_CLEAR = 24  # returns of a plane that reaches beyond the `N_NEAR` ones, to any edge beside them
+_LEAST_NOISE = 0.3  # of the sigma of a survey; an exact model still has curved ground
 _CURVED = 36  # returns of a quadratic, whose height is about as accurate as that of the `N_NEAR` ones
 _WIDE = 96  # returns of a wider plane, which has a better slope on even ground
 _SMOOTH = 1.5  # a wider fit that scatters 1.5 times as much as the returns do has an edge in it
@@ -110,7 +112,7 @@ class ReferenceSurface:
             if not (is_top := find_top_returns(thinned, self.spacing_m, noise_m)).all():
                 noise_m = min(noise_m, self._index(thinned[is_top], mixed[:SAMPLE_POINTS]))
         self.sigma_m = sigma_m or max(noise_m, _SIGMA_SHARE * distance_m, least_sigma_m)
-        self._noise_m = float(np.clip(noise_m, 0.3 * self.sigma_m, 2.0 * self.sigma_m))
+        self._noise_m = float(np.clip(noise_m, _LEAST_NOISE * self.sigma_m, 2.0 * self.sigma_m))
 
     def _index(self, returns: Floats, sample: Floats) -> float:
         """Takes these returns (n, 3); gives their noise at some places (k, 3), m."""
@@ -188,6 +190,18 @@ class ReferenceSurface:
         neighbours = cKDTree(xy[used]).query(xy[used], N_NEAR)[1]
         stated_m = np.sqrt(covariance[used, 2, 2][neighbours].mean(axis=1))
         return covariance * measure_noise(fit_heights(differences[neighbours]).scatter / stated_m) ** 2
+
+    def is_clear(self, points: Floats) -> Bools:
+        """(n,) whether points (n, 3) over planes are clear of edges and low plants. Only the returns decide.
+
+        A fit can use the other points too, but their differences are partly errors of the survey.
+        """
+        near, _ = self._find_returns(points[:, :2], _CLEAR)
+        # Among sparse returns, the noise of the whole survey includes its hedges.
+        noise_m = max(
+            measure_noise(fit_heights(near[:, :N_NEAR]).scatter), _LEAST_NOISE * _SIGMA_SHARE * self.distance_m
+        )
+        return fit_heights(near).scatter < OUTLIER_SIGMAS * noise_m
 
     def _is_smooth(self, planes: HeightPlanes) -> Bools:
         """(n,) whether planes through returns are ground or roofs."""

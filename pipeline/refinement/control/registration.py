@@ -88,8 +88,9 @@ class Registration:
     over_planes_m: Floats = field(default_factory=lambda: np.zeros(0))
     noise_m: float = 0.0  # of the survey
     measured_rows: Ints = field(default_factory=lambda: np.zeros(0, np.int64))  # (m,) the points that it can judge
-    within_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) as `shape_m`, without only the shift
+    within_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) as `shape_m`, but with height and tilt
     survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) of its heights under them
+    upward: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (m, 3) minus its slope there, and 1
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -111,6 +112,16 @@ def register_map(surface: ReferenceSurface, points: Floats, covariance: Floats) 
     The covariances (n, 3, 3) of their own errors are only relative weights, so no result depends on their size.
     """
     found = fit_map(surface, points, covariance, estimates_noise=True)
+    return found if found and found.fits else None
+
+
+def register_part(
+    whole: Registration, surface: ReferenceSurface, points: Floats, covariance: Floats
+) -> Registration | None:
+    """As `register_map`, for some points of a registered map. They start at its place: alone, they may fit others."""
+    start = np.zeros((2, N_SIMILARITY))
+    start[:, :UP] = whole.shift_m[:UP]
+    found = _fit_from(start, surface, points, covariance, estimates_noise=True)
     return found if found and found.fits else None
 
 
@@ -234,6 +245,7 @@ def _fit_planes(
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
+    rows = np.flatnonzero(is_level)[surface.is_clear(moved[is_level])]
     above_m = left_m + height_jacobian(around_m) @ held
     return Registration(
         middle_m=middle_m,
@@ -246,13 +258,14 @@ def _fit_planes(
         heights_left_m=left_m[is_level],
         walls_left_m=left_m[found.on_wall],
         fits=bool(is_settled and has_height),
-        shape_m=left_m[is_level] - np.median(left_m[is_level]),
+        shape_m=left_m[rows],
         rough_left_m=left_m[found.covered & ~found.even & ~found.on_wall],
         over_planes_m=above_m[found.over_plane & ~found.on_wall],
         noise_m=surface.sigma_m,
-        measured_rows=np.flatnonzero(is_level),
-        within_m=above_m[is_level] - np.median(above_m[is_level]),
-        survey_sigma_m=found.survey_sigma_m[is_level],
+        measured_rows=rows,
+        within_m=above_m[rows],
+        survey_sigma_m=found.survey_sigma_m[rows],
+        upward=found.upward[rows],
     )
 
 

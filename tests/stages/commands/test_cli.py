@@ -226,7 +226,7 @@ def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_
     run = copied(small_run, tmp_path / "my run")
     said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
     assert said.startswith("Verdict: good.\n")
-    assert len(said.splitlines()) <= 20
+    assert len(said.splitlines()) <= 22
     assert epitransfer("status", run, cwd=tmp_path).stdout.startswith(said)
     assert (tmp_path / re.search("Open (.*)", said)[1]).is_file()
     assert shlex.split(said.partition(" epitransfer ")[2])[:4] == ["run", "--out", "my run", "--reference"]

@@ -95,7 +95,7 @@ def test_status_says_why_an_earlier_run_should_run_again(archives):
 
 
 def test_a_run_of_today_gets_no_advice(small_run):
-    assert advise(small_run) == {"answer": "no", "made_by": "0.5.0", "reasons": [], "exports": []}
+    assert advise(small_run) == {"answer": "no", "made_by": [*RELEASES.values()][-1].name, "reasons": [], "exports": []}
     assert not re.search(r"\bagain\b", epitransfer("status", small_run).stdout)
 
 

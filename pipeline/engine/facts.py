@@ -733,6 +733,7 @@ class MapRegistration(Facts):
     local_m: float | None = None  # the same against the neighbouring points
     noise_m: float | None = None  # the sigma that the fit gives the heights of the reference
     measured_share: float | None = None  # of the map's points: those on ground and roofs that were compared
+    outlier_share: float | None = None  # of the points over such places: those far off, which the sigmas leave out
     dome_m: Estimate | None = None  # the middle of these above their rim; negative for a bowl
     shape_check: ErrorCheck | None = None
     local_check: ErrorCheck | None = None

@@ -317,6 +317,8 @@ def _find_failed_part(facts: RunFacts) -> str | None:
                 f"{subject} off by over two sigmas at {100.0 * (1.0 - check.within_2_sigma):.0f} % of the measured "
                 f"places (sigma: {write(check.predicted)})"
             )
+    if (share := registered.outlier_share or 0.0) > _MOST_CHANGED:
+        return f"{100.0 * share:.0f} % of the points over ground and roofs are outliers, or the site has changed"
     # Earlier versions have only the prediction of the whole map.
     shape_m = facts.fuse.accuracy.shape_m if facts.fuse.accuracy else None
     if registered.shape_check is None and registered.without_datum_m and shape_m:

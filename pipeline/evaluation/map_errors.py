@@ -118,7 +118,7 @@ def check_map_sigmas(
 
 def _measure_shape(found: Registration) -> MapRegistration:
     """The figures of the points on ground and roofs; all are None if these are too few."""
-    names = "without_shift_m", "without_datum_m", "local_m", "dome_m", "shape_check", "local_check"
+    names = "without_shift_m", "without_datum_m", "local_m", "outlier_share", "dome_m", "shape_check", "local_check"
     unknown = MapRegistration.of(dict.fromkeys(names))
     if len(found.measured_rows) < FEWEST_ERRORS:
         return unknown
@@ -126,6 +126,7 @@ def _measure_shape(found: Registration) -> MapRegistration:
         without_shift_m=describe_errors(found.within_m)["sigma_m"],
         without_datum_m=describe_errors(found.shape_m)["sigma_m"],
         local_m=describe_errors(_list_local_errors(found))["sigma_m"],
+        outlier_share=found.outlier_share,
         dome_m=measure_dome(found.around_m[found.measured_rows], found.shape_m),
     )
 

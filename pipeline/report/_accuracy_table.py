@@ -17,6 +17,7 @@ from pipeline.engine.remarks import find_loose_piece
 # An error of the whole map above this many times the one within it is worth some advice.
 MUCH = 3.0
 _NOTABLE_GROWTH = 1.05  # of the sigmas; less would not show in two digits
+_NOTABLE_OUTLIERS = 0.1  # fewer would hardly change a robust sigma
 _HEAD = ("Error (one sigma)", "predicted", "measured")
 # By the figures of an `Assessment`. From the second row to the fifth, each includes the next.
 ROWS = {
@@ -147,6 +148,9 @@ def _describe_reference(facts: RunFacts) -> Iterator[AccuracyNote]:
     elif fit and fit.check_rmse_m is not None:
         text = f"In blocks that did not place the map, it is {format_metres(fit.check_rmse_m)} from the reference."
         yield AccuracyNote("Checks", text)
+    if score.registration and (share := score.registration.outlier_share):
+        text = f"The figures leave out {_percent(share)} of the heights there: walls, changes or gross errors."
+        yield AccuracyNote("Outliers", text, is_detail=share < _NOTABLE_OUTLIERS)
     if score.registration and score.registration.is_by_crowns:
         yield AccuracyNote("Checks", "Only crowns could be compared. They show neither tilt nor shape.")
     elif score.heights and can_judge_shape(facts):

@@ -143,7 +143,7 @@ def test_the_manual_shows_what_a_terminal_prints(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("NO_COLOR", "1")
     registration = {"horizontal_m": {"value": 0.61, "sigma": 0.047}, "up_m": {"value": 1.487, "sigma": 0.002}}
-    registration |= {"without_datum_m": 0.024, "local_m": 0.018, "scale_percent": {"value": 0.04, "sigma": 0.05}}
+    registration |= {"without_datum_m": 0.024, "local_m": 0.018, "scale_percent": {"value": 0.035, "sigma": 0.05}}
     registration |= {"east_m": {"value": 0.52, "sigma": 0.04}, "north_m": {"value": -0.31, "sigma": 0.04}}
     facts = {
         "refine": {"frames_refined": 26},

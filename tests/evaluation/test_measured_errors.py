@@ -57,6 +57,15 @@ def test_four_times_the_noise_is_measured_and_doubted(tmp_path, kind, plants):
         assert measured[name] == pytest.approx(4.0 * NOISE_M, rel=0.2)
 
 
+@slow
+@pytest.mark.parametrize("share", [0.15, 0.35])
+def test_outliers_are_counted_apart_and_many_are_doubted(tmp_path, share):
+    facts = NoisyMap(outliers=share).score(tmp_path, "tiles")
+    assert facts.score.registration.outlier_share == pytest.approx(share, abs=0.04)
+    assert list_measured(facts)["shape"] == pytest.approx(NOISE_M, rel=0.25)
+    assert ("sigmas too small" in list_doubts(facts)) == (share > 0.3)
+
+
 def check_at_points(noise=1.0, stated=1.0, count=12):
     errors_m = np.random.default_rng(0).normal(0.0, noise * NOISE_M, (count, 3))
     sigma_m = stated * NOISE_M
@@ -132,7 +141,7 @@ def test_a_part_is_shown_with_its_share_unless_it_has_too_few_points(tmp_path):
     assert (figure.value, figure.coverage) == pytest.approx((NOISE_M, 0.3), rel=0.2)
     assert "% of the map" in tabulate_accuracy(facts, assess(facts))[4][2]
     assert list_doubts(facts) == ["little of the map is scored"]
-    facts = NoisyMap(covered=0.045).score(tmp_path / "strip", "tiles")
+    facts = NoisyMap(covered=0.03).score(tmp_path / "strip", "tiles")
     assert not {"vertical", "within", "shape", "local"} & {*list_measured(facts)}
 
 

@@ -69,7 +69,7 @@ def test_every_doubt_is_told_without_settings(numbers, doubt):
 
 def test_a_prediction_is_called_one(small_run):
     table = build_overview(report_numbers(gathered(small_run, "score", "scores"))).table
-    assert [row[2] for row in table] == ["measured"] + ["not measured"] * 5
+    assert [row[2] for row in table] == ["measured"] + ["not measured"] * 7
 
 
 @pytest.mark.slow

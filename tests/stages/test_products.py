@@ -173,7 +173,7 @@ def test_terminal_pages_and_pdf_have_the_same_table_and_coverage(bare_run):
     said = succeed("run", "--out", bare_run, "--set", files, "--jobs", 1).stdout
     gaps, folder = json.loads(succeed("status", bare_run, "--json").stdout)["gaps"], bare_run / "exports"
     printed = " ".join(pypdfium2.PdfDocument(folder / "site/report.pdf")[0].get_textpage().get_text_range().split())
-    table = " ".join(re.search(r"Error \(one sigma.*Single point[^\n]*", said, re.DOTALL)[0].split())
+    table = " ".join(re.search(r"Error \(one sigma.*Depth on the ray[^\n]*", said, re.DOTALL)[0].split())
     for text in (
         " ".join(said.split()),
         printed,

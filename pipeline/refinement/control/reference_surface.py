@@ -36,6 +36,8 @@ _BLOCK_SHARE = 0.3  # width of a block, as a share of the distance of the scene
 _SPACING_SHARE = 0.01  # spacing of returns that is dense enough, as a share of that distance
 N_NEAR = 12  # neighbours that make a plane, or show whether a place is rough or has changed
 _CLEAR = 24  # returns of a plane that reaches beyond the `N_NEAR` ones, to any edge beside them
+_SMOOTHEST_SHARE = 0.02  # of the planes through `N_NEAR` returns
+_SMOOTHEST_SIGMAS = 0.53  # their scatter, by the chi distribution with nine degrees of freedom
 _LEAST_NOISE = 0.3  # of the sigma of a survey; an exact model still has curved ground
 _CURVED = 36  # returns of a quadratic, whose height is about as accurate as that of the `N_NEAR` ones
 _WIDE = 96  # returns of a wider plane, which has a better slope on even ground
@@ -197,10 +199,9 @@ class ReferenceSurface:
         A fit can use the other points too, but their differences are partly errors of the survey.
         """
         near, _ = self._find_returns(points[:, :2], _CLEAR)
-        # Among sparse returns, the noise of the whole survey includes its hedges.
-        noise_m = max(
-            measure_noise(fit_heights(near[:, :N_NEAR]).scatter), _LEAST_NOISE * _SIGMA_SHARE * self.distance_m
-        )
+        # Among sparse returns, most planes of a town span a hedge or a ridge. So the smoothest give the noise.
+        smoothest_m = float(np.quantile(fit_heights(near[:, :N_NEAR]).scatter, _SMOOTHEST_SHARE))
+        noise_m = max(smoothest_m / _SMOOTHEST_SIGMAS, _LEAST_NOISE * _SIGMA_SHARE * self.distance_m)
         return fit_heights(near).scatter < OUTLIER_SIGMAS * noise_m
 
     def _is_smooth(self, planes: HeightPlanes) -> Bools:

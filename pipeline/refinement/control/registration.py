@@ -91,6 +91,7 @@ class Registration:
     within_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) as `shape_m`, but with height and tilt
     survey_sigma_m: Floats = field(default_factory=lambda: np.zeros(0))  # (m,) of its heights under them
     upward: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (m, 3) minus its slope there, and 1
+    outlier_share: float = 0.0  # of the points over clear ground and roofs; `measured_rows` has the others
 
     def measure_height(self) -> tuple[float, float]:
         """How far the compared ground lies above the survey, and its sigma, m."""
@@ -245,7 +246,7 @@ def _fit_planes(
     of_similarity[_IN_HEIGHT, _IN_HEIGHT] += (bias_m / metres_per_unit[_IN_HEIGHT]) ** 2
     of_rivals = _spread_of_rivals(surface.find_rivals(moved[~found.on_wall]), found.upward[is_level])
     of_similarity[:3, :3] += of_rivals
-    rows = np.flatnonzero(is_level)[surface.is_clear(moved[is_level])]
+    rows, outlier_share = _select_measured(surface, moved, found)
     above_m = left_m + height_jacobian(around_m) @ held
     return Registration(
         middle_m=middle_m,
@@ -263,10 +264,26 @@ def _fit_planes(
         over_planes_m=above_m[found.over_plane & ~found.on_wall],
         noise_m=surface.sigma_m,
         measured_rows=rows,
+        outlier_share=outlier_share,
         within_m=above_m[rows],
         survey_sigma_m=found.survey_sigma_m[rows],
         upward=found.upward[rows],
     )
+
+
+def _select_measured(surface: ReferenceSurface, points: Floats, found: SurfaceComparison) -> tuple[Ints, float]:
+    """The rows of the points on clear ground and roofs, and the share of those over such places that are outliers.
+
+    These lie on walls, cars or new houses, or are wrong. The scatter of the others sets the limit, and no sigma.
+    """
+    rows = np.flatnonzero(found.even & ~found.on_wall)
+    rows = rows[surface.is_clear(points[rows])]
+    if not len(rows):
+        return rows, 0.0
+    off_m = (found.above_m - found.trend_m)[rows]
+    off_m = np.abs(off_m - np.median(off_m))
+    is_outlier = off_m > MISTAKE_SIGMAS * SIGMA_PER_MAD * np.median(off_m)
+    return rows[~is_outlier], float(is_outlier.mean())
 
 
 def _judge_fit(

@@ -38,6 +38,7 @@ class NoisyMap:
     plants: float = 0.0  # their share of the site
     dome_m: float = 0.0  # above the corners
     depth_scale: float = 0.0
+    outliers: float = 0.0  # the share of the points that are 2 m too high
     covered: float = 1.0  # the share of the photo's width that has returns
     gap_m: float = 0.0  # of the reference above the map
 
@@ -64,6 +65,7 @@ class NoisyMap:
         radius = np.hypot(*rays.T[:2])
         depth_m = _cast(rays) * (1.0 + self.depth_scale) + self.dome_m * (radius / radius.max()) ** 2
         depth_m += rng.normal(0.0, self.noise * NOISE_M, _COUNT)
+        depth_m[: round(self.outliers * _COUNT)] -= 2.0
         alike = {"pair_id": "f0~f1", "frame_id": "f0", "method": "epitransfer", "kept": True, "reason": ""}
         alike |= {"src_u": 0.0, "src_v": 0.0, "parallax_deg": 9.0}
         alike |= dict.fromkeys(["sigma_own_m", "sigma_pixel_m"], self.stated * NOISE_M)

@@ -192,6 +192,7 @@ def _align_job(
         registered=registered.find_own_shift(heights.height_removed_m),
         parts=load_predicted_parts(job.cloud, views),
         middle_m=registered.fit.middle_m if registered.fit else None,
+        cameras_m=np.mean([view.pose.centre for view in views], axis=0),
         shared_depth_sigma=heights.shared_depth_sigma or 0.0,
     )
 

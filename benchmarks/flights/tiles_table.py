@@ -1,7 +1,7 @@
 """Is every figure of a score true? Flies rendered photos over real LiDAR tiles, and prints each beside its truth.
 
 Half of the pulses of a tile give the surface in the photos, and the others are the reference. Each draw has another
-receiver, lens and gimbal, and changes the reference in another way. `suburb` and `woodland` served for tuning.
+receiver, lens and gimbal, and changes the reference in another way. Only `park` did not serve for tuning.
 Maps that are in OUT are used again.
 """
 

@@ -259,6 +259,7 @@ class ScoringJob:
     registered: MapShift | None = None
     parts: PredictedParts | None = None
     middle_m: Floats | None = None  # (3,) where the registration gives the shift; by default the centre of the datum
+    cameras_m: Floats | None = None  # (3,) the middle of all frames
     shared_depth_sigma: float = 0.0  # predicted, of the scale of all depths
     mounting_covariance: Floats | None = None  # (6, 6) replaces that of the poses, if these place the reference too
 
@@ -300,7 +301,8 @@ def score_frames(job: ScoringJob, views: Sequence[FrameView]) -> list[Scores]:
         return delivered
     # The shift removes the position error that all frames share, which is by far the larger part.
     shifted = [_replace_position_error(view, job.shift.covariance) for view in views]
-    middle_m = job.shift.control_m.mean(axis=0) if len(job.shift.control_m) else job.middle_m
+    # Control points are fitted to the rays of the photos. That places the cameras, and leaves the scale of the map.
+    middle_m = job.cameras_m if len(job.shift.control_m) else job.middle_m
     removed = _remove_shift(job, job.shift.covariance, middle_m)
     return [*shard.score(near.shifted(job.shift.translation_m), shifted, removed), *delivered]
 

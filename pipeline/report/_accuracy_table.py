@@ -57,7 +57,7 @@ def _describe_measured(found: Assessment, name: str) -> str:
     text = str(figure)
     if figure is None and name == "depth":
         figure = found.relative_depth
-        text = f"{figure} (relative)"
+        text = f"{figure} relative"
     if figure is None:
         return "not measured"
     if figure.source is Evidence.CHECKPOINTS:

@@ -141,7 +141,8 @@ def test_a_part_is_shown_with_its_share_unless_it_has_too_few_points(tmp_path):
     assert (figure.value, figure.coverage) == pytest.approx((NOISE_M, 0.3), rel=0.2)
     assert "% of the map" in tabulate_accuracy(facts, assess(facts))[4][2]
     assert list_doubts(facts) == ["little of the map is scored"]
-    facts = NoisyMap(covered=0.03).score(tmp_path / "strip", "tiles")
+    facts = NoisyMap(count=55).score(tmp_path / "few", "tiles")
+    assert facts.score.registration.problem is None
     assert not {"vertical", "within", "shape", "local"} & {*list_measured(facts)}
 
 

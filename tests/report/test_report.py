@@ -471,7 +471,7 @@ def test_headline_and_comparison(whole: RunData) -> None:
     cards = {card.what: card.value for card in headline(found)}
     assert cards["photos mapped"] == "6 / 6"
     assert cards["mean relative depth error (AbsRel)"] == "2.0 %"
-    assert [row[2].partition(" at ")[0] for row in found["table"][1:3]] == ["0.020 m", "0.030 ± 0.003 m"]
+    assert [row[2].partition(" at ")[0] for row in found["table"][1:3]] == ["0.022 m", "0.030 ± 0.003 m"]
     lines = dict(accuracy_lines(found))
     # The random network has the smallest error of all, and no part in any of it.
     assert "ZoeDepth" not in str(lines)

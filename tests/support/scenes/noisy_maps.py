@@ -22,7 +22,6 @@ from tests.support.truth.spoiled_control import write_raster
 
 NOISE_M = 0.04
 SHARED_SIGMA = 0.02  # of all depths, as of an open focal length
-_COUNT = 1500
 _GNSS_M = 1.5
 _CENTRE = np.array([0.0, 0.0, HEIGHT_M])
 _DOWN = np.array([1.0, -1.0, -1.0])  # from the axes of the camera to ENU
@@ -33,6 +32,7 @@ _PLOT_M = 6.0
 class NoisyMap:
     """One photo from straight above."""
 
+    count: int = 1500
     noise: float = 1.0  # in NOISE_M
     stated: float = 1.0  # the factor of all sigmas
     plants: float = 0.0  # their share of the site
@@ -60,12 +60,12 @@ class NoisyMap:
 
     def _write_depths(self, folder):
         rng = np.random.default_rng(0)
-        pixels = rng.uniform(0.0, (CAMERA.width, CAMERA.height), (_COUNT, 2))
+        pixels = rng.uniform(0.0, (CAMERA.width, CAMERA.height), (self.count, 2))
         rays = CAMERA.rays(pixels) * _DOWN
         radius = np.hypot(*rays.T[:2])
         depth_m = _cast(rays) * (1.0 + self.depth_scale) + self.dome_m * (radius / radius.max()) ** 2
-        depth_m += rng.normal(0.0, self.noise * NOISE_M, _COUNT)
-        depth_m[: round(self.outliers * _COUNT)] -= 2.0
+        depth_m += rng.normal(0.0, self.noise * NOISE_M, self.count)
+        depth_m[: round(self.outliers * self.count)] -= 2.0
         alike = {"pair_id": "f0~f1", "frame_id": "f0", "method": "epitransfer", "kept": True, "reason": ""}
         alike |= {"src_u": 0.0, "src_v": 0.0, "parallax_deg": 9.0}
         alike |= dict.fromkeys(["sigma_own_m", "sigma_pixel_m"], self.stated * NOISE_M)
@@ -78,9 +78,13 @@ class NoisyMap:
 
     def _write_points(self, folder, points):
         xyz = _to_grid(points)
-        columns = synthetic_columns(_COUNT) | dict(zip("xyz", xyz.T, strict=True)) | {"frame_id": np.full(_COUNT, "f0")}
+        columns = (
+            synthetic_columns(self.count)
+            | dict(zip("xyz", xyz.T, strict=True))
+            | {"frame_id": np.full(self.count, "f0")}
+        )
         for part, sigma_m in {"local": NOISE_M, "shape": NOISE_M, "x": _GNSS_M, "y": _GNSS_M, "z": _GNSS_M}.items():
-            columns[f"sigma_{part}_m"] = np.full(_COUNT, self.stated * sigma_m, np.float32)
+            columns[f"sigma_{part}_m"] = np.full(self.count, self.stated * sigma_m, np.float32)
         sigmas = self.stated * np.repeat([_GNSS_M, 0.0005], [3, 4])
         datum = {"centre": xyz.mean(axis=0).tolist(), "covariance": np.diag(sigmas**2).tolist()}
         folder.mkdir()

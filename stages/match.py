@@ -18,6 +18,7 @@ from pipeline.engine.stage import Context
 from pipeline.engine.tables import count_rows
 from pipeline.flight import Flight, places_from_table, remove_geoid_slope
 from pipeline.geometry.epipolar import EpipolarTolerance
+from pipeline.matching._matching_size import choose_matching_sizes
 from pipeline.matching.earlier_matches import EarlierMatches, add_keys
 from pipeline.matching.guides import GuidedPair, guide_pairs
 from pipeline.matching.matcher import SearchLimits
@@ -35,7 +36,9 @@ def run(config: MatchConfig, context: Context) -> str:
     flight = add_orientation(context, load_flight(context, "cameras", "pairs", "images"))
     pairs = _guide_pairs(context, flight)
     matcher, band, method = _build_matcher(config, context)
-    keyed = [(pair, digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed])) for pair in pairs]
+    if isinstance(matcher, TrackMatcher):
+        pairs = choose_matching_sizes(context, matcher.tracker, pairs)
+    keyed = [(pair, _digest_pair(method, pair)) for pair in pairs]
     earlier = EarlierMatches.open(context.earlier_files("matches"), (key for _, key in keyed))
     new = [pair for pair, key in keyed if key not in earlier.locations]
     if len(new) < len(pairs):
@@ -74,8 +77,14 @@ def run(config: MatchConfig, context: Context) -> str:
     weights = [one.sha256 for one in band.options.weights]
     context.record_facts(MatchFacts(device=band.options.device, weights=weights, pairs_by_sift=by_sift))
     notes = f", {by_sift} matched by SIFT" if by_sift else ""
+    if smaller := sum(pair.halvings > 0 for pair in pairs):
+        notes += f", {smaller} at a smaller size for lack of fine detail"
     notes += f", {empty} without inliers" if empty else ""
     return f"{inliers} inliers of {found} matches in {pluralize(len(pairs), 'pair')}{notes}"
+
+
+def _digest_pair(method: str, pair: GuidedPair) -> str:
+    return digest_json([method, pair.ref.digest(), pair.src.digest(), pair.is_needed, pair.halvings])
 
 
 def _guide_pairs(context: Context, flight: Flight) -> list[GuidedPair]:

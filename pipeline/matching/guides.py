@@ -35,6 +35,7 @@ class GuidedPair:
     ref: PosedImage
     src: PosedImage
     is_needed: bool  # Whether a slow second try is worth its time
+    halvings: int = 0  # See `Tracker`
 
 
 def guide_pairs(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -87,16 +88,20 @@ class TrackMatcher:
 
     def match(self, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
         """See `PairMatcher.match`."""
+        for halvings, alike in groupby(pairs, lambda pair: pair.halvings):
+            yield from self._track(replace(self.tracker, halvings=halvings), list(alike))
+
+    def _track(self, tracker: Tracker, pairs: Sequence[GuidedPair]) -> Iterator[tuple[Matches, str]]:
         refs = {pair.ref.file for pair in pairs}
         photos = load_pairs(
             [(pair.ref, pair.src) for pair in pairs],
-            lambda image: self.tracker.load(image, self.cache, is_ref=image.file in refs),
+            lambda image: tracker.load(image, self.cache, is_ref=image.file in refs),
             TRACKED_PHOTOS,
         )
         for pair, (ref, src) in zip(pairs, photos, strict=True):
-            tracked = self.tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose))
+            tracked = tracker.match(replace(ref, pose=pair.ref.pose), replace(src, pose=pair.src.pose))
             found = [(drop_hidden_matches(tracked, pair.ref, pair.src), TRACK)]
-            if pair.is_needed and self.tracker.is_lost(ref, found[0][0]):
+            if pair.is_needed and tracker.is_lost(ref, found[0][0]):
                 # SIFT's pyramid takes as much memory as all the rest of a run.
                 release_freed_memory()
                 found += self.fallback.match([pair])

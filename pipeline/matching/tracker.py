@@ -110,6 +110,7 @@ class Tracker:
     scene_m: float  # height above the ground, or distance of a scene without level ground
     ground_m: float | None  # height of the ground, on the axes of the poses; None if there is no level ground
     relief: ReliefOptions | None = RELIEF_OPTIONS  # None matches only the even grid
+    halvings: int = 0  # further ones, for photos that have no detail at the matching size
 
     def load(self, source: PosedImage, cache: Path | None = None, *, is_ref: bool = True) -> TrackedPhoto:
         """Reads and prepares the working copy of a photo."""
@@ -123,13 +124,15 @@ class Tracker:
     ) -> TrackedPhoto:
         """Shrinks a photo (height, width), which may be smaller than its camera; only a ref gets corners."""
         matched, small = (max(0, round(math.log2(max(grey.shape) / px))) for px in (self.max_image_px, _SMALL_PX))
+        matched += self.halvings
         small = max(small, matched)
         levels = [PhotoLevel(np.ascontiguousarray(grey), np.array(grey.shape[::-1]) / (camera.width, camera.height))]
         while len(levels) <= max(matched + 1, small):
             levels.append(levels[-1].halve())
         half = levels[matched + 1]
         corners, further = self._find_corners(levels[matched], half) if is_ref else (np.empty((0, 2)), None)
-        fine = tuple(level.blur() for level in (levels[matched::-1] if self.full_size else [levels[matched]]))
+        with_detail = levels[matched::-1] if self.full_size and not self.halvings else [levels[matched]]
+        fine = tuple(level.blur() for level in with_detail)
         twins = share_of_twins(half, corners)
         return TrackedPhoto(camera, pose, levels[small], half, fine, corners, twins, tie_points, further)
 
@@ -140,7 +143,7 @@ class Tracker:
         spacing = (
             self.spacing_px
             * side_px
-            / math.sqrt(self.max_image_px * min(self.max_image_px, side_px / matched.scale[0]))
+            / math.sqrt(self.max_image_px * min(self.max_image_px, side_px / matched.scale[0]) / 2**self.halvings)
         )
 
         def in_photo(found: Ints) -> Floats:

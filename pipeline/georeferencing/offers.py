@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import numpy as np
 
+from pipeline.engine.facts import require
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, rotation_from_quaternion
 from pipeline.georeferencing.camera_clock import ClockMatch
 from pipeline.georeferencing.camera_pose import camera_poses, photo_attitude
 from pipeline.georeferencing.log_streams import LogStreams
-from pipeline.readers.flight_log import FEEDBACK_SIGMA_S, PositionStream, Subject
+from pipeline.readers.flight_log import FEEDBACK_SIGMA_S, UNIX_EPOCH, PositionStream, Subject
 from pipeline.readers.interpolation import rotations_at
 from pipeline.readers.photos.dji_tags import PhotoAttitude, PhotoPosition, PositionAccuracy, PositionTrust
 from pipeline.readers.photos.mrk import ExposureMark
@@ -24,6 +25,8 @@ _NO_ATTITUDE = (
     "has its position, but neither it nor the photo has the attitude of the camera: add the columns yaw_deg, "
     "pitch_deg, roll_deg (conventions: docs/conventions.md), or use original photos with their tags"
 )
+# Ranks the time in a list above the date of a file, and below an exposure that a log or a mark has recorded.
+_LISTED_TIME_SIGMA_S = 1.0
 HEIGHTS = ("absolute_m", "relative_m", "ellipsoidal_m")
 Vector = tuple[float, float, float]
 
@@ -131,6 +134,38 @@ def offer_row(streams: LogStreams, row: int) -> Offer:
     attitude = photo_attitude(rotation, source) if np.isfinite(rotation).all() else None
     problem = "" if attitude else f"{streams.log.name} {_NO_ATTITUDE}"
     return Offer(streams.log.name, streams, problem, time_source="log name", place=place, attitude=attitude)
+
+
+def offer_rows(
+    streams: LogStreams, rows: Mapping[str, int], photos: Mapping[str, PhotoRecord], clock_offset_s: float
+) -> dict[str, Offer]:
+    """What a list says of the photos that it names, with their times; all by the location of the photo."""
+    offers = {name: offer_row(streams, row) for name, row in rows.items()}
+    dates = {name: date + timedelta(seconds=clock_offset_s) for name in rows if (date := photos[name].time)}
+    for name, time in _read_listed_times(streams, rows, dates).items():
+        source = offers[name].time_source
+        if streams.log.time_base.epoch != "utc" and name in dates:
+            source += f", {photos[name].time_source}"
+        offers[name] = replace(offers[name], time=time, time_source=source, time_sigma_s=_LISTED_TIME_SIGMA_S)
+    return offers
+
+
+def _read_listed_times(
+    streams: LogStreams, rows: Mapping[str, int], dates: Mapping[str, datetime]
+) -> dict[str, datetime]:
+    """Times that count from an unknown start take it from the dates of the files; without these, they are unknown."""
+    time_ns = require(streams.track).time_ns
+    elapsed = {name: timedelta(microseconds=int(time_ns[row]) / 1000) for name, row in rows.items()}
+    if len(set(elapsed.values())) <= max(1, len(elapsed) // 2):
+        # The list has no times, or they are rounded too much to order the photos.
+        return {}
+    starts = [UNIX_EPOCH]
+    if streams.log.time_base.epoch != "utc":
+        starts = sorted(date - elapsed[name] for name, date in dates.items())
+    if not starts:
+        return {}
+    median_start = starts[len(starts) // 2]
+    return {name: median_start + elapsed[name] for name in rows}
 
 
 def offer_track(streams: LogStreams, match: ClockMatch, time_source: str) -> Iterator[Offer | None]:

@@ -30,7 +30,7 @@ from pipeline.georeferencing.exposure_marks import apply_mark
 from pipeline.georeferencing.lever_arms import PositionsOf
 from pipeline.georeferencing.log_streams import LogStreams, select_gimbal
 from pipeline.georeferencing.offer_checks import check_offers, check_same_site
-from pipeline.georeferencing.offers import Offer, offer_mark, offer_row, offer_track
+from pipeline.georeferencing.offers import Offer, offer_mark, offer_rows, offer_track
 from pipeline.georeferencing.pose_choice import PoseChoice, build_record, choose_poses
 from pipeline.readers.files import ImageNames
 from pipeline.readers.photos.mrk import ExposureMark
@@ -100,8 +100,9 @@ class GeoreferencedPhotos:
         if streams.track is None or not streams.track.image_names:
             return
         pairs = []
-        for name, row in _row_by_location(self.as_read, streams.track.image_names).items():
-            self.offers[name].append(offer := offer_row(streams, row))
+        rows = _row_by_location(self.as_read, streams.track.image_names)
+        for name, offer in offer_rows(streams, rows, self.as_read, self.clock_offset_s or 0.0).items():
+            self.offers[name].append(offer)
             if (tagged := self.as_read[name].position) and offer.place and offer.place.position:
                 pairs.append((tagged, offer.place.position))
         check_same_site(pairs, streams.log.name)
@@ -127,7 +128,7 @@ class GeoreferencedPhotos:
                 clock = f"images of {PurePosixPath(self._source(record).log.location).name}", stamp.log_index
             elif record.location in self.marks:
                 clock = "photos with .MRK times", -1
-            elif record.time is not None:
+            elif self.as_read[record.location].time is not None:
                 clock = " ".join(f"photos {record.make} {record.model}".split()), -1
             else:
                 continue

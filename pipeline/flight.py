@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 from pipeline.engine.tables import row_runs
 from pipeline.geodesy.enu import EnuFrame
 from pipeline.geometry._datum import FlightDatum
+from pipeline.geometry._motion import choose_velocities
 from pipeline.geometry.arrays import AnyArray, Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.matches import MatchRays, SeenLens, lens_effects
@@ -24,7 +25,6 @@ from pipeline.geometry.poses import (
     PoseCovariances,
     PoseSigmas,
     RelativePose,
-    velocities,
 )
 from pipeline.geometry.rotations import enu_from_cam, quaternion_from_rotation, rotation_from_quaternion
 from pipeline.images.image_files import ImageFile
@@ -222,11 +222,12 @@ class Flight:
         return [pairs[i] for i in np.unique(np.linspace(0, len(pairs) - 1, _SPREAD_PAIRS).astype(int))] if pairs else []
 
     def velocities(self) -> dict[str, Floats]:
-        """(3,) m/s ENU of every frame, from the logged positions."""
+        """(3,) m/s ENU of every frame: as logged, or else from the logged positions."""
         centres = np.array([pose.centre for pose in self.priors.values()]).reshape(-1, 3)
         times = self.time_s
-        found, _ = velocities(centres, np.array([times[name] for name in self.priors], np.float64))
-        return dict(zip(self.priors, found, strict=True))
+        time_s = np.array([times[name] for name in self.priors], np.float64)
+        velocity_m_s, _ = choose_velocities(list(self.priors.values()), centres, time_s)
+        return dict(zip(self.priors, velocity_m_s, strict=True))
 
     @property
     def time_s(self) -> dict[str, float]:
@@ -296,7 +297,7 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
     common = np.sqrt(np.maximum(total**2 - own**2, 0.0))
     times_ns = table.column("time").cast(pa.int64()).to_pylist()
     offsets = numpy_columns(table, OFFSET_SIGMAS)
-    velocity = np.nan_to_num(numpy_columns(table, _VELOCITY))
+    velocity = numpy_columns(table, _VELOCITY)
     return {
         frame_id: MeasuredPose(
             rotation[i],
@@ -304,7 +305,8 @@ def measured_poses_from_table(table: pa.Table) -> dict[str, MeasuredPose]:
             PoseSigmas(own[i, :3], own[i, 3:]),
             PoseSigmas(common[i, :3], common[i, 3:]),
             np.nan if times_ns[i] is None else times_ns[i] * 1e-9,
-            offsets=None if np.isnan(offsets[i, 0]) else LogOffsets(velocity[i], *offsets[i].tolist()),
+            offsets=None if np.isnan(offsets[i, 0]) else LogOffsets(np.nan_to_num(velocity[i]), *offsets[i].tolist()),
+            velocity_m_s=velocity[i] if np.isfinite(velocity[i]).all() else None,
         )
         for i, frame_id in enumerate(table.column("frame_id").to_pylist())
     }

@@ -64,6 +64,8 @@ MOVED = {
     "pipeline.geometry.lens_residual:residual_shifts": "pipeline._released.functions",
     "pipeline.geometry.matches:SeenLens.effects": "pipeline._released.methods",
     "pipeline.geometry.poses:PoseCovariances.part": "pipeline.geometry.poses:PoseCovariances.subset",
+    "pipeline.geometry.poses:split_legs": "pipeline.geometry._motion",
+    "pipeline.geometry.poses:velocities": "pipeline.geometry._motion",
     "pipeline.geometry.rotations:compose_vectors": "pipeline._released.orientation",
     "pipeline.geometry.tracks:MAX_LINK_PX": "pipeline.geometry.tracks:SAME_POINT_PX",
     "pipeline.geometry.tracks:link_features": "pipeline.geometry.tracks:connect_features",

@@ -70,6 +70,7 @@ class MeasuredPose(CameraPose):
     # Only for a camera that is fixed to a tracked body: its axes forward, right, down (3, 3), and its turn rate (3,)
     body_axes: Floats | None = None
     turn_rad_s: Floats | None = None
+    velocity_m_s: Floats | None = None  # (3,) ENU, if the log or the tags have it
 
     @property
     def receiver_sigma_m(self) -> Floats:
@@ -290,51 +291,3 @@ class PoseCovariances:
         if not known.all():
             raise KeyError(f"no covariance between {' and '.join(names)}")
         return blocks.swapaxes(1, 2).reshape(6 * len(frames), -1)
-
-
-# No survey drone flies faster.
-_FASTEST_M_S = 60.0
-# Velocities are not estimated across longer gaps.
-_LONGEST_GAP_S = 15.0
-_NEIGHBOURS = 2
-
-
-def velocities(centre_m: Floats, time_s: Floats) -> tuple[Floats, Floats]:
-    """Velocities (n, 3) m/s from lines through a few neighbouring positions, and the sigmas of their residuals.
-
-    Two positions are not enough: the drone shakes between exposures by more than they show. The time is NaN if unknown;
-    the velocity is zero without near neighbours.
-    """
-    velocity, rest = np.zeros_like(centre_m), np.full_like(centre_m, np.nan)
-    known = np.flatnonzero(np.isfinite(time_s))
-    order = known[np.argsort(time_s[known], kind="stable")]
-    t, x = time_s[order], centre_m[order]
-    for leg in split_legs(t, x):
-        for i, row in enumerate(order[leg]):
-            rows = leg[max(i - _NEIGHBOURS, 0) : i + _NEIGHBOURS + 1]
-            since = t[rows] - t[rows].mean()
-            if not since @ since > 0.0:
-                continue
-            velocity[row] = since @ x[rows] / (since @ since)
-            step_s = np.diff(t[rows])
-            steps = np.diff(x[rows], axis=0)[step_s > 0.0] / step_s[step_s > 0.0, None]
-            rest[row] = np.sqrt(np.mean((steps - velocity[row]) ** 2, axis=0))
-    # Assume the usual speed if a frame has no neighbours.
-    usual = np.sqrt(np.mean(velocity[np.isfinite(rest[:, 0])] ** 2, axis=0)) if np.isfinite(rest).any() else 0.0
-    return velocity, np.where(np.isfinite(rest), rest, usual)
-
-
-def split_legs(time_s: Floats, centre_m: Floats) -> list[Ints]:
-    """Splits frames in the order of time at gaps, and where two drones flew at the same time."""
-    legs: list[list[int]] = []
-    for i in range(len(time_s)):
-        last = np.array([leg[-1] for leg in legs], np.int64)
-        # Times rounded to seconds may be equal for several frames.
-        within_s = time_s[i] - time_s[last]
-        away_m = np.linalg.norm(centre_m[i] - centre_m[last], axis=1)
-        near = np.flatnonzero((within_s <= _LONGEST_GAP_S) & (away_m <= _FASTEST_M_S * (within_s + 1.0)))
-        if len(near):
-            legs[near[np.argmin(away_m[near])]].append(i)
-        else:
-            legs.append([i])
-    return [np.array(leg) for leg in legs]

@@ -38,6 +38,7 @@ from pipeline.refinement.tie_matches import tabulate_ties
 from schemas import CAMERAS, FIRST_CAMERAS, FIRST_POSES, FRAMES, OVERLAPS, TIE_POINTS
 
 _PLACE = ("latitude_deg", "longitude_deg", "height_m", "geoid_m", "east_m", "north_m", "up_m")
+_VELOCITY = ("velocity_east_m_s", "velocity_north_m_s", "velocity_up_m_s")
 # The facts of ingest that change if nothing places the model.
 _LOCAL_FACTS: dict[str, Any] = {
     "world": LOCAL_WORLD,
@@ -139,7 +140,7 @@ def orient_tables(
     facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
     if placement and placement.by is PlacedBy.NOTHING:
         origin, facts = None, facts | _LOCAL_FACTS
-        rows = [row | dict.fromkeys(_PLACE) | {"height_datum": LOCAL} for row in rows]
+        rows = [row | dict.fromkeys(_PLACE + _VELOCITY) | {"height_datum": LOCAL} for row in rows]
     for row in (row for row in rows if row["frame_id"] in verdicts):
         correct_frame(row, verdicts[row["frame_id"]], found, origin)
     _leave_out_unoriented(rows, problems, found)

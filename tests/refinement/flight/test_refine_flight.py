@@ -13,6 +13,7 @@ from scipy.optimize import least_squares
 from scipy.stats import chi2
 
 from pipeline.flight import Flight, FramePair
+from pipeline.geometry._motion import velocities
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import READOUT, Camera, LensSigmas, adjust_camera, lens_change
 from pipeline.geometry.poses import (
@@ -24,7 +25,6 @@ from pipeline.geometry.poses import (
     joint_covariance,
     relative_jacobian,
     relative_pose_with_covariance,
-    velocities,
 )
 from pipeline.geometry.rotations import gimbal_error_axes, vector_from_rotation
 from pipeline.refinement.feature_tracks import FeatureTracks, PairInliers, TrackShard, build_tracks, tracks_by_ref

@@ -19,7 +19,7 @@ from pipeline.orientation.links import Link
 from pipeline.orientation.options import ALL_RULES, OrientationOptions
 from pipeline.orientation.rotation_averaging import GlobalRotations
 from pipeline.orientation.tracks import NumberedFeatures
-from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends
+from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, scene_distance
 
 # Sigma of the ratio of two baselines, as a share: from the planes of a flat scene, and from the points that both see.
 _RATIO_SIGMAS, _PLANE_PIXELS = (0.1, 0.03), 9
@@ -42,9 +42,15 @@ class FreeNetwork:
 
 
 def position_cameras(
-    links: Sequence[Link], rotations: GlobalRotations, options: OrientationOptions = ALL_RULES
+    links: Sequence[Link],
+    rotations: GlobalRotations,
+    options: OrientationOptions = ALL_RULES,
+    centres_m: Floats | None = None,
 ) -> FreeNetwork:
-    """The poses of a connected part, whose links count the photos from 0."""
+    """The poses of a connected part, whose links count the photos from 0.
+
+    Known centres (n, 3), which may be NaN, give the lengths of their baselines.
+    """
     ends = link_ends(links)
     rotation, votes = rotations.rotation, rotations.weights
     spread = np.maximum([link.spread for link in links], _LEAST_NEARNESS)
@@ -54,6 +60,9 @@ def position_cameras(
         length = np.exp(average_differences(pairs, ratios[:, None], sigmas, votes[pairs].min(axis=1) / sigmas)[0][:, 0])
         rigid = _find_rigid(ends, pairs, sigmas)
     length /= np.median(length / spread)
+    if centres_m is not None and 0.0 < (distance_m := scene_distance(links, centres_m)) < np.inf:
+        known = np.linalg.norm(centres_m[ends[:, 0]] - centres_m[ends[:, 1]], axis=1) / distance_m
+        length = np.where(np.isfinite(known), np.maximum(known, _LEAST_NEARNESS), length)
     baseline = length[:, None] * np.einsum("nij,nj->ni", rotation[ends[:, 0]], [link.direction for link in links])
     sigma = _BASELINE_SIGMA * length * np.hypot(1.0, 3.0 * LEAST_SPREAD / spread)
     centre, shifted = average_differences(ends, baseline, sigma, votes)

@@ -9,13 +9,14 @@ from itertools import compress
 import numpy as np
 
 from pipeline.flight import Flight
+from pipeline.orientation._planar_ambiguity import choose_poses_by_positions
 from pipeline.orientation.link_checks import choose_twins, count_votes, screen_links
 from pipeline.orientation.links import Link
 from pipeline.orientation.model_adjustment import SETTLED_FOCAL, adjust_model
 from pipeline.orientation.model_checks import cut_hinges
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pair_search import match_left_over
-from pipeline.orientation.parts import fit_parts
+from pipeline.orientation.parts import find_position_sigma, fit_parts, stack_poses
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.repeated_scenes import match_by_log
 from pipeline.orientation.view_graph import ViewGraph
@@ -25,10 +26,10 @@ def start_reconstruction(graph: ViewGraph, log: Flight) -> Reconstruction:
     """The adjusted poses of all photos that the links of neighbours connect."""
     options = graph.options
     graph.link_neighbours()
-    links = _choose_links(graph, log)
+    links = choose_links(graph.list_links(), log, graph.options)
     model = position_photos(log, links, options)
     if options.repeated_scenes and model.contradicting > options.other_flight_share and match_by_log(graph):
-        links = _choose_links(graph, log)
+        links = choose_links(graph.list_links(), log, graph.options)
         model = replace(position_photos(log, links, options), is_repeated=True)
     model = adjust_model(graph.context, model, links, options)
     # Without positions, even a slightly wrong lens misjudges the lengths of links with little overlap.
@@ -54,9 +55,11 @@ def change_lenses(graph: ViewGraph, model: Reconstruction, revised: Flight) -> R
     return adjust_model(graph.context, model, screen_links(graph.list_links(), revised, graph.options), graph.options)
 
 
-def position_photos(log: Flight, links: Sequence[Link], options: OrientationOptions) -> Reconstruction:
-    """The coarse poses that some links give."""
-    coarse = fit_parts(log, links, options)
+def position_photos(
+    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False
+) -> Reconstruction:
+    """The coarse poses that some links give; see `fit_coarse_poses`."""
+    coarse = fit_parts(log, links, options, logged_lengths=logged_lengths)
     number = {name: k for k, name in enumerate(log.logged_poses)}
     poses = {number[name]: pose for name, pose in coarse.poses.items()}
     noise_m = {number[name]: coarse.noise_m[name] for name, pose in coarse.poses.items() if not pose.replaced[2]}
@@ -75,8 +78,12 @@ def start_other_parts(model: Reconstruction, candidates: Sequence[Link], options
     return both.with_links([*model.links, *held])
 
 
-def _choose_links(graph: ViewGraph, log: Flight) -> list[Link]:
-    return screen_links(choose_twins(graph.list_links()), log, graph.options)
+def choose_links(links: Sequence[Link], log: Flight, options: OrientationOptions) -> list[Link]:
+    """The links that a model starts from, each with the likelier of the two poses that explain a plane."""
+    links = choose_twins(links)
+    if options.twins_by_positions:
+        links = choose_poses_by_positions(links, stack_poses(log.logged_poses).centre, find_position_sigma(log))
+    return screen_links(links, log, options)
 
 
 def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction:
@@ -87,7 +94,7 @@ def _start_calibrated(graph: ViewGraph, rough: Reconstruction) -> Reconstruction
     log, earlier = rough.log, dict(graph.links)
     match_left_over(graph, cut_hinges(rough))
     graph.refit([link for pair, link in graph.links.items() if link is earlier.get(pair)])
-    links = _choose_links(graph, log)
+    links = choose_links(graph.list_links(), log, graph.options)
     calibrated = replace(log, cameras=dict(zip(rough.names, rough.cameras, strict=True)))
     model = position_photos(calibrated, links, graph.options)
     if rough.poses and not model.poses:

@@ -11,8 +11,15 @@ from pipeline.engine.work import Work
 from pipeline.flight import FirstPose, Flight, select
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.groups import label_loops
-from pipeline.orientation.initial_model import change_lenses, position_photos, start_other_parts, start_reconstruction
-from pipeline.orientation.link_checks import choose_twins, screen_links
+from pipeline.orientation._plain_model import prefer_plain_model
+from pipeline.orientation.initial_model import (
+    change_lenses,
+    choose_links,
+    position_photos,
+    start_other_parts,
+    start_reconstruction,
+)
+from pipeline.orientation.link_checks import screen_links
 from pipeline.orientation.links import Link, LinkedPhoto, link_by_poses
 from pipeline.orientation.log_fit import (
     contradicts_attitudes,
@@ -80,7 +87,10 @@ def orient(
             graph.link_across_strips()
         if (found := _confirm_log(graph, log)) is None:
             # 3: rotation averaging and global positioning.
-            model = change_lenses(graph, model, log) if model else start_reconstruction(graph, log)
+            if model:
+                model = change_lenses(graph, model, log)
+            else:
+                model = prefer_plain_model(graph, start_reconstruction(graph, log))
             # 4 to 8: matching, resection, triangulation, bundle adjustment and filters.
             model = _grow_model(graph, model)
             # 9: absolute orientation.
@@ -153,7 +163,7 @@ def fit_model(
     context: Work, log: Flight, links: Sequence[Link], options: OrientationOptions = ALL_RULES
 ) -> Orientation:
     """First poses, lenses and tie points from these links alone: one start, one adjustment, and the placement."""
-    candidates = screen_links(choose_twins(links), log, options)
+    candidates = choose_links(links, log, options)
     model = adjust_model(context, position_photos(log, candidates, options), candidates, options)
     return _place_model(context, model, options)
 

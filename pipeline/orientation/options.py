@@ -26,6 +26,10 @@ class OrientationOptions:
     plausible_pose: bool = rule(True, off=False)
     # Two poses explain flat ground. The second is kept if its mean cost is at most this much higher.
     twin_cost: float = rule(0.4, off=-inf)
+    # The angles between the logged baselines decide between these two poses.
+    twins_by_positions: bool = rule(True, off=False)
+    # A replaced position, a zoom or a refusal of the log must beat the model with a right log and one lens.
+    plain_model: bool = rule(True, off=False)
     enough_links: int = 3  # Has no effect; only for released programs
     second_look: bool = True  # Has no effect; only for released programs
     # Photos and parts that the model leaves over get larger features, and one photo warped to the other.

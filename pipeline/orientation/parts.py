@@ -61,10 +61,12 @@ class _Part:
     priors: VerticalPriors
 
 
-def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -> CoarseParts:
+def fit_parts(
+    log: Flight, links: Sequence[Link], options: OrientationOptions, *, logged_lengths: bool = False
+) -> CoarseParts:
     """The coarse poses of all parts of a flight."""
     poses, noise_m, undetermined = dict[str, FirstPose](), dict[str, float](), dict[str, str]()
-    kept, fitting, contradicting, sigma_m = list[Link](), list[Link](), 0, _position_sigma(log)
+    kept, fitting, contradicting, sigma_m = list[Link](), list[Link](), 0, find_position_sigma(log)
     waiting = deque(_split(log, links))
     while waiting:
         part = waiting.popleft()
@@ -74,7 +76,8 @@ def fit_parts(log: Flight, links: Sequence[Link], options: OrientationOptions) -
         if len(part.links) == 1 < len(links) and count_votes(part.links, options)[0] < options.weak_share:
             undetermined |= dict.fromkeys(part.names, "too few matches with other photos")
             continue
-        found, ends = fit_coarse_poses(part.links, part.logged, sigma_m, options, part.priors), link_ends(part.links)
+        found = fit_coarse_poses(part.links, part.logged, sigma_m, options, part.priors, logged_lengths=logged_lengths)
+        ends = link_ends(part.links)
         contradicting += found.n_contradicting
         posed = np.unique(ends[found.fitting])
         in_flight = [
@@ -102,7 +105,7 @@ def place_parts(
     With the `cache` of the images, vertical edges help to level the parts.
     """
     parts = sorted(_split(model, links), key=lambda part: -len(part.rows))
-    first, sigma_m = [select(model.first_poses, part.names) for part in parts], _position_sigma(model)
+    first, sigma_m = [select(model.first_poses, part.names) for part in parts], find_position_sigma(model)
     fits = []
     for k, part in enumerate(parts):
         fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, part.priors)
@@ -172,7 +175,7 @@ def has_pose(logged: CameraPose) -> Bools:
     return np.asarray(np.isfinite(logged.rotation[:, 0] + logged.centre).all(axis=1))
 
 
-def _position_sigma(log: Flight) -> float:
+def find_position_sigma(log: Flight) -> float:
     """The usual sigma of a logged position against its neighbours, m."""
     sigmas_m = [np.hypot(at.own.position_m, _DRIFT_SHARE * at.common.position_m) for at in log.logged_poses.values()]
     return float(np.median(sigmas_m))

@@ -62,14 +62,17 @@ def fit_coarse_poses(
     sigma_m: float,
     options: OrientationOptions = ALL_RULES,
     priors: VerticalPriors = NO_PRIORS,
+    *,
+    logged_lengths: bool = False,
 ) -> CoarsePoses:
     """Fits a connected part. Its links count the photos from 0; logged rotations and positions may be NaN.
 
-    `sigma_m` is that of a logged position against its neighbours.
+    `sigma_m` is that of a logged position against its neighbours. With `logged_lengths`, the baselines have their
+    lengths from the log, and not from the points that they share.
     """
     ends = link_ends(links)
     rotations = average_relative_rotations(links, options)
-    shape = position_cameras(links, rotations, options)
+    shape = position_cameras(links, rotations, options, logged.centre if logged_lengths else None)
     fit = place_poses(shape.poses, logged, links, sigma_m, priors)
     placed = fit.enu_from_model
     if not fit.scale_sigma < options.largest_scale_sigma:

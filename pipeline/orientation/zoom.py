@@ -11,17 +11,21 @@ from dataclasses import replace
 import numpy as np
 
 from pipeline.engine.work import Work
-from pipeline.flight import FirstPose
+from pipeline.flight import FirstPose, Flight
 from pipeline.geometry.arrays import Floats, Ints
 from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas, lens_parameters
 from pipeline.orientation.first_adjustment import adjust_first_poses, is_nadir
 from pipeline.orientation.lens_checks import Row
+from pipeline.orientation.links import pixel_size
 from pipeline.orientation.log_checks import SOURCE
 from pipeline.orientation.model import Orientation
 from pipeline.orientation.model_adjustment import SETTLED_FOCAL
 from pipeline.orientation.model_checks import measure_miss
 from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.parts import stack_poses
+from pipeline.orientation.pose_graph import LEAST_SHARE
+from pipeline.orientation.reconstruction import SIGMA_PX
+from pipeline.orientation.view_graph import split_parts
 from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
 
 # Two photos do not determine a focal length for each.
@@ -46,6 +50,8 @@ def separate_zoomed_photos(
     for camera_id, given in list(cameras.items()):
         names = [name for name in found.flight.first_poses if by_name[name]["camera_id"] == camera_id]
         if given["sigma_focal"] < GUESSED_FOCAL_SIGMA or not _can_show_zoom(found, names, options):
+            continue
+        if options.plain_model and _fits_one_lens(found, options):
             continue
         try:
             zooms, of_zooms_px = _find_zooms(work, found, names, options)
@@ -97,6 +103,36 @@ def _can_show_zoom(found: Orientation, names: Sequence[str], options: Orientatio
     return not is_nadir(first.rotation, logged.rotation)
 
 
+def _fits_one_lens(found: Orientation, options: OrientationOptions) -> bool:
+    """Whether a zoom has nothing left to explain.
+
+    Under one lens, a zoom tears the model, leaves rays that miss each other, or moves photos along their axes.
+    """
+    flight = found.flight
+    links = [one.link for one in found.links]
+    if found.loose or len(list(split_parts(links, len(flight.logged_poses)))) > 1:
+        return False
+    offsets = [_measure_offset(flight, name) / pose.distance_m for name, pose in flight.first_poses.items()]
+    pixel_px = max(pixel_size(pose.camera) for pose in flight.first_poses.values())
+    # The two zooms share the shift, and half of each share is a margin.
+    is_in_place = np.max(offsets) < 0.25 * np.log(options.zoom_factor)
+    return bool(is_in_place and _measure_miss(found, flight.first_poses) < SIGMA_PX * pixel_px)
+
+
+def _measure_offset(flight: Flight, name: str) -> float:
+    """The distance between the first position of a photo and the logged one, m; NaN without that."""
+    return float(np.linalg.norm(flight.first_poses[name].centre - flight.logged_poses[name].centre))
+
+
+def _list_position_sigmas(found: Orientation) -> dict[str, float]:
+    """By frame, of the logged positions that hold their photos, m."""
+    held = {name: pose for name, pose in found.flight.first_poses.items() if not pose.replaced[2]}
+    if found.loose or not held:
+        return {}
+    median_offset_m = float(np.median([_measure_offset(found.flight, name) for name in held]))
+    return {name: max(median_offset_m, LEAST_SHARE * pose.distance_m) for name, pose in held.items()}
+
+
 def _find_zooms(
     work: Work, found: Orientation, names: Sequence[str], options: OrientationOptions
 ) -> tuple[Ints, list[float]]:
@@ -118,15 +154,20 @@ def _find_zooms(
 def _fit_zooms(
     work: Work, found: Orientation, names: Sequence[str], lens: Camera, options: OrientationOptions
 ) -> tuple[dict[str, FirstPose], Ints]:
-    """All poses, with a focal length of their own for some photos; and the zooms (n,) of these. Only matches count."""
-    poses = {name: replace(pose, replaced=(True, True, True)) for name, pose in found.flight.first_poses.items()}
+    """All poses, with a focal length of their own for some photos; and the zooms (n,) of these.
+
+    In the matches, a step ahead looks much like a zoom. Good positions tell them apart.
+    """
+    noise_m = _list_position_sigmas(found)
+    first = found.flight.first_poses
+    poses = {name: replace(pose, replaced=(True, True, name not in noise_m)) for name, pose in first.items()}
     focals_px = lens.fx + _APART_PX * (np.arange(len(names)) * _MOST_FOCALS // len(names))
     for name, focal_px in zip(names, focals_px.tolist(), strict=True):
         poses[name] = replace(poses[name], camera=replace(lens, fx=focal_px))
     only_focal = dict.fromkeys(poses, LensSigmas(GUESSED_FOCAL_SIGMA, 0.0, 0.0, 0.0, 0.0))
     for _ in range(_MOST_ADJUSTMENTS):
         flight = replace(found.flight, first_poses=poses, lens_sigmas=only_focal)
-        poses, sigmas = adjust_first_poses(work, flight, [one.link for one in found.links], {}, options)
+        poses, sigmas = adjust_first_poses(work, flight, [one.link for one in found.links], noise_m, options)
         before_px, focals_px = focals_px, np.array([poses[name].camera.fx for name in names])
         if np.abs(focals_px / before_px - 1.0).max() < SETTLED_FOCAL:
             break

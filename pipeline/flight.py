@@ -351,6 +351,11 @@ def camera_poses_from_table(table: pa.Table) -> dict[str, CameraPose]:
     return dict(zip(table.column("frame_id").to_pylist(), _camera_poses(table), strict=True))
 
 
+def overruled_poses_from_table(table: pa.Table) -> dict[str, CameraPose]:
+    """The logged poses in `first_poses` by frame_id, with NaN for what the photos did not overrule."""
+    return dict(zip(table.column("frame_id").to_pylist(), _camera_poses(table, "overruled_"), strict=True))
+
+
 def frame_covariances_from_table(table: pa.Table) -> dict[str, Floats]:
     """The (6, 6) covariances of `poses` by frame_id: rotation vector (rad), then centre (m), ENU."""
     found = np.array(table.column("cov").to_pylist(), np.float64).reshape(-1, 6, 6)

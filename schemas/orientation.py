@@ -1,14 +1,21 @@
 """What the photos say before they are matched in full: first poses and lenses, overlaps and tie points."""
 
+from dataclasses import replace
+
 import pyarrow as pa
 
 from schemas._columns import Column, TableSchema, count, flag, float32, float64, text
 from schemas.cameras import CAMERAS
 from schemas.frames import pose_columns
 
+_OVERRULED_POSE = tuple(
+    replace(column, name=f"overruled_{column.name}", meaning=f"The logged {column.name}, if the photos overruled it.")
+    for column in pose_columns()
+)
+
 FIRST_POSES = TableSchema(
     "first_poses",
-    1,
+    2,
     "Poses that pair, match and refine start from. A frame without a row starts from its logged pose.",
     (
         text("frame_id", "The frame in `frames`."),
@@ -17,6 +24,7 @@ FIRST_POSES = TableSchema(
         flag("yaw_replaced", "Whether the yaw in `frames` comes from the photos, and so is no measurement."),
         flag("tilt_replaced", "The same for pitch and roll."),
         flag("position_replaced", "The same for the position."),
+        *_OVERRULED_POSE,
     ),
 )
 

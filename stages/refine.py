@@ -28,10 +28,11 @@ from pipeline.engine.findings import describe_flight_shift
 from pipeline.engine.progress import pluralize
 from pipeline.engine.stage import Context
 from pipeline.engine.tables import parquet_files
-from pipeline.flight import Flight, select
+from pipeline.flight import Flight, overruled_poses_from_table, select
 from pipeline.geodesy.enu import LOCAL_WORLD, is_engineering
 from pipeline.geodesy.map_datum import MapDatum
 from pipeline.geodesy.vertical_datums import TAKEOFF
+from pipeline.geometry.poses import CameraPose
 from pipeline.georeferencing.control_points import (
     GroundControlPoint,
     image_paths,
@@ -58,6 +59,7 @@ from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import PairInliers, TrackShard
 from pipeline.refinement.flight._control_path import NO_DATUM, WeightedControl, describe_control, weigh_control
 from pipeline.refinement.flight._datum_fit import PLACES, with_logged_datum
+from pipeline.refinement.flight._final_checks import find_contested_frames, restore_log
 from pipeline.refinement.flight._hand_eye import describe_mount, with_rigid_mount
 from pipeline.refinement.flight.bundle_adjustment import logged_flight, refine_flight
 from pipeline.refinement.flight.control_noise import with_noise
@@ -118,8 +120,10 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     adjust = partial(adjust, sources=_name_sources(context.read("frames")))
     survey, flight = _load_survey(context, config, log, partial(adjust, log)), None
     datums = _find_datums(context) if survey.control or survey.surface else SAME_DATUMS
+    of_checks = RefineFacts()
     if config.mode == FLIGHT:
-        survey, flight = _adjust_to_survey(adjust, survey, ingested.placement, datums, options)
+        to_survey = partial(_adjust_to_survey, adjust, placement=ingested.placement, datums=datums, options=options)
+        survey, flight, of_checks = _adjust_and_check(to_survey, survey, _load_overruled(context, log))
         flight = replace(flight, rejected_pairs=joined.rejected)
     final = flight or logged_flight(log, near)
     if flight is None:
@@ -129,7 +133,7 @@ def run(config: RefineConfig, context: Context, options: AdjustmentOptions = DEF
     context.write("poses", poses_table(frames, final.cameras))
     refined = cameras_table(context.read("cameras"), context.read("frames"), final.cameras, final.lens_errors)
     context.write("refined_cameras", refined)
-    facts = measure_refinement(statistics, flight)
+    facts = measure_refinement(statistics, flight) | of_checks
     facts |= RefineFacts(joints=[[one.ref, one.src] for one in lost if (one.ref, one.src) not in final.set_aside])
     parameters = flight.systematic_errors if flight else ()
     warnings = [*warn_of_refinement(facts, parameters), *map(describe_flight_shift, facts.flight_shifts)]
@@ -164,6 +168,10 @@ def _load_log(context: Context) -> Flight:
     return with_rigid_mount(log, ingested.rigid_mount) if ingested.rigid_mount else log
 
 
+def _load_overruled(context: Context, log: Flight) -> dict[str, CameraPose]:
+    return overruled_poses_from_table(context.read("first_poses")) if log.first_poses else {}
+
+
 def _load_ties(context: Context, log: Flight, joined: FlightTracks) -> tuple[list[TieMatches], list[TrackShard]]:
     """The pairs of the orientation that `match` lacks, and the tracks through them; older run folders have none."""
     stored = read_ties(context.read("tie_matches")) if context.input_path("tie_matches").exists() else ()
@@ -186,6 +194,21 @@ def _load_survey(
     checkpoints = [point for point in points if is_checkpoint(point.name)]
     scale_sigma = _scale_sigma(config, context.facts_of(IngestFacts))
     return _Survey(log, control, checkpoints, surface, _load_lengths(context, config, log), scale_sigma)
+
+
+def _adjust_and_check(
+    adjust: Callable[[_Survey], tuple[_Survey, RefinedFlight]], given: _Survey, overruled: Mapping[str, CameraPose]
+) -> tuple[_Survey, RefinedFlight, RefineFacts]:
+    """Adjusts the flight, and does so again if it confirms logged values that the orientation has overruled."""
+    survey, flight = adjust(given)
+    facts = RefineFacts()
+    restored = restore_log(given.log, overruled, flight)
+    if restored.attitudes or restored.positions:
+        survey, flight = adjust(replace(given, log=restored.log))
+        facts = RefineFacts(attitudes_restored=restored.attitudes, positions_restored=restored.positions)
+    if contested := find_contested_frames(given.log, overruled, flight):
+        facts |= RefineFacts(frames_contested=contested)
+    return survey, flight, facts
 
 
 def _adjust_to_survey(

@@ -126,6 +126,13 @@ class OverruledPoses(Facts):
             attitudes_deg=later.attitudes_deg | self.attitudes_deg, positions_m=later.positions_m | self.positions_m
         )
 
+    def without(self, attitudes: Sequence[str], positions: Sequence[str]) -> OverruledPoses:
+        """Those of the other photos."""
+        return OverruledPoses(
+            attitudes_deg={name: off for name, off in self.attitudes_deg.items() if name not in attitudes},
+            positions_m={name: off for name, off in self.positions_m.items() if name not in positions},
+        )
+
     def describe(self) -> list[str]:
         """A short phrase for the attitudes and one for the positions, if there are any."""
         phrases = []
@@ -494,6 +501,10 @@ class RefineFacts(StageFacts):
     pairs_set_aside: dict[str, int] = Field(default_factory=dict)  # by reason
     frames_off_the_log: dict[str, str] = Field(default_factory=dict)  # the reason of each
     overruled_poses: OverruledPoses = Field(default_factory=OverruledPoses)  # those that lost their weight
+    attitudes_restored: Sequence[str] = ()  # frames whose logged value `ingest` overruled, and the adjustment confirms
+    positions_restored: Sequence[str] = ()
+    frames_lost: Sequence[str] = ()  # left out, since most of their matches contradict the map
+    frames_contested: Sequence[str] = ()  # they contradict both their logged positions and some of their pairs
     flight_shifts: Sequence[FlightShift] = ()
     information_divided_by: float = 1.0
     control_points: ControlFit | None = None

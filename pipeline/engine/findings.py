@@ -35,6 +35,7 @@ _LEAST_MAPPED_SHARE = 0.75  # of the photos; ordinary flights lose some to take-
 _LEAST_JOINED_SHARE = 0.9  # of the mapped photos in the largest part; only the logged positions hold the other parts
 _LEAST_BESIDE_SHARE = 0.5  # of the photos with another strip beside them; the bends of one winding strip give it a few
 _MOST_UNFIT_SHARE = 1.0 / 3.0  # of the pairs that match; see `make bench-replay` for ordinary flights
+_MOST_CONTESTED_SHARE = 0.05  # of the photos; a false pair seldom meets a wrong position by chance
 _FEWEST_DRIFTING = 100  # points; fewer cover too little ground to matter
 _FEWEST_PHOTOS = 10  # fewer positions level a map poorly, and a wrong one among them does not stand out
 LEVELLING_POINTS, _FEWEST_CONTROL_POINTS = 3, 4  # three level a map, and the fourth checks them
@@ -68,6 +69,7 @@ class Doubt(StrEnum):
 
     NOT_CONVERGED = "not converged"
     LARGE_RESIDUAL = "large residual"
+    MISORIENTED = "orientation failed"
     NOT_REFINED = "not refined"
     NO_UNIT = "no unit"
     NOISY_POSITIONS = "noisy positions"
@@ -117,6 +119,20 @@ def _large_residual(facts: RunFacts) -> str | None:
         f"after refinement the matches are still {residual_px:.1f} px off (median; expected below {limit_px:.1f} px), "
         "so the poses or the lens are wrong"
     )
+
+
+def _misoriented(facts: RunFacts) -> str | None:
+    kept = facts.refine.frames_refined
+    lost = facts.refine.frames_lost
+    contested = facts.refine.frames_contested
+    if len(contested) > _MOST_CONTESTED_SHARE * kept:
+        return (
+            f"the map contradicts both the log and the matches at {pluralize(len(contested), 'photo')}, such as "
+            f"{contested[0]}, so it is probably folded"
+        )
+    if kept < _LEAST_MAPPED_SHARE * (kept + len(lost)):
+        return f"the map contradicts most matches of {pluralize(len(lost), 'photo')}, such as {lost[0]}"
+    return None
 
 
 def _not_refined(facts: RunFacts) -> str | None:
@@ -551,6 +567,11 @@ FINDINGS: dict[Doubt | Remark, Finding] = {
         "The photos do not fit together.",
         "Use the original photos, without stabilisation. Check that the log and the calibration belong to them.",
         unusable=_large_residual,
+    ),
+    Doubt.MISORIENTED: Finding(
+        "Some photos were joined wrongly, so the shape of the map is wrong.",
+        "Map the photos before and after that place apart, or add the camera's angles to the log.",
+        unusable=_misoriented,
     ),
     Doubt.NOT_REFINED: Finding(
         "The photos were not adjusted as a whole, so the map has the errors of the drone's sensors.",

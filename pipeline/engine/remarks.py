@@ -38,10 +38,14 @@ def find_loose_piece(facts: RunFacts) -> str | None:
 
 
 def find_overruled(facts: RunFacts) -> str | None:
-    """What the orientation replaced, and what lost its weight in the adjustment."""
+    """What the orientation replaced and the adjustment did not restore, and what lost its weight there."""
     replaced = facts.ingest.overruled_poses
     lenses = [phrase for phrase in facts.ingest.overruled if phrase not in replaced.describe()]
-    phrases = [*replaced.join(facts.refine.overruled_poses).describe(), *lenses]
+    refined = facts.refine
+    standing = replaced.without(refined.attitudes_restored, refined.positions_restored).join(refined.overruled_poses)
+    # A photo that is in doubt itself proves nothing against the log.
+    in_doubt = [*refined.frames_lost, *refined.frames_contested]
+    phrases = [*standing.without(in_doubt, in_doubt).describe(), *lenses]
     return f"The photos overruled {' and '.join(phrases)}." if phrases else None
 
 

@@ -16,8 +16,10 @@ from pipeline.engine.work import Work
 from pipeline.flight import REPLACED, Flight, PhotoTags, camera_pose_row, capture_order, remove_geoid_slope
 from pipeline.geodesy.enu import LOCAL_WORLD, EnuFrame
 from pipeline.geodesy.vertical_datums import LOCAL
+from pipeline.geometry.rotations import quaternion_from_rotation
 from pipeline.georeferencing.ingest_tables import sigma_columns
 from pipeline.images.image_files import ImageFile
+from pipeline.orientation._hover import check_baseline
 from pipeline.orientation.lens_checks import Row, revise_lenses, separate_turned_photos, warn_of_heights
 from pipeline.orientation.log_checks import (
     LogVerdict,
@@ -134,7 +136,12 @@ def orient_tables(
     # Each check runs once. The model of a lens is settled before its focal length.
     checks = iter((check_turns, check_zooms, check_lenses, check_lenses))
     overruled: list[str] = []
-    found = orient(work, read_log(), options, lambda one: read_log() if any(check(one) for check in checks) else None)
+
+    def revise_log(found: Orientation) -> Flight | None:
+        check_baseline(rows, found)
+        return read_log() if any(check(found) for check in checks) else None
+
+    found = orient(work, read_log(), options, revise_log)
     check_positions(found, source, options)
     verdicts, placement = judge_log(found, options), _describe_placement(found)
     facts: dict[str, Any] = {"placement": placement.to_json()} if placement else {}
@@ -218,6 +225,17 @@ def _leave_out_unoriented(rows: Sequence[Row], problems: Sequence[str], found: O
         )
 
 
+def _keep_overruled(found: Orientation, name: str, verdict: LogVerdict) -> dict[str, float]:
+    """The columns of the logged values that `refine` tests again. It has no use for those of a loose model."""
+    logged = found.flight.logged_poses[name]
+    values: dict[str, float] = {}
+    if verdict.position and np.isfinite(verdict.off_m):
+        values |= zip(("east_m", "north_m", "up_m"), logged.centre.tolist(), strict=True)
+    if verdict.yaw and np.isfinite(verdict.off_deg):
+        values |= zip(("qw", "qx", "qy", "qz"), quaternion_from_rotation(logged.rotation).tolist(), strict=True)
+    return {} if found.loose else {f"overruled_{column}": value for column, value in values.items()}
+
+
 def _model_tables(
     frames: Sequence[Row], cameras: Mapping[str, Row], found: Orientation, verdicts: Mapping[str, LogVerdict]
 ) -> dict[str, pa.Table]:
@@ -228,6 +246,7 @@ def _model_tables(
         "first_poses": FIRST_POSES.from_rows(
             {"frame_id": name, **camera_pose_row(first[name]), "distance_m": first[name].distance_m}
             | dict(zip(REPLACED, (one.yaw, one.tilt, one.position), strict=True))
+            | _keep_overruled(found, name, one)
             for name, one in verdicts.items()
         ),
         "first_cameras": FIRST_CAMERAS.from_rows(cameras[name] | asdict(lens) for name, lens in lenses.items()),

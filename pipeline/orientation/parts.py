@@ -22,6 +22,7 @@ from pipeline.orientation.vanishing_point import find_vanishing_point
 from pipeline.orientation.vertical import VerticalClues, VerticalPriors
 from pipeline.orientation.view_graph import LEAST_SPREAD, link_ends, split_parts
 
+NOT_MOVED = "the camera did not move between the photos"
 # Share of the positions' common error that changes during a flight.
 _DRIFT_SHARE = 0.2
 # Vertical edges are sought if the tilt has a larger sigma, and the cameras look less than this angle below the horizon.
@@ -71,7 +72,7 @@ def fit_parts(
     while waiting:
         part = waiting.popleft()
         if not any(link.spread > LEAST_SPREAD for link in part.links):
-            undetermined |= dict.fromkeys(part.names, "the camera did not move between the photos")
+            undetermined |= dict.fromkeys(part.names, NOT_MOVED)
             continue
         if len(part.links) == 1 < len(links) and count_votes(part.links, options)[0] < options.weak_share:
             undetermined |= dict.fromkeys(part.names, "too few matches with other photos")

@@ -93,6 +93,7 @@ def fit_placement(
     from the model to ENU, of which only the heading counts. Without positions, the model keeps its scale and origin.
     """
     known, up = np.isfinite(positions_m).all(axis=1), clues.likeliest()
+    clues = clues.with_level_images(up)
     sigma_m, drift_m = np.full(3, least_m), 0.0
     if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, _CARRIED_RAD):
         drift_m = _CARRIED_HEIGHT_M
@@ -103,8 +104,8 @@ def fit_placement(
     if np.count_nonzero(known) < 2 or not np.ptp(points[known], axis=0).any():
         return problem.level(best_rotation(up[None], _UP[None]))
     ours, theirs = (some - np.median(some, axis=0) for some in (problem.points, problem.positions_m))
-    away_m = np.linalg.norm(theirs, axis=1)
-    usual = away_m <= _MISTAKE * np.quantile(away_m, 0.75, method="lower")
+    # After a long hover, the few photos that give the scale are far from the others, but in the model too.
+    usual = ~_lie_far_out(theirs) | _lie_far_out(ours)
     ours, theirs = (some[usual] - some[usual].mean(axis=0) for some in (ours, theirs))
     # The clues may be wrong, and positions on a line or with much noise may suggest any tilt. So each is a start.
     weight = 10.0 * np.linalg.norm(ours) * np.linalg.norm(theirs)
@@ -113,6 +114,12 @@ def fit_placement(
     _, fit = min((problem.solve(scale, rotation, usual) for rotation in starts), key=lambda found: found[0])
     spread_m = np.linalg.norm(theirs.std(axis=0))
     return replace(fit, is_tilt_open=bool(drift_m > _OPEN_TILT_RAD * spread_m))
+
+
+def _lie_far_out(centred: Floats) -> Bools:
+    """(n,) which points (n, 3) are much further from the origin than most."""
+    distance = np.linalg.norm(centred, axis=1)
+    return np.asarray(distance > _MISTAKE * np.quantile(distance, 0.75, method="lower"))
 
 
 @dataclass(frozen=True, slots=True)

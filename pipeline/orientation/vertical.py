@@ -7,10 +7,11 @@ a largest cost, and the others can outvote it. All photos together count as one 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from pipeline.geometry._level_images import observe_vertical
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.poses import CameraPose
 from pipeline.orientation.links import Link, unit_vectors
@@ -19,6 +20,7 @@ from pipeline.orientation.vanishing_point import VanishingPoint
 # The sigma of each clue, rad, and its largest cost.
 _LOGGED = np.radians(2.0), 18.0  # The log has the tilt
 _SIDE = np.radians(4.0), 9.0  # One side of the image is level, as on a gimbal, an aircraft, or in the hand
+_STEADY_ROLL = 1.0, 18.0  # A stabilised camera keeps its roll while it turns; its errors are in sigmas already
 _NADIR = np.radians(2.0), 4.0  # A steady camera that faces the ground looks straight down
 _GROUND = np.radians(6.0), 4.0  # A flat scene is level ground, or else a wall
 _PATH = np.radians(3.0), 4.0  # The camera keeps its height
@@ -64,6 +66,7 @@ class VerticalClues:
     normals: Floats  # (m, 3) of the scene of some links, towards the cameras; zero where it is not flat
     path: Floats  # (3, 3) main axes of the centres, each times its share of their spread
     priors: VerticalPriors = NO_PRIORS
+    level: Floats = field(default_factory=lambda: np.zeros((0, 3)))  # (k, 3) see `observe_vertical`
 
     @classmethod
     def of(
@@ -79,6 +82,10 @@ class VerticalClues:
         )
         return cls(rotations, up, normals, unit_vectors(spread)[:, None] * axes, priors)
 
+    def with_level_images(self, rough_up: Floats) -> VerticalClues:
+        """The clues with that of a steady roll, unless the log has the tilt."""
+        return self if len(self.logged) else replace(self, level=observe_vertical(self.axes, rough_up))
+
     def residuals(self, up: Floats) -> Floats:
         """(..., r) residuals in sigmas, if the unit vectors (..., 3) point up."""
         seen = np.einsum("nij,...i->...nj", self.axes, up)
@@ -93,6 +100,7 @@ class VerticalClues:
             _limit(_PATH, (up @ self.path.T)[..., None, :]),
             _limit(_UPRIGHT, seen[..., 2:]),
             _limit(_NADIR, up[..., None, :] + self._nadir()),
+            _limit(_STEADY_ROLL, (up @ self.level.T)[..., None, :]),
         ]
         if edges := self.priors.edges:
             parts.append(_limit((edges.sigma_rad, _EDGES_COST), (up - edges.up)[..., None, :]))

@@ -13,7 +13,7 @@ from pipeline.engine.facts import CheckedSigmas, OverruledPoses, ParameterKind, 
 from pipeline.engine.progress import pluralize
 from pipeline.refinement.flight.focal_length import is_determined
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
-from pipeline.refinement.flight.refined_flight import WRONG_PAIR, EstimatedParameter, RefinedFlight
+from pipeline.refinement.flight.refined_flight import LOST_PHOTO, WRONG_PAIR, EstimatedParameter, RefinedFlight
 from pipeline.refinement.pair.refined_pair import FLIGHT, NONE
 
 _ONLY_IN_REPORT = frozenset(
@@ -66,6 +66,9 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
     if attitudes or positions:
         overruled = OverruledPoses(attitudes_deg=dict.fromkeys(attitudes), positions_m=dict.fromkeys(positions))
         facts |= RefineFacts(overruled_poses=overruled)
+    if flight.lost_frames:
+        facts |= RefineFacts(frames_lost=list(flight.lost_frames))
+    kept = {name: frame for name, frame in flight.frames.items() if name not in flight.lost_frames}
     if flight.flight_shifts:
         facts |= RefineFacts(flight_shifts=list(flight.flight_shifts))
     return facts | RefineFacts(
@@ -76,9 +79,9 @@ def measure_refinement(pairs: pa.Table, flight: RefinedFlight | None) -> RefineF
         parts=flight.n_components,
         settled=flight.converged,
         frames_refined=sum(frame.refined for frame in flight.frames.values()),
-        frames_as_logged=[name for name, frame in flight.frames.items() if not frame.refined],
+        frames_as_logged=[name for name, frame in kept.items() if not frame.refined],
         pairs_set_aside=dict(sorted(Counter(set_aside.values()).items())),
-        frames_off_the_log={name: frame.problem for name, frame in flight.frames.items() if frame.problem},
+        frames_off_the_log={name: frame.problem for name, frame in kept.items() if frame.problem},
         information_divided_by=round(flight.scatter, 3),
         reference=flight.reference,
     )
@@ -119,6 +122,8 @@ def warn_of_refinement(facts: RefineFacts, parameters: Sequence[EstimatedParamet
         )
     if left := facts.frames_as_logged:
         warnings.append(f"{pluralize(len(left), 'frame')} without matches, such as {left[0]}: logged pose kept")
+    if lost := facts.frames_lost:
+        warnings.append(f"{pluralize(len(lost), 'frame')} in doubt, such as {lost[0]}: {LOST_PHOTO}")
     focals = [one for one in parameters if one.name == "focal"]
     for number, focal in enumerate(focals, start=1):
         if abs(focal.value) > DEFAULT_OPTIONS.wrong_lens_sigmas * focal.prior_sigma:

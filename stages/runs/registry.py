@@ -56,7 +56,7 @@ def _call(stage: str, function: str, *arguments: Any, **named: Any) -> Any:
 _STAGES = (
     Stage(
         "ingest",
-        28,
+        29,
         settings.IngestConfig,
         (),
         ("frames", "cameras", "tracks", "clocks", "images", "sweeps", *_ORIENTATION, "tie_matches"),
@@ -78,7 +78,7 @@ _STAGES = (
     ),
     Stage(
         "match",
-        17,
+        18,
         settings.MatchConfig,
         ("frames", "cameras", "pairs", "images", *_ORIENTATION),
         ("matches",),
@@ -89,7 +89,7 @@ _STAGES = (
     ),
     Stage(
         "refine",
-        32,
+        33,
         settings.RefineConfig,
         ("frames", "cameras", "pairs", "matches", *_ORIENTATION, "tie_matches"),
         ("features", "relative_poses", "poses", "pose_covariances", "refined_cameras"),

@@ -22,8 +22,10 @@ from pipeline.refinement.control.length_observations import ObservedLength
 from pipeline.refinement.control.reference_surface import ReferenceSurface
 from pipeline.refinement.feature_tracks import TrackShard
 from pipeline.refinement.flight._datum_fit import with_datum
+from pipeline.refinement.flight._lost_photos import find_lost_photos, leave_out_doubtful_photos
 from pipeline.refinement.flight._observation_groups import describe_ties, list_groups, weigh_marks
 from pipeline.refinement.flight._takeoff_steps import TakeoffSteps
+from pipeline.refinement.flight._vertical_observation import VerticalObservation
 from pipeline.refinement.flight.bundle_problem import (
     FAR_SIGMAS,
     ROBUST_SCALE,
@@ -47,7 +49,7 @@ from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.noise_levels import estimate_noise
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.reference_control import ReferenceControl
-from pipeline.refinement.flight.refined_flight import EstimatedParameter, RefinedFlight
+from pipeline.refinement.flight.refined_flight import LOST_PHOTO, EstimatedParameter, RefinedFlight
 from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.refinement.flight.surface_ties import PairPoints
 from pipeline.refinement.flight.systematic_errors import STEP
@@ -98,6 +100,7 @@ def refine_flight(
         return logged_flight(log, near)
     names = list(log.priors)
     loose = BundleProblem.from_flight(log, tracks, control, run, options, lengths)
+    loose = replace(loose, vertical=VerticalObservation.of(log) if options.level_images and not control else None)
     if steps := TakeoffSteps.of(loose, log):
         loose = steps.add_unknowns(loose)
     problem, held_rad = (loose, np.zeros((0, 3))) if control else hold_open_tilt(loose, log)
@@ -145,7 +148,12 @@ def refine_flight(
     lens_covariance = model.of_lenses()
     main, weights = lenses.main_errors(lens_covariance)
     errors = with_datum(model, state, model.of_poses(log, near, weights), main, weights)
-    frames = _list_frames(replace(problem, own_sigma=noise.own_sigma, jitter_s=noise.jitter_s), state, log, errors)
+    frames = _list_frames(
+        replace(problem, own_sigma=noise.own_sigma, jitter_s=noise.jitter_s, set_aside=noise.set_aside),
+        state,
+        log,
+        errors,
+    )
     now = lenses.adjusted_cameras(state.lens)
     turns = (lenses.turns(state.lens) + state.turned).tolist()
     cameras = {name: replace(now[lenses.of_frame[i]], turn_rad=tuple(turns[i])) for i, name in enumerate(names)}
@@ -165,6 +173,7 @@ def refine_flight(
         velocities=dict(zip(names, lenses.velocity_m_s, strict=True)),
         wrong_pairs=frozenset(pair.pair_id for pair in log.pairs.values() if (pair.ref, pair.src) in wrong),
         set_aside=frozenset(wrong),
+        lost_frames=tuple(names[frame] for frame in sorted(find_lost_photos(noise))),
         check=SelfCheck(control=compare_control(left_out)),
         left_out=tuple(left_out),
         reference=fit,
@@ -190,7 +199,7 @@ def _list_frames(
     seen = [*(frames for shard in problem.tracks for frames in shard.frames), *problem.control_frames]
     touched = {int(frame) for some in seen for frame in some}
     far = problem.deviation_sigmas(state)
-    return {
+    refined = {
         name: RefinedFrame(
             CameraPose(state.placed.rotation[i], state.placed.centre[i]),
             errors.between(name, name),
@@ -200,6 +209,10 @@ def _list_frames(
         )
         for i, name in enumerate(log.priors)
     }
+    names = list(refined)
+    for name in (names[frame] for frame in find_lost_photos(problem)):
+        refined[name] = RefinedFrame(refined[name].placed, refined[name].covariance, problem=LOST_PHOTO)
+    return refined
 
 
 def _solve_problem(
@@ -235,7 +248,7 @@ def _solve_rounds(
         if steps:
             problem = steps.keep_significant(problem, state, of_matches)
             steps, change = None, np.inf
-        problem = replace(problem, set_aside=problem.wrong_pairs(state))
+        problem = leave_out_doubtful_photos(replace(problem, set_aside=problem.wrong_pairs(state)))
         if problem.set_aside != before.set_aside:
             of_matches = None
         elif state.converged and change < _SETTLED and _has_same_weights(problem, before):

@@ -20,6 +20,7 @@ from pipeline.readers.photos.pose_accuracy import CONSUMER
 from pipeline.refinement.control.gcp_solver import PixelRays, eliminate_point, triangulate
 from pipeline.refinement.control.length_observations import LengthEquation, ObservedLength
 from pipeline.refinement.feature_tracks import TrackShard
+from pipeline.refinement.flight._vertical_observation import VerticalObservation
 from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
 from pipeline.refinement.flight.surface_ties import SurfaceTies
@@ -121,6 +122,7 @@ class BundleProblem:
     stated_sigma: Floats | float = 0.0  # (n, 6) `own_sigma` before any estimate
     mark_factor: float = 1.0  # Sigma of the marks of control points over the usual one
     step_factors: Floats | float = 1.0  # Sigmas of the steps between take-offs over those in `shared`
+    vertical: VerticalObservation | None = None
 
     @classmethod
     def from_flight(
@@ -556,6 +558,8 @@ class BundleProblem:
         yield from self.drift_priors(state)
         yield from self.walk_priors(state)
         yield from self.length_priors(state)
+        if self.vertical:
+            yield self.vertical.linearise(state.placed.rotation)
 
     def length_priors(self, state: AdjustmentState) -> Iterator[tuple[Ints, Floats, Floats]]:
         """As `_priors`, of each known length."""

@@ -39,6 +39,8 @@ class AdjustmentOptions:
     chance_squares: float = rule(4.0, off=0.0)
     # A tilt from the photos stays as the orientation gave it if its sigma is larger, deg: the positions leave it open.
     open_tilt_deg: float = rule(2.0, off=np.inf)
+    # Without a logged tilt, a camera that keeps its roll while it turns shows the vertical.
+    level_images: bool = rule(True, off=False)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.
     shutter_turn_share: float = rule(0.2, off=0.0)
 
@@ -73,6 +75,8 @@ class AdjustmentOptions:
     wrong_pose_sigmas: float = rule(5.0, off=np.inf)
     # A pair whose median residual has more sigmas is set aside.
     wrong_pair_sigmas: float = rule(6.0, off=np.inf)
+    # A photo is left out if a larger share of its matches is set aside: the rest has only followed its wrong pose.
+    lost_photo_share: float = rule(0.5, off=np.inf)
 
     # What the normal equations leave out of the stated errors.
 

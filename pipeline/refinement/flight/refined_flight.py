@@ -32,6 +32,7 @@ from pipeline.refinement.flight.self_check import SelfCheck
 from pipeline.refinement.pair.refined_pair import FLIGHT, NO_INLIER, NONE, RefinedFrame, RefinedPair, ResidualStatistics
 
 WRONG_PAIR = "they contradict the other pairs of its photos"
+LOST_PHOTO = "most of its matches contradict the map, so it is left out with its points"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,7 @@ class RefinedFlight:
     set_aside: frozenset[tuple[str, str]] = frozenset()  # Both frames, both ways, of all matches that do not fit
     groups: tuple[ObservationGroup, ...] = ()
     flight_shifts: tuple[FlightShift, ...] = ()
+    lost_frames: tuple[str, ...] = ()  # Those whose matches are all set aside
 
     def subset(self, frames: Iterable[str]) -> RefinedFlight:
         """What `pair` needs for pairs of these frames."""

@@ -38,6 +38,7 @@ from pipeline.refinement.flight.error_model import (
     FlightErrors,
     choose_inflation,
     find_error_modes,
+    find_open_boresight,
     find_open_focal_lengths,
     hold_open_tilt,
     scale_mode,
@@ -264,12 +265,13 @@ def _weigh_priors(
     lenses, options, drift_factors, change = problem.lenses, problem.options, problem.drift_factors, 0.0
     for _ in range(_NOISE_STEPS):
         # The drifts of the gimbal grow only once in a round. Any faster, they would follow wrong control points.
-        problem = replace(problem, drift_factors=drift_factors)
+        problem = replace(problem, drift_factors=drift_factors, fixed_boresight=frozenset())
         step, covariances = problem.step_with_covariances(state, of_matches)
         if options.log_noise:
             problem, change = estimate_noise(problem, state, covariances, step)
         if change < _SETTLED:
             break
+    problem = replace(problem, fixed_boresight=find_open_boresight(problem, covariances))
     wider = lenses.prior_factors(state.lens, covariances.block(problem.key_of_lens), options.wrong_lens_sigmas)
     return replace(problem, lenses=replace(lenses, sigma=lenses.sigma * wider)), max(change, np.log(wider.max()))
 

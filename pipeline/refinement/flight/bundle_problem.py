@@ -63,7 +63,7 @@ _LEAST_DRIFT = np.where(np.isin(DRIFTS, ("height", "place", "start height")), _L
 # Positions with a smaller sigma come from RTK, whose noise says nothing about that of other positions.
 RTK_M = 0.05
 _STEADIEST = np.array([*np.radians(CONSUMER.own_attitude_deg), *CONSUMER.own_position_m])
-# A held lens parameter has this share of its sigma in the normal equations.
+# A held parameter has this share of its sigma in the normal equations.
 _HELD = 1e-3
 
 
@@ -122,6 +122,7 @@ class BundleProblem:
     stated_sigma: Floats | float = 0.0  # (n, 6) `own_sigma` before any estimate
     mark_factor: float = 1.0  # Sigma of the marks of control points over the usual one
     step_factors: Floats | float = 1.0  # Sigmas of the steps between take-offs over those in `shared`
+    fixed_boresight: frozenset[str] = frozenset()  # The angles that stay as given
     vertical: VerticalObservation | None = None
 
     @classmethod
@@ -534,6 +535,7 @@ class BundleProblem:
         """(c,) sigmas of the constant errors."""
         factors = np.array([self.clock_factor if name == CLOCK else 1.0 for name in self.shared.names])
         factors[[name == STEP for name in self.shared.names]] = self.step_factors
+        factors[[name in self.fixed_boresight for name in self.shared.names]] = _HELD
         return self.shared.sigma * factors
 
     def drift_sigmas(self) -> Floats:

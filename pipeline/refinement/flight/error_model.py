@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import compress
 
 import numpy as np
 
@@ -18,7 +19,7 @@ from pipeline.geometry.poses import PoseCovariances
 from pipeline.readers.photos.camera_intrinsics import GUESSED_FOCAL_SIGMA
 from pipeline.refinement.flight.bundle_problem import AdjustmentState, BundleProblem
 from pipeline.refinement.flight.focal_length import TAG_SIGMA, is_determined
-from pipeline.refinement.flight.systematic_errors import DRIFTS
+from pipeline.refinement.flight.systematic_errors import BORESIGHT, DRIFTS
 from pipeline.refinement.sparse_cholesky import Covariances, LinearSystem
 
 # In another plausible model, no drift and no variance is larger by more than this factor. So RTK stays RTK.
@@ -80,11 +81,19 @@ def find_open_focal_lengths(problem: BundleProblem, state: AdjustmentState, of_m
     return is_focal & ~is_determined(np.sqrt(variance), prior, problem.options.open_focal_share)
 
 
+def find_open_boresight(problem: BundleProblem, covariances: Covariances) -> frozenset[str]:
+    """The angles of the boresight that the flight leaves unobservable."""
+    sigmas = np.sqrt(np.diag(covariances.block(problem.key_of_constant)))
+    is_open = ~is_determined(sigmas, problem.constant_sigmas(), problem.options.open_boresight_share)
+    return frozenset(compress(problem.shared.names, is_open)).intersection(BORESIGHT)
+
+
 def with_possible_drift(problem: BundleProblem) -> BundleProblem:
-    """The problem whose errors a run states: with the walk and the delay that the flight cannot rule out.
+    """The problem whose errors a run states: with the walk, delay and boresight that the flight cannot rule out.
 
     Along a strip, a slow drift looks like a scale or a tilt, and no residual shows it.
     """
+    problem = replace(problem, fixed_boresight=frozenset())
     if not problem.options.usual_drift:
         return problem
     more = np.maximum(1.0 / problem.walk_factors, 1.0)

@@ -39,6 +39,9 @@ class AdjustmentOptions:
     chance_squares: float = rule(4.0, off=0.0)
     # A tilt from the photos stays as the orientation gave it if its sigma is larger, deg: the positions leave it open.
     open_tilt_deg: float = rule(2.0, off=np.inf)
+    # An angle of the boresight stays as given if the flight leaves more than this share of its sigma, as the roll about
+    # one line does. It would only follow the wiggles of the positions. Its sigma stays in the stated errors.
+    open_boresight_share: float = rule(0.95, off=np.inf)
     # Without a logged tilt, a camera that keeps its roll while it turns shows the vertical.
     level_images: bool = rule(True, off=False)
     # Sigma of a camera's turn while a rolling shutter reads it, as a share of the noise of its attitude.

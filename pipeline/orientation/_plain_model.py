@@ -26,7 +26,9 @@ _FOCAL_FACTORS = (1.0, 0.7, 1.4, 0.5, 2.0)
 # In a turn, a focal length that is off by this share turns a short baseline by several degrees.
 _MISLEADING_FOCAL = 0.05
 # The pairs are fitted again with the adjusted lens at most this often.
-_MOST_CALIBRATIONS = 3
+_MOST_CALIBRATIONS = 2
+# A start that has beaten so many adjusted models stands.
+_MOST_FAILURES = 2
 
 
 def prefer_plain_model(graph: ViewGraph, start: Reconstruction) -> Reconstruction:
@@ -36,6 +38,7 @@ def prefer_plain_model(graph: ViewGraph, start: Reconstruction) -> Reconstructio
     if _is_plain(graph, start) and not _was_misled(graph, start):
         return start
     best = start
+    failures = 0
     for cameras in _list_lenses(start):
         trial = replace(graph, links=dict(graph.links))
         plain = _fit_plain_model(trial, start.log, cameras)
@@ -43,7 +46,10 @@ def prefer_plain_model(graph: ViewGraph, start: Reconstruction) -> Reconstructio
             best = plain
             graph.links = trial.links
             graph.photos = trial.photos
-        if _is_plain(graph, best):
+        elif plain:
+            failures += 1
+        # A wrong lens misleads many photos, so another one would not mend a single wrong position.
+        if failures == _MOST_FAILURES or _is_plain(graph, best, graph.options.other_flight_share):
             break
     return best
 
@@ -52,12 +58,13 @@ def _has_positions(log: Flight) -> bool:
     return bool(np.mean([np.isfinite(pose.centre).all() for pose in log.logged_poses.values()]) > 0.5)
 
 
-def _is_plain(graph: ViewGraph, model: Reconstruction) -> bool:
-    """Whether a model keeps every logged position, and nearly every strong pair."""
+def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 0.0) -> bool:
+    """Whether a model keeps nearly every strong pair, and all but a share of the logged positions."""
     options = graph.options
     strong = [link for link in graph.list_links() if link.n_matches >= options.full_vote_matches]
     contradicted_share = max(model.contradicting, measure_unfit_share(model, strong, options))
-    return contradicted_share <= options.other_flight_share and not _list_overruled(model)
+    keeps_positions = len(_list_overruled(model)) <= overruled_share * len(model.poses)
+    return keeps_positions and contradicted_share <= options.other_flight_share
 
 
 def _list_overruled(model: Reconstruction) -> list[int]:

@@ -9,7 +9,7 @@ QUICK := $(VENV)/.quick
 READY := $(VENV)/.ready
 PYTEST = -m pytest -n $(JOBS) --dist worksteal
 REPLAYED := weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer caliterra copr orbit substation \
-	solar tower lund halt monstree kitchen berlin
+	solar tower lund halt monstree kitchen berlin campus fields
 SLOW := slow or real
 HEAVY := costly or large
 COMPILE = $(BIN)/python -c 'from stages.commands import workers; workers.compile_all()'
@@ -52,7 +52,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
-	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit"
+	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 64 stretches of free flights"
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
@@ -230,16 +230,17 @@ bench-truth: $(READY)
 	$(MAKE) data FLIGHTS='$(filter-out mirafiori,$(or $(FLIGHTS),swindale h20t sheffield seneca chia lewis weedon))'
 	$(BIN)/python -m benchmarks.flights.hidden_truth $(FLIGHTS) --jobs $(JOBS) --out "$${OUT:-runs/truth}" $(OPTIONS)
 
-# Takes about 25 CPU minutes, and an hour the first time. OPTIONS='--beside COMMIT' compares with another one.
+# Takes about 45 CPU minutes, and twice that the first time. OPTIONS='--beside COMMIT' compares with another one.
 bench-replay: $(READY)
 	$(call claim,runs/replay)
 	$(MAKE) data FLIGHTS='$(REPLAYED)'
 	$(BIN)/python -m benchmarks.replay.replay_table --jobs $(JOBS) --out "$${OUT:-runs/replay}" $(OPTIONS)
+	$(BIN)/python -m benchmarks.replay.gimbal_windows --jobs $(JOBS) --out "$${OUT:-runs/replay}"
 
 # Takes one to two hours. OPTIONS='dense --rule NAME' tries one rule.
 bench-rules: $(READY)
 	$(call claim,runs/rules)
-	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower orbit'
+	$(MAKE) data FLIGHTS='weedon h20t chia lewis sheffield seneca swindale kitti brighton river deer aos wheat pairs tiles berlin kitchen lund monstree tower orbit campus fields'
 	$(BIN)/python -m benchmarks.rules.rules_table --jobs $(JOBS) --out "$${OUT:-runs/rules}" $(OPTIONS)
 
 docs: $(READY)

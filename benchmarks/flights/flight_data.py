@@ -23,7 +23,7 @@ import yaml
 from PIL import Image
 from scipy.spatial.transform import Rotation
 
-from benchmarks.flights import ddad_scans, euroc_scan
+from benchmarks.flights import ddad_scans, euroc_scan, free_flights
 from benchmarks.flights.kitti_scans import write_kitti_reference
 from benchmarks.flights.true_verticals import write_kitchen_reference
 
@@ -361,6 +361,22 @@ FLIGHTS = {
         12,
         convert_solar,
         names=tuple(f"TEMP_DJI_5_R ({number}).JPG" for number in range(517, 540, 2)),
+    ),
+    "campus": PublicFlight(
+        "adirofir123/Visual-Navigation-for-Drones",
+        "a7f111580c5b5a7db690575bb2935822e8935b51",
+        f"{free_flights.CAMPUS}/frames",
+        118,
+        free_flights.convert_campus,
+    ),
+    "fields": PublicFlight(
+        "rungstroem/DronePerceptionProject2",
+        "cecfe63b6fed974989a85e63a0c4d3eb0f80f0d3",
+        "E91",
+        len(free_flights.FIELDS_FRAMES),
+        free_flights.convert_fields,
+        other_files=("Kamik18/Large-scale_Drone_Perception", "835af0a77f6f60a911124bb612c123a67b79ce7f"),
+        names=tuple(f"frame{number}.jpg" for number in free_flights.FIELDS_FRAMES),
     ),
     "substation": PublicFlight(
         "thiagosantws/UAV_Thermal_Scout",

@@ -21,6 +21,7 @@ from benchmarks.rules.suite import Evidence, Figures, Suite, Trial, run_command
 from benchmarks.simulated.gnss_draws import measure_draws
 from benchmarks.support.map_scores import stage_facts
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS, AdjustmentOptions
+from tests.support.scenes import free_flights
 from tests.support.scenes import refinement_scenes as scenes
 
 _COLUMNS = ["error m", "worst m", "shift m", "shift / sigma", "turn deg", "focal %", "ratio", "converged", "CPU s"]
@@ -146,6 +147,15 @@ def _measure_wrong_pair(seed: str, options: AdjustmentOptions, _: Path) -> Figur
     return {"share set aside": wrong.pair_id in scenes.refined_flight(log, matches, options).wrong_pairs}
 
 
+def _measure_tilt(path: str, options: AdjustmentOptions, _: Path) -> Figures:
+    adjust = free_flights.tilt_of_small_circle if path == "circle" else free_flights.tilt_of_one_line
+    return dict(zip(("tilt deg", "stated deg"), adjust(options), strict=True))
+
+
+def _measure_wrong_photo(_case: str, options: AdjustmentOptions, _: Path) -> Figures:
+    return {"pairs set aside": len(free_flights.adjust_mismatched_photo(options).wrong_pairs)}
+
+
 def _measure_receiver(receiver: str, options: AdjustmentOptions, folder: Path) -> Figures:
     """Ten draws of the positions of rendered photos."""
     return measure_draws("two legs", receiver, 10, folder.parents[1] / "two-legs", options)
@@ -193,6 +203,9 @@ _TRIALS = {
     "`chia`": _choose("chia"),
     "a generated pair that only fits itself": Trial(["0", "1", "2", "3"], _measure_wrong_pair),
     "a gimbal's pitch off with the heading": _choose(damage="heading"),
+    "a generated photo whose six pairs disagree": Trial(["0"], _measure_wrong_photo),
+    "a generated circle with sloping heights": Trial(["circle"], _measure_tilt),
+    "a generated line with wiggles": Trial(["line"], _measure_tilt),
     "two drones": _choose(damage="drones"),
     "one strip with a drifting barometer": Trial(["h20t-barometer"], _measure, _summarize),
     "a drifting compass": Trial(["h20t-compass", "chia-compass"], _measure, _summarize),
@@ -223,6 +236,9 @@ SUITE = Suite(
         "jump_degrees": Evidence("rendered photos", {"a receiver that jumps": _SCALE}),
         "chance_squares": Evidence("rendered photos", {"a receiver that is only noisy": _SCALE}),
         "open_tilt_deg": Evidence("the sigma of a gimbal", {"`aos`": ["error m", "roll deg"]}),
+        "open_boresight_share": Evidence("one rendered line", {"a generated line with wiggles": ["tilt deg"]}),
+        "level_images": Evidence("a hover of AU-AIR", {"a generated circle with sloping heights": ["tilt deg"]}),
+        "lost_photo_share": Evidence("no data", {"a generated photo whose six pairs disagree": ["pairs set aside"]}),
         "shutter_turn_share": Evidence("not recorded", {"all of `river`": ["residual px", "stated m"]}),
         "residual_distortion": Evidence("not recorded", {_HALF: _ERROR}),
         "open_focal_share": Evidence(_ALL, {_HALF: ["focal length %", "error m"]}),

@@ -42,6 +42,9 @@ def prefer_plain_model(graph: ViewGraph, start: Reconstruction) -> Reconstructio
     for cameras in _list_lenses(start):
         trial = replace(graph, links=dict(graph.links))
         plain = _fit_plain_model(trial, start.log, cameras)
+        if plain and _was_misled(trial, plain) and _is_plain(graph, best):
+            # One lens does not settle if the camera has zoomed.
+            break
         if plain and _count_matches(best) < _count_matches(plain) + graph.options.full_vote_matches:
             best = plain
             graph.links = trial.links

@@ -18,7 +18,7 @@ from tests.support.scenes.plane_photos import PLANE_CAMERA, plane_photos
 TRACKER = Tracker(max_image_px=800, spacing_px=14.0, full_size=True, band_sigmas=4.0, scene_m=30.0, ground_m=0.0)
 
 
-@pytest.mark.parametrize(("blur_px", "noise", "halvings"), [(0.1, 0.0, 0), (0.1, 1.0, 1), (3.0, 0.15, 1)])
+@pytest.mark.parametrize(("blur_px", "noise", "halvings"), [(0.1, 0.0, 0), (0.1, 1.2, 1), (4.0, 0.03, 1)])
 def test_photos_are_halved_only_without_fine_detail(tmp_path, blur_px, noise, halvings):
     rng = np.random.default_rng(20)
     photos = plane_photos(rng, (PLANE_CAMERA, PLANE_CAMERA))

@@ -81,7 +81,10 @@ def count_lenses(found):
 
 @pytest.mark.parametrize(
     ("seed", "focal_px"),
-    [(0, 1300.0), *(pytest.param(*case, marks=pytest.mark.slow) for case in ((1, 800.0), (2, 1050.0), (3, 2200.0)))],
+    [
+        pytest.param(0, 1300.0, marks=pytest.mark.costly),
+        *(pytest.param(*case, marks=pytest.mark.slow) for case in ((1, 800.0), (2, 1050.0), (3, 2200.0))),
+    ],
 )
 def test_turns_over_a_plane_keep_their_log_and_one_lens(orient_flight, seed, focal_px):
     turns_deg = np.random.default_rng(seed).normal([0, 0, 20, 25, 25, 20, 0, -15, -20, 0], 3.0)

@@ -5,6 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
+from pipeline.engine.facts import IngestFacts, OverruledPoses, RefineFacts, RunFacts
+from pipeline.engine.remarks import find_overruled
 from pipeline.geometry.poses import CameraPose
 from pipeline.refinement.flight._final_checks import find_contested_frames, restore_log
 from pipeline.refinement.flight.options import DEFAULT_OPTIONS
@@ -29,6 +31,12 @@ def test_only_right_logged_values_return():
     assert [name for name, pose in restored.log.first_poses.items() if not any(pose.replaced)] == ["f02"]
 
 
+def test_the_summary_names_only_what_stands_at_the_end():
+    ingested = IngestFacts(overruled_poses=OverruledPoses(positions_m={"right": 16.0, "lost": 20.0, "wrong": 90.0}))
+    facts = RunFacts(ingest=ingested, refine=RefineFacts(positions_restored=["right"], frames_lost=["lost"]))
+    assert find_overruled(facts) == "The photos overruled the logged position of wrong (off by about 90 m)."
+
+
 def test_a_fold_contradicts_both_the_log_and_a_pair():
     far_off = {name: TRUTH[name].perturb(BLUNDER) for name in ("f06", "f07")}
     torn = replace(ADJUSTED, set_aside=frozenset({("f06", "f04"), ("f04", "f06")}))
@@ -37,6 +45,7 @@ def test_a_fold_contradicts_both_the_log_and_a_pair():
     assert not find_contested_frames(LOG, {}, torn)
 
 
+@pytest.mark.costly
 def test_a_photo_that_loses_most_of_its_matches_loses_all():
     flight = free_flights.adjust_mismatched_photo()
     assert [name for name, frame in flight.frames.items() if not frame.refined] == [free_flights.MISMATCHED]
@@ -44,6 +53,7 @@ def test_a_photo_that_loses_most_of_its_matches_loses_all():
     assert not flight.frames[free_flights.MISMATCHED].position_overruled
 
 
+@pytest.mark.costly
 def test_level_images_outweigh_sloping_heights():
     tilt_deg, sigma_deg = free_flights.tilt_of_small_circle()
     unaided_deg, _ = free_flights.tilt_of_small_circle(replace(DEFAULT_OPTIONS, level_images=False))

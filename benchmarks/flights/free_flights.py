@@ -1,0 +1,67 @@
+"""Writes the positions of two flights whose camera looks ahead and down, and turns."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Callable, Iterable
+from pathlib import Path, PurePosixPath
+
+import numpy as np
+from PIL import Image
+from scipy.ndimage import median_filter
+
+from pipeline.geometry.arrays import Floats
+
+CAMPUS = "drone-visual-navigation/Dataset/preprocessed/DJI_20260427152735_0019_D/reference"
+# Before and after these frames of the video, the times of the track are not known well enough.
+FIELDS_FRAMES = range(600, 3101, 50)
+_FRAMES_PER_S = 29.97
+_TAKE_OFF_M = 35.8
+_METRES_PER_DEGREE = (62_500.0, 111_300.0)
+# By the aircraft's log: the times in the video at which it passed two longitudes of the track.
+_SECONDS_BY_LONGITUDE = {9.198627: 35.4, 9.198364: 92.0}
+# In shorter steps, a lost row does not show. They count with the mean share of lost rows.
+_LEAST_STEP_M = 0.3
+_MEAN_TICKS = 1.07
+
+
+def convert_campus(read: Callable[[str], str], out: Path) -> None:
+    """Writes positions.csv, as the authors took it from the video's subtitles."""
+    rows = []
+    for row in csv.DictReader(read(f"{CAMPUS}/reference_frames.csv").splitlines()):
+        rows.append((PurePosixPath(row["image_path"]).name, row["drone_lat"], row["drone_lon"], row["rel_alt_m"]))
+    _write_positions(out, rows)
+
+
+def convert_fields(read: Callable[[str], str], out: Path) -> None:
+    """Halves the frames, numbers them with four digits, and writes positions.csv."""
+    places = re.findall(r"^([\d.]+),([\d.]+),([\d.]+)\r?$", read("VizualiseFlight/FlightPath.kml"), re.MULTILINE)
+    track = np.array(places, float)
+    times_s = _rebuild_times(track)
+    rows = []
+    for number in FIELDS_FRAMES:
+        original = out / "photos" / f"frame{number}.jpg"
+        with Image.open(original) as image:
+            halved = image.reduce(2)
+        original.unlink()
+        name = f"frame{number:04d}.jpg"
+        halved.save(out / "photos" / name, quality=95)
+        longitude, latitude, height_m = (np.interp(number / _FRAMES_PER_S, times_s, axis) for axis in track.T)
+        rows.append((name, f"{latitude:.8f}", f"{longitude:.8f}", f"{height_m - _TAKE_OFF_M:.8f}"))
+    _write_positions(out, rows)
+
+
+def _rebuild_times(track: Floats) -> Floats:
+    """(n,) seconds of the video. The rows (n, 3) are evenly spaced in time, and a lost one shows as a double step."""
+    steps_m = np.linalg.norm(np.diff(track[:, :2], axis=0) * _METRES_PER_DEGREE, axis=1)
+    median_m = median_filter(steps_m, 9)
+    counted = np.round(steps_m / median_m.clip(_LEAST_STEP_M)).clip(1)
+    ticks = np.append(0.0, np.cumsum(np.where(median_m > _LEAST_STEP_M, counted, _MEAN_TICKS)))
+    known_ticks = [ticks[np.argmax(track[:, 0] == longitude)] for longitude in _SECONDS_BY_LONGITUDE]
+    return np.polyval(np.polyfit(known_ticks, list(_SECONDS_BY_LONGITUDE.values()), 1), ticks)
+
+
+def _write_positions(out: Path, rows: Iterable[tuple[str, ...]]) -> None:
+    lines = ["image,lat,lon,above_home_m", *map(",".join, sorted(rows))]
+    (out / "positions.csv").write_text("\n".join(lines) + "\n", encoding="utf-8")

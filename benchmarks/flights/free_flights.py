@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Callable, Iterable
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 import numpy as np
 from PIL import Image
@@ -28,9 +28,8 @@ _MEAN_TICKS = 1.07
 
 def convert_campus(read: Callable[[str], str], out: Path) -> None:
     """Writes positions.csv, as the authors took it from the video's subtitles."""
-    rows = []
-    for row in csv.DictReader(read(f"{CAMPUS}/reference_frames.csv").splitlines()):
-        rows.append((PurePosixPath(row["image_path"]).name, row["drone_lat"], row["drone_lon"], row["rel_alt_m"]))
+    listed = csv.DictReader(read(f"{CAMPUS}/reference_frames.csv").splitlines())
+    rows = [(Path(row["image_path"]).name, row["drone_lat"], row["drone_lon"], row["rel_alt_m"]) for row in listed]
     _write_positions(out, rows)
 
 

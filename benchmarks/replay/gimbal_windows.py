@@ -1,6 +1,6 @@
 """Maps stretches of two flights whose gimbal held one pitch and no roll, and whose logged positions are right.
 
-Each stretch is mapped without a focal length, and with one in EXIF that is about 9 % off. It is wrong if a position
+Each stretch is mapped without a focal length, and with one in EXIF that is 8 or 9 % off. It is wrong if a position
 is replaced, a second lens appears, a camera ends over 5 m from its log, or a pitch or roll is off by over 5 degrees
 and three sigmas.
 """
@@ -40,8 +40,8 @@ class _GimbalFlight:
 
 
 _FLIGHTS = {
-    "fields": _GimbalFlight(-30.0, 24, {8: range(0, 43, 7), 15: range(0, 37, 9), 30: range(0, 22, 21)}),
-    "campus": _GimbalFlight(-45.0, 30, {8: range(0, 111, 15), 15: range(0, 104, 15), 30: range(0, 89, 44)}),
+    "fields": _GimbalFlight(-30.0, 26, {8: range(0, 43, 7), 15: range(0, 37, 9), 30: range(0, 22, 21)}),
+    "campus": _GimbalFlight(-45.0, 23, {8: range(0, 111, 15), 15: range(0, 104, 15), 30: range(0, 89, 44)}),
 }
 
 

@@ -16,13 +16,21 @@ from pipeline.geometry.cameras import Camera
 from pipeline.orientation.initial_model import choose_links, position_photos
 from pipeline.orientation.model_adjustment import adjust_model
 from pipeline.orientation.model_checks import measure_unfit_share
+from pipeline.orientation.options import OrientationOptions
 from pipeline.orientation.pose_graph import MISPLACED_SIGMAS
 from pipeline.orientation.reconstruction import Reconstruction
 from pipeline.orientation.view_graph import ViewGraph
-from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA
+from pipeline.readers.photos.camera_intrinsics import DOUBTFUL_FOCAL_SIGMA, GUESSED_FOCAL_SIGMA
+from pipeline.refinement.flight.focal_length import is_determined
 
 # An unknown focal length is tried at these multiples of its guess. An adjustment bridges the gaps between them.
 _FOCAL_FACTORS = (1.0, 0.7, 1.4, 0.5, 2.0)
+# A stated one is tried at these, since the modes of a video crop the sensor.
+_CROP_FACTORS = (0.85, 1.15)
+# If more than this share of the pairs have two poses, a whole model may follow the wrong ones. Surveys have hardly any.
+_AMBIGUOUS_SHARE = 0.25
+# A model is bent if its cameras are further from their positions, RMS, as a share of the scene's distance.
+_BENT_SHARE = 0.03
 # In a turn, a focal length that is off by this share turns a short baseline by several degrees.
 _MISLEADING_FOCAL = 0.05
 # The pairs are fitted again with the adjusted lens at most this often.
@@ -39,14 +47,18 @@ def prefer_plain_model(graph: ViewGraph, start: Reconstruction) -> Reconstructio
         return start
     best = start
     failures = 0
-    for cameras in _list_lenses(start):
+    for cameras in _list_lenses(graph, start):
         trial = replace(graph, links=dict(graph.links))
-        plain = _fit_plain_model(trial, start.log, cameras)
+        is_other_lens = cameras is not start.cameras
+        plain = _fit_plain_model(trial, _free_focal_lengths(start.log) if is_other_lens else start.log, cameras)
+        if plain and is_other_lens and not _is_focal_determined(plain):
+            # The model would keep whichever focal length was tried.
+            break
         if plain and _was_misled(trial, plain) and _is_plain(graph, best):
             # One lens does not settle if the camera has zoomed.
             break
-        if plain and _count_matches(best) < _count_matches(plain) + graph.options.full_vote_matches:
-            best = plain
+        if plain and not _beats(best, plain, graph.options):
+            best = replace(plain, log=start.log)
             graph.links = trial.links
             graph.photos = trial.photos
         elif plain:
@@ -67,7 +79,26 @@ def _is_plain(graph: ViewGraph, model: Reconstruction, overruled_share: float = 
     strong = [link for link in graph.list_links() if link.n_matches >= options.full_vote_matches]
     contradicted_share = max(model.contradicting, measure_unfit_share(model, strong, options))
     keeps_positions = len(_list_overruled(model)) <= overruled_share * len(model.poses)
-    return keeps_positions and contradicted_share <= options.other_flight_share
+    is_bent = _is_ambiguous(graph) and _measure_bend(model) > _BENT_SHARE
+    return keeps_positions and not is_bent and contradicted_share <= options.other_flight_share
+
+
+def _beats(rival: Reconstruction, plain: Reconstruction, options: OrientationOptions) -> bool:
+    """Whether a rival explains one strong pair more, or is clearly nearer to the positions with as many matches."""
+    lead = (_count_matches(rival) - _count_matches(plain)) / options.full_vote_matches
+    is_nearer = _measure_bend(plain) > max(_BENT_SHARE, _measure_bend(rival))
+    return lead >= 1.0 or (lead > -1.0 and is_nearer)
+
+
+def _is_ambiguous(graph: ViewGraph) -> bool:
+    return sum(link.twin is not None for link in graph.links.values()) > _AMBIGUOUS_SHARE * len(graph.links)
+
+
+def _measure_bend(model: Reconstruction) -> float:
+    """The RMS distance of the cameras from the positions that hold them, over that of the scene; 0 if none do."""
+    held = (model.poses.keys() & model.noise_m.keys()) - set(_list_overruled(model))
+    shares = [model.measure_offset(photo, model.poses[photo]) / model.poses[photo].distance_m for photo in held]
+    return float(np.sqrt(np.mean(np.square(shares)))) if shares else 0.0
 
 
 def _list_overruled(model: Reconstruction) -> list[int]:
@@ -79,20 +110,31 @@ def _list_overruled(model: Reconstruction) -> list[int]:
     ]
 
 
+def _free_focal_lengths(log: Flight) -> Flight:
+    sigmas = {name: replace(lens, focal=GUESSED_FOCAL_SIGMA) for name, lens in log.lens_sigmas.items()}
+    return replace(log, lens_sigmas=sigmas)
+
+
+def _is_focal_determined(model: Reconstruction) -> bool:
+    return bool(is_determined(np.median(list(model.focal_sigmas.values())), GUESSED_FOCAL_SIGMA))
+
+
 def _was_misled(graph: ViewGraph, model: Reconstruction) -> bool:
     """Whether the relative orientations were fitted with another focal length than the model has found."""
     factors = [camera.fx / photo.camera.fx for camera, photo in zip(model.cameras, graph.photos, strict=True)]
     return bool(np.median(np.abs(np.log(factors))) > _MISLEADING_FOCAL)
 
 
-def _list_lenses(start: Reconstruction) -> Iterator[Sequence[Camera]]:
+def _list_lenses(graph: ViewGraph, start: Reconstruction) -> Iterator[Sequence[Camera]]:
     """The lenses of all photos for each trial, the likeliest first."""
     yield start.cameras
     log = start.log
     unknown = [name for name in start.names if log.lens_sigmas[name].focal >= DOUBTFUL_FOCAL_SIGMA]
-    for factor in _FOCAL_FACTORS if unknown else ():
+    if not unknown and not _is_ambiguous(graph):
+        return
+    for factor in _FOCAL_FACTORS if unknown else _CROP_FACTORS:
         cameras = dict(log.cameras)
-        for name in unknown:
+        for name in unknown or start.names:
             cameras[name] = replace(cameras[name], fx=factor * cameras[name].fx, fy=factor * cameras[name].fy)
         yield [cameras[name] for name in start.names]
 

@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 
 import numpy as np
 
-from pipeline.engine.facts import require
 from pipeline.geodesy.vertical_datums import ELLIPSOIDAL
 from pipeline.geometry.arrays import Floats
 from pipeline.geometry.rotations import ENU_FROM_NED, FRD_FROM_RDF, rotation_from_quaternion
@@ -154,7 +153,9 @@ def _read_listed_times(
     streams: LogStreams, rows: Mapping[str, int], dates: Mapping[str, datetime]
 ) -> dict[str, datetime]:
     """Times that count from an unknown start take it from the dates of the files; without these, they are unknown."""
-    time_ns = require(streams.track).time_ns
+    if streams.track is None:
+        return {}
+    time_ns = streams.track.time_ns
     elapsed = {name: timedelta(microseconds=int(time_ns[row]) / 1000) for name, row in rows.items()}
     if len(set(elapsed.values())) <= max(1, len(elapsed) // 2):
         # The list has no times, or they are rounded too much to order the photos.

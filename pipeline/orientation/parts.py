@@ -67,7 +67,10 @@ def fit_parts(
 ) -> CoarseParts:
     """The coarse poses of all parts of a flight."""
     poses, noise_m, undetermined = dict[str, FirstPose](), dict[str, float](), dict[str, str]()
-    kept, fitting, contradicting, sigma_m = list[Link](), list[Link](), 0, find_position_sigma(log)
+    kept: list[Link] = []
+    fitting: list[Link] = []
+    contradicting = 0
+    sigma_m = find_position_sigma(log)
     waiting = deque(_split(log, links))
     while waiting:
         part = waiting.popleft()
@@ -106,7 +109,8 @@ def place_parts(
     With the `cache` of the images, vertical edges help to level the parts.
     """
     parts = sorted(_split(model, links), key=lambda part: -len(part.rows))
-    first, sigma_m = [select(model.first_poses, part.names) for part in parts], find_position_sigma(model)
+    first = [select(model.first_poses, part.names) for part in parts]
+    sigma_m = find_position_sigma(model)
     fits = []
     for k, part in enumerate(parts):
         fit = place_poses(stack_poses(first[k]), part.logged, part.links, sigma_m, part.priors)

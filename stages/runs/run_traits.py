@@ -21,6 +21,7 @@ _BATTERY_CHANGE = np.timedelta64(120, "s")
 _CORNER_RANGE = 1.3  # per depth, of a usual lens
 # The length of the mean of all headings: 1 for a single heading, and 0 for strips that are flown there and back.
 _ONE_HEADING = 0.5
+_OBLIQUE_PITCH_DEG = -70.0
 _THERMAL_WIDTH_PX, _LARGE_THERMAL_PX = 640, ((1024, 768), (1280, 1024))
 
 
@@ -68,6 +69,14 @@ class RunTraits:
     def has_replaced_attitudes(self) -> bool:
         """The photos overruled a logged attitude."""
         return any("logged attitude" in phrase for phrase in self._ingested.get("overruled", ()))
+
+    def is_oblique_without_attitudes(self) -> bool:
+        """The photos gave their own attitudes, and some of them look ahead."""
+        oriented = self._ingested.get("orientation") or {}
+        if not oriented.get("attitudes_from_photos", oriented.get("frames_oriented")):
+            return False
+        pitches_deg = np.array(self._column("frames", "pitch_deg") or [0.0], float)
+        return self.has_positions() and bool(np.any(pitches_deg > _OBLIQUE_PITCH_DEG))
 
     def is_free_network(self) -> bool:
         """The photos alone gave the shape of the model."""

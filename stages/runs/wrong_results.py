@@ -34,7 +34,7 @@ RELEASES = {
     "0.3.0": Release("0.3.0", {"ingest": 25, "refine": 26, "fuse": 24, "score": 18}),
     "0.4.0": Release("0.4.0", {"ingest": 27, "refine": 29, "fuse": 25, "score": 19}),
     "0.5.0": Release("0.5.0", {"ingest": 28, "refine": 32, "fuse": 27, "score": 22}),
-    "unreleased": Release("Unreleased", {"ingest": 28, "refine": 32, "fuse": 28, "score": 23}),
+    "unreleased": Release("Unreleased", {"ingest": 29, "refine": 33, "fuse": 28, "score": 23}),
 }
 
 
@@ -88,6 +88,12 @@ WRONG_HEIGHTS = WrongResult(
 """Every command warns of this one."""
 
 WRONG_RESULTS = (
+    WrongResult(
+        "oblique, with positions but without attitudes",
+        "**In a turn, the model could fold, replace right positions or get a second lens.** A small map could tilt by "
+        "four times its sigma",
+        "unreleased", "ingest", RunTraits.is_oblique_without_attitudes,
+    ),
     WrongResult(
         "scores against tiles or rasters",
         "**The measured errors of 0.5.0 held predicted ones for plants and walls, and could be far too small.** Sigmas "

@@ -37,7 +37,7 @@ def run(config: MatchConfig, context: Context) -> str:
     pairs = _guide_pairs(context, flight)
     matcher, band, method = _build_matcher(config, context)
     if isinstance(matcher, TrackMatcher):
-        pairs = choose_matching_sizes(context, matcher.tracker, pairs)
+        pairs = choose_matching_sizes(context, matcher.tracker, pairs, method)
     keyed = [(pair, _digest_pair(method, pair)) for pair in pairs]
     earlier = EarlierMatches.open(context.earlier_files("matches"), (key for _, key in keyed))
     new = [pair for pair, key in keyed if key not in earlier.locations]

@@ -7,6 +7,7 @@ ground and has less noise. Fine texture looks like noise in one photo, so trial 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -14,7 +15,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from pipeline.engine.digests import digest_json
 from pipeline.engine.work import Work
+from pipeline.images.cache import write_cache_file
 from pipeline.matching.guides import GuidedPair
 
 if TYPE_CHECKING:
@@ -32,14 +35,14 @@ _LEAST_GAIN = 2.0
 _SMALLEST_PX = 400
 
 
-def choose_matching_sizes(work: Work, tracker: Tracker, pairs: Sequence[GuidedPair]) -> list[GuidedPair]:
-    """The pairs of a flight, in order of time, each with its `halvings`."""
+def choose_matching_sizes(work: Work, tracker: Tracker, pairs: Sequence[GuidedPair], method: str) -> list[GuidedPair]:
+    """The pairs of a flight, in order of time, each with its `halvings`; `method` is a digest of the tracker."""
     if not any(_count_possible_halvings(tracker, pair) for pair in pairs):
         return list(pairs)
     count = max(1, round(len(pairs) / _STRETCH_PAIRS))
     stretches = [[pairs[row] for row in rows] for rows in np.array_split(np.arange(len(pairs)), count)]
     trials = [_select_trial_pairs(stretch) for stretch in stretches]
-    choices = work.map_each(partial(_choose_halvings, tracker, work.cache), trials, "trials", total=count)
+    choices = work.map_each(partial(_choose_halvings, tracker, method, work.cache), trials, "trials", total=count)
     sized = []
     for stretch, halvings in zip(stretches, choices, strict=True):
         sized += [replace(pair, halvings=min(halvings, _count_possible_halvings(tracker, pair))) for pair in stretch]
@@ -56,11 +59,17 @@ def _count_possible_halvings(tracker: Tracker, pair: GuidedPair) -> int:
     return max(0, int(np.log2(min(tracker.max_image_px, *sides_px) / _SMALLEST_PX)))
 
 
-def _choose_halvings(tracker: Tracker, cache: Path, trial_pairs: Sequence[GuidedPair]) -> int:
+def _choose_halvings(tracker: Tracker, method: str, cache: Path, trial_pairs: Sequence[GuidedPair]) -> int:
+    """The choice is cached, so that a run which reuses all matches reads no photo."""
+    images = [image.digest() for pair in trial_pairs for image in (pair.ref, pair.src)]
+    file = cache / "sizes" / digest_json([method, images])
+    with suppress(OSError, ValueError):
+        return int(file.read_bytes())
     halvings = min(_count_possible_halvings(tracker, pair) for pair in trial_pairs)
     for pair in trial_pairs:
         if halvings:
             halvings = _find_best_halvings(tracker, cache, pair, halvings)
+    write_cache_file(file, str(halvings).encode())
     return halvings
 
 

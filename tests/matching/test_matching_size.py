@@ -29,7 +29,7 @@ def test_photos_are_halved_only_without_fine_detail(tmp_path, blur_px, noise, ha
         cv2.imwrite(str(path), spoiled.clip(0, 255).astype(np.uint8))
         file = ImageFile(str(path), sha256(path.read_bytes()).hexdigest())
         images.append(PosedImage(file, PLANE_CAMERA, pose, None, pose.rotation))
-    (pair,) = choose_matching_sizes(Work(), TRACKER, [GuidedPair("a~b", *images, is_needed=True)])
+    (pair,) = choose_matching_sizes(Work(), TRACKER, [GuidedPair("a~b", *images, is_needed=True)], "tracker")
     assert pair.halvings == halvings
     tracker = replace(TRACKER, halvings=halvings)
     matches = tracker.match(*map(tracker.load, images))

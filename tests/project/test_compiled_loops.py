@@ -156,7 +156,9 @@ def rasters():
 def arrays_in(value):
     if isinstance(value, tuple):
         return [array for part in value for array in arrays_in(part)]
-    return [] if value is None else [np.asarray(value, float)]
+    # The unused part of a loop's scratch array may hold any bits, also a signalling NaN.
+    with np.errstate(invalid="ignore"):
+        return [] if value is None else [np.asarray(value, float)]
 
 
 @pytest.mark.costly

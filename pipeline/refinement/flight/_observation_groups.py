@@ -139,11 +139,17 @@ def _describe_log(
         for source in dict.fromkeys(names[is_used[:, axes[0]]]):
             cells = np.ix_(is_used[:, axes[0]] & (names == source), axes)
             scale = np.degrees(1.0) if unit == "deg" else 1.0
+            shares = np.maximum(redundancy[cells], 1e-12)
             yield describe_group(
-                kind, part, unit, count=square[cells].size, redundancy=np.maximum(redundancy[cells], 0.0).sum(),
-                square=square[cells].sum(), stated=scale * np.median(stated[cells]),
-                used=scale * np.median(problem.own_sigma[cells]), source=source,
+                kind, part, unit, count=square[cells].size, redundancy=shares.sum(),
+                square=square[cells].sum(), stated=scale * _pool_sigmas(stated[cells], shares),
+                used=scale * _pool_sigmas(problem.own_sigma[cells], shares), source=source,
             )  # fmt: skip
+
+
+def _pool_sigmas(sigmas: Floats, redundancy: Floats) -> float:
+    """The sigma of the mean weight. Sigmas are larger in turns, and their median would overstate an even noise."""
+    return float(np.average(sigmas**-2.0, weights=redundancy) ** -0.5)
 
 
 def _describe_matches(problem: BundleProblem, state: AdjustmentState) -> Iterator[ObservationGroup]:

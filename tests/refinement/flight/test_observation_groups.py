@@ -23,8 +23,9 @@ def test_one_in_a_thousand_sound_groups_fails():
 
 
 @pytest.mark.costly
-def test_each_group_shows_its_noise():
-    network = Network.draw(0, photos=8, own=PoseSigmas(np.array([0.4, 0.4, 0.053]), OWN.gimbal_rad))
+@pytest.mark.parametrize("seed", [0, 2])
+def test_each_group_shows_its_noise(seed):
+    network = Network.draw(seed, photos=8, own=PoseSigmas(np.array([0.4, 0.4, 0.053]), OWN.gimbal_rad))
     log = replace(network.log, logged_poses={k: replace(one, own=OWN) for k, one in network.log.logged_poses.items()})
     first = {name: FirstPose(one.rotation, one.centre, CAMERA, HEIGHT_M) for name, one in network.truth.items()}
     log = replace(log, first_poses=first)

@@ -7,6 +7,7 @@ from schemas.cameras import REFINED_CAMERAS as REFINED_CAMERAS
 from schemas.changes import CHANGES as CHANGES
 from schemas.clocks import CLOCKS as CLOCKS
 from schemas.depths import DEPTHS as DEPTHS
+from schemas.depths import FURTHER_DEPTHS as FURTHER_DEPTHS
 from schemas.features import FEATURES as FEATURES
 from schemas.frames import FRAMES as FRAMES
 from schemas.matches import MATCHES as MATCHES
@@ -44,6 +45,7 @@ TABLES: dict[str, TableSchema] = {
         POSE_COVARIANCES,
         REFINED_CAMERAS,
         DEPTHS,
+        FURTHER_DEPTHS,
         POINTS,
         OBSERVATIONS,
         SCORES,

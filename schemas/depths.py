@@ -1,10 +1,12 @@
 """One row per match and method: the depth in the ref frame with its sigma."""
 
-from schemas._columns import TableSchema, flag, float32, float64, text
+import pyarrow as pa
+
+from schemas._columns import Column, TableSchema, flag, float32, float64, text
 
 DEPTHS = TableSchema(
     "depths",
-    4,
+    5,
     "Depths of the matches for every method.",
     (
         text("pair_id", "The pair in `pairs`."),
@@ -57,5 +59,20 @@ DEPTHS = TableSchema(
         float32("normal_z", "1", "As normal_x.", frame="ref RDF", nullable=True),
         flag("kept", "Whether the depth is used for points."),
         text("reason", "Why the depth is not kept; empty if kept."),
+        Column(
+            "n_objections",
+            pa.int8(),
+            "Further photos that should show the pixel at its depth, and do not; at least 1 if none confirms it, and "
+            "the scene has moved within its pair. Null unless refine.mode is flight.",
+            "1",
+            nullable=True,
+        ),
     ),
+)
+
+FURTHER_DEPTHS = TableSchema(
+    "further_depths",
+    1,
+    "Depths of pixels in `depths` from further photos, by the first method.",
+    (text("src_frame_id", "The further photo."), *DEPTHS.columns[1:]),
 )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from typing import Any
 
+from pipeline.depth._completion.views import label_places
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.facts import Conversion, DepthFacts, FuseFacts, IngestFacts, MapAccuracy
 from pipeline.engine.progress import pluralize
@@ -39,6 +40,7 @@ def run(config: FuseConfig, context: Context) -> str:
     mapped = load_map_facts(context)
     transform = _output_transform(context, mapped)
     features = parquet_files(context.input_path("features"))
+    further = context.input_path("further_depths")
     scene = FusionInputs(
         flight,
         flight.lenses(),
@@ -48,6 +50,8 @@ def run(config: FuseConfig, context: Context) -> str:
         context.cache,
         {frame: file for file in features for frame in distinct_texts(file, "frame_id")},
         label_datum(context.label_points(), flight.pose_covariances.datum, MetricTransform(transform)),
+        further if parquet_files(further) else None,
+        label_places(flight),
     )
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))
@@ -73,6 +77,7 @@ def run(config: FuseConfig, context: Context) -> str:
         heights=transform.height_note,
         conversion=Conversion.of(record_conversion(transform)) if isinstance(transform, CrsTransform) else None,
         tile_m=limits.tile_m,
+        near_m=context.facts_of(DepthFacts).near_m,
         accuracy=accuracy.model_copy(update={"depth": depth}),
         **asdict(counts),
     )

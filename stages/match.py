@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib.metadata import version
+from statistics import median_low
 from typing import Any
 
 import cv2
@@ -75,7 +76,10 @@ def run(config: MatchConfig, context: Context) -> str:
             "(epitransfer inspect PHOTOS), then allow larger pose errors: --set match.band_sigmas=10",
         )
     weights = [one.sha256 for one in band.options.weights]
-    context.record_facts(MatchFacts(device=band.options.device, weights=weights, pairs_by_sift=by_sift))
+    matching_px = config.max_image_px >> median_low(pair.halvings for pair in pairs)
+    context.record_facts(
+        MatchFacts(device=band.options.device, weights=weights, pairs_by_sift=by_sift, matching_px=matching_px)
+    )
     notes = f", {by_sift} matched by SIFT" if by_sift else ""
     if smaller := sum(pair.halvings > 0 for pair in pairs):
         notes += f", {smaller} at a smaller size for lack of fine detail"

@@ -104,6 +104,10 @@ class ClassMap:
         is_level = terrain.is_ground(table)
         classes[is_level] = PointClass.GROUND
         classes[is_level & self._open("is_water")[cell]] = PointClass.WATER
+        # Far points lie beyond the rasters, where no terrain is known.
+        is_beyond = ~grid.padded(1).cell_numbers(xyz)[1]
+        classes[is_beyond] = PointClass.OTHER
+        height_m[is_beyond] = np.nan
         return classes, height_m.astype(np.float32)
 
     def count_cells(self) -> dict[PointClass, int]:

@@ -19,6 +19,7 @@ from pipeline.geometry.transfer import Depths, VirtualView, dlt_depth, parallax,
 NO_DEPTH = "the rays do not meet in front of the cameras"
 TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"
 TOO_FAR = "beyond depth.max_range_m"
+FAR_UNCONFIRMED = "far, and uncertain or not confirmed by a third photo; see depth.max_range_m"
 RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
 PAIR_SET_ASIDE = "refine set the matches of this pair aside"
 # Arrays of fixed-width text are slow, so the rows share a few strings.

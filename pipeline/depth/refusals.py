@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.depth.estimation import RAYS_MISS, TOO_FAR, TOO_UNCERTAIN, DepthLimits
+from pipeline.depth.estimation import FAR_UNCONFIRMED, RAYS_MISS, TOO_FAR, TOO_UNCERTAIN, DepthLimits
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import format_length
 
@@ -38,7 +38,7 @@ def explain_no_depths(
         part, hint = _explain_sigma(usual, is_adjusted=is_adjusted)
         found += f"; {part}"
         expected = f"a sigma below {100.0 * limits.max_relative_sigma:.3g} % of the depth, besides what all share"
-    elif main == TOO_FAR:
+    elif main in (TOO_FAR, FAR_UNCONFIRMED):
         found += f"; the scene is about {format_length(usual.range_m)} away"
         expected = f"a range below {format_length(limits.max_range_m)}"
         hint = f"allow a longer range: --set depth.max_range_m={_ROOM * usual.range_m:.3g}"

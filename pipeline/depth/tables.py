@@ -1,27 +1,31 @@
-"""Turns files of `matches` into rows of `depths`."""
+"""Turns files of `matches` into rows of `depths` and `further_depths`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import chain, groupby
 from pathlib import Path
 from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
 
+from pipeline.depth._completion.corners import Corners
+from pipeline.depth._completion.far_depths import limit_range
+from pipeline.depth._completion.search import CornerSearch, SearchPlan, count_objections
 from pipeline.depth.checks import check_depths
 from pipeline.depth.estimation import NO_DEPTH, DepthLimits, MethodDepths, estimate_by_methods, estimate_depths
 from pipeline.depth.refusals import UsualDepth
 from pipeline.depth.shared_errors import CommonScale, follow_lens_errors
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
 from pipeline.flight import Flight, FramePair, frames_of_pairs, numpy_columns, select
-from pipeline.geometry.arrays import AnyArray, Floats
+from pipeline.geometry.arrays import AnyArray, Floats, Ints
+from pipeline.geometry.epipolar import epipolar_sines
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import RelativePose
 from pipeline.geometry.transfer import VirtualView
-from schemas import DEPTHS
+from schemas import DEPTHS, FURTHER_DEPTHS, TableSchema
 
 _COVARIANCE = ("cov_uu", "cov_uv", "cov_vv")
 # These are enough for the medians of a flight.
@@ -42,27 +46,56 @@ class DepthInputs:
     poses: Mapping[str, RelativePose]  # By pair
     median_epipolar_error_px: Mapping[str, float]  # By pair; NaN if refine set its matches aside
     cross_checked: bool  # Whether pairs can check each other, because their poses were refined together
+    search: SearchPlan | None = None  # Without it, no corner is sought in further photos
 
     def subset(self, matches: Path) -> tuple[Path, DepthInputs]:
         """A file of matches with the inputs for its pairs only."""
-        pairs = select(self.flight.pairs, distinct_texts(matches, "pair_id"))
+        return matches, self._select(distinct_texts(matches, "pair_id"))
+
+    def split(self, files: Sequence[Path]) -> Iterator[tuple[list[Path], DepthInputs]]:
+        """For each file of matches, the files and inputs of the ref frames that begin in it."""
+        home: dict[str, Path] = {}
+        sources: dict[Path, dict[str, Path]] = {file: {} for file in files}
+        for file in files:
+            for name in distinct_texts(file, "pair_id"):
+                first_file = home.setdefault(self.flight.pairs[name].ref, file)
+                sources[first_file][name] = file
+        for file, by_pair in sources.items():
+            yield sorted({file, *by_pair.values()}), self._select(by_pair)
+
+    def _select(self, pair_ids: Iterable[str]) -> DepthInputs:
+        pairs = select(self.flight.pairs, pair_ids)
         frames = frames_of_pairs(pairs.values())
-        return matches, replace(
+        search = self.search
+        if search:
+            search = search.subset([pair.ref for pair in pairs.values()])
+            frames = list(dict.fromkeys(chain(frames, *search.candidates.values())))
+        return replace(
             self,
             flight=self.flight.subset(frames, pairs.values()),
             lenses=select(self.lenses, frames),
             poses=select(self.poses, pairs),
             median_epipolar_error_px=select(self.median_epipolar_error_px, pairs),
+            search=search,
         )
 
 
 def estimate_shards(parts: Sequence[tuple[Path, DepthInputs]]) -> pa.Table:
     """The depths of all inliers in some files, from `DepthInputs.subset`."""
-    tables = []
-    for file, inputs in parts:
-        pairs = _read_pairs(inputs, file)
-        tables += [_estimate_frame(inputs, list(of_frame)) for _, of_frame in groupby(pairs, lambda one: one.pair.ref)]
-    return pa.concat_tables(tables).combine_chunks() if tables else DEPTHS.empty_table()
+    return _join_tables(DEPTHS, [estimate_frames([file], inputs)[0] for file, inputs in parts])
+
+
+def estimate_frames(files: Sequence[Path], inputs: DepthInputs) -> tuple[pa.Table, pa.Table]:
+    """The rows of `depths` and of `further_depths` for a shard from `DepthInputs.split`."""
+    search = inputs.search and CornerSearch(inputs.search, inputs.flight, inputs.lenses)
+    matched = chain.from_iterable(_read_pairs(inputs, file) for file in files)
+    by_ref = groupby(matched, lambda one: one.pair.ref)
+    tables = [_estimate_frame(inputs, search, list(pairs)) for _, pairs in by_ref]
+    return _join_tables(DEPTHS, [one[0] for one in tables]), _join_tables(FURTHER_DEPTHS, [one[1] for one in tables])
+
+
+def _join_tables(schema: TableSchema, tables: Sequence[pa.Table]) -> pa.Table:
+    return pa.concat_tables(tables).combine_chunks() if tables else schema.empty_table()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +104,7 @@ class _MatchedPair:
     ref_px: Floats
     src_px: Floats
     covariance_px2: Floats
+    n_objections: Ints | None = None  # See the column
 
 
 def _read_pairs(inputs: DepthInputs, file: Path) -> list[_MatchedPair]:
@@ -80,6 +114,7 @@ def _read_pairs(inputs: DepthInputs, file: Path) -> list[_MatchedPair]:
     return [
         _MatchedPair(inputs.flight.pairs[name], *(column[rows] for column in columns))
         for name, rows in row_runs(matches, "pair_id")
+        if name in inputs.flight.pairs
     ]
 
 
@@ -112,14 +147,51 @@ def _spread(items: Sequence[_Item], count: int) -> Sequence[_Item]:
     return items[:: 1 + len(items) // count]
 
 
-def _estimate_frame(inputs: DepthInputs, pairs: Sequence[_MatchedPair]) -> pa.Table:
-    """The depths of the pairs of one ref frame."""
+def _estimate_frame(
+    inputs: DepthInputs, search: CornerSearch | None, pairs: Sequence[_MatchedPair]
+) -> tuple[pa.Table, pa.Table]:
+    """The depths of one ref frame: from its pairs, and from further photos."""
+    selected = len(pairs)
     found = [_estimate_pair(inputs, matched) for matched in pairs]
+    if search:
+        pairs, found = _complete_tracks(inputs, search, pairs, found)
+    camera = inputs.flight.cameras[pairs[0].pair.ref]
+    pixels = [one.ref_px for one in pairs]
     if inputs.cross_checked:
-        pixels, focal_px = [one.ref_px for one in pairs], inputs.flight.cameras[pairs[0].pair.ref].focal_px
-        found = check_depths(pixels, found, focal_px, inputs.limits.max_relative_sigma)
-    each = [matched for matched in pairs for _ in inputs.methods]
-    return _depths_table(each, [*inputs.methods] * len(pairs), [one for some in found for one in some])
+        found = check_depths(pixels, found, camera.focal_px, inputs.limits.max_relative_sigma)
+    if search:
+        places = search.plan.find_places([one.pair.src for one in pairs])
+        found = limit_range(pixels, found, places, camera, search.plan)
+    return (
+        _depths_table(DEPTHS, pairs[:selected], inputs.methods, found[:selected]),
+        _depths_table(FURTHER_DEPTHS, pairs[selected:], inputs.methods[:1], found[selected:]),
+    )
+
+
+def _complete_tracks(
+    inputs: DepthInputs, search: CornerSearch, pairs: Sequence[_MatchedPair], found: Sequence[list[MethodDepths]]
+) -> tuple[list[_MatchedPair], list[list[MethodDepths]]]:
+    """Appends a pair with its depths for each further photo that shows some of the corners."""
+    ref = pairs[0].pair.ref
+    corners = Corners.of([one.ref_px for one in pairs], [by_method[0] for by_method in found])
+    sightings = list(search.seek(ref, [one.pair.src for one in pairs], corners))
+    n_objections = count_objections(corners, sightings, search.plan.options)
+    pairs = list(pairs)
+    found = list(found)
+    for sighting in sightings:
+        if len(sighting.fits.ref_px):
+            fits = sighting.fits
+            pairs.append(_MatchedPair(FramePair("", ref, sighting.src), fits.ref_px, fits.src_px, fits.covariance))
+            found.append([_estimate_further(inputs, pairs[-1], sighting.pose)])
+    return [replace(one, n_objections=corners.look_up(n_objections, one.ref_px)) for one in pairs], found
+
+
+def _estimate_further(inputs: DepthInputs, matched: _MatchedPair, pose: RelativePose) -> MethodDepths:
+    rays = inputs.flight.match_rays(matched.pair, matched.ref_px, matched.src_px, matched.covariance_px2, inputs.lenses)
+    baselines_m = pose.centre if rays.lens is None else pose.centre + rays.lens.shift_m
+    sines = np.nan_to_num(epipolar_sines(rays.ref, rays.src @ pose.rotation, baselines_m))
+    limits = replace(inputs.limits, median_epipolar_error_rad=float(np.median(np.abs(sines))))
+    return estimate_depths(inputs.methods[0], inputs.view, inputs.virtual_baseline_m, rays, pose, limits)
 
 
 def _estimate_pair(inputs: DepthInputs, matched: _MatchedPair) -> list[MethodDepths]:
@@ -130,8 +202,17 @@ def _estimate_pair(inputs: DepthInputs, matched: _MatchedPair) -> list[MethodDep
     return estimate_by_methods(inputs.methods, inputs.view, inputs.virtual_baseline_m, rays, pose, limits)
 
 
-def _depths_table(pairs: Sequence[_MatchedPair], methods: Sequence[str], found: Sequence[MethodDepths]) -> pa.Table:
-    """The rows of some depths, each with its pair and method."""
+def _depths_table(
+    schema: TableSchema, matched: Sequence[_MatchedPair], names: Sequence[str], by_pair: Sequence[list[MethodDepths]]
+) -> pa.Table:
+    """The rows of some pairs, with their depths by the methods `names`."""
+    if not matched:
+        return schema.empty_table()
+    pairs = [one for one in matched for _ in names]
+    methods = [*names] * len(matched)
+    found = list(chain(*by_pair))
+    keys = [one.pair.pair_id if schema is DEPTHS else one.pair.src for one in pairs]
+    n_objections = [one.n_objections for one in pairs if one.n_objections is not None]
     which = pa.array(np.repeat(np.arange(len(found)), [len(one.kept) for one in found]))
     u, v, src_u, src_v = np.hstack([[*one.ref_px.T, *one.src_px.T] for one in pairs])
     depth, variance, own_variance, pixel_sigma = np.hstack(
@@ -148,9 +229,9 @@ def _depths_table(pairs: Sequence[_MatchedPair], methods: Sequence[str], found: 
     def known(values: AnyArray) -> pa.Array:
         return pa.array(values, mask=None if good.all() else ~good)
 
-    return DEPTHS.from_columns(
+    return schema.from_columns(
         {
-            "pair_id": pa.array([one.pair.pair_id for one in pairs]).take(which),
+            schema.columns[0].name: pa.array(keys).take(which),
             "frame_id": pa.repeat(pairs[0].pair.ref, len(which)),
             "u": u,
             "v": v,
@@ -166,5 +247,6 @@ def _depths_table(pairs: Sequence[_MatchedPair], methods: Sequence[str], found: 
             **{f"normal_{axis}": known(values) for axis, values in zip("xyz", normal, strict=True)},
             "kept": kept & good,
             "reason": reasons.take(np.cumsum(~kept) * ~kept),
+            "n_objections": np.concatenate(n_objections) if n_objections else pa.nulls(len(which), pa.int8()),
         }
     )

@@ -289,6 +289,7 @@ class MatchFacts(StageFacts):
     device: str | None = None
     weights: Sequence[str] = ()  # their digests
     pairs_by_sift: int = 0
+    matching_px: int | None = None  # most photos were halved until their longest side was nearest to this
 
 
 class ParameterKind(StrEnum):
@@ -554,6 +555,8 @@ class DepthFacts(StageFacts):
     distance_m: float | None = None  # the median depth of a usual photo
     beside_share: float | None = None  # see `measure_beside_share`
     scale_sigma: float | None = None  # of all depths together, as a share; see `CommonScale`
+    range_m: float | None = None  # no kept depth is farther from its camera
+    near_m: float | None = None  # the usual range, if confirmed depths lie beyond it
 
 
 class PointFacts(StageFacts):
@@ -602,6 +605,7 @@ class FuseFacts(PointFacts):
     seen_too_seldom: int = 0
     thinned: int = 0
     drifting: int = 0
+    near_m: float | None = None  # as in `DepthFacts`; the rasters end there
     tile_m: int | None = None
     accuracy: MapAccuracy | None = None
 

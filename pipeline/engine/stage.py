@@ -249,13 +249,14 @@ class Context(Work):
         shard: int,
         label: str,
         here: bool = False,
+        total: int | None = None,
     ) -> None:
         """As `map`, but writes each result as one part of the output dataset `name`.
 
         Parts finished by an interrupted run are kept.
         """
         job = partial(_write_shard, self.output_path(name), name, function, shard)
-        for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here):
+        for _ in self.map(job, enumerate(items), shard=shard, label=label, here=here, total=total):
             pass
 
 

@@ -10,6 +10,7 @@ from scipy.spatial import cKDTree
 from pipeline.depth.checks import JUMP
 from pipeline.fusion.depth_observations import DepthObservations
 from pipeline.geometry.arrays import Bools, Floats, Ints, Singles
+from pipeline.geometry.groups import sum_by_group
 from pipeline.geometry.tracks import distinct_pixels
 
 # Pixels at once; each needs 4 kB.
@@ -20,16 +21,20 @@ _BLOCK = 2048
 class _EvidenceOptions:
     """Lengths are shares of the depth. Three values are for points from one, two and more pairs."""
 
+    objection: int = 2  # a photo that should show a point, and does not, outweighs so many pairs
     neighbours: int = 10  # in the photo
     on_side: int = 6  # so many of them must form a plane with the point; the others may lie beyond an edge
     sigmas: float = 2.0  # of its match, by which a point may miss that plane anyway
-    off_side: tuple[float, ...] = (0.006, 0.02, 0.2)  # largest further distance; a pole has only its photos
+    off_side: tuple[float, ...] = (0.006, 0.01, 0.2)  # largest further distance; a pole has only its photos
     # A corner slides along an outline, and a car along the baseline, alike in all photos. Both lie at a jump.
     jump: tuple[float, ...] = (0.08, JUMP, JUMP)
     # Oncoming traffic seems nearer than it is. A point is in doubt if its background is this many times as far.
     background: float = 4.0
     surroundings: int = 25  # the neighbours that show the background
     unchecked: float = 0.02  # largest sigma of a match: with so little parallax, no photo shows a wrong one
+    # A corner that slides along an outline has another depth in each pair. Their largest RMS about the mean:
+    spread: float = 0.015
+    usual_spreads: float = 4.0  # the same, in medians of all points; with rough poses, all pairs differ
 
 
 _OPTIONS = _EvidenceOptions()
@@ -78,4 +83,18 @@ def find_unconfirmed(observed: DepthObservations, best: Ints, n_pairs: Ints) -> 
     is_unchecked = sigma_m > _OPTIONS.unchecked * observed.depth_m[best]
     is_at_jump = observed.off_surface[best] > np.take(_OPTIONS.jump, photos)
     is_alone = observed.off_side[best] > np.take(_OPTIONS.off_side, photos)
-    return np.asarray(is_unchecked | is_at_jump | is_alone)
+    is_refuted = _OPTIONS.objection * observed.n_objections[best] >= n_pairs
+    return np.asarray(is_refuted | is_unchecked | is_at_jump | is_alone)
+
+
+def find_unsteady(observed: DepthObservations, track: Ints) -> Bools:
+    """(m,) whether the pairs of each point differ too much in its depth."""
+    count = np.bincount(track)
+    if not np.any(count > 1):
+        return np.zeros(len(count), np.bool_)
+    mean = sum_by_group(observed.xyz, track) / count[:, None]
+    sight_m = observed.sight * observed.depth_m[:, None]
+    along_m2 = np.einsum("ni,ni->n", observed.xyz - mean.take(track, 0), sight_m)
+    share = along_m2 / np.einsum("ni,ni->n", sight_m, sight_m)
+    spread = np.sqrt(np.bincount(track, share**2) / count)
+    return np.asarray(spread > max(_OPTIONS.spread, _OPTIONS.usual_spreads * np.median(spread[count > 1])))

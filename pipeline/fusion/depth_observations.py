@@ -40,10 +40,11 @@ class DepthObservations:
     # (n,) the part of the height's variance that the datum of the map causes; NaN if not given
     of_datum_m2: Floats = field(default_factory=lambda: np.zeros(0))
     off_side: Floats = field(default_factory=lambda: np.zeros(0))  # (n,) from `measure_off_side`; 0 if not given
+    n_objections: AnyArray = field(default_factory=lambda: np.zeros(0, np.int8))  # (n,) as in `depths`; 0 if not given
 
     def __post_init__(self) -> None:
         defaults = {"off_surface": 0.0, "patch_sigma": 0.0, "track": -1, "of_datum_m2": np.nan, "off_side": 0.0}
-        for name, value in defaults.items():
+        for name, value in (defaults | {"n_objections": 0}).items():
             if not len(getattr(self, name)):
                 object.__setattr__(self, name, np.full(len(self), value))
 

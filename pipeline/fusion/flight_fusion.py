@@ -44,7 +44,10 @@ def fuse_depths(
 
     def subset(file: Path) -> tuple[Path, FusionInputs]:
         pairs = [flight.pairs[pair_id] for pair_id in distinct_texts(file, "pair_id")]
-        return file, scene.subset(frames_of_pairs(pairs), pairs)
+        frames = frames_of_pairs(pairs)
+        if scene.further_depths:
+            frames += distinct_texts(scene.further_depths / file.name, "src_frame_id")
+        return file, scene.subset(frames, pairs)
 
     spread_pairs = frozenset(pair_number(flight.pose_covariances, pair) for pair in flight.spread_pairs())
     spill = partial(_spill_shard, spread_pairs, folders.scratch, limits.tile_m)
@@ -67,7 +70,8 @@ def _spill_shard(
     spread_pairs: Collection[int], folder: Path, tile_m: int, shard: tuple[Path, FusionInputs]
 ) -> tuple[list[DepthObservations], dict[str, Ints]]:
     file, scene = shard
-    observed = make_observations(scene, read_table(file, "depths"))
+    further = read_table(scene.further_depths / file.name, "further_depths") if scene.further_depths else None
+    observed = make_observations(scene, read_table(file, "depths"), further)
     return spread_places(observed, spread_pairs), write_by_tile(observed, folder, f"{file.stem}.npy", tile_m)
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby, pairwise
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -33,7 +34,7 @@ from pipeline.points.tiling import rows_by_tile
 _NEAREST_M, _FARTHEST_M = 1.0, 10.0
 _COLUMNS = (
     "u", "v", "src_u", "src_v", "normal_x", "normal_y", "normal_z", "depth_m", "sigma_pixel_m", "sigma_own_m",
-    "parallax_deg",
+    "parallax_deg", "n_objections",
 )  # fmt: skip
 
 
@@ -49,6 +50,8 @@ class FusionInputs:
     cache: Path | None = None  # Of the run, with small copies of the photos for the colours
     features: Mapping[str, Path] = field(default_factory=dict)  # By frame, the file of `features` that has it
     label: FlightLabel | None = None
+    further_depths: Path | None = None  # Their folder, with a part for each part of `depths`
+    places: Mapping[str, int] = field(default_factory=dict)  # From `label_places`; else each frame has its own
 
     def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> FusionInputs:
         """The inputs for some frames and pairs."""
@@ -67,42 +70,63 @@ def pair_number(errors: PoseCovariances, pair: FramePair) -> int:
     return errors.index[pair.ref] * len(errors.index) + errors.index[pair.src]
 
 
-def make_observations(scene: FusionInputs, depths: pa.Table) -> list[DepthObservations]:
+def make_observations(
+    scene: FusionInputs, depths: pa.Table, further: pa.Table | None = None
+) -> list[DepthObservations]:
     """Converts the kept depths of the published method to points in the output CRS, one record per pair.
 
-    Each image is decoded once, since the rows of `depths` are sorted by ref frame.
+    `further` are the rows of `further_depths` for the same ref frames.
     """
-    used = pc.and_(depths.column("kept"), pc.equal(depths.column("method"), scene.method))
-    # Earlier versions did not tell a depth's own error from that of the flight.
-    own_m = pc.coalesce(depths.column("sigma_own_m"), depths.column("sigma_depth_m"))
-    depths = depths.drop_columns("sigma_own_m").append_column("sigma_own_m", own_m)
-    kept = depths.select(["pair_id", *_COLUMNS]).filter(used)
-    values = np.array([numpy_column(kept, name) for name in _COLUMNS], np.float64)
-    pairs = [(scene.flight.pairs[pair_id], values[:, rows]) for pair_id, rows in row_runs(kept, "pair_id")]
+    by_ref: dict[str, dict[FramePair, Floats]] = defaultdict(dict)
+    kept, values = _read_kept(depths, scene.method, "pair_id")
+    for pair_id, rows in row_runs(kept, "pair_id"):
+        pair = scene.flight.pairs[pair_id]
+        by_ref[pair.ref][pair] = values[:, rows]
+    if further is not None:
+        kept, values = _read_kept(further, scene.method, "frame_id", "src_frame_id")
+        for ref, of_ref in row_runs(kept, "frame_id"):
+            for src, rows in row_runs(kept[of_ref], "src_frame_id"):
+                by_ref[ref][FramePair("", ref, src)] = values[:, of_ref][:, rows]
     features = {
         frame: table[rows]
         for table in (read_table(file, "features") for file in set(scene.features.values()))
         for frame, rows in row_runs(table, "frame_id")
     }
-    by_ref = groupby(pairs, lambda one: one[0].ref)
-    return [one for ref, of_ref in by_ref for one in _of_frame(scene, dict(of_ref), features.get(ref))]
+    return [one for ref, pairs in by_ref.items() for one in _of_frame(scene, pairs, features.get(ref))]
+
+
+def _read_kept(depths: pa.Table, method: str, *keys: str) -> tuple[pa.Table, Floats]:
+    """The kept rows of one method, and their `_COLUMNS` (12, n)."""
+    used = pc.and_(depths.column("kept"), pc.equal(depths.column("method"), method))
+    # Earlier versions did not tell a depth's own error from that of the flight.
+    own_m = pc.coalesce(depths.column("sigma_own_m"), depths.column("sigma_depth_m"))
+    depths = depths.drop_columns("sigma_own_m").append_column("sigma_own_m", own_m)
+    kept = depths.select([*keys, *_COLUMNS]).filter(used)
+    return kept, np.array([numpy_column(kept, name) for name in _COLUMNS], np.float64)
+
+
+def _find_poses(scene: FusionInputs, pair: FramePair) -> PairPoses:
+    """A further photo has no row in `relative_poses`; it was adjusted with the flight."""
+    poses = scene.flight.refined_poses
+    return scene.placed.get(pair.pair_id) or PairPoses.from_camera_poses(poses[pair.ref], poses[pair.src])
 
 
 def _of_frame(
     scene: FusionInputs, pairs: Mapping[FramePair, Floats], features: pa.Table | None
 ) -> Iterator[DepthObservations]:
-    """The observations of the pairs of one ref frame, from their `_COLUMNS` (11, n) and its rows of `features`."""
+    """The observations of the pairs of one ref frame, from their `_COLUMNS` (12, n) and its rows of `features`."""
     first, errors = next(iter(pairs)), scene.flight.pose_covariances
     # The Jacobian hardly changes over one frame's view, so use the one at its camera.
-    to_crs = scene.transform.jacobian(scene.placed[first.pair_id].ref.centre)
+    to_crs = scene.transform.jacobian(_find_poses(scene, first).ref.centre)
     points = []
     for pair, values in pairs.items():
         ref_px, src_px, normal = values[:2].T, values[2:4].T, values[4:7].T
-        lenses, placed = (scene.lenses[pair.ref], scene.lenses[pair.src]), scene.placed[pair.pair_id]
+        lenses, placed = (scene.lenses[pair.ref], scene.lenses[pair.src]), _find_poses(scene, pair)
         points.append(world_points(ref_px, src_px, values[7], normal, values[8], lenses, placed, to_crs))
     every, end = np.hstack([*pairs.values()]), 0
     xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
-    ref_px, src_px, (depth_m, _, sigma_m, parallax_deg) = every[:2].T.copy(), every[2:4].T.copy(), every[7:].copy()
+    ref_px, src_px = every[:2].T.copy(), every[2:4].T.copy()
+    depth_m, _, sigma_m, parallax_deg, n_objections = every[7:].copy()
     rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
     off_side = measure_off_side(ref_px, depth_m, every[8], surface.distance)
     track = np.full(len(ref_px), -1)
@@ -133,6 +157,7 @@ def _of_frame(
             track[rows],
             errors.datum.height_variances(some.p_in_enu_m, jacobian[:, 2], *frames) if errors.datum else np.zeros(0),
             off_side[rows],
+            np.nan_to_num(n_objections[rows]).astype(np.int8),
         )
 
 

@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 from scipy.spatial import cKDTree
 
-from pipeline.fusion._evidence import find_unconfirmed
+from pipeline.fusion._evidence import find_unconfirmed, find_unsteady
 from pipeline.fusion.covariances import (
     difference_covariances,
     error_factors,
@@ -368,11 +368,14 @@ def _fuse_strip(
         counts[name] = int((left & wrong).sum())
         left &= ~wrong
     rows = np.flatnonzero(left)
-    doubtful = find_unconfirmed(joined.observed, merged.best, merged.n_pairs)
+    n_baselines = _count_baselines(joined, scene)
+    doubtful = find_unconfirmed(joined.observed, merged.best, n_baselines)
+    doubtful |= find_unsteady(joined.observed, joined.track)
     if limits.drift and len(rows):
         doubtful |= (drifting := _is_drifting(joined, merged, scene, limits.drift))
         counts["drifting"] = int(drifting[rows].sum())
-    points = _table(scene, joined.observed, merged, rows, doubtful[rows], tile)
+    quality = _grade(joined.observed, merged, n_baselines, doubtful)
+    points = _table(scene, joined.observed, merged, rows, quality[rows], tile)
     return points, _observations_table(scene, joined, rows, tile, first), FusionCounts(**counts)
 
 
@@ -428,6 +431,23 @@ def grade_quality(sigma_local_m: Floats, footprint_m: Floats, n_pairs: Ints, dou
     return np.where(doubtful, 4, 4 - np.clip(n_pairs, 1, 3) + uncertain)
 
 
+def _count_baselines(joined: _TrackedObservations, scene: FusionInputs) -> Ints:
+    """(m,) the pairs of each point. Those between the same two places count once."""
+    index = scene.flight.pose_covariances.index
+    place = np.array([scene.places.get(name, frame) for name, frame in index.items()])
+    ref, src = place[joined.observed.frames.T]
+    return _distinct(joined.track, np.minimum(ref, src) * len(place) + np.maximum(ref, src))
+
+
+def _grade(observed: DepthObservations, merged: FusedPoints, n_baselines: Ints, doubtful: Bools) -> Ints:
+    # The neighbours count once, in `doubtful`.
+    of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)
+    least_pixel_m = _LEAST_PIXEL * observed.depth_m[merged.best] * (n_baselines == 1)
+    return grade_quality(
+        of_pairs_m, np.maximum(observed.footprint_m[merged.best], least_pixel_m), n_baselines, doubtful
+    )
+
+
 def _is_drifting(
     joined: _TrackedObservations, merged: FusedPoints, scene: FusionInputs, options: DriftOptions
 ) -> Bools:
@@ -458,16 +478,11 @@ def _observations_table(
 
 
 def _table(
-    scene: FusionInputs, observed: DepthObservations, merged: FusedPoints, rows: AnyArray, doubtful: Bools, tile: str
+    scene: FusionInputs, observed: DepthObservations, merged: FusedPoints, rows: AnyArray, quality: Ints, tile: str
 ) -> pa.Table:
     best = merged.best[rows]
     covariance = merged.covariance[rows]
     sigma = np.sqrt(np.diagonal(covariance, axis1=1, axis2=2)).astype(np.float32)
-    # The neighbours count once, in `doubtful`.
-    of_pairs_m = np.sqrt(merged.sigma_local_m**2 - merged.patch_m2)[rows]
-    pixel_m = np.maximum(
-        observed.footprint_m[best], _LEAST_PIXEL * observed.depth_m[best] * (merged.n_pairs[rows] == 1)
-    )
     shape_m = np.asarray(merged.sigma_shape_m, np.float32)[rows]
     cov = covariance.astype(np.float32)
     names, frame = list(scene.flight.pose_covariances.index), observed.frames[best, 0]
@@ -480,7 +495,7 @@ def _table(
             "cov_yz": cov[:, 1, 2],
             "sigma_local_m": merged.sigma_local_m[rows].astype(np.float32),
             "sigma_shape_m": pa.array(shape_m, mask=np.isnan(shape_m)),
-            "quality": grade_quality(of_pairs_m, pixel_m, merged.n_pairs[rows], doubtful),
+            "quality": quality,
             "n_pairs": merged.n_pairs[rows],
             "n_frames": merged.n_frames[rows],
             "frame_id": pa.array(names).take(frame),

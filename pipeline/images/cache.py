@@ -1,6 +1,6 @@
 """Keeps reduced copies of the photos in a run's cache, so that each photo is decoded once.
 
-The working copy is grey and uncompressed, and stays until the photos are matched, or until `dense` in the same run.
+The working copy is grey and uncompressed, and stays until the last of `match`, `depth` and `dense` in the same run.
 The preview is a small colour JPEG.
 A copy that is missing or damaged is made again from its photo, with the same pixels.
 """
@@ -16,6 +16,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
+from pipeline.engine.errors import InputError
 from pipeline.geometry.arrays import Bytes
 from pipeline.images.false_colours import convert_to_grey
 from pipeline.images.image_files import ImageFile
@@ -52,6 +53,15 @@ def read_luminance(image: ImageFile, cache: Path | None, least_px: int = WORKING
     with suppress(OSError, ValueError, EOFError):
         return np.asarray(np.load(file, allow_pickle=False), np.uint8)
     return _store_working_copy(read_reduced(image, WORKING_PX), file)
+
+
+def ensure_working_copy(image: ImageFile, cache: Path) -> bool:
+    """Makes the working copy unless it is there; False if that fails, because the photo is gone or has changed."""
+    try:
+        read_luminance(image, cache)
+    except InputError:
+        return False
+    return True
 
 
 def read_preview(image: ImageFile, cache: Path) -> Bytes:

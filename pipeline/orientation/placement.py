@@ -93,7 +93,9 @@ def fit_placement(
     from the model to ENU, of which only the heading counts. Without positions, the model keeps its scale and origin.
     """
     known, up = np.isfinite(positions_m).all(axis=1), clues.likeliest()
-    clues = clues.with_level_images(up)
+    # Rows of crops meet in one point too. So the vertical that all other priors show stays a candidate.
+    ups = [up, clues.without_edges().likeliest()] if clues.priors.edges else [up]
+    clues = clues.with_level_images(ups[-1])
     sigma_m, drift_m = np.full(3, least_m), 0.0
     if (stated_m := clues.priors.receiver_sigma_m) is not None and clues.looks_ahead(up, _CARRIED_RAD):
         drift_m = _CARRIED_HEIGHT_M
@@ -109,7 +111,8 @@ def fit_placement(
     ours, theirs = (some[usual] - some[usual].mean(axis=0) for some in (ours, theirs))
     # The clues may be wrong, and positions on a line or with much noise may suggest any tilt. So each is a start.
     weight = 10.0 * np.linalg.norm(ours) * np.linalg.norm(theirs)
-    starts = best_rotation(ours, theirs), best_rotation(np.vstack([ours, up]), np.vstack([theirs, weight * _UP]))
+    starts = [best_rotation(ours, theirs)]
+    starts += [best_rotation(np.vstack([ours, one]), np.vstack([theirs, weight * _UP])) for one in ups]
     scale = float(np.linalg.norm(theirs) / (np.linalg.norm(ours) + 1e-12))
     _, fit = min((problem.solve(scale, rotation, usual) for rotation in starts), key=lambda found: found[0])
     spread_m = np.linalg.norm(theirs.std(axis=0))

@@ -86,6 +86,10 @@ class VerticalClues:
         """The clues with that of a steady roll, unless the log has the tilt."""
         return self if len(self.logged) else replace(self, level=observe_vertical(self.axes, rough_up))
 
+    def without_edges(self) -> VerticalClues:
+        """The clues of the poses and the ground alone."""
+        return replace(self, priors=replace(self.priors, edges=None))
+
     def residuals(self, up: Floats) -> Floats:
         """(..., r) residuals in sigmas, if the unit vectors (..., 3) point up."""
         seen = np.einsum("nij,...i->...nj", self.axes, up)

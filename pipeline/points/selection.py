@@ -66,6 +66,18 @@ class SelectedPoints(PointView):
                 yield table.filter(accepted)
 
 
+class NearPoints(SelectedPoints):
+    """The points up to a depth. A few far ones would stretch a raster over ground that nothing has measured."""
+
+    def __init__(self, points: PointDataset, depth_m: float) -> None:
+        self.with_far = points
+        super().__init__(points, partial(_is_near, depth_m), ("depth_m",))
+
+
+def _is_near(depth_m: float, table: pa.Table) -> Bools:
+    return np.asarray(table.column("depth_m").to_numpy() <= depth_m)
+
+
 class AreaPoints(PointView):
     """The points in an area and up to `margin` around it, in the unit of the CRS. Reads only the row groups there.
 

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from pipeline.depth.estimation import DepthLimits
-from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, RefineFacts, ScoreFacts, TileState
+from pipeline.engine.facts import NAMED_TILES, OWN_SWEEPS, DepthFacts, RefineFacts, ScoreFacts, TileState
 from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.evaluation.checkpoints import ReferenceShift, control_metrics, fit_reference_shift
@@ -254,6 +254,8 @@ def _warn_of_conversions(context: Context, survey: LidarSurvey) -> None:
 
 def resolve_range(context: Context, setting: float | str) -> float:
     """`score.max_range_m` in metres; "auto" is the range up to which depths are kept."""
+    if setting == "auto" and (kept_m := context.facts_of(DepthFacts).range_m):
+        return kept_m
     return resolve_farthest(context, context.setting("depth.max_range_m") if setting == "auto" else setting)
 
 

@@ -483,7 +483,9 @@ class DepthConfig(StageConfig):
         description="Largest distance between the two rays of a kept depth, in sigmas of pose and pixels (1)",
     )
     max_range_m: AutoDistance = Field(
-        "auto", description="Largest range of a kept depth; auto: from the height above ground (m)"
+        "auto",
+        description="Largest range of a kept depth; auto: 3.2 times the distance of the scene, and four times as far "
+        "where a third photo confirms an accurate depth (m)",
     )
 
 

@@ -26,7 +26,7 @@ from pipeline.images.image_files import image_files
 from pipeline.measuring.areas import read_area
 from pipeline.points.geoparquet import PointDataset
 from pipeline.points.reprojection import ReprojectedPoints, points_transform
-from pipeline.points.selection import select_area, select_quality
+from pipeline.points.selection import NearPoints, select_area, select_quality
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import SiteOutline
 from pipeline.rasters.ground_view import LEAST_DEPRESSION_DEG, shows_ground
@@ -50,13 +50,26 @@ def load_product_points(
     with send_messages(lambda _: None):
         whole = load_points(folder, options.crs, dense=can_use_dense_points(folder))
         area = read_area(options.area, whole) if options.area else None
+    whole = _drop_far_points(folder, whole)
     near = select_area(whole, area, margin_m / metres_per_unit(whole.crs)[0])
     return whole, select_quality(near, options.max_quality)
 
 
+def _drop_far_points(folder: RunFolder, points: PointDataset) -> PointDataset:
+    near_m = folder.facts.fuse.near_m
+    if near_m is None or points.is_dense or isinstance(points, NearPoints):
+        return points
+    near = NearPoints(points, near_m)
+    return near if 0 < near.rows < points.rows else points
+
+
+def _with_far_points(points: PointDataset) -> PointDataset:
+    return points.with_far if isinstance(points, NearPoints) else points
+
+
 def load_transform(folder: RunFolder, points: PointDataset) -> FrameTransform:
     """From the local frame of a run to the CRS of its points."""
-    return points_transform(points, read_geoid(folder), folder.facts)
+    return points_transform(_with_far_points(points), read_geoid(folder), folder.facts)
 
 
 def load_drawn_points(
@@ -66,6 +79,7 @@ def load_drawn_points(
 
     So a drawing that names no CRS stays in its place, whatever CRS an export asks for.
     """
+    points = _with_far_points(points)
     if not isinstance(points, ReprojectedPoints):
         return points, lambda shape: shape
     own = load_points(folder, dense=points.is_dense)
@@ -133,7 +147,7 @@ def open_surface(folder: RunFolder, points: PointDataset, work: Work, max_qualit
 
     It is that of the stage `surface`. Tiles that the stage has not made are computed when they are read.
     """
-    selected = select_quality(points, max_quality)
+    selected = select_quality(_drop_far_points(folder, points), max_quality)
     made = (folder.output_path(PRODUCTS["surface"]),) if _is_surface_made(folder, selected) else ()
     store = ArrayStore((work.scratch / f"surface-{uuid.uuid4().hex}",), made)
     surface = Surface.build(selected, work, store, load_depth_maps(folder, points))

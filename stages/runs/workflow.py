@@ -25,6 +25,7 @@ from stages.runs.registry import CONFIG_MODELS, OPTIONAL_STAGES, STAGES, list_ne
 from stages.runs.settings import IngestConfig
 
 _FORMAT_1_WORKFLOW = "workflow.toml"
+_READ_WORKING_COPIES = ("match", "depth", "dense")
 # No other stage needs these sections.
 _REMOVABLE = tuple(name for name in CONFIG_MODELS if name in (*OPTIONAL_STAGES, "report") or name not in STAGES)
 
@@ -219,8 +220,10 @@ def run_stages(
     def before(name: str) -> None:
         plan.forecast.workload = Workload(_count_photos(folder, configuration, name), jobs=jobs)
 
+    last_reader = next((name for name in reversed(_READ_WORKING_COPIES) if name in names), None)
+
     def after(name: str) -> None:
-        if plan.forecast.workload.photos and name == ("dense" if "dense" in names else "match"):
+        if plan.forecast.workload.photos and name == last_reader:
             import_quickly("pipeline.images.cache").remove_working_copies(folder.cache)
         if name == "ingest":
             check(plan.records[name]["facts"])

@@ -1,0 +1,64 @@
+"""Evidence sets the range: a far depth stays if its sigma is small, and a third photo confirms it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import numpy as np
+import pyarrow.parquet as pq
+
+from pipeline.depth._completion.corners import Corners
+from pipeline.depth._completion.search import SearchPlan
+from pipeline.depth.checks import mask_depths
+from pipeline.depth.estimation import FAR_UNCONFIRMED, MethodDepths
+from pipeline.engine.tables import parquet_files, row_runs
+from pipeline.flight import numpy_columns
+from pipeline.geometry.arrays import Floats, Ints
+from pipeline.geometry.cameras import Camera
+from pipeline.geometry.tracks import nearest_pixels
+
+_REASONS = np.array(["", FAR_UNCONFIRMED], object)
+# Places besides that of the ref frame.
+_FEWEST_PLACES = 2
+
+
+def limit_range(
+    pixels: Sequence[Floats], found: Sequence[Sequence[MethodDepths]], places: Ints, camera: Camera, plan: SearchPlan
+) -> list[list[MethodDepths]]:
+    """The depths of a ref frame, by pair and method, without the unconfirmed far ones; the first method confirms.
+
+    `pixels` (n, 2) are those of each pair in ref, and `places` those of the src frames.
+    """
+    first = [by_method[0] for by_method in found]
+    corners = Corners.of(pixels, first)
+    is_accurate = np.zeros(len(corners), np.bool_)
+    for some, one in zip(pixels, first, strict=True):
+        rows = np.flatnonzero(one.kept)
+        rows = rows[one.own_m2[rows] < (plan.options.far_sigma * one.depths.depth_m[rows]) ** 2]
+        is_accurate[nearest_pixels(corners.pixels, some[rows], 0.0)[0]] = True
+    confirming = corners.count_places(places) * is_accurate
+    limited = []
+    for some, by_method in zip(pixels, found, strict=True):
+        deepest_m = plan.near_m / np.linalg.norm(camera.rays(some), axis=1)
+        deepest_m[corners.look_up(confirming, some) >= _FEWEST_PLACES] = np.inf
+        limited.append([_cut_off(one, deepest_m) for one in by_method])
+    return limited
+
+
+def _cut_off(found: MethodDepths, deepest_m: Floats) -> MethodDepths:
+    is_beyond = found.kept & (found.depths.depth_m > deepest_m)
+    return mask_depths(found, _REASONS[is_beyond.astype(np.int64)]) if is_beyond.any() else found
+
+
+def measure_farthest(depths: Path, cameras: Mapping[str, Camera]) -> float:
+    """The largest range of a kept depth, m; reads one file at a time."""
+    farthest_m = 0.0
+    for file in parquet_files(depths):
+        table = pq.ParquetFile(file).read(["frame_id", "u", "v", "depth_m", "kept"], use_threads=False)
+        kept = table.filter(table.column("kept"))
+        values = numpy_columns(kept, ("u", "v", "depth_m"))
+        for frame, rows in row_runs(kept, "frame_id"):
+            range_m = values[rows, 2] * np.linalg.norm(cameras[frame].rays(values[rows, :2]), axis=1)
+            farthest_m = max(farthest_m, float(range_m.max()))
+    return farthest_m

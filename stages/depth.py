@@ -9,6 +9,7 @@ from itertools import chain, compress
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 
 from pipeline.depth._completion.corners import list_tracked_corners
 from pipeline.depth._completion.far_depths import measure_farthest

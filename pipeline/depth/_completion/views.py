@@ -9,7 +9,7 @@ from scipy.spatial import cKDTree
 
 from pipeline.depth._completion.options import CompletionOptions
 from pipeline.flight import Flight
-from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.arrays import Bools, Floats
 
 # Photos that are nearer than this share of their shortest baseline are from one place, as in a hover.
 _SAME_PLACE = 0.25

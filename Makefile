@@ -23,10 +23,11 @@ export WORKFLOW OUT CLONES SEASON
 claim = @out="$${OUT:-$(1)}"; mkdir -p -- "$$out" && { test -e "$$out/.benchmark" || test -z "$$(ls -A -- "$$out")"; } \
 	&& touch -- "$$out/.benchmark" || { echo "$$out is not empty; choose a new folder with OUT=folder" >&2; exit 2; }
 
-.PHONY: help example run season data test test-slow test-products cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels pictures results clean
+.PHONY: help example run season data test test-slow test-products cases test-narrow test-data test-windows coverage fuzz lint bench bench-jobs bench-tiles bench-poses bench-logs bench-careless bench-limits bench-flights bench-chain bench-bare bench-samples bench-damaged bench-truth bench-replay bench-rules bench-accuracy bench-autopilots docs wheels paper pictures results clean
 help:
 	@echo "make example                 write the example flight, process it, compare it with the truth"
 	@echo "make run WORKFLOW=file.toml  process your own flight into runs/NAME (or OUT=folder)"
+	@echo "make paper                   run the paper's protocol on the example (or WORKFLOW=file.toml): its table and figures"
 	@echo "make season SEASON=folder    map each card in folder/cards, write its deliverables and web map, and list them"
 	@echo "make data                    download the public flights into flights/ (or copy them from CLONES=folder)"
 	@echo "make test                    run the quick tests"
@@ -52,7 +53,7 @@ help:
 	@echo "make bench-samples           map the samples of other programs, and score depths against the laser of ddad"
 	@echo "make bench-damaged           damage the tags of two public flights and compare the maps"
 	@echo "make bench-truth             compare stated errors with truth that the runs do not see, on 100 real cases"
-	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 64 stretches of free flights"
+	@echo "make bench-replay            map 71 real and rendered cases again, beside the last commit; and 60 stretches of free flights"
 	@echo "make bench-rules             turn each rule off in turn, and print what it earns"
 	@echo "make bench-accuracy          after bench-flights: checkpoints, lenses, and sigmas under wrong priors"
 	@echo "make bench-autopilots        compare stated errors with the truth on 108 rendered flights with an autopilot"
@@ -94,6 +95,9 @@ run: $(CORE)
 	@test -n "$$WORKFLOW" || { echo "usage: make run WORKFLOW=workflows/NAME.toml [OUT=folder]" >&2; exit 2; }
 	@name=$$(basename -- "$$WORKFLOW" .toml) && \
 	$(BIN)/epitransfer run --strict --jobs $(JOBS) --out "$${OUT:-runs/$$name}" -- "$$WORKFLOW"
+
+paper: $(READY) $(if $(WORKFLOW),,example/workflow.toml)
+	$(BIN)/python -m docs.paper "$${WORKFLOW:-workflows/paper.toml}" "$${OUT:-runs/paper}" --jobs $(JOBS)
 
 season: $(if $(filter no,$(SITES)),$(CORE),$(WEBMAP))
 	@test -n "$$SEASON" || { echo "usage: make season SEASON=folder" >&2; exit 2; }

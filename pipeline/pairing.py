@@ -349,6 +349,14 @@ def keep_best_pairs(found: PairCandidates, centres: Floats, scene_m: float) -> P
     return replace(found, reason=reason)
 
 
+def keep_consecutive_pairs(found: PairCandidates) -> PairCandidates:
+    """Rejects the selected pairs of each ref but that with the latest src."""
+    rows = np.flatnonzero(found.reason == "")
+    reason = found.reason.copy()
+    reason[rows[_rank_in_group(found.ref[rows], -found.src[rows]) > 0]] = "not consecutive (pair.consecutive)"
+    return replace(found, reason=reason)
+
+
 # Each photo keeps its three strongest overlaps, and three separate sets of them connect the flight.
 _STRONGEST = 3
 # Number of pairs that support a lone overlap, and the least overlap of a pair that no tie points confirm.

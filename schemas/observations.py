@@ -4,7 +4,7 @@ from schemas._columns import TableSchema, count, float32, text
 
 OBSERVATIONS = TableSchema(
     "observations",
-    1,
+    2,
     "Where the photos show each point; one file per tile of `points`.",
     (
         text("tile", "The tile of the point in `points`."),
@@ -12,5 +12,7 @@ OBSERVATIONS = TableSchema(
         text("frame_id", "A frame that shows the point."),
         float32("u", "px", "Column in the original image.", frame="image"),
         float32("v", "px", "Row in the original image.", frame="image"),
+        float32("depth_m", "m", "Of the point, along the optical axis; null in earlier runs.", nullable=True),
+        float32("sigma_depth_m", "m", "One sigma of it, by the best pair; null in earlier runs.", nullable=True),
     ),
 )

@@ -4,7 +4,7 @@ from schemas._columns import TableSchema, flag, float64, text
 
 PAIRS = TableSchema(
     "pairs",
-    1,
+    2,
     "Selected and rejected pairs of frames.",
     (
         text("pair_id", "ref_frame_id~src_frame_id."),
@@ -40,5 +40,8 @@ PAIRS = TableSchema(
         ),
         flag("selected", "Whether the pair is used."),
         text("reason", "Why the pair is rejected, with value and limit; empty if selected."),
+        text(
+            "chosen_because", "Why a selected pair may break a limit; else empty. Null in earlier runs.", nullable=True
+        ),
     ),
 )

@@ -52,6 +52,7 @@ def run(config: FuseConfig, context: Context) -> str:
         label_datum(context.label_points(), flight.pose_covariances.datum, MetricTransform(transform)),
         further if parquet_files(further) else None,
         label_places(flight),
+        context.facts_of(DepthFacts).scale_sigma or 0.0,
     )
     folders = FusionFolders(context.scratch, context.output_path("points"), context.output_path("observations"))
     limits = FusionLimits(config.min_observations, config.voxel_m, _choose_tile(config, context))

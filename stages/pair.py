@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -35,9 +35,11 @@ from pipeline.pairing import (
     flight_distances,
     join_separate_parts,
     keep_best_pairs,
+    keep_consecutive_pairs,
     select_for_any_motion,
     shortest_baseline,
     suggest_limits,
+    two_digits,
 )
 from schemas import PAIRS
 from stages.runs.loading import add_orientation, read_overlaps
@@ -71,14 +73,20 @@ def run(config: PairConfig, context: Context) -> str:
         rules = allow_short_baselines(flight, rules, shortest_m)
     wider = _wider_rules(rules, config)
     found, is_forward = select_for_any_motion(flight, rules, wider.epipole_margin_px)
-    found = keep_best_pairs(found, flight.centre, scene.distance_m)
-    if by_name := read_overlaps(context, start):
+    found = (
+        keep_consecutive_pairs(found) if config.consecutive else keep_best_pairs(found, flight.centre, scene.distance_m)
+    )
+    # A pair has the cause of the first step that selects it.
+    causes = _label_selected(found, "the camera moves towards the scene")
+    if not config.consecutive and (by_name := read_overlaps(context, start)):
         index = {name: k for k, name in enumerate(start.logged_poses)}
         overlaps = {(index[ref], index[src]): count for (ref, src), count in by_name.items()}
         found = add_connecting_pairs(found, flight, wider, overlaps)
-    if start.tie_points:
+        causes = _label_selected(found, "its overlap holds the flight together") | causes
+    if not config.consecutive and start.tie_points:
         found = join_separate_parts(found, usable.num_rows, max(wider.min_overlap, LEAST_OVERLAP))
-    table = _pairs_table(found, numpy_column(usable, "frame_id"))
+        causes = _label_selected(found, "it joins separate parts of the flight") | causes
+    table = _pairs_table(found, numpy_column(usable, "frame_id"), _explain_exceptions(found, rules, causes))
     selected = pc.sum(table.column("selected")).as_py() or 0
     if not selected:
         unusable = frames.filter(pc.invert(frames.column("usable"))).column("problem").to_pylist()
@@ -92,9 +100,11 @@ def run(config: PairConfig, context: Context) -> str:
         forward_motion=is_forward or None,
     )
     context.record_facts(facts)
+    baselines_m = found.baseline_m[found.reason == ""]
+    span_m = two_digits(baselines_m.min()), two_digits(baselines_m.max())
     return (
         f"{pluralize(selected, 'pair')} of {pluralize(usable.num_rows, 'frame')}, "
-        f"{_format_range(rules.baseline_m)} apart; {scene} ({table.num_rows - selected} candidates rejected)"
+        f"{_format_range(span_m)} apart; {scene} ({table.num_rows - selected} candidates rejected)"
     )
 
 
@@ -112,11 +122,26 @@ def _wider_rules(rules: PairRules, config: PairConfig) -> PairRules:
     return rules
 
 
+def _label_selected(found: PairCandidates, cause: str) -> dict[tuple[int, int], str]:
+    is_selected = found.reason == ""
+    return dict.fromkeys(zip(found.ref[is_selected].tolist(), found.src[is_selected].tolist(), strict=True), cause)
+
+
+def _explain_exceptions(found: PairCandidates, rules: PairRules, causes: Mapping[tuple[int, int], str]) -> list[str]:
+    """For each selected pair beyond the limits, which ones it breaks and why; "" for the others."""
+    broken = broken_limits(found, rules)
+    texts = [""] * len(found.ref)
+    for row in np.flatnonzero(found.reason == ""):
+        if keys := [f"pair.{key}" for key, is_broken in broken.items() if is_broken[row]]:
+            texts[row] = f"{causes[found.ref[row], found.src[row]]}, though it is beyond {' and '.join(keys)}"
+    return texts
+
+
 def _format_range(limits_m: tuple[float, float]) -> str:
     return f"{limits_m[0]:g} .. {limits_m[1]:g} m"
 
 
-def _pairs_table(found: PairCandidates, ids: Any) -> pa.Table:
+def _pairs_table(found: PairCandidates, ids: Any, exceptions: Sequence[str]) -> pa.Table:
     finite = np.isfinite(found.epipole_px).all(axis=1)
     ref, src = ids[found.ref], ids[found.src]
     return PAIRS.from_columns(
@@ -132,6 +157,7 @@ def _pairs_table(found: PairCandidates, ids: Any) -> pa.Table:
             "overlap": pa.array(found.overlap, mask=np.isnan(found.overlap)),
             "selected": found.reason == "",
             "reason": found.reason,
+            "chosen_because": exceptions,
         }
     )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Literal
 
 import numpy as np
 
@@ -21,11 +22,18 @@ TOO_UNCERTAIN = "sigma above depth.max_relative_sigma"
 TOO_FAR = "beyond depth.max_range_m"
 FAR_UNCONFIRMED = "far, and uncertain or not confirmed by a third photo; see depth.max_range_m"
 RAYS_MISS = "the rays miss each other by more than depth.max_miss_sigmas"
+NEAR_EPIPOLE = "near the epipole"
+NEAR_TRIFOCAL_PLANE = "near the trifocal plane"
 PAIR_SET_ASIDE = "refine set the matches of this pair aside"
 # Arrays of fixed-width text are slow, so the rows share a few strings.
 _REASONS = np.array(["", TOO_FAR, TOO_UNCERTAIN, RAYS_MISS, NO_DEPTH, PAIR_SET_ASIDE], object)
 # A pair with this many kept depths puts both of its photos on the map.
 FEWEST_DEPTHS = 30
+VirtualBaseline = float | Literal["auto"]
+"""The distance of a lateral or vertical view from ref, m."""
+# "auto" is so many real baselines. A nearer view lies almost in each epipolar plane; a farther one gains nothing.
+_VIRTUAL_BASELINES = 10.0
+_FIXED_VIEWS = {"epitransfer-lateral": VirtualView.LATERAL, "epitransfer-vertical": VirtualView.VERTICAL}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +68,18 @@ class MethodDepths:
         return self.depths.variance_m2 - self.common_m2
 
 
+def has_fixed_view(method: str, view: VirtualView) -> bool:
+    """Whether a method transfers to a lateral or vertical view; "epitransfer" uses `view`."""
+    return method != "dlt" and _FIXED_VIEWS.get(method, view) is not VirtualView.ADAPTIVE
+
+
 def estimate_depths(
-    method: str, view: VirtualView, virtual_baseline_m: float, rays: MatchRays, pose: RelativePose, limits: DepthLimits
+    method: str,
+    view: VirtualView,
+    virtual_baseline_m: VirtualBaseline,
+    rays: MatchRays,
+    pose: RelativePose,
+    limits: DepthLimits,
 ) -> MethodDepths:
     """The depths of a pair's matches by one `Method` of stage depth; "epitransfer" uses `view`."""
     return estimate_by_methods([method], view, virtual_baseline_m, rays, pose, limits)[0]
@@ -70,7 +88,7 @@ def estimate_depths(
 def estimate_by_methods(
     methods: Sequence[str],
     view: VirtualView,
-    virtual_baseline_m: float,
+    virtual_baseline_m: VirtualBaseline,
     rays: MatchRays,
     pose: RelativePose,
     limits: DepthLimits,
@@ -79,8 +97,11 @@ def estimate_by_methods(
     ref, src = (np.ascontiguousarray(xyz.T[:2]) for xyz in (rays.ref, rays.src))
     # The depth is that of the ref pixel as given, so all noise is in src.
     xx, xy, yy = noise = np.ascontiguousarray(rays.noise.T)
-    fixed = {"epitransfer-lateral": VirtualView.LATERAL, "epitransfer-vertical": VirtualView.VERTICAL}
-    views = [dlt_depth(ref, src, pose, rays.lens) if name == "dlt" else fixed.get(name, view) for name in methods]
+    if virtual_baseline_m == "auto":
+        virtual_baseline_m = _VIRTUAL_BASELINES * float(np.linalg.norm(pose.translation))
+    views = [
+        dlt_depth(ref, src, pose, rays.lens) if name == "dlt" else _FIXED_VIEWS.get(name, view) for name in methods
+    ]
     out = []
     # Without a virtual plane the normal is infinite and the angle NaN.
     with np.errstate(invalid="ignore", over="ignore"):

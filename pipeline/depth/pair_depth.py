@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from typing import NamedTuple
 
 import cv2
@@ -13,9 +13,9 @@ from pipeline.depth.estimation import DepthLimits, estimate_depths
 from pipeline.engine.errors import EmptyResultError, UsageError
 from pipeline.flight import Flight, FramePair
 from pipeline.geometry.arrays import Bytes, Floats
-from pipeline.geometry.cameras import Camera
+from pipeline.geometry.cameras import LENS_PARAMETERS, Camera, LensSigmas
 from pipeline.geometry.epipolar import EpipolarTolerance
-from pipeline.geometry.matches import Matches, MatchRays
+from pipeline.geometry.matches import Matches, MatchRays, SeenLens, lens_effects
 from pipeline.geometry.poses import (
     CameraPose,
     MeasuredPose,
@@ -33,6 +33,7 @@ from pipeline.matching.matcher_factory import MatcherOptions
 from pipeline.matching.pair_matching import match_pair
 from pipeline.matching.tracker import Tracker
 from pipeline.refinement.feature_tracks import PairInliers
+from pipeline.refinement.flight.lens_calibration import LensCalibration
 from pipeline.refinement.pair.refined_pair import PAIR
 from pipeline.refinement.pair.relative_pose import refine_pair
 
@@ -47,6 +48,9 @@ _NEAREST, _USUAL = 0.25, 6.0
 _ENOUGH_SHARE = 0.25
 # Exact poses get this sigma, m or rad, so that covariances can be inverted.
 _LEAST_SIGMA = 1e-5
+_EXACT_LENS = LensSigmas(0.0, 0.0, 0.0, 0.0, 0.0)
+_METHODS = ("epitransfer", "dlt")
+_VIEWS = tuple(view.value for view in VirtualView)
 
 
 class PairDepths(NamedTuple):
@@ -54,7 +58,7 @@ class PairDepths(NamedTuple):
 
     pixels: Floats  # (n, 2) column and row in the image as given
     depth_m: Floats  # (n,) along the optical axis
-    sigma_m: Floats  # (n,) from the errors of the matches and of both poses
+    sigma_m: Floats  # (n,) from the errors of the matches, of both poses and of the lens
 
 
 def depth_from_pair(
@@ -67,24 +71,55 @@ def depth_from_pair(
     sigma_m: float = 0.05,
     sigma_deg: float = 1.0,
     spacing_px: float = 20.0,
+    sigma_focal: float = 0.0,
+    sigma_centre_px: float = 0.0,
+    sigma_distortion_px: float = 0.0,
+    method: str = "epitransfer",
+    virtual_view: str = "adaptive",
+    matches: tuple[ArrayLike, ArrayLike] | None = None,
+    sigma_px: float = _SIGMA_PX,
 ) -> PairDepths:
     """Metric depths at the corners of one image, from a second image of the same camera and both poses.
 
     Args:
         ref_image: (height, width) grey or (height, width, 3) RGB, of any number type. It gets the depths.
         src_image: The same scene from another place.
-        camera: A `Camera`, or the matrix K (3, 3) of a lens without distortion. It counts as exact.
+        camera: A `Camera`, or the matrix K (3, 3) of a lens without distortion.
         ref_pose: A `CameraPose`, or the matrix world_from_cam (4, 4), in metres. Camera axes: right, down, forward.
         src_pose: The same for the second image.
         sigma_m: One sigma of each position per axis, without the error that both share.
         sigma_deg: One sigma of each attitude per axis.
         spacing_px: Distance between the corners, in an image of 1600 px.
+        sigma_focal: One sigma of the focal length, as a share of it.
+        sigma_centre_px: One sigma of the principal point per axis.
+        sigma_distortion_px: One sigma of the distortion, at the corner of the image.
+        method: "epitransfer", or "dlt" for linear triangulation.
+        virtual_view: Of "epitransfer": "adaptive", or fixed as in the paper, "lateral" or "vertical".
+        matches: Your own: their pixels (n, 2) in ref, and those in src. Masked ones are not in the result.
+        sigma_px: One sigma of each of your matches per axis.
 
     Raises:
         UsageError: An argument is invalid.
         EmptyResultError: The images do not overlap, do not fit the poses, or are from almost the same place.
     """
-    return orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px).depths
+    lens = LensSigmas(sigma_focal, 0.0, sigma_centre_px, sigma_distortion_px, 0.0)
+    if not all(0.0 <= sigma < np.inf for sigma in astuple(lens)):
+        raise _invalid("sigma of the lens", f"{sigma_focal=}, {sigma_centre_px=}, {sigma_distortion_px=}", "at least 0")
+    if method not in _METHODS:
+        raise _invalid("method", repr(method), ", ".join(_METHODS))
+    if virtual_view not in _VIEWS:
+        raise _invalid("virtual_view", repr(virtual_view), ", ".join(_VIEWS))
+    own = None if matches is None else _matches(matches, sigma_px)
+    choices = _Choices(lens, method, VirtualView(virtual_view), own)
+    return orient_pair(ref_image, src_image, camera, ref_pose, src_pose, sigma_m, sigma_deg, spacing_px, choices).depths
+
+
+@dataclass(frozen=True, slots=True)
+class _Choices:
+    lens: LensSigmas = _EXACT_LENS
+    method: str = "epitransfer"
+    view: VirtualView = VirtualView.ADAPTIVE
+    matches: Matches | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +142,7 @@ def orient_pair(
     sigma_m: float,
     sigma_deg: float,
     spacing_px: float = 20.0,
+    choices: _Choices | None = None,
 ) -> OrientedPair:
     """Checks the arguments of `depth_from_pair`, and does its work."""
     if not (0.0 <= sigma_m < np.inf and 0.0 <= sigma_deg < np.inf and 4.0 <= spacing_px < np.inf):
@@ -114,7 +150,7 @@ def orient_pair(
     sigmas = PoseSigmas(*(np.full(3, max(sigma, _LEAST_SIGMA)) for sigma in (sigma_m, np.radians(sigma_deg))))
     images = _grey(ref_image, "ref_image"), _grey(src_image, "src_image")
     poses = _pose(ref_pose, sigmas, "ref_pose"), _pose(src_pose, sigmas, "src_pose")
-    pair = _ImagePair(images, _camera(camera, images), poses)
+    pair = _ImagePair(images, _camera(camera, images), poses, choices or _Choices())
     found = pair.find_depths(spacing_px) if pair.baseline_m > 0.0 else None
     if found is None:
         raise EmptyResultError(
@@ -131,6 +167,7 @@ class _ImagePair:
     images: tuple[Bytes, Bytes]
     camera: Camera
     poses: tuple[MeasuredPose, MeasuredPose]
+    choices: _Choices
 
     @property
     def baseline_m(self) -> float:
@@ -145,8 +182,28 @@ class _ImagePair:
         matcher = MatcherOptions("sift", extractor.max_image_px).build([])
         return match_pair(matcher, ref, src, relative_pose(*self.poses), limits)
 
+    def check_own_matches(self, matches: Matches) -> Matches:
+        """The user's matches, without those that have no rays. The fit of the pose finds the wrong ones."""
+        pixels = np.array([matches.ref_px, matches.src_px])
+        if not self.camera.contains(pixels).all():
+            raise _invalid("matches", "pixels outside the images", "column and row, from 0")
+        return matches.take(np.isfinite(self.camera.rays(pixels)).all(axis=(0, 2)))
+
+    def describe_lens(self, flight: Flight) -> tuple[SeenLens, SeenLens] | None:
+        """The main errors of the lens, for ref and src; None if it is exact."""
+        if self.choices.lens == _EXACT_LENS:
+            return None
+        lens = LensCalibration.from_flight(
+            replace(flight, lens_sigmas=dict.fromkeys(flight.cameras, self.choices.lens))
+        )
+        errors, _ = lens.main_errors(np.diag(lens.sigma[lens.unknown] ** 2))
+        seen = SeenLens(self.camera, errors[: len(LENS_PARAMETERS)], np.zeros(3))
+        return seen, seen
+
     def find_depths(self, spacing_px: float) -> OrientedPair | None:
         """Tries the cheapest way first: the tracker alone, then with tie points from SIFT, then SIFT alone."""
+        if self.choices.matches is not None:
+            return self.depths(self.check_own_matches(self.choices.matches))
         tracker = Tracker(_MATCHING_PX, spacing_px, True, _BAND_SIGMAS, _USUAL * self.baseline_m, None)
         ref = tracker.prepare(self.images[0], self.camera, self.poses[0])
         src = tracker.prepare(self.images[1], self.camera, self.poses[1], is_ref=False)
@@ -170,16 +227,20 @@ class _ImagePair:
         inliers = PairInliers(
             FramePair("", *names), len(matches), kept.ref_px, kept.src_px, rays, camera.focal_px, kept.covariance_px2
         )
-        refined = refine_pair(flight, inliers)
+        lenses = self.describe_lens(flight)
+        refined = refine_pair(flight, inliers, lenses)
         # If the matches do not determine a pose, the given one must fit them as it is.
         if refined.mode != PAIR and (refined.after.median_px or 0.0) > _CONSENSUS_PX:
             return None
         ref, src = refined.placed.ref, refined.placed.src
         jacobian = relative_jacobian(ref, src)
         pose = relative_pose_with_covariance(ref, src, jacobian @ refined.covariance @ jacobian.T)
+        if lenses:
+            rays = replace(rays, lens=lens_effects(*lenses, kept.ref_px, kept.src_px, ref.rotation.T))
+            pose = replace(pose, by_lens=None if refined.by_lens is None else jacobian @ refined.by_lens)
         usual_rad = (refined.after.median_px or 0.0) / camera.focal_px
         limits = DepthLimits(_MAX_RELATIVE_SIGMA, np.inf, _BAND_SIGMAS, usual_rad)
-        found = estimate_depths("epitransfer", VirtualView.ADAPTIVE, 1.0, rays, pose, limits)
+        found = estimate_depths(self.choices.method, self.choices.view, "auto", rays, pose, limits)
         good = found.kept
         if good.sum() < _FEWEST_DEPTHS:
             return None
@@ -211,6 +272,17 @@ def _matrix(value: object) -> Floats:
         return np.asarray_chkfinite(value, np.float64)
     except (TypeError, ValueError):
         return np.empty(0)
+
+
+def _matches(given: object, sigma_px: float) -> Matches:
+    pixels = _matrix(given)
+    if pixels.ndim != 3 or pixels.shape[::2] != (2, 2) or pixels.shape[1] < _FEWEST_DEPTHS:
+        expected = f"two arrays (n, 2) of finite pixels, with n of at least {_FEWEST_DEPTHS}"
+        raise _invalid("matches", f"numbers of the shape {pixels.shape}", expected)
+    if not 0.0 < sigma_px < np.inf:
+        raise _invalid("sigma_px", repr(sigma_px), "above 0")
+    ref_px, src_px = pixels
+    return Matches.isotropic(ref_px, src_px, np.full(len(ref_px), sigma_px**2), np.ones(len(ref_px)))
 
 
 def _camera(camera: Camera | ArrayLike, images: tuple[Bytes, Bytes]) -> Camera:

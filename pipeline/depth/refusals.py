@@ -7,7 +7,14 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from pipeline.depth.estimation import FAR_UNCONFIRMED, RAYS_MISS, TOO_FAR, TOO_UNCERTAIN, DepthLimits
+from pipeline.depth.estimation import (
+    FAR_UNCONFIRMED,
+    NEAR_TRIFOCAL_PLANE,
+    RAYS_MISS,
+    TOO_FAR,
+    TOO_UNCERTAIN,
+    DepthLimits,
+)
 from pipeline.engine.errors import EmptyResultError
 from pipeline.engine.progress import format_length
 
@@ -42,6 +49,9 @@ def explain_no_depths(
         found += f"; the scene is about {format_length(usual.range_m)} away"
         expected = f"a range below {format_length(limits.max_range_m)}"
         hint = f"allow a longer range: --set depth.max_range_m={_ROOM * usual.range_m:.3g}"
+    elif main == NEAR_TRIFOCAL_PLANE:
+        expected = "a virtual view well outside the epipolar planes; see also depth.virtual_baseline_m"
+        hint = "let each point choose its view: --set depth.virtual_view=adaptive --set depth.methods=epitransfer"
     elif main == RAYS_MISS:
         expected = f"rays that miss each other by less than {limits.max_miss_sigmas:g} sigmas"
         hint = "allow a larger miss: --set depth.max_miss_sigmas=4" if limits.max_miss_sigmas < 4.0 else hint

@@ -14,8 +14,17 @@ import pyarrow as pa
 from pipeline.depth._completion.corners import Corners
 from pipeline.depth._completion.far_depths import limit_range
 from pipeline.depth._completion.search import CornerSearch, SearchPlan, count_objections
+from pipeline.depth._degeneracy import name_epipole, name_trifocal_plane
 from pipeline.depth.checks import check_depths
-from pipeline.depth.estimation import NO_DEPTH, DepthLimits, MethodDepths, estimate_by_methods, estimate_depths
+from pipeline.depth.estimation import (
+    NO_DEPTH,
+    DepthLimits,
+    MethodDepths,
+    VirtualBaseline,
+    estimate_by_methods,
+    estimate_depths,
+    has_fixed_view,
+)
 from pipeline.depth.refusals import UsualDepth
 from pipeline.depth.shared_errors import CommonScale, follow_lens_errors
 from pipeline.engine.tables import distinct_texts, read_table, row_runs
@@ -39,7 +48,7 @@ class DepthInputs:
 
     methods: Sequence[str]  # The first one finds the gross errors
     view: VirtualView
-    virtual_baseline_m: float
+    virtual_baseline_m: VirtualBaseline
     limits: DepthLimits
     flight: Flight
     lenses: Mapping[str, SeenLens]  # By frame
@@ -162,6 +171,9 @@ def _estimate_frame(
     if search:
         places = search.plan.find_places([one.pair.src for one in pairs])
         found = limit_range(pixels, found, places, camera, search.plan)
+    for k, matched in enumerate(pairs[:selected]):
+        baseline_m = inputs.poses[matched.pair.pair_id].centre
+        found[k] = [name_epipole(one, matched.ref_px, camera, baseline_m) for one in found[k]]
     return (
         _depths_table(DEPTHS, pairs[:selected], inputs.methods, found[:selected]),
         _depths_table(FURTHER_DEPTHS, pairs[selected:], inputs.methods[:1], found[selected:]),
@@ -199,7 +211,12 @@ def _estimate_pair(inputs: DepthInputs, matched: _MatchedPair) -> list[MethodDep
     rays = flight.match_rays(pair, matched.ref_px, matched.src_px, matched.covariance_px2, inputs.lenses)
     usual_rad = inputs.median_epipolar_error_px[pair.pair_id] / flight.cameras[pair.src].focal_px
     pose, limits = inputs.poses[pair.pair_id], replace(inputs.limits, median_epipolar_error_rad=usual_rad)
-    return estimate_by_methods(inputs.methods, inputs.view, inputs.virtual_baseline_m, rays, pose, limits)
+    found = estimate_by_methods(inputs.methods, inputs.view, inputs.virtual_baseline_m, rays, pose, limits)
+    if fixed := [k for k, method in enumerate(inputs.methods) if has_fixed_view(method, inputs.view)]:
+        adaptive = estimate_depths("epitransfer", VirtualView.ADAPTIVE, "auto", rays, pose, limits)
+        for k in fixed:
+            found[k] = name_trifocal_plane(found[k], adaptive)
+    return found
 
 
 def _depths_table(

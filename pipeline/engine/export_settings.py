@@ -37,6 +37,7 @@ class Product(StrEnum):
     CAMERA = "camera"
     REPORT = "report"
     WEBMAP = "webmap"
+    DEPTHS = "depths"
 
 
 class Index(StrEnum):

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from pipeline.depth.estimation import DepthLimits, MethodDepths, estimate_depths
+from pipeline.depth.estimation import DepthLimits, MethodDepths, VirtualBaseline, estimate_depths
 from pipeline.engine.errors import InputError
 from pipeline.engine.tables import open_dataset, table_errors
 from pipeline.evaluation.metrics import has_depth
@@ -184,7 +184,7 @@ class DepthOptions:
 
     methods: tuple[str, ...]
     view: VirtualView
-    virtual_baseline_m: float  # distance of a lateral or vertical view
+    virtual_baseline_m: VirtualBaseline
     limits: DepthLimits
     max_range_m: float = np.inf  # for `sensitivity`: larger depths are set to this distance
 

@@ -97,7 +97,7 @@ def write_colmap_model(
         for name, records in _pack_model(tables["frames"], flight.cameras, poses, tracks).items():
             (temporary / f"{name}.bin").write_bytes(b"".join([struct.pack("<Q", len(records)), *records]))
         if mapped is not None:
-            (temporary / "georeference.json").write_text(json.dumps(_georeference(mapped), indent=1) + "\n")
+            (temporary / "georeference.json").write_text(json.dumps(describe_georeference(mapped), indent=1) + "\n")
         if verdict:
             (temporary / "verdict.json").write_text(json.dumps(verdict_fields(verdict), indent=1) + "\n")
     return len(poses), len(np.unique(tracks.point))
@@ -198,7 +198,7 @@ def colmap_camera(camera: Camera) -> tuple[str, list[float]]:
     return "FULL_OPENCV", [*pinhole, *distortion.tolist()]
 
 
-def _georeference(mapped: ModelPoints) -> dict[str, object]:
+def describe_georeference(mapped: ModelPoints) -> dict[str, object]:
     """The origin of the model, and the matrix that takes it to the CRS as well as a matrix can: the Earth is round."""
     points, transform = mapped.points, mapped.transform
     in_crs = np.array(list(product(*np.linspace(np.subtract(points.bounds[:3], 1.0), points.bounds[3:], 3).T)))

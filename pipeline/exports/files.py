@@ -55,11 +55,13 @@ _SIDECARS = (".aux.xml", ".ovr", "-wal")
 _FOLDER_FILES = {
     FormatKind.MODEL: ("cameras.bin", "images.bin", "points3D.bin"),
     FormatKind.SITE: ("index.html", "report.pdf"),
+    FormatKind.DEPTHS: ("cameras.json",),
 }
 # The other files that they may have. A refusal names these too, since --overwrite would replace them.
 _OTHER_FOLDER_FILES = {
     FormatKind.MODEL: ("rigs.bin", "frames.bin", "georeference.json", "verdict.json"),
     FormatKind.SITE: ("files/*",),
+    FormatKind.DEPTHS: ("depth/*", "sigma/*"),
 }
 # Of more files, a message names the folders.
 _MOST_NAMED = 300

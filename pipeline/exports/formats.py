@@ -30,6 +30,7 @@ class FormatKind(Enum):
     CAMERA = "The lens"
     REPORT = "The report"
     SITE = "With --product webmap"
+    DEPTHS = "With --product depths"
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,12 +141,17 @@ FORMATS = (
 
 WEB_MAP = ExportFormat((), FormatKind.SITE, (Product.WEBMAP,), "pipeline.report.web_map:write_web_map", extra="webmap")
 """A folder with any name."""
+_DEPTH_IMAGES = ExportFormat(
+    (), FormatKind.DEPTHS, (Product.DEPTHS,), "pipeline.exports.sparse_depths:write_depth_images"
+)
 
 
 def find_format(path: Path, product: str | None = None, among: Sequence[ExportFormat] = FORMATS) -> ExportFormat:
     """The format of a file; raises a UsageError if the product is unknown or has no such format."""
     if product == Product.WEBMAP:
         return WEB_MAP
+    if product == Product.DEPTHS:
+        return _DEPTH_IMAGES
     if product is not None:
         if product not in list(Product):
             raise UsageError("E-EXPORT-11", "unknown product", found=str(product), expected=", ".join(Product))

@@ -52,6 +52,7 @@ class FusionInputs:
     label: FlightLabel | None = None
     further_depths: Path | None = None  # Their folder, with a part for each part of `depths`
     places: Mapping[str, int] = field(default_factory=dict)  # From `label_places`; else each frame has its own
+    scale_sigma: float = 0.0  # Of all depths together, as a share
 
     def subset(self, frames: Iterable[str], pairs: Iterable[FramePair] = ()) -> FusionInputs:
         """The inputs for some frames and pairs."""

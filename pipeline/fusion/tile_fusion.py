@@ -376,7 +376,7 @@ def _fuse_strip(
         counts["drifting"] = int(drifting[rows].sum())
     quality = _grade(joined.observed, merged, n_baselines, doubtful)
     points = _table(scene, joined.observed, merged, rows, quality[rows], tile)
-    return points, _observations_table(scene, joined, rows, tile, first), FusionCounts(**counts)
+    return points, _observations_table(scene, joined, merged, rows, tile, first), FusionCounts(**counts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -463,7 +463,7 @@ def _is_drifting(
 
 
 def _observations_table(
-    scene: FusionInputs, joined: _TrackedObservations, rows: Ints, tile: str, first: int
+    scene: FusionInputs, joined: _TrackedObservations, merged: FusedPoints, rows: Ints, tile: str, first: int
 ) -> pa.Table:
     """The pixel of each frame for the tracks `rows`, from the most accurate observation that has this frame."""
     observed, names = joined.observed, list(scene.flight.pose_covariances.index)
@@ -474,7 +474,25 @@ def _observations_table(
     best = best[point[best] >= 0]
     u, v = np.concatenate([observed.ref_px, observed.src_px])[best].astype(np.float32).T
     columns = {"point": first + point[best], "frame_id": pa.array(names).take(frame[best]), "u": u, "v": v}
+    track = rows[point[best]]
+    depth_m = _measure_depths(
+        scene, frame[best], scene.transform.enu_from_crs(merged.xyz)[track], np.column_stack([u, v])
+    )
+    sigma_m = np.hypot(observed.sigma_m[merged.best[track]], scene.scale_sigma * depth_m)
+    columns |= {"depth_m": depth_m.astype(np.float32), "sigma_depth_m": sigma_m.astype(np.float32)}
     return OBSERVATIONS.from_columns({"tile": pa.repeat(tile, len(best)), **columns})
+
+
+def _measure_depths(scene: FusionInputs, frames: Ints, enu_m: Floats, pixels: Floats) -> Floats:
+    """(n,) the depths of points (n, 3) in the frames (n,) that show them at pixels (n, 2)."""
+    names = list(scene.flight.pose_covariances.index)
+    depth_m = np.empty(len(frames))
+    for frame, rows in rows_by_group(frames).items():
+        pose = scene.flight.refined_poses[names[frame]]
+        lens = scene.lenses[names[frame]]
+        centres_m = pose.centre + np.outer(lens.camera.row_times(pixels[rows]), lens.velocity_m_s)
+        depth_m[rows] = (enu_m[rows] - centres_m) @ pose.rotation[:, 2]
+    return depth_m
 
 
 def _table(

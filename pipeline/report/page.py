@@ -417,7 +417,7 @@ def build_other_sections(run: RunData) -> list[Section]:
             "pairs",
             "Pairs",
             "Which pairs of photos were used, and why others were rejected.",
-            figures=tuple(map_figures.rejection_figures(run)),
+            figures=(*map_figures.rejection_figures(run), *photo_figures.degeneracy_figures(run)),
         ),
         Section(
             "sensitivity",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import io
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,9 +19,10 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from PIL import Image, WebPImagePlugin  # noqa: F401 - without it, Pillow imports all its formats
 
+from pipeline.depth.estimation import NEAR_EPIPOLE, NEAR_TRIFOCAL_PLANE
 from pipeline.engine.errors import InputError
 from pipeline.engine.run_folder import DENSE_DEPTH
-from pipeline.engine.tables import table_errors
+from pipeline.engine.tables import count_rows, read_table, table_errors
 from pipeline.flight import numpy_column, numpy_columns
 from pipeline.geometry.arrays import Bools, Bytes, Floats
 from pipeline.images.cache import read_preview
@@ -191,6 +193,10 @@ _MASK_TINT = np.array([127, 0, 127], np.uint8)
 MAX_SHOWN_FRAMES = 6
 """Number of frames in the report."""
 
+_DEGENERATE_COLOURS = {NEAR_EPIPOLE: (255, 221, 0), NEAR_TRIFOCAL_PLANE: (255, 60, 40)}
+_KEPT = 86, 180, 233
+_MASKED = 170, 170, 170
+
 _DLT = "dlt"
 _ROWS = ("frame_id", "method", "u", "v", "depth_m", "sigma_depth_m")
 _ERROR_SHARE = 90.0  # % of the errors lie within the colour range, so that outliers do not stretch it
@@ -249,11 +255,11 @@ def _panels(
 ) -> tuple[Figure, ...]:
     """The photo of a frame, the depths of each method (the published one first), and the errors of some methods."""
     full = (run.flight.cameras[frame_id].width, run.flight.cameras[frame_id].height)
-    try:
-        photo, caption = shrink_photo(read_preview(run.images[frame_id], run.cache)), "Original photo."
-        ground = darkened_photo(photo, full)
-    except InputError:
-        photo = ground = darkened_photo(None, full)
+    photo = _read_small_photo(run, frame_id)
+    ground = darkened_photo(photo, full)
+    caption = "Original photo."
+    if photo is None:
+        photo = ground
         caption = "The photo is missing or has changed."
 
     def panel(name: str, title: str, caption: str, picture: Bytes, bar: Mapping[str, Any] | None = None) -> Figure:
@@ -277,6 +283,41 @@ def _panels(
         title, caption = f"Error of {method_label(method)}", f"{len(order):,} pixels."
         found.append(panel(f"{method}-error", title, caption, picture, bar))
     return tuple(found)
+
+
+def degeneracy_figures(run: RunData) -> list[Figure]:
+    """For each method, where it masks depths near the epipole or the trifocal plane, in the pair with most of them."""
+    counts: Counter[tuple[Path, str]] = Counter()
+    for file in run.depth_counts:
+        for (pair_id, reason), count in count_rows(file, ("pair_id", "reason")).items():
+            counts[file, pair_id] += count * (reason in _DEGENERATE_COLOURS)
+    if not counts.total():
+        return []
+    file, pair_id = max(counts, key=counts.__getitem__)
+    depths = read_table(file, "depths")
+    depths = depths.filter(pc.equal(depths["pair_id"], pair_id))
+    frame_id = depths["frame_id"][0].as_py()
+    full = run.flight.cameras[frame_id].width, run.flight.cameras[frame_id].height
+    ground = darkened_photo(_read_small_photo(run, frame_id), full)
+    figures = []
+    for method, rows in rows_by_value(depths, "method").items():
+        reasons = numpy_column(depths, "reason")[rows]
+        colours = np.array([_DEGENERATE_COLOURS.get(one, _MASKED if one else _KEPT) for one in reasons], np.uint8)
+        picture = draw_dots(ground, full, numpy_columns(depths, ("u", "v"))[rows], colours)
+        caption = (
+            f"{pair_id}. Blue: {np.sum(reasons == '')} kept. Yellow: {np.sum(reasons == NEAR_EPIPOLE)} {NEAR_EPIPOLE}. "
+            f"Red: {np.sum(reasons == NEAR_TRIFOCAL_PLANE)} {NEAR_TRIFOCAL_PLANE}. Grey: masked for other reasons."
+        )
+        title = f"Masked by {method_label(method)}"
+        figures.append(image_panel(f"masked-{method}", title, caption, picture, full, _WIDEST_PX))
+    return figures
+
+
+def _read_small_photo(run: RunData, frame_id: str) -> Bytes | None:
+    try:
+        return shrink_photo(read_preview(run.images[frame_id], run.cache))
+    except InputError:
+        return None
 
 
 def select_frames(run: RunData) -> dict[str, str]:

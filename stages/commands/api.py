@@ -27,7 +27,7 @@ from pipeline.engine.run_folder import RunFolder
 from pipeline.engine.storage import refuse_url
 from pipeline.engine.tables import read_table
 from pipeline.engine.verdict import Judgement, Verdict, refuse_unusable, verdict_fields
-from pipeline.geometry.arrays import Singles
+from pipeline.geometry.arrays import Floats, Singles
 from pipeline.report.accuracy_statement import describe_accuracy
 from schemas import POINTS, TABLES
 from stages.commands.app import environment_error
@@ -185,6 +185,13 @@ class Run:
             return self.points()
         with self._reading(writers[name], name) as folder:
             return read_table(folder.output_path(name), name)
+
+    def sparse_depths(self, frame_id: str) -> tuple[Floats, Floats, Floats]:
+        """Pixels (n, 2), depths (n,) and sigmas (n,) in metres, of all points that were measured in a photo."""
+        from pipeline.exports.sparse_depths import read_sparse_depths  # noqa: PLC0415 - slow to import
+
+        with self._reading("fuse", "observations"):
+            return read_sparse_depths(self.folder, frame_id)
 
     def depth_map(self, frame_id: str) -> tuple[Singles, Singles]:
         """Depth and sigma (rows, columns) in metres, of the photo as given but resized; NaN where unknown."""

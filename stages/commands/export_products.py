@@ -15,7 +15,7 @@ from pyproj import CRS
 
 from pipeline.engine.assessment import assess
 from pipeline.engine.digests import digest_json
-from pipeline.engine.errors import UsageError, quote
+from pipeline.engine.errors import InputError, UsageError, quote
 from pipeline.engine.executors import DaskExecutor, Executor, SerialExecutor
 from pipeline.engine.export_settings import Product
 from pipeline.engine.lengths import label_lengths
@@ -178,7 +178,7 @@ class Exporter:
 
     def _open_map(self, request: ExportRequest) -> tuple[PointDataset, shapely.Geometry | None] | None:
         """All points in the CRS of a request, and its area; None for a file that opens what it needs by itself."""
-        if request.is_model or request.product in (Product.CAMERA, Product.VOLUMES):
+        if request.is_model or request.product in (Product.CAMERA, Product.VOLUMES, Product.DEPTHS):
             return None
         request.format.check_installed()
         dense = {Product.POINTS: False, Product.DENSE: True}.get(request.product)
@@ -198,7 +198,7 @@ class Exporter:
             if opened := self._open_map(request):
                 summary = self._write_map(ExportJob(request, overwrite, provenance, verdict, *opened, products, work))
             else:
-                others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes}
+                others = {Product.CAMERA: self._camera, Product.VOLUMES: self._volumes, Product.DEPTHS: self._depths}
                 summary = others.get(request.product, self._model)(request, provenance, overwrite=overwrite)
         summary = label_lengths(summary, has_unit=self._folder.facts.ingest.has_unit)
         seconds = time.perf_counter() - began
@@ -236,17 +236,33 @@ class Exporter:
         open_result(self._run, "refine", "poses", ("frames", "refined_cameras", "poses", "observations"))
         mapped = None
         if self._points_fit_poses() and self._folder.output_path("points").is_dir():
-            points = self._open_points(self._run, request.crs, dense=False)
-            # Only for its error: the tracks need the rows of all points.
-            select_quality(select_area(points, self._area(request, points)), request.max_quality)
-            transform = load_transform(self._folder, points)
-            mapped = ModelPoints(points, transform, request.max_quality, self._area(request, points))
+            mapped = self._open_tracked_points(request)
         images, count = request.format.write(
             self._run, request.to, mapped, overwrite=overwrite, verdict=self._verdict, provenance=provenance
         )
         if mapped is None:
             say(f"note: the model gets its points and georeference from fuse: epitransfer run --out {self._run}")
         return f"{images} images, {count} points"
+
+    def _depths(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
+        mapped = self._open_tracked_points(request)
+        check_unchanged(self._folder, "frames", "refined_cameras", "poses", "observations")
+        if not self._points_fit_poses():
+            raise InputError(
+                "E-EXPORT-61", "the points are older than the poses", where=str(self._run),
+                hint=f"epitransfer run --out {quote(self._run)}",
+            )  # fmt: skip
+        photos, count = request.format.write(
+            self._run, request.to, mapped, overwrite=overwrite, verdict=self._verdict, provenance=provenance
+        )
+        return f"{pluralize(count, 'depth')} in {pluralize(photos, 'photo')}"
+
+    def _open_tracked_points(self, request: ExportRequest) -> ModelPoints:
+        points = self._open_points(self._run, request.crs, dense=False)
+        # Only for its error: the tracks need the rows of all points.
+        select_quality(select_area(points, self._area(request, points)), request.max_quality)
+        transform = load_transform(self._folder, points)
+        return ModelPoints(points, transform, request.max_quality, self._area(request, points))
 
     def _volumes(self, request: ExportRequest, provenance: Provenance, *, overwrite: bool) -> str:
         found = self.measure(self._run, request.area, request.base, request.crs, request.max_quality)

@@ -68,7 +68,7 @@ _STAGES = (
     ),
     Stage(
         "pair",
-        9,
+        10,
         settings.PairConfig,
         ("frames", "cameras", *_ORIENTATION),
         ("pairs",),

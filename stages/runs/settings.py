@@ -318,6 +318,9 @@ class PairConfig(StageConfig):
         "auto",
         description="Largest range of the ground used for min_overlap and roi; auto: from the height above ground (m)",
     )
+    consecutive: bool = Field(
+        default=False, description="Pair each photo only with the last earlier one within these limits, as in the paper"
+    )
 
     @model_validator(mode="after")
     def _check_baseline(self) -> PairConfig:
@@ -471,8 +474,10 @@ class DepthConfig(StageConfig):
     virtual_view: Literal["adaptive", "lateral", "vertical"] = Field(
         "adaptive", description="Virtual view of epitransfer; adaptive: the best view for the covariance of each point"
     )
-    virtual_baseline_m: float = Field(
-        1.0, gt=0.0, description="Distance between ref and a lateral or vertical virtual view (m)"
+    virtual_baseline_m: AutoDistance = Field(
+        "auto",
+        description="Distance between ref and a lateral or vertical virtual view; auto: ten times the baseline of each "
+        "pair (m)",
     )
     max_relative_sigma: float = Field(
         0.25, gt=0.0, le=1.0, description="Largest own sigma of a kept depth, as a share of the depth (1)"

@@ -1,0 +1,127 @@
+"""Runs a workflow with the paper's networks, where they are installed, and writes its table and figures to RUN/paper.
+
+The figures are those of the report, as PNG files.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import io
+import sys
+import textwrap
+from collections.abc import Sequence
+from pathlib import Path
+
+import epitransfer
+from matplotlib.axes import Axes
+from matplotlib.cm import ScalarMappable
+from matplotlib.colors import ListedColormap, Normalize
+from matplotlib.figure import Figure as Sheet
+from PIL import Image
+
+from docs.results import table
+from pipeline.engine.run_folder import RunFolder
+from pipeline.evaluation.baseline_models import BASELINES, find_model_folder
+from pipeline.matching.networks.weights import find_matcher_weights
+from pipeline.report.error_figures import sensitivity_figures
+from pipeline.report.figures import DEPTH_COLORMAP, DIVERGING_COLORMAP, Figure
+from pipeline.report.photo_figures import degeneracy_figures, overlay_rows
+from pipeline.report.run_data import RunData
+from stages.runs.registry import STAGES
+
+_PANEL_INCHES = 4.2
+_CAPTION_LETTERS = 60
+_CURVES_PER_ROW = 3
+
+
+def _choose_networks() -> dict[str, object]:
+    """The settings for those that are installed; names the others."""
+    baselines = [name for name in BASELINES if find_model_folder(name)]
+    settings: dict[str, object] = {"score.baselines": baselines} if baselines else {}
+    missing = [name for name in BASELINES if name not in baselines]
+    try:
+        find_matcher_weights("xfeat", None)
+        settings["match.matcher"] = "xfeat"
+    except epitransfer.MissingDependencyError:
+        missing.append("xfeat")
+    for name in missing:
+        print(f"note: {name} is left out; to get it: epitransfer models fetch {name}", file=sys.stderr)
+    return settings
+
+
+def _draw_image(axes: Axes, figure: Figure) -> None:
+    encoded = figure.layout["images"][0]["source"].partition(",")[2]
+    axes.imshow(Image.open(io.BytesIO(base64.b64decode(encoded))))
+    axes.set(xticks=[], yticks=[], xlabel=textwrap.fill(figure.caption, _CAPTION_LETTERS))
+    if bar := figure.traces[0].get("marker"):
+        colours = DIVERGING_COLORMAP if figure.key.endswith("-error") else DEPTH_COLORMAP
+        scale = ScalarMappable(Normalize(bar["cmin"], bar["cmax"]), ListedColormap(colours / 255.0))
+        axes.figure.colorbar(scale, ax=axes, shrink=0.6, label=bar["colorbar"]["title"]["text"])
+
+
+def _draw_curves(axes: Axes, figure: Figure) -> None:
+    for trace in figure.traces:
+        label = trace["name"] if trace.get("showlegend", True) else None
+        if line := trace.get("line"):
+            style = "-" if line["dash"] == "solid" else ":"
+            axes.semilogy(trace["x"], trace["y"], style, color=line["color"], label=label)
+        else:
+            axes.semilogy(trace["x"], trace["y"], "o", color=trace["marker"]["color"], fillstyle="none", label=label)
+    axes.set(xlabel=figure.layout["xaxis"]["title"]["text"], ylabel=figure.layout["yaxis"]["title"]["text"])
+    axes.legend(fontsize="small")
+    axes.figure.supxlabel(figure.caption, fontsize="medium")
+
+
+def _write_sheet(file: Path, rows: Sequence[Sequence[Figure]]) -> None:
+    if not (rows and rows[0]):
+        file.unlink(missing_ok=True)
+        print(f"note: this run has nothing for {file.name}", file=sys.stderr)
+        return
+    columns = len(rows[0])
+    sheet = Sheet((_PANEL_INCHES * columns, 0.85 * _PANEL_INCHES * len(rows)), layout="constrained")
+    for row, figures in enumerate(rows):
+        for column, figure in enumerate(figures):
+            axes = sheet.add_subplot(len(rows), columns, 1 + row * columns + column, title=figure.title)
+            draw = _draw_image if "images" in figure.layout else _draw_curves
+            draw(axes, figure)
+    sheet.savefig(file, dpi=120)
+    print(file)
+
+
+def write_results(run: Path) -> None:
+    """The table and the figures of a finished run."""
+    folder = RunFolder(run)
+    paths = {name: folder.output_path(name) for name in STAGES["report"].inputs}
+    data = RunData({name: path for name, path in paths.items() if path.exists()}, folder.manifest["stages"])
+    output = run / "paper"
+    output.mkdir(exist_ok=True)
+    if data.metrics:
+        (output / "table.md").write_text(table(run.name, run) + "\n", encoding="utf-8")
+        print(output / "table.md")
+    curves = sensitivity_figures(data.sensitivity_results)
+    rows_of_curves = [curves[first : first + _CURVES_PER_ROW] for first in range(0, len(curves), _CURVES_PER_ROW)]
+    _write_sheet(output / "depths.png", [row.panels for row in overlay_rows(data)])
+    _write_sheet(output / "masked_band.png", [degeneracy_figures(data)])
+    _write_sheet(output / "sensitivity.png", rows_of_curves)
+
+
+def main() -> int:
+    """Returns the exit code of the run."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("workflow", type=Path)
+    parser.add_argument("run", type=Path)
+    parser.add_argument("--jobs", type=int)
+    options = parser.parse_args()
+    settings = _choose_networks()
+    try:
+        epitransfer.run(workflow=options.workflow, out=options.run, settings=settings, jobs=options.jobs, progress=True)
+    except epitransfer.EpiTransferError as error:
+        print(error, file=sys.stderr)
+        return error.exit_code
+    write_results(options.run)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

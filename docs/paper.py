@@ -85,7 +85,7 @@ def _write_sheet(file: Path, rows: Sequence[Sequence[Figure]]) -> None:
             axes = sheet.add_subplot(len(rows), columns, 1 + row * columns + column, title=figure.title)
             draw = _draw_image if "images" in figure.layout else _draw_curves
             draw(axes, figure)
-    sheet.savefig(file, dpi=120)
+    sheet.savefig(file, dpi=120, bbox_inches="tight")
     print(file)
 
 

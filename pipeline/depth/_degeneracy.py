@@ -25,10 +25,12 @@ _TRIFOCAL_RAD = np.radians(30.0)
 
 
 def name_trifocal_plane(fixed: MethodDepths, adaptive: MethodDepths) -> MethodDepths:
-    """The depths of a fixed virtual view. That view is the cause where the adaptive one keeps the same match."""
+    """The depths of a fixed virtual view. That view is the cause where the adaptive one can measure the match."""
     rows = _find_masked(fixed, NO_DEPTH, TOO_UNCERTAIN, TOO_FAR)
     is_steep = fixed.transfer_angle_rad[rows] > _TRIFOCAL_RAD
-    return _with_reason(fixed, rows[adaptive.kept[rows] & ~is_steep], NEAR_TRIFOCAL_PLANE)
+    is_only_far = (adaptive.reason[rows] == TOO_FAR) & (fixed.reason[rows] != TOO_FAR)
+    is_measurable = adaptive.kept[rows] | is_only_far
+    return _with_reason(fixed, rows[is_measurable & ~is_steep], NEAR_TRIFOCAL_PLANE)
 
 
 def name_epipole(found: MethodDepths, pixels: Floats, camera: Camera, baseline_m: Floats) -> MethodDepths:

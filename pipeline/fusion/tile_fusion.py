@@ -489,8 +489,9 @@ def _measure_depths(scene: FusionInputs, frames: Ints, enu_m: Floats, pixels: Fl
     depth_m = np.empty(len(frames))
     for frame, rows in rows_by_group(frames).items():
         pose = scene.flight.refined_poses[names[frame]]
-        lens = scene.lenses[names[frame]]
-        centres_m = pose.centre + np.outer(lens.camera.row_times(pixels[rows]), lens.velocity_m_s)
+        centres_m = pose.centre
+        if lens := scene.lenses.get(names[frame]):
+            centres_m = pose.centre + np.outer(lens.camera.row_times(pixels[rows]), lens.velocity_m_s)
         depth_m[rows] = (enu_m[rows] - centres_m) @ pose.rotation[:, 2]
     return depth_m
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import io
 import math
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -286,14 +285,16 @@ def _panels(
 
 
 def degeneracy_figures(run: RunData) -> list[Figure]:
-    """For each method, where it masks depths near the epipole or the trifocal plane, in the pair with most of them."""
-    counts: Counter[tuple[Path, str]] = Counter()
+    """For each method, where it masks depths near the epipole or the trifocal plane, in one pair."""
+    scores: dict[tuple[Path, str], int] = {}
     for file in run.depth_counts:
         for (pair_id, reason), count in count_rows(file, ("pair_id", "reason")).items():
-            counts[file, pair_id] += count * (reason in _DEGENERATE_COLOURS)
-    if not counts.total():
+            if reason in _DEGENERATE_COLOURS:
+                # A pair with both reasons shows more than one that is masked all over.
+                scores[file, pair_id] = scores.get((file, pair_id), 1) * count
+    if not scores:
         return []
-    file, pair_id = max(counts, key=counts.__getitem__)
+    file, pair_id = max(scores, key=scores.__getitem__)
     depths = read_table(file, "depths")
     depths = depths.filter(pc.equal(depths["pair_id"], pair_id))
     frame_id = depths["frame_id"][0].as_py()

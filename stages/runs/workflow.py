@@ -301,7 +301,9 @@ def _check_before_changes(
     """Refuses a run that would replace some results and then stop, because its sources are gone."""
     needy = (name for name in names if name == forced or not _outlives_sources(folder, configuration, names, name))
     checks = [partial(check_sources, folder, configuration, name) for name in needy]
-    if "ingest" not in names and ({"match", "fuse"} & {*names} or forced in ("orthophoto", "mesh")):
+    # The points take their colours from the previews, as long as the cache has them.
+    lacks_colours = "fuse" in names and not (folder.cache / "previews").is_dir()
+    if "ingest" not in names and ("match" in names or lacks_colours or forced in ("orthophoto", "mesh")):
         checks.append(partial(check_photos, folder))
     if "match" in names and "pair" not in names:
         checks.append(partial(check_pairs_can_be_matched, folder))

@@ -78,3 +78,48 @@ def test_pairs_without_depth_are_errors(given: dict) -> None:
 def test_an_invalid_argument_is_named(given: dict, name: str, value: object, named: str) -> None:
     with pytest.raises(UsageError, match=f"invalid {named}"):
         depth_from_pair(**given | {name: value})
+
+
+def true_matches(given: dict) -> np.ndarray:
+    ref, src = given["ref_pose"], given["src_pose"]
+    ref_px = np.random.default_rng(0).uniform(0.0, (479.0, 359.0), (500, 2))
+    points = ref.centre + true_depths(ref, ref_px)[:, None] * CAMERA.rays(ref_px) @ ref.rotation.T
+    src_px = CAMERA.project((points - src.centre) @ src.rotation)
+    return np.array([ref_px, src_px])[:, CAMERA.contains(src_px)]
+
+
+@pytest.mark.parametrize("choice", [{}, {"method": "dlt"}, {"virtual_view": "lateral"}, {"virtual_view": "vertical"}])
+def test_own_matches_with_some_wrong_ones(given: dict, choice: dict) -> None:
+    ref_px, src_px = true_matches(given)
+    src_px[:20] = src_px[20:40]
+    found = depth_from_pair(**given, matches=(ref_px, src_px), sigma_px=0.1, sigma_m=0.001, sigma_deg=0.1, **choice)
+    assert {*map(tuple, found.pixels)} <= {*map(tuple, ref_px[20:])}
+    assert len(found.pixels) > 0.7 * len(ref_px)
+    assert found.depth_m == pytest.approx(true_depths(given["ref_pose"], found.pixels), rel=0.002)
+
+
+def test_a_wrong_focal_length_is_in_the_sigmas_if_its_accuracy_is_given(given: dict) -> None:
+    wrong = {"camera": replace(CAMERA, fx=1.03 * CAMERA.fx, fy=1.03 * CAMERA.fy), "matches": true_matches(given)}
+
+    def error_in_sigmas(**lens: float) -> float:
+        found = depth_from_pair(**given | wrong, sigma_m=0.005, sigma_px=0.1, **lens)
+        return np.median(abs(found.depth_m - true_depths(given["ref_pose"], found.pixels)) / found.sigma_m)
+
+    assert error_in_sigmas() > 3.0
+    assert 0.7 < error_in_sigmas(sigma_focal=0.03) < 1.3
+
+
+@pytest.mark.parametrize(
+    ("choice", "named"),
+    [
+        ({"method": "midpoint"}, "method"),
+        ({"virtual_view": "left"}, "virtual_view"),
+        ({"sigma_focal": np.nan}, "lens"),
+        ({"matches": (np.ones((30, 2)), np.ones((31, 2)))}, "matches"),
+        ({"matches": np.full((2, 30, 2), 900.0)}, "matches"),
+        ({"matches": np.ones((2, 30, 2)), "sigma_px": 0.0}, "sigma_px"),
+    ],
+)
+def test_invalid_choices_are_named(given: dict, choice: dict, named: str) -> None:
+    with pytest.raises(UsageError, match=named):
+        depth_from_pair(**given | choice)

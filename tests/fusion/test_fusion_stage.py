@@ -91,6 +91,7 @@ def test_the_account_is_whole(small_run: Path) -> None:
     table, counts = points_of(small_run), counts_of(small_run)
     depths = ds.dataset(small_run / "depths").to_table()
     kept = pc.sum(pc.and_(depths.column("kept"), pc.equal(depths.column("method"), "epitransfer"))).as_py()
+    kept += pc.sum(ds.dataset(small_run / "further_depths").to_table().column("kept")).as_py()
     assert counts["observations"] == kept
     assert {"disagreeing", "contradictory", "isolated", "looked_through", "seen_too_seldom", "thinned"} <= counts.keys()
     pairs, frames = (table.column(name).to_numpy() for name in ("n_pairs", "n_frames"))

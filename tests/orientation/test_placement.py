@@ -7,6 +7,7 @@ from scipy.spatial.transform import Rotation
 from pipeline.geometry.poses import CameraPose
 from pipeline.orientation.links import Link
 from pipeline.orientation.placement import place_poses
+from pipeline.orientation.vanishing_point import VanishingPoint
 from pipeline.orientation.vertical import NO_PRIORS, VerticalPriors
 from tests.support.scenes.survey_orientation import attitude, true_poses
 
@@ -126,3 +127,11 @@ def test_drifting_heights_of_a_phone_do_not_tilt_a_walk(drift_m):
     fit, error = place(truth, positions, priors=VerticalPriors(receiver_sigma_m=np.array([3.0, 3.0, 5.0])))
     assert fit.is_tilt_open
     assert tilt_deg(error) < min(5.0, 2.5 * np.degrees(fit.tilt_sigma_rad))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_rows_of_crops_that_pass_for_vertical_edges_do_not_lay_a_line_on_its_side(seed):
+    truth = poses_at([(yaw, -30.0) for yaw in [0.0] * 6 + [20.0, 40.0]], [(0.0, 12.0 * k, 90.0) for k in range(8)])
+    rows = VanishingPoint(HIDDEN @ [0.0, -1.0, 0.0], np.radians(2.0))
+    _, error = place(truth, np.random.default_rng(seed).normal(truth.centre, 0.7), priors=VerticalPriors(edges=rows))
+    assert tilt_deg(error) < 3.0

@@ -230,6 +230,8 @@ def test_forward_motion_is_used_unless_the_user_limits_the_epipole() -> None:
     context = PairContext(frames_table(centres, pitch=0.0), ROOM)
     assert len(paired(context).pairs) >= 7
     assert all(pair["epipole_margin_px"] < 0.0 for pair in context.pairs)
+    why = "the camera moves towards the scene, though it is beyond pair.epipole_margin_px"
+    assert {pair["chosen_because"] for pair in context.pairs} == {why}
     with pytest.raises(EmptyResultError) as caught:
         paired(context, roi="image")
     advice = dict(re.findall(r"--set pair\.(\w+)='([^']+)'", caught.value.hint))

@@ -31,7 +31,8 @@ class CompletionOptions:
     usual_shifts: float = 6.0  # The same, in shifts of the photo's best matches
     unlike: float = 0.6  # A place that correlates less at half size shows something else
     neighbours: int = 8  # They give the slope of a patch, and show what may hide it
-    hiding_px: float = 4.0  # A nearer neighbour may hide a corner if it has moved so far towards it
+    hiding_px: float = 4.0  # A nearer neighbour may hide a corner if it has so much more parallax
+    pit_neighbours: int = 32  # If some of them are nearer on every side, a corner lies in a pit
     clear_share: float = 0.5  # A photo that shows fewer of the sought corners is blurred, or has another light
     moved_share: float = 0.15  # If more of a pair's corners are found elsewhere, the scene has moved
     fewest_moved: int = 10  # Fewer may be wrong matches

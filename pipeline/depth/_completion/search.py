@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
-from scipy.spatial import cKDTree
 
 from pipeline.depth._completion.corners import Corners, fit_slopes
 from pipeline.depth._completion.options import COMPLETION_OPTIONS, CompletionOptions
 from pipeline.depth._completion.views import choose_views
+from pipeline.depth._completion.visibility import CornerSurface
 from pipeline.flight import Flight, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
 from pipeline.geometry.matches import SeenLens
@@ -62,7 +62,7 @@ class Sighting:
     fits: PatchFits  # Of those that it shows
     in_place: Ints  # Their rows
     displaced: Ints  # Rows of those that it shows clearly, but elsewhere
-    missing: Ints  # Rows of all that it should show in their places, and does not
+    absent: Ints  # Rows of those that it should show, and does not
 
 
 class _Photo(NamedTuple):
@@ -169,11 +169,12 @@ class CornerSearch:
         shift_px = np.linalg.norm(found_px - start.src_px, axis=1) * photos[1].fine.scale[0]
         is_in_place = shift_px < self._limit_shift_px(shift_px[is_match])
 
-        is_clear = is_match.mean() >= self._options.clear_share
-        missing = rows[~is_in_place & (is_match | is_clear)]
-        missing = missing[~self._may_be_hidden(src, surface, missing)]
         is_confirmed = is_match & is_in_place
-        return Sighting(src, pose, fits.take(is_confirmed), rows[is_confirmed], rows[is_match & ~is_in_place], missing)
+        is_displaced = is_match & ~is_in_place
+        is_clear = is_match.mean() >= self._options.clear_share
+        is_absent = ~is_match & ~is_in_place & is_clear
+        is_absent[is_absent] = ~self._may_be_hidden(src, surface, rows[is_absent], lines.to_near[is_absent])
+        return Sighting(src, pose, fits.take(is_confirmed), rows[is_confirmed], rows[is_displaced], rows[is_absent])
 
     def _limit_shift_px(self, shifts_px: Floats) -> float:
         """Errors of the poses shift all matches of a photo. The best ones show by how much, even among many wrong."""
@@ -189,24 +190,16 @@ class CornerSearch:
         fits = replace(fits, covariance=fits.covariance + added_px2 * np.array([1.0, 0.0, 1.0]))
         return fits, is_sharp & (fits.correlation > self._options.correlation)
 
-    def _may_be_hidden(self, src: str, surface: _Surface, rows: Ints) -> Bools:
-        """Whether, in src, a corner lies among others that stand in front of its plane and have moved towards it."""
+    def _may_be_hidden(self, src: str, surface: _Surface, rows: Ints, to_near: Floats) -> Bools:
+        """`to_near` (n, 2) are the pieces of their lines."""
         if not len(rows):
             return np.zeros(0, np.bool_)
-        pixels = np.nan_to_num(self._project(src, surface.points_m), nan=1e9)
-        tree = cKDTree(pixels, balanced_tree=False, compact_nodes=False)
-        apart_px, near = map(np.asarray, tree.query(pixels[rows], self._options.neighbours + 1))
-        inverse_depth = surface.depths.expected
-        steps = surface.rays[near, :2] - surface.rays[rows, None, :2]
-        of_plane = inverse_depth[rows, None] + np.einsum("nki,ni->nk", steps, surface.depths.slope[rows])
-        # Where the neighbours would be if they lay on that plane.
-        centre_m = self._flight.refined_poses[surface.ref].centre
-        stretch = inverse_depth[near] / np.maximum(of_plane, 1e-9)
-        on_plane_m = centre_m + (surface.points_m[near] - centre_m) * stretch[..., None]
-        on_plane_px = self._project(src, on_plane_m.reshape(-1, 3)).reshape(*near.shape, 2)
-        approach_px = np.linalg.norm(on_plane_px - pixels[rows, None], axis=2) - apart_px
-        has_approached = approach_px * self._photo(src).fine.scale[0] > self._options.hiding_px
-        return np.asarray(np.any(has_approached & (stretch > 1.0), axis=1))
+        depths = surface.depths
+        parallax_px = (
+            np.linalg.norm(to_near * self._photo(src).fine.scale, axis=1) / (depths.near - depths.expected)[rows]
+        )
+        planes = CornerSurface(surface.rays[:, :2], depths.expected, depths.slope)
+        return planes.find_hidden(rows, self._project(src, surface.points_m), parallax_px, self._options)
 
 
 def count_objections(corners: Corners, sightings: Sequence[Sighting], options: CompletionOptions) -> Ints:
@@ -218,7 +211,8 @@ def count_objections(corners: Corners, sightings: Sequence[Sighting], options: C
     objections = np.zeros(len(corners), np.int64)
     is_confirmed, is_displaced = np.zeros((2, len(corners)), np.bool_)
     for sighting in sightings:
-        objections[sighting.missing] += 1
+        objections[sighting.displaced] += 1
+        objections[sighting.absent] += 1
         is_confirmed[sighting.in_place] = True
         is_displaced[sighting.displaced] = True
     in_pair = corners.weights > 0.0

@@ -13,7 +13,7 @@ from pipeline.engine.manifests import PRODUCTS
 from pipeline.engine.stage import Context
 from pipeline.flight import numpy_columns
 from pipeline.geodesy.units import metres_per_unit
-from pipeline.points.selection import describe_points, select_quality
+from pipeline.points.selection import NearPoints, describe_points, select_quality
 from pipeline.rasters.array_store import ArrayStore
 from pipeline.rasters.coverage import describe_cover
 from pipeline.rasters.ortho.views import outline_surface, sample_surface_points
@@ -54,6 +54,9 @@ def run(config: SurfaceConfig, context: Context, options: ProductOptions = OWN_P
     coverage = surface.count_coverage(near.area, context)
     cell_m = surface.grid.cell * float(metres_per_unit(points.crs)[0])
     missing_share = coverage.missing_share if surface.site else None
+    if isinstance(whole, NearPoints):
+        inside = (1.0 - outside_share) * points.rows
+        outside_share = 1.0 - inside / select_quality(whole.with_far, options.max_quality).rows
     facts = SurfaceFacts(
         points=identify_points(points),
         cell_m=cell_m,

@@ -67,8 +67,9 @@ class FusionInputs:
 
 
 def pair_number(errors: PoseCovariances, pair: FramePair) -> int:
-    """The number of a pair, which is the same in each part of the flight."""
-    return errors.index[pair.ref] * len(errors.index) + errors.index[pair.src]
+    """The number of a pair, which is the same in each part of the flight, and with ref and src swapped."""
+    earlier, later = sorted((errors.index[pair.ref], errors.index[pair.src]))
+    return later * len(errors.index) + earlier
 
 
 def make_observations(

@@ -18,7 +18,7 @@ from pipeline.readers.text.outlines import SkippedOutline
 from pipeline.report import pdf
 from pipeline.report.map_layers import build_map_layers, find_surface
 from pipeline.report.summary import build_overview, report_numbers
-from tests.support.flights import copied, epitransfer, make_unusable
+from tests.support.flights import copied, epitransfer, make_unusable, middle_of
 from tests.support.report_figures import gathered
 
 MARKUP = '#read("/x") *b* <i>$a$</i> \\ @r Łódź Γεω Геодезия'
@@ -28,10 +28,6 @@ SCALE = 4
 
 def pages_of(file):
     return [" ".join(page.get_textpage().get_text_range().split()) for page in pypdfium2.PdfDocument(file)]
-
-
-def middle_of(run):
-    return np.array([np.median(column) for column in pq.read_table(run / "points", columns=["x", "y"]).columns])
 
 
 def write_squares(file, squares):

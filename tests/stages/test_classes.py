@@ -32,10 +32,11 @@ def read_classes(path):
         points = laspy.read(path)
         return np.array([points.classification, points.HeightAboveGround])
     if path.suffix == ".parquet":
-        return np.array(duckdb.read_parquet(str(path)).select(*names).fetchall()).T
+        return np.array(duckdb.read_parquet(str(path)).select(*names).fetchall(), float).T
     if path.suffix == ".gpkg":
         with closing(sqlite3.connect(path)) as database:
-            return np.array(database.execute("SELECT classification, height_above_ground_m FROM points").fetchall()).T
+            rows = database.execute("SELECT classification, height_above_ground_m FROM points").fetchall()
+        return np.array(rows, float).T
     if path.suffix == ".csv":
         return np.array([pyarrow.csv.read_csv(path)[name] for name in names])
     header, _, body = path.read_bytes().partition(b"end_header\n")

@@ -19,6 +19,7 @@ from typing import Any
 from unittest import mock
 
 import numpy as np
+import pandas as pd
 from filelock import FileLock
 from PIL import Image
 from PIL.ExifTags import GPS, IFD
@@ -95,6 +96,20 @@ def add_products(run: Path) -> Path:
             done = epitransfer("export", run, "--product", name, "--to", Path(folder, name + suffix), "--jobs", 1)
         assert done.returncode == 0, done.stderr
     return run
+
+
+def read_near_points(run: Path) -> pd.DataFrame:
+    """The points within the usual range. Those beyond it are too sparse for a surface or a volume."""
+    points = pd.read_parquet(run / "points")
+    stages = json.loads((run / "manifest.json").read_text("utf-8"))["stages"]
+    lens = pd.read_parquet(run / "refined_cameras.parquet").iloc[0]
+    slant = (1.0 + ((points.u - lens.cx) / lens.fx) ** 2 + ((points.v - lens.cy) / lens.fy) ** 2) ** 0.5
+    return points[points.depth_m * slant <= stages["pair"]["facts"]["distances"]["farthest_m"]]
+
+
+def middle_of(run: Path) -> np.ndarray:
+    """(2,) the median place of these points."""
+    return read_near_points(run)[["x", "y"]].median().to_numpy()
 
 
 def outputs(run: Path, *, products: bool = False) -> dict[str, str]:

@@ -52,7 +52,7 @@ def test_points_by_box_and_quality(small_run: Path) -> None:
 def test_results_are_those_of_the_commands(small_run: Path, tmp_path: Path) -> None:
     run = epitransfer.open_run(small_run)
     assert run.accuracy == json.loads(flights.epitransfer("status", small_run, "--json").stdout)["accuracy"]
-    middle = shapely.Point(*(np.median(run.points()[axis]) for axis in "xy"))
+    middle = shapely.Point(flights.middle_of(small_run))
     area = areas(tmp_path / "a.geojson", list(middle.buffer(8.0).exterior.coords))
     printed = json.loads(flights.epitransfer("volume", small_run, "--area", area, "--json").stdout)
     assert [asdict(one) for one in run.volumes(area)] == [one | {"outline_wkt": ANY} for one in printed["areas"]]

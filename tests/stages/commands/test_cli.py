@@ -224,6 +224,8 @@ def test_status_of_a_fresh_run(small_run: Path, capsys: pytest.CaptureFixture[st
 @pytest.mark.costly
 def test_a_run_ends_with_its_verdict_short_lines_and_a_command_that_works(small_run: Path, tmp_path: Path) -> None:
     run = copied(small_run, tmp_path / "my run")
+    # Only a map that is clearly off its tiles gets the hint to tie it.
+    change_manifest(run, lambda found: found["stages"]["score"]["facts"]["registration"]["up_m"].update(value=0.5))
     said = epitransfer("run", "--out", run, "--jobs", "1", cwd=tmp_path).stdout
     assert said.startswith("Verdict: good.\n")
     assert len(said.splitlines()) <= 22

@@ -18,7 +18,7 @@ from pipeline.engine.tables import read_table
 from pipeline.flight import Flight
 from pipeline.points.geoparquet import PointDataset, coordinates
 from pipeline.rasters.ground_view import shows_ground
-from tests.support.flights import copied, epitransfer
+from tests.support.flights import copied, epitransfer, read_near_points
 
 
 @pytest.mark.costly
@@ -72,7 +72,7 @@ def test_model_and_surface_in_the_next_zone(small_run: Path, tmp_path: Path) -> 
     expected = np.column_stack([*Transformer.from_crs(32617, 32618, always_xy=True).transform(x, y), z])
     with rasterio.open(tmp_path / "s.tif") as file:
         is_inside = np.isfinite([height for (height,) in file.sample(expected[:, :2], 1)])
-        assert np.nansum(file.read(3)) == is_inside.sum() > 0.8 * len(z)
+        assert np.nansum(file.read(3)) == is_inside.sum() > 0.8 * np.sum(read_near_points(small_run).quality <= 2)
     stated = re.search(r"(\d+)% of the points lie beyond the outline", done.stdout + done.stderr)
     assert int(stated[1]) == pytest.approx(100.0 * (1.0 - is_inside.mean()), abs=3.0)
     model = pycolmap.Reconstruction(tmp_path / "m.colmap")

@@ -127,7 +127,8 @@ def _of_frame(
         points.append(world_points(ref_px, src_px, values[7], normal, values[8], lenses, placed, to_crs))
     every, end = np.hstack([*pairs.values()]), 0
     xyz = scene.transform.crs_from_enu(np.concatenate([some.p_in_enu_m for some in points]))
-    ref_px, src_px = every[:2].T.copy(), every[2:4].T.copy()
+    ref_px = every[:2].T.copy()
+    src_px = every[2:4].T.copy()
     depth_m, _, sigma_m, parallax_deg, n_objections = every[7:].copy()
     rgb, surface = _colours(scene, first.ref, ref_px), fit_surface(ref_px, depth_m, every[8])
     off_side = measure_off_side(ref_px, depth_m, every[8], surface.distance)

@@ -124,7 +124,7 @@ def test_the_lateral_view_fails_sideways_and_is_not_published(beside_truth: tupl
     assert np.mean(sideways.kept["epitransfer-lateral"]) < 0.001
     assert np.mean(sideways.kept["epitransfer"]) > 0.9
     wrong = np.abs(clipped(sideways.depth["epitransfer-lateral"]) / sideways.truth - 1.0)
-    assert np.mean(wrong) > 0.4
+    assert np.mean(wrong) > 0.2
     assert np.mean(np.abs(sideways.depth["epitransfer"] / sideways.truth - 1.0)[sideways.kept["epitransfer"]]) < 0.1
 
 

@@ -204,7 +204,9 @@ def _filter_returns(
     seen: ReturnCounts,
     used: tuple[int, ...],
 ) -> Floats:
-    x, y, z = chunk.steps * chunk.scales[:, None] + chunk.offsets[:, None]
+    # A damaged header may have any scale.
+    with np.errstate(over="ignore", invalid="ignore"):
+        x, y, z = chunk.steps * chunk.scales[:, None] + chunk.offsets[:, None]
     rows = np.flatnonzero(holds(x, y))
     classes, withheld = chunk.classes[rows], chunk.withheld[rows]
     points = np.stack([x[rows], y[rows], z[rows], classes])

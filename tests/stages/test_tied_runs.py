@@ -255,9 +255,12 @@ def test_points_in_a_site_grid_give_a_map_in_that_grid(run, small_flight, return
     # The grid of UTM is itself turned by 1.6 degrees here.
     assert facts(run, "refine")["site_grid"]["north_deg"] == pytest.approx(np.degrees(2.5) + 1.65, abs=0.6)
     points = PointDataset(run / "points")
+    near = pd.read_parquet(
+        run / "points", columns=["x", "y"], filters=[("depth_m", "<=", facts(run, "fuse")["near_m"])]
+    )
     assert epitransfer("export", run, "--to", tmp_path / "surface.tif").returncode == 0
     with rasterio.open(tmp_path / "surface.tif") as file:
-        assert np.array(file.bounds) == pytest.approx(np.array(points.bounds)[[0, 1, 3, 4]], abs=60.0)
+        assert np.array(file.bounds) == pytest.approx([*near.min(), *near.max()], abs=60.0)
         on_earth = [Transformer.from_crs(crs, 4326).transform(*points.middle[:2]) for crs in (file.crs, points.crs)]
     assert on_earth[0] == pytest.approx(on_earth[1], abs=1e-7)
 

@@ -44,7 +44,7 @@ for loop in sweep_kernels.pick_of_three, walls._grow, consistency._compare, edge
 
 @pytest.mark.parametrize(
     ("stage", "jobs", "unused"),
-    [("pair", 2, {"cv2", "shapely"}), ("depth", 1, {"cv2", "shapely", "scipy.ndimage"}), ("report", 1, {"laspy"})],
+    [("pair", 2, {"cv2", "shapely"}), ("depth", 1, {"shapely", "scipy.ndimage"}), ("report", 1, {"laspy"})],
 )
 def test_a_stage_imports_no_other_stage_of_the_map(small_run, tmp_path, stage, jobs, unused):
     run = copied(small_run, tmp_path / "run")

@@ -118,6 +118,12 @@ def test_a_photo_that_shows_nothing_refutes_nothing(complete, photos):
     assert len(further) < 0.01 * len(U)
 
 
+def test_a_photo_of_another_part_refutes_nothing(complete, photos):
+    photos["third"][:, :200] = np.roll(photos["third"], 2, axis=0)[:, :200]
+    assert complete()[0].n_objections[U < 180].all()
+    assert not complete(sigma_m=0.1)[0].n_objections.any()
+
+
 def test_a_far_depth_needs_a_third_photo_and_a_small_sigma(complete):
     depths, _ = complete(near_m=15.0)
     assert depths.kept[IN_THIRD].mean() > 0.98

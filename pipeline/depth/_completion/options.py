@@ -29,6 +29,7 @@ class CompletionOptions:
     unadjusted_px: float = 0.25  # Further error of a match that the adjustment has not seen
     shift_px: float = 1.5  # A patch that is farther from its predicted place has another depth, or has moved
     usual_shifts: float = 6.0  # The same, in shifts of the photo's best matches
+    tied_px: float = 0.75  # A photo whose epipolar lines have a larger sigma only confirms
     unlike: float = 0.6  # A place that correlates less at half size shows something else
     neighbours: int = 8  # They give the slope of a patch, and show what may hide it
     hiding_px: float = 4.0  # A nearer neighbour may hide a corner if it has so much more parallax

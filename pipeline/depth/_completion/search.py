@@ -17,6 +17,7 @@ from pipeline.depth._completion.views import choose_views
 from pipeline.depth._completion.visibility import CornerSurface
 from pipeline.flight import Flight, select
 from pipeline.geometry.arrays import Bools, Floats, Ints
+from pipeline.geometry.epipolar import epipolar_residuals
 from pipeline.geometry.matches import SeenLens
 from pipeline.geometry.poses import LENS, RelativePose, relative_jacobian, relative_pose_with_covariance
 from pipeline.geometry.tracks import nearest_pixels
@@ -30,6 +31,7 @@ _FIT = CORNER_FIT._replace(steps=6, still_px=0.07, least_detail=0.5)
 # An interval of this share of the inverse depth gives only the direction of a line.
 _NO_LENGTH = 1e-6
 _BEST_SHARE = 0.1
+_SAMPLED_RAYS = 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,11 +172,26 @@ class CornerSearch:
         is_in_place = shift_px < self._limit_shift_px(shift_px[is_match])
 
         is_confirmed = is_match & is_in_place
+        if not self._is_tied(src, pose, surface.rays[rows], start.src_px):
+            return Sighting(src, pose, fits.take(is_confirmed), rows[is_confirmed], rows[:0], rows[:0])
         is_displaced = is_match & ~is_in_place
         is_clear = is_match.mean() >= self._options.clear_share
         is_absent = ~is_match & ~is_in_place & is_clear
         is_absent[is_absent] = ~self._may_be_hidden(src, surface, rows[is_absent], lines.to_near[is_absent])
         return Sighting(src, pose, fits.take(is_confirmed), rows[is_confirmed], rows[is_displaced], rows[is_absent])
+
+    def _is_tied(self, src: str, pose: RelativePose, ref_rays: Floats, src_px: Floats) -> bool:
+        """Whether the poses are accurate enough to say where src must show the corners. Between parts, they are not."""
+        camera = self._flight.cameras[src]
+        some = slice(None, None, 1 + len(ref_rays) // _SAMPLED_RAYS)
+        src_rays = camera.rays(src_px[some]) @ pose.rotation
+        if pose.by_lens is not None:
+            # An error of the lens and the change of the pose that goes with it cancel in the photo.
+            pose = replace(pose, covariance=pose.covariance - pose.by_lens @ pose.by_lens.T)
+        with np.errstate(invalid="ignore"):
+            sigma_rad = epipolar_residuals(ref_rays[some], src_rays, pose, np.zeros((3, len(src_rays)))).sigma_rad
+        sigma_px = np.median(np.nan_to_num(sigma_rad)) * camera.focal_px * self._photo(src).fine.scale[0]
+        return bool(sigma_px < self._options.tied_px)
 
     def _limit_shift_px(self, shifts_px: Floats) -> float:
         """Errors of the poses shift all matches of a photo. The best ones show by how much, even among many wrong."""

@@ -187,7 +187,7 @@ class _ImagePair:
         pixels = np.array([matches.ref_px, matches.src_px])
         if not self.camera.contains(pixels).all():
             raise _invalid("matches", "pixels outside the images", "column and row, from 0")
-        return matches.take(np.isfinite(self.camera.rays(pixels)).all(axis=(0, 2)))
+        return matches.take(np.flatnonzero(np.isfinite(self.camera.rays(pixels)).all(axis=(0, 2))))
 
     def describe_lens(self, flight: Flight) -> tuple[SeenLens, SeenLens] | None:
         """The main errors of the lens, for ref and src; None if it is exact."""

@@ -96,7 +96,7 @@ def estimate_shards(parts: Sequence[tuple[Path, DepthInputs]]) -> pa.Table:
 
 def estimate_frames(files: Sequence[Path], inputs: DepthInputs) -> tuple[pa.Table, pa.Table]:
     """The rows of `depths` and of `further_depths` for a shard from `DepthInputs.split`."""
-    search = inputs.search and CornerSearch(inputs.search, inputs.flight, inputs.lenses)
+    search = CornerSearch(inputs.search, inputs.flight, inputs.lenses) if inputs.search else None
     matched = chain.from_iterable(_read_pairs(inputs, file) for file in files)
     by_ref = groupby(matched, lambda one: one.pair.ref)
     tables = [_estimate_frame(inputs, search, list(pairs)) for _, pairs in by_ref]
@@ -119,9 +119,11 @@ class _MatchedPair:
 def _read_pairs(inputs: DepthInputs, file: Path) -> list[_MatchedPair]:
     matches = read_table(file, "matches")
     matches = matches.filter(matches["inlier"])
-    columns = [numpy_columns(matches, names) for names in (("ref_u", "ref_v"), ("src_u", "src_v"), _COVARIANCE)]
+    ref_px = numpy_columns(matches, ("ref_u", "ref_v"))
+    src_px = numpy_columns(matches, ("src_u", "src_v"))
+    covariance_px2 = numpy_columns(matches, _COVARIANCE)
     return [
-        _MatchedPair(inputs.flight.pairs[name], *(column[rows] for column in columns))
+        _MatchedPair(inputs.flight.pairs[name], ref_px[rows], src_px[rows], covariance_px2[rows])
         for name, rows in row_runs(matches, "pair_id")
         if name in inputs.flight.pairs
     ]

@@ -65,7 +65,7 @@ def list_tracked_corners(features: Sequence[Path]) -> dict[str, Floats]:
     """By frame, the pixels (n, 2) in the files of `features` whose tracks go on in other frames."""
     tracks = [numpy_column(read_columns(file, ["track"]), "track") for file in features]
     is_joined = np.bincount(np.concatenate([np.zeros(0, np.int64), *tracks])) > 1
-    tracked = {}
+    tracked: dict[str, Floats] = {}
     for file, track in zip(features, tracks, strict=True):
         joined = read_table(file, "features").filter(is_joined[track])
         pixels = numpy_columns(joined, ("u", "v"))

@@ -31,7 +31,7 @@ def _compare_pair(run: epitransfer.Run, flight: Flight, pair: FramePair) -> Floa
     images = (read_grey(flight.images[name]) for name in (pair.ref, pair.src))
     logged = (flight.logged_poses[name] for name in (pair.ref, pair.src))
     poses = (epitransfer.CameraPose(pose.rotation, pose.centre) for pose in logged)
-    lens = {"sigma_focal": 0.04, "sigma_centre_px": 0.01 * camera.width, "sigma_distortion_px": 0.01 * camera.width}
+    lens = {"sigma_focal": 0.03, "sigma_centre_px": 0.01 * camera.width, "sigma_distortion_px": 0.01 * camera.width}
     found = epitransfer.depth_from_pair(*images, camera, *poses, sigma_m=0.2, sigma_deg=1.0, **lens)
     pixels, adjusted_m, _ = run.sparse_depths(pair.ref)
     apart_px, rows = cKDTree(pixels).query(found.pixels)
@@ -47,11 +47,13 @@ def _compare_run(folder: Path) -> list[Floats]:
     flight = Flight.from_tables(tables, images)
     pairs = list(flight.pairs.values())
     compared = []
-    for row in (np.arange(_PAIRS) + 0.5) * len(pairs) / _PAIRS:
-        try:
-            compared.append(_compare_pair(run, flight, pairs[int(row)]))
-        except epitransfer.EpiTransferError as error:
-            print(f"{pairs[int(row)].pair_id}: {error.message}")
+    for first in (np.arange(_PAIRS) + 0.5) * len(pairs) / _PAIRS:
+        for pair in pairs[int(first) :]:
+            try:
+                compared.append(_compare_pair(run, flight, pair))
+                break
+            except epitransfer.EmptyResultError as error:
+                print(f"{pair.pair_id}: {error.message}; the next pair takes its place")
     return compared
 
 
